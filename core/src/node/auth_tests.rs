@@ -208,14 +208,19 @@ fn a_login_reaches_every_member_unless_the_user_has_changed() {
 fn s_14_a_disconnect_ends_only_leases_that_the_caller_may_revoke() {
     let mut cluster = protected();
     let (root, ann) = (by(&cluster, 0, "root"), by(&cluster, 0, "ann"));
-    for (id, key) in [(1, "a"), (2, "c")] {
+    for (id, key) in [(1, "a"), (2, "c"), (3, "a2")] {
         result(&mut cluster, 0, codec::lease::grant(id, 60).by(ann.clone())).unwrap();
         result(&mut cluster, 0, put(key, id).by(root.clone())).unwrap();
     }
-    let leases = [1, 2].map(|id| (LeaseId::from_wire(id).unwrap(), SECOND / 10)).to_vec();
-    cluster.submit(0, |_| Input::ClientDisconnected { leases, caller: ann });
+    // Reports of an empty lease do not count as many disconnects.
+    result(&mut cluster, 0, codec::lease::grant(4, 60).by(ann.clone())).unwrap();
+    for id in [1, 2, 3].into_iter().chain([4; 9]) {
+        let leases = vec![(LeaseId::from_wire(id).unwrap(), SECOND / 10)];
+        cluster.submit(0, |_| Input::ClientDisconnected { leases, caller: ann.clone() });
+    }
+    result(&mut cluster, 0, put("late", 3).by(root)).unwrap();
     cluster.pass(3 * SECOND);
-    assert_eq!(["a", "c"].map(|key| cluster.get(0, key).is_some()), [false, true]);
+    assert_eq!(["a", "c", "late"].map(|key| cluster.get(0, key).is_some()), [false, true, true]);
 }
 
 #[test]

@@ -31,7 +31,9 @@ impl Node {
             Some(Message::LeaseReplies { generation, replies }) => {
                 self.lease_replies_arrived(from, generation, replies)
             }
-            Some(Message::Disconnected { term, leases }) => self.disconnect_reported(term, leases),
+            Some(Message::Disconnected { term, revision, leases }) => {
+                self.disconnect_reported(term, revision, leases);
+            }
             Some(Message::Hash { index, hash }) => self.integrity.received(from, index, hash),
             Some(Message::Corrupt { newest }) => self.integrity.admitted(from, newest),
             Some(Message::Unhealthy { generation, request, uncounted }) => {

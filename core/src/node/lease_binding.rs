@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::Node;
 use super::message::Message;
 use crate::auth::{Call, Caller};
-use crate::limits::{BOUND_LEASE_GRACE, DISCONNECTS_MAX, DISCONNECTS_WITHIN};
+use crate::limits::{BOUND_LEASE_GRACE, DISCONNECTS_MAX, DISCONNECTS_WITHIN, SHORT_WORK_KEYS_MAX};
 use crate::raft::Role;
 use crate::types::{Instant64, LeaseId, Term};
 
@@ -21,6 +21,7 @@ const DRIFT_MAX: Duration = Duration::from_millis(100);
 /// Closed connection of a client of this member.
 struct Report {
     closed: Instant64,
+    revision: i64,
     /// See [`super::Input::ClientDisconnected`].
     leases: Vec<(LeaseId, Duration)>,
     sent_in: Option<Term>,
@@ -31,6 +32,8 @@ struct Grace {
     elapsed: Duration,
     /// Any later renewal came through another connection.
     silent_since: Instant64,
+    /// The permission of the client was not checked for newer keys.
+    revision: i64,
 }
 
 /// Reports of this member and, on the leader, the running graces.
@@ -67,12 +70,15 @@ fn push_bounded<T>(queue: &mut VecDeque<T>, item: T) {
 impl Node {
     /// Queues a report of those leases that the caller could also revoke.
     pub(super) fn client_disconnected(&mut self, mut leases: Vec<(LeaseId, Duration)>, caller: &Caller) {
+        let has_users = self.machine.auth().is_enabled();
         leases.retain(|(id, _)| {
-            self.machine.leases().contains(*id)
+            // A user without any permission could report empty leases, and so cancel the graces of all others.
+            self.machine.leases().get(*id).is_some_and(|lease| !has_users || !lease.keys().is_empty())
                 && self.machine.permits(caller, &Call::LeaseRevoke(id.get())).is_ok()
         });
         if !leases.is_empty() && !self.corruption.detected {
-            let report = Report { closed: self.now, leases, sent_in: None };
+            let report =
+                Report { closed: self.now, revision: self.machine.store().revision(), leases, sent_in: None };
             push_bounded(&mut self.lessor.disconnects.reports, report);
         }
     }
@@ -88,19 +94,24 @@ impl Node {
         });
         for report in reports.iter_mut().filter(|report| report.sent_in != Some(term)) {
             report.sent_in = Some(term);
-            let age = now.since(report.closed);
+            let (age, revision) = (now.since(report.closed), report.revision);
             let leases = report.leases.iter().map(|(id, silence)| (*id, *silence + age)).collect();
             if leader == self.config.member_id {
-                self.disconnect_reported(term, leases);
+                self.disconnect_reported(term, revision, leases);
             } else {
-                self.notices.push((leader, Message::Disconnected { term, leases }.encode()));
+                self.notices.push((leader, Message::Disconnected { term, revision, leases }.encode()));
             }
         }
         self.lessor.disconnects.reports = reports;
     }
 
     /// Starts the graces of a report. If many connections have closed together, cancels all graces instead.
-    pub(super) fn disconnect_reported(&mut self, term: Term, leases: Vec<(LeaseId, Duration)>) {
+    pub(super) fn disconnect_reported(
+        &mut self,
+        term: Term,
+        revision: i64,
+        leases: Vec<(LeaseId, Duration)>,
+    ) {
         if self.raft.role() != Role::Leader || self.raft.term() != term {
             return;
         }
@@ -115,7 +126,8 @@ impl Node {
             // The report of an earlier connection may arrive last.
             let silent_since =
                 graces.get(&id).map_or(silent_since, |other| other.silent_since.max(silent_since));
-            graces.insert(id, Grace { elapsed: Duration::ZERO, silent_since });
+            let revision = graces.get(&id).map_or(revision, |other| other.revision.max(revision));
+            graces.insert(id, Grace { elapsed: Duration::ZERO, silent_since, revision });
         }
     }
 
@@ -127,7 +139,11 @@ impl Node {
         let (deadlines, leases) = (&mut self.lessor.deadlines, self.machine.leases());
         self.lessor.disconnects.graces.retain(|id, grace| {
             let is_over = grace.elapsed >= BOUND_LEASE_GRACE;
-            if is_over {
+            if is_over
+                && let Some(keys) = leases.get(*id).map(|lease| lease.keys())
+                && keys.len() <= SHORT_WORK_KEYS_MAX
+                && !keys.iter().any(|key| self.machine.store().is_newer(key, grace.revision))
+            {
                 deadlines.expire_unless_renewed(self.now, leases, *id, grace.silent_since);
             }
             grace.elapsed += self.config.tick;

@@ -86,6 +86,8 @@ pub enum Message {
     Disconnected {
         /// Term in which the receiver must lead.
         term: Term,
+        /// Revision at which the sender has checked the permission for the keys of these leases.
+        revision: i64,
         /// Each lease, with the time since its last acknowledged keepalive on the closed connection.
         leases: Vec<(LeaseId, Duration)>,
     },
@@ -203,9 +205,10 @@ impl Message {
                     buf.put_u64_le(reply.applied.0);
                 }
             }
-            Self::Disconnected { term, leases } => {
+            Self::Disconnected { term, revision, leases } => {
                 buf.put_u8(12);
                 buf.put_u64_le(term.0);
+                buf.put_i64_le(*revision);
                 for (id, silence) in leases {
                     buf.put_i64_le(id.get());
                     put_millis(&mut buf, *silence);
@@ -323,11 +326,12 @@ impl Message {
                 Self::Contacts { ages }
             }
             12 => {
+                let revision = bytes.try_get_i64_le().ok()?;
                 let leases = read_all(&mut bytes, |bytes| {
                     let id = LeaseId::from_wire(bytes.try_get_i64_le().ok()?)?;
                     Some((id, Duration::from_millis(get_uv(bytes)?)))
                 })?;
-                Self::Disconnected { term: Term(first), leases }
+                Self::Disconnected { term: Term(first), revision, leases }
             }
             _ => return None,
         })
@@ -405,7 +409,7 @@ mod tests {
             ),
             prop::collection::vec(age, 0..5).prop_map(|ages| Message::Contacts { ages }),
             (any::<u64>(), prop::collection::vec((lease(), time()), 0..5))
-                .prop_map(|(term, leases)| Message::Disconnected { term: Term(term), leases }),
+                .prop_map(|(term, leases)| Message::Disconnected { term: Term(term), revision: 7, leases }),
             (1..=u64::MAX).prop_map(|newest| Message::EntryFormat { newest }),
         ]
     }
