@@ -44,9 +44,9 @@ Examples:
   folkmoot lock --timeout 1m deploy ./deploy.sh    waits at most a minute
   folkmoot lock --limit 3 downloads ./fetch.sh     at most three run at a time
   folkmoot lock --read schema ./export.sh          runs beside other readers
-  folkmoot lock --write schema ./migrate.sh        waits for the readers, and runs alone
+  folkmoot lock --write schema ./migrate.sh        alone, after the readers
   folkmoot lock --ttl 5 deploy sh -c 'echo $FOLKMOOT_LOCK_REV'
-                                                   free 5 s after the machine fails")]
+                                                   free 5 s after a power cut")]
 pub struct LockArgs {
     /// Name of the lock
     name: String,
