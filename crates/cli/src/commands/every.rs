@@ -35,8 +35,8 @@ const EXIT_INTERRUPTED: u8 = 130;
 #[command(after_help = "\
 Examples:
   folkmoot every cleanup 10m -- ./cleanup.sh       at :00, :10, :20 and so on
-  folkmoot every report '30 6 * * MON-FRI' --time-zone Europe/Berlin -- ./report.sh
-  folkmoot every billing 1h --missed all --repeat -- sh -c './bill.sh $FOLKMOOT_TICK'
+  folkmoot every report '30 6 * * 1-5' --time-zone Asia/Tokyo -- ./report.sh
+  folkmoot every billing 1h --missed all --repeat -- ./bill.sh
                                                    leaves out no hour
   folkmoot every report --last                     prints the last run")]
 pub struct EveryArgs {
