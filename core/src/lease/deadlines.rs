@@ -235,15 +235,11 @@ impl Deadlines {
         RenewOutcome::Renewed { ttl, clear_checkpoint: lease.remaining_ttl > 0 }
     }
 
-    /// Moves the lease's deadline to `now`, unless this leader has granted or renewed the lease after `since`.
-    pub fn expire_unless_renewed(&mut self, now: Instant64, leases: &Leases, id: LeaseId, since: Instant64) {
-        let (Some(primary), Some(lease)) = (&mut self.primary, leases.get(id)) else { return };
+    /// Returns whether the lease exists, and this leader has neither granted nor renewed it after `since`.
+    pub fn is_silent_since(&self, leases: &Leases, id: LeaseId, since: Instant64) -> bool {
+        let (Some(primary), Some(lease)) = (&self.primary, leases.get(id)) else { return false };
         let ttl = seconds(lease.granted_ttl.max(primary.min_ttl));
-        let expires = primary.expires(id, lease);
-        if now < expires && expires <= since.max(primary.promoted).after(ttl) {
-            primary.wheel.advance(now);
-            primary.set(id, now);
-        }
+        primary.expires(id, lease) <= since.max(primary.promoted).after(ttl)
     }
 
     /// Returns the seconds until the lease expires, rounded towards zero as in etcd; 0 or negative if it has expired

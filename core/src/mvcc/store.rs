@@ -254,11 +254,6 @@ impl Store {
         self.shared.state.read().compact_revision
     }
 
-    /// Returns whether the key exists, and was last put after `revision`.
-    pub fn is_newer(&self, key: &[u8], revision: i64) -> bool {
-        self.shared.state.read().tree.get(key).is_some_and(|live| live.revision().main > revision)
-    }
-
     /// Returns the number of live keys.
     pub fn key_count(&self) -> usize {
         self.shared.state.read().tree.len()

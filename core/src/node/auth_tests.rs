@@ -223,6 +223,36 @@ fn s_14_a_disconnect_ends_only_leases_that_the_caller_may_revoke() {
     assert_eq!(["a", "c", "late"].map(|key| cluster.get(0, key).is_some()), [false, true, true]);
 }
 
+/// The log is stuck from a time around the grace until after it. A command and a keepalive may arrive meanwhile.
+#[test]
+fn s_14_an_early_end_respects_all_that_was_acknowledged_before_it() {
+    let id = LeaseId::from_wire(1).unwrap();
+    let commands = [(put("forbidden", 1), true), (delete_user("ann"), true), (put("a2", 1), false)];
+    for ((command, forbids), tenths) in commands.iter().flat_map(|one| (0..14).map(move |at| (one, at))) {
+        let mut cluster = protected();
+        let (root, ann) = (by(&cluster, 0, "root"), by(&cluster, 0, "ann"));
+        result(&mut cluster, 0, codec::lease::grant(1, 60).by(ann.clone())).unwrap();
+        result(&mut cluster, 0, put("a", 1).by(ann.clone())).unwrap();
+        cluster.submit(0, |_| Input::ClientDisconnected { leases: vec![(id, SECOND / 10)], caller: ann });
+        cluster.pass(tenths * SECOND / 10);
+        let is_ahead = cluster.get(0, "a").is_some();
+        assert!(is_ahead || tenths > 10);
+        cluster.stuck = vec![cluster.hosts[0].id];
+        cluster.command(0, command.clone().by(root));
+        cluster.pass((15 - tenths) * SECOND / 10);
+        let renewal = cluster.submit(0, |slot| Input::LeaseRenew { slot, id, caller: Caller::Member });
+        cluster.stuck.clear();
+        cluster.sync(0);
+        cluster.pass(SECOND);
+        let Some(Ok(Reply::LeaseRenewed { ttl, .. })) = cluster.reply(0, renewal) else { panic!("{tenths}") };
+        assert_eq!(
+            [cluster.get(0, "a").is_some(), *ttl > 0],
+            [is_ahead && *forbids; 2],
+            "{command:?} {tenths}"
+        );
+    }
+}
+
 #[test]
 fn lease_calls_need_the_permissions_for_the_attached_keys() {
     let mut cluster = protected();

@@ -31,8 +31,8 @@ impl Node {
             Some(Message::LeaseReplies { generation, replies }) => {
                 self.lease_replies_arrived(from, generation, replies)
             }
-            Some(Message::Disconnected { term, revision, leases }) => {
-                self.disconnect_reported(term, revision, leases);
+            Some(Message::Disconnected { term, caller, leases }) => {
+                self.disconnect_reported(term, caller, leases);
             }
             Some(Message::Hash { index, hash }) => self.integrity.received(from, index, hash),
             Some(Message::Corrupt { newest }) => self.integrity.admitted(from, newest),

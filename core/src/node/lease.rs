@@ -31,7 +31,7 @@ pub struct Lessor {
     /// Replies for the clients of other members, keyed by member and generation (which increases each time that member
     /// starts).
     replies: BTreeMap<(MemberId, u64), Vec<LeaseReply>>,
-    /// Keepalives for leases that have expired and are being revoked. They are answered once the revocation is applied.
+    /// Keepalives for leases that are being revoked. They are answered once the revocation is applied.
     parked_renewals: BTreeMap<LeaseId, Vec<Requester>>,
     /// Keepalives that wait until the lease's checkpoint is cleared.
     clearing: BTreeMap<LeaseId, Vec<Requester>>,
@@ -128,6 +128,9 @@ impl Node {
     /// Renews a lease. The caller must have confirmed leadership and applied everything committed before the request
     /// arrived.
     pub(super) fn renew(&mut self, requester: Requester, id: LeaseId) {
+        if self.lessor.disconnects.is_revoking(id, self.machine.applied().index) {
+            return self.lessor.parked_renewals.entry(id).or_default().push(requester);
+        }
         match self.lessor.deadlines.renew(self.now, self.machine.leases(), id) {
             RenewOutcome::Renewed { ttl, clear_checkpoint } => {
                 if !clear_checkpoint {
@@ -170,6 +173,13 @@ impl Node {
         let waiting = [self.lessor.parked_renewals.remove(&id), self.lessor.clearing.remove(&id)];
         for requester in waiting.into_iter().flatten().flatten() {
             self.reply_to(requester, 0, 0);
+        }
+    }
+
+    /// Continues the renewals that waited for a revocation which was denied.
+    pub(super) fn resume_renewals(&mut self, id: LeaseId) {
+        for requester in self.lessor.parked_renewals.remove(&id).into_iter().flatten() {
+            self.renew(requester, id);
         }
     }
 

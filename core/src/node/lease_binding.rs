@@ -2,6 +2,9 @@
 //!
 //! The member that served the connection reports the leases to the leader, which ends them after a grace. A report is
 //! only a hint: if it is lost, late or doubtful, the TTL applies.
+//!
+//! The end is an ordinary revocation in the name of the client's user. Its permission is therefore checked at its position
+//! in the log, after all earlier puts and changes of roles.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -9,9 +12,10 @@ use std::time::Duration;
 use super::Node;
 use super::message::Message;
 use crate::auth::{Call, Caller};
-use crate::limits::{BOUND_LEASE_GRACE, DISCONNECTS_MAX, DISCONNECTS_WITHIN, SHORT_WORK_KEYS_MAX};
+use crate::codec;
+use crate::limits::{BOUND_LEASE_GRACE, DISCONNECTS_MAX, DISCONNECTS_WITHIN};
 use crate::raft::Role;
-use crate::types::{Instant64, LeaseId, Term};
+use crate::types::{Instant64, LeaseId, LogIndex, Term};
 
 /// Time for which a member repeats a report to each new leader. The SDK renews often for longer than this.
 const REPORT_VALID_FOR: Duration = Duration::from_secs(5);
@@ -21,7 +25,7 @@ const DRIFT_MAX: Duration = Duration::from_millis(100);
 /// Closed connection of a client of this member.
 struct Report {
     closed: Instant64,
-    revision: i64,
+    caller: Caller,
     /// See [`super::Input::ClientDisconnected`].
     leases: Vec<(LeaseId, Duration)>,
     sent_in: Option<Term>,
@@ -32,8 +36,7 @@ struct Grace {
     elapsed: Duration,
     /// Any later renewal came through another connection.
     silent_since: Instant64,
-    /// The permission of the client was not checked for newer keys.
-    revision: i64,
+    caller: Caller,
 }
 
 /// Reports of this member and, on the leader, the running graces.
@@ -44,6 +47,8 @@ pub struct Disconnects {
     /// Times at which this leader received the latest reports.
     arrivals: VecDeque<Instant64>,
     graces: BTreeMap<LeaseId, Grace>,
+    /// Leases whose grace is over, each with the index at which its revocation is applied or denied.
+    revocations: BTreeMap<LeaseId, LogIndex>,
 }
 
 impl Disconnects {
@@ -52,10 +57,16 @@ impl Disconnects {
         self.graces.remove(&id);
     }
 
+    /// Returns whether a revocation of the lease is in the log and not applied. No keepalive may succeed meanwhile.
+    pub fn is_revoking(&self, id: LeaseId, applied: LogIndex) -> bool {
+        self.revocations.get(&id).is_some_and(|index| *index > applied)
+    }
+
     /// Discards the state of a leader.
     pub fn demote(&mut self) {
         self.arrivals.clear();
         self.graces.clear();
+        self.revocations.clear();
     }
 }
 
@@ -77,8 +88,7 @@ impl Node {
                 && self.machine.permits(caller, &Call::LeaseRevoke(id.get())).is_ok()
         });
         if !leases.is_empty() && !self.corruption.detected {
-            let report =
-                Report { closed: self.now, revision: self.machine.store().revision(), leases, sent_in: None };
+            let report = Report { closed: self.now, caller: caller.clone(), leases, sent_in: None };
             push_bounded(&mut self.lessor.disconnects.reports, report);
         }
     }
@@ -94,12 +104,12 @@ impl Node {
         });
         for report in reports.iter_mut().filter(|report| report.sent_in != Some(term)) {
             report.sent_in = Some(term);
-            let (age, revision) = (now.since(report.closed), report.revision);
+            let (age, caller) = (now.since(report.closed), report.caller.clone());
             let leases = report.leases.iter().map(|(id, silence)| (*id, *silence + age)).collect();
             if leader == self.config.member_id {
-                self.disconnect_reported(term, revision, leases);
+                self.disconnect_reported(term, caller, leases);
             } else {
-                self.notices.push((leader, Message::Disconnected { term, revision, leases }.encode()));
+                self.notices.push((leader, Message::Disconnected { term, caller, leases }.encode()));
             }
         }
         self.lessor.disconnects.reports = reports;
@@ -109,7 +119,7 @@ impl Node {
     pub(super) fn disconnect_reported(
         &mut self,
         term: Term,
-        revision: i64,
+        caller: Caller,
         leases: Vec<(LeaseId, Duration)>,
     ) {
         if self.raft.role() != Role::Leader || self.raft.term() != term {
@@ -124,38 +134,41 @@ impl Node {
             let nanos = u64::try_from(silence.as_nanos()).unwrap_or(u64::MAX);
             let silent_since = Instant64(self.now.0.saturating_sub(nanos)).after(DRIFT_MAX);
             // The report of an earlier connection may arrive last.
-            let silent_since =
-                graces.get(&id).map_or(silent_since, |other| other.silent_since.max(silent_since));
-            let revision = graces.get(&id).map_or(revision, |other| other.revision.max(revision));
-            graces.insert(id, Grace { elapsed: Duration::ZERO, silent_since, revision });
+            if graces.get(&id).is_none_or(|other| other.silent_since <= silent_since) {
+                graces.insert(id, Grace { elapsed: Duration::ZERO, silent_since, caller: caller.clone() });
+            }
         }
     }
 
-    /// Advances the graces, and expires the leases whose grace is over. Called once per tick.
+    /// Advances the graces, and revokes the leases whose grace is over. Called once per tick.
     pub(super) fn advance_graces(&mut self) {
+        for (id, index) in std::mem::take(&mut self.lessor.disconnects.revocations) {
+            if index <= self.machine.applied().index {
+                self.resume_renewals(id);
+            } else {
+                self.lessor.disconnects.revocations.insert(id, index);
+            }
+        }
         if !self.may_expire() || self.lessor.stalled {
             return;
         }
-        let (deadlines, leases) = (&mut self.lessor.deadlines, self.machine.leases());
-        self.lessor.disconnects.graces.retain(|id, grace| {
-            let is_over = grace.elapsed >= BOUND_LEASE_GRACE;
-            if is_over
-                && let Some(keys) = leases.get(*id).map(|lease| lease.keys())
-                && keys.len() <= SHORT_WORK_KEYS_MAX
-                && !keys.iter().any(|key| self.machine.store().is_newer(key, grace.revision))
+        for (id, mut grace) in std::mem::take(&mut self.lessor.disconnects.graces) {
+            if grace.elapsed < BOUND_LEASE_GRACE {
+                grace.elapsed += self.config.tick;
+                self.lessor.disconnects.graces.insert(id, grace);
+            } else if self.lessor.deadlines.is_silent_since(self.machine.leases(), id, grace.silent_since)
+                && let Ok(revoke) = self.in_agreed_format(codec::lease::revoke(id.get()).by(grace.caller))
+                && self.append(vec![self.proposals.own_entry(&revoke)])
             {
-                deadlines.expire_unless_renewed(self.now, leases, *id, grace.silent_since);
+                self.lessor.disconnects.revocations.insert(id, self.raft.last_index());
             }
-            grace.elapsed += self.config.tick;
-            !is_over
-        });
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec;
     use crate::node::Input;
     use crate::node::cluster_tests::SECOND;
     use crate::node::test_cluster::TestCluster;

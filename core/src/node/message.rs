@@ -15,7 +15,8 @@
 //! 10 unhealthy       generation u64 le | request uv | (member u64 le | is back u8 | milliseconds uv)…
 //! 11 contacts        0 u64 le | (member u64 le | milliseconds uv)…
 //! 11 entry format    newest u64 le
-//! 12 disconnected    term u64 le | (lease i64 le | milliseconds uv)…
+//! 12 (retired)
+//! 13 disconnected    term u64 le | auth revision uv | user length uv | user | (lease i64 le | milliseconds uv)…
 //! ```
 //!
 //! The entry format report has the same kind number as the contacts message, so that older builds decode it as an empty
@@ -32,7 +33,8 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::Uncounted;
-use crate::command::{get_uv, put_uv};
+use crate::auth::{Caller, Identity};
+use crate::command::{get_bytes, get_uv, put_bytes, put_uv};
 use crate::error::Error;
 use crate::raft::Outgoing;
 use crate::types::{LeaseId, LogIndex, MemberId, Term};
@@ -86,8 +88,8 @@ pub enum Message {
     Disconnected {
         /// Term in which the receiver must lead.
         term: Term,
-        /// Revision at which the sender has checked the permission for the keys of these leases.
-        revision: i64,
+        /// The client. Any caller but a user arrives as anonymous.
+        caller: Caller,
         /// Each lease, with the time since its last acknowledged keepalive on the closed connection.
         leases: Vec<(LeaseId, Duration)>,
     },
@@ -205,10 +207,15 @@ impl Message {
                     buf.put_u64_le(reply.applied.0);
                 }
             }
-            Self::Disconnected { term, revision, leases } => {
-                buf.put_u8(12);
+            Self::Disconnected { term, caller, leases } => {
+                buf.put_u8(13);
                 buf.put_u64_le(term.0);
-                buf.put_i64_le(*revision);
+                let (revision, name) = match caller {
+                    Caller::User(user) => (user.revision, user.name.as_bytes()),
+                    Caller::Anonymous | Caller::Member => (0, &[][..]),
+                };
+                put_uv(&mut buf, revision);
+                put_bytes(&mut buf, name);
                 for (id, silence) in leases {
                     buf.put_i64_le(id.get());
                     put_millis(&mut buf, *silence);
@@ -325,13 +332,18 @@ impl Message {
                 })?;
                 Self::Contacts { ages }
             }
-            12 => {
-                let revision = bytes.try_get_i64_le().ok()?;
+            13 => {
+                let caller = match (get_uv(&mut bytes)?, get_bytes(&mut bytes)?) {
+                    (0, _) => Caller::Anonymous,
+                    (revision, name) => {
+                        Caller::User(Identity { name: str::from_utf8(&name).ok()?.into(), revision })
+                    }
+                };
                 let leases = read_all(&mut bytes, |bytes| {
                     let id = LeaseId::from_wire(bytes.try_get_i64_le().ok()?)?;
                     Some((id, Duration::from_millis(get_uv(bytes)?)))
                 })?;
-                Self::Disconnected { term: Term(first), revision, leases }
+                Self::Disconnected { term: Term(first), caller, leases }
             }
             _ => return None,
         })
@@ -408,8 +420,13 @@ mod tests {
                 |(generation, request, uncounted)| Message::Unhealthy { generation, request, uncounted }
             ),
             prop::collection::vec(age, 0..5).prop_map(|ages| Message::Contacts { ages }),
-            (any::<u64>(), prop::collection::vec((lease(), time()), 0..5))
-                .prop_map(|(term, leases)| Message::Disconnected { term: Term(term), revision: 7, leases }),
+            (any::<u64>(), prop::collection::vec((lease(), time()), 0..5)).prop_map(|(term, leases)| {
+                Message::Disconnected {
+                    term: Term(term),
+                    caller: Caller::User(Identity { name: "ann".into(), revision: 7 }),
+                    leases,
+                }
+            }),
             (1..=u64::MAX).prop_map(|newest| Message::EntryFormat { newest }),
         ]
     }
