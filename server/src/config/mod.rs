@@ -212,7 +212,7 @@ pub struct Config {
     pub force_new_cluster: bool,
     /// `--unsafe-no-fsync`: never sync the log. A crash of the machine may lose acknowledged writes; for tests only.
     pub unsafe_no_fsync: bool,
-    /// Threads that serve clients. 0 means one per processor, from 2 to 16.
+    /// Threads that serve clients. 0 means two per processor, at most 16.
     pub runtime_threads: usize,
     /// Bytes of memory for cached values.
     pub value_cache_bytes: usize,

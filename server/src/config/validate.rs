@@ -255,10 +255,11 @@ fn bindable(flag: &str, urls: &[String]) -> Result<Vec<ServiceUrl>, ConfigError>
     urls.iter().map(check).collect()
 }
 
-/// Returns one thread per processor. More would only shrink the batches, and the core thread cannot keep more than 16
-/// busy.
+/// Returns two threads per processor, so that one thread can work while the other is waiting for peers to confirm its
+/// reads. The cap is 16: the single core (Raft) thread cannot keep more threads busy, and extra threads would only
+/// shrink the batches.
 fn runtime_threads_default() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from).clamp(2, 16)
+    2 * std::thread::available_parallelism().map_or(1, usize::from).min(8)
 }
 
 #[cfg(test)]

@@ -52,8 +52,11 @@ fn start(number: usize, node: NodeHandle) -> std::io::Result<RuntimeThread> {
         .max_blocking_threads(limits::LONG_WORK_THREADS + limits::SHORT_WORK_THREADS)
         .thread_name(format!("read-{number}"))
         // This hook runs only on blocking-pool threads, not on the thread that drives the runtime.
-        .on_thread_start(lower_thread_priority)
-        .on_thread_park(super::coalescing::before_sleep)
+        .on_thread_start(|| {
+            // A new thread inherits the policy of a runtime that coalesces.
+            crate::os::set_batch_policy(false);
+            lower_thread_priority();
+        })
         .build()?;
     let (sender, receiver) = mpsc::unbounded_channel();
     let lane = Lane { connections: sender, open_count: Arc::default() };

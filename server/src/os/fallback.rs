@@ -14,6 +14,8 @@ pub const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 
 pub fn set_thread_idle() {}
 
+pub fn set_batch_policy(_is_batch: bool) {}
+
 /// The hard limit on macOS is usually infinite, but `setrlimit` may reject a soft limit above `OPEN_MAX`. A soft limit
 /// that is already higher stays.
 pub fn open_files_ceiling(limit: Rlimit) -> Option<u64> {

@@ -20,8 +20,31 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Lets the calling thread run only on otherwise idle processors. If that fails, the thread keeps its priority.
 pub fn set_thread_idle() {
-    // SAFETY: an all-zero `sched_param` is valid, and is what this policy requires. Pid 0 means the calling thread.
-    unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &std::mem::zeroed()) };
+    set_policy(libc::SCHED_IDLE);
+}
+
+/// Switches the calling thread between the default policy and one in which it preempts no other thread when it wakes. Its
+/// share of the processors stays the same. Does nothing if an operator has chosen a policy for the process.
+pub fn set_batch_policy(is_batch: bool) {
+    let (from, to) = if is_batch {
+        (libc::SCHED_OTHER, libc::SCHED_BATCH)
+    } else {
+        (libc::SCHED_BATCH, libc::SCHED_OTHER)
+    };
+    if policy(0) == from && policy(std::process::id().cast_signed()) == libc::SCHED_OTHER {
+        set_policy(to);
+    }
+}
+
+/// Returns the scheduling policy of a thread. 0 means the calling one.
+pub fn policy(thread: libc::pid_t) -> libc::c_int {
+    // SAFETY: the call has no preconditions.
+    unsafe { libc::sched_getscheduler(thread) }
+}
+
+fn set_policy(policy: libc::c_int) {
+    // SAFETY: an all-zero `sched_param` is valid, and is what these policies require. Pid 0 means the calling thread.
+    unsafe { libc::sched_setscheduler(0, policy, &std::mem::zeroed()) };
 }
 
 /// Returns the value to which the soft limit of open files can be raised.
