@@ -32,6 +32,7 @@ use crate::config::Config;
 use crate::counters::{LogMetrics, Metrics};
 use crate::member::peer::SnapshotTable;
 use crate::member::watch::HubHandle;
+use crate::os;
 
 /// How long a small batch waits for more batches to share its write.
 const GATHER_TIME: Duration = Duration::from_millis(8);
@@ -48,6 +49,8 @@ const GC_ROW_BYTES_IDLE: usize = 16 << 10;
 const IDLE_AFTER: Duration = Duration::from_millis(250);
 /// Time without writes after which the member returns the memory of its write buffers to the system.
 const SHRINK_AFTER: Duration = Duration::from_secs(1);
+/// A member that has used more processor time meanwhile is busy with reads, which a flush would delay.
+const IDLE_CPU_MAX: Duration = Duration::from_millis(200);
 /// Time for the engine's threads to free the write buffers after a flush.
 const FREED_AFTER: Duration = Duration::from_millis(100);
 /// Pause between two attempts to write rows that the engine rejected for lack of disk space.
@@ -252,6 +255,7 @@ pub fn storage_thread(
         gc_pace: GcPace::default(),
         gc_paced_at: Instant::now(),
         shrink_at: Some(Instant::now() + SHRINK_AFTER),
+        cpu_before_shrink: os::cpu_time(),
         release_memory: config.release_memory,
         written_at: Instant::now(),
         written_bytes: 0,
@@ -290,6 +294,8 @@ pub struct StorageThread {
     gc_paced_at: Instant,
     /// Time of the next call of [`Self::shrink`]. Each write postpones it.
     shrink_at: Option<Instant>,
+    /// Processor time of the process when `shrink_at` was set.
+    cpu_before_shrink: Duration,
     release_memory: fn(),
     usage_at: Option<Instant>,
     archiving: Option<ArchiveThread>,
@@ -408,7 +414,7 @@ impl StorageThread {
         self.flags.backlog.remove(batch.size_bytes());
         context.metrics.engine.commits.observe(start.elapsed());
         (self.written_at, self.written_bytes) = (Instant::now(), batch.size_bytes());
-        self.shrink_at = Some(self.written_at + SHRINK_AFTER);
+        self.shrink_after(SHRINK_AFTER);
         (self.stored_index, self.stored_revision) = (index, revision);
         context.inbox.complete(Input::Stored { index, revision });
         context.hub.stored(revision);
@@ -474,12 +480,18 @@ impl StorageThread {
     /// load, the member keeps both, because it would need them again at once.
     fn shrink(&mut self) -> Result<(), Fatal> {
         self.shrink_at = None;
-        if self.engine.current().has_large_buffers() && self.flush_if_there_is_space()? {
-            self.shrink_at = Some(Instant::now() + FREED_AFTER);
+        if os::cpu_time() > self.cpu_before_shrink + IDLE_CPU_MAX {
+            self.shrink_after(SHRINK_AFTER);
+        } else if self.engine.current().has_large_buffers() && self.flush_if_there_is_space()? {
+            self.shrink_after(FREED_AFTER);
         } else {
             (self.release_memory)();
         }
         Ok(())
+    }
+
+    fn shrink_after(&mut self, pause: Duration) {
+        (self.shrink_at, self.cpu_before_shrink) = (Some(Instant::now() + pause), os::cpu_time());
     }
 
     fn flush_due(&self) -> bool {
@@ -585,7 +597,7 @@ impl StorageThread {
         }
         metrics.compaction_steps.observe(start.elapsed());
         metrics.compacted_keys.add(step.removed);
-        self.shrink_at = Some(Instant::now() + SHRINK_AFTER);
+        self.shrink_after(SHRINK_AFTER);
         self.gc_state = step.next;
         if self.gc_state.is_none() {
             metrics.compacted(began.elapsed());

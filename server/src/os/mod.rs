@@ -19,7 +19,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 pub use fallback::*;
 #[cfg(target_os = "linux")]
 pub use linux::*;
-pub use usage::ProcessUsage;
+pub use usage::{ProcessUsage, cpu_time};
 
 /// Enables TCP keepalive, so that connections of vanished clients end within minutes even while idle.
 /// Accepted connections inherit it.

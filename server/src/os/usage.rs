@@ -1,5 +1,7 @@
 //! Resources of this process.
 
+use std::time::Duration;
+
 use folkmoot_storage::machine;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
@@ -27,12 +29,16 @@ pub struct ProcessUsage {
     pub sent_bytes: u64,
 }
 
+/// Returns the processor time that all threads of this process have used.
+pub fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()
+}
+
 impl ProcessUsage {
     /// Reads the current usage. Can take a few milliseconds if many files are open.
     pub fn read() -> Self {
-        let cpu = clock_gettime(ClockId::ProcessCPUTime);
         Self {
-            cpu_seconds: cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9,
+            cpu_seconds: cpu_time().as_secs_f64(),
             open_files_max: machine::open_files_max() as u64,
             virtual_bytes_max: getrlimit(Resource::As).current.unwrap_or(u64::MAX),
             ..super::usage_from_procfs()
