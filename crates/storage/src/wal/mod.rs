@@ -351,6 +351,7 @@ impl<D: Disk> Wal<D> {
         if self.buffer.capacity() > BUFFER_BYTES_KEPT {
             self.buffer = Pages::default();
         }
+        self.spares.frame_written(payload_bytes);
         // Request a spare segment once the current one is half full: early enough to have it ready in time, and late
         // enough that a mostly idle member never prepares one.
         if current.offset > current.bytes / 2

@@ -16,8 +16,11 @@ use crate::thread::lower_current_thread;
 
 /// Largest number of spare segments kept; further obsolete segments are removed.
 const SPARES_KEPT: usize = 2;
-/// Bytes of zeros to write between syncs. Kept small so that a concurrent log sync is delayed only briefly.
-const FILL_BYTES: usize = 128 << 10;
+/// Bounds of the zeros to write between syncs. Each piece delays a sync of the log. A single writer notices the length of
+/// that delay, and a busy log the number of pieces, so a piece is [`FILL_FRAMES`] times as large as the log's last frame.
+const FILL_BYTES_MIN: usize = 128 << 10;
+const FILL_BYTES_MAX: usize = 1 << 20;
+const FILL_FRAMES: usize = 128;
 
 const SPARE_SUFFIX: &str = ".spare";
 const UNFINISHED_SUFFIX: &str = ".new";
@@ -43,6 +46,8 @@ struct State {
     ready: Vec<Spare>,
     preparing: bool,
     next_number: u64,
+    /// See [`FILL_FRAMES`].
+    frame_bytes: usize,
 }
 
 impl<D: Disk> SparePool<D> {
@@ -75,6 +80,11 @@ impl<D: Disk> SparePool<D> {
         let mut state = self.lock();
         let at = state.ready.iter().position(|spare| spare.bytes >= bytes)?;
         Some(state.ready.swap_remove(at))
+    }
+
+    /// Records the size of the log's last frame.
+    pub fn frame_written(&self, bytes: usize) {
+        self.lock().frame_bytes = bytes;
     }
 
     pub fn is_empty(&self) -> bool {
@@ -150,14 +160,17 @@ impl<D: Disk> SparePool<D> {
     }
 
     fn fill(&self, file: &D::File, bytes: u64) -> std::io::Result<bool> {
-        let zeros = Pages::zeroed(FILL_BYTES.min(usize::try_from(bytes).unwrap_or(FILL_BYTES)));
+        let zeros = Pages::zeroed(FILL_BYTES_MAX.min(usize::try_from(bytes).unwrap_or(FILL_BYTES_MAX)));
         let zeros = zeros.as_slice();
         let mut offset = 0;
         while offset < bytes {
             if self.closed.load(Ordering::Relaxed) {
                 return Ok(false);
             }
-            let count = (bytes - offset).min(zeros.len() as u64);
+            let piece =
+                self.lock().frame_bytes.saturating_mul(FILL_FRAMES).clamp(FILL_BYTES_MIN, FILL_BYTES_MAX);
+            // Direct I/O needs whole pages.
+            let count = (bytes - offset).min(piece.next_power_of_two() as u64);
             file.write_at(&zeros[..usize::try_from(count).expect("at most a buffer")], offset)?;
             file.sync_data()?;
             offset += count;
