@@ -31,6 +31,8 @@ const LEASES_MAX: usize = 64;
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Pause after a rejected password. Servers block logins after a few failed attempts within a minute.
 const REFUSED_PAUSE: Duration = Duration::from_secs(10);
+/// Time after which a new stream connects, unless a keepalive is due earlier. The session of a short lock has ended by then.
+const CONNECT_DELAY: Duration = Duration::from_millis(50);
 /// Minimum pause between iterations of the keepalive loop, however short the TTLs are.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 
@@ -211,7 +213,7 @@ impl Stream {
             number: 0,
             events: mpsc::unbounded_channel(),
             backoff: Backoff::new(Duration::from_millis(50), BACKOFF_MAX),
-            connect_at: BootInstant::now(),
+            connect_at: BootInstant::now() + CONNECT_DELAY,
             avoid: None,
             is_bound,
             hurry_until: BootInstant::now(),

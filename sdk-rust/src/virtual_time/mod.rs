@@ -191,6 +191,16 @@ fn m_4_m_13_a_wait_ends_on_time_and_leaves_nothing() {
 }
 
 #[test]
+fn m_13_a_short_lock_sends_only_its_four_writes() {
+    run(5 * SECOND, async |client| {
+        store::with(|store| store.calls.clear());
+        client.with_lock("m", |_| sleep(SECOND / 100)).await.unwrap();
+        sleep(SECOND).await;
+        assert_eq!(store::with(|store| store.calls.join(" ")), "LeaseGrant Txn Txn LeaseRevoke");
+    });
+}
+
+#[test]
 fn m_11_work_cannot_wait_for_its_own_lock_but_two_futures_of_a_task_take_turns() {
     run(5 * SECOND, async |client| {
         let nested = || client.with_lock("m", |_| client.lock("m"));

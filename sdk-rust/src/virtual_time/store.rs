@@ -44,11 +44,13 @@ pub struct Store {
     pub leases: BTreeMap<i64, (i64, Instant)>,
     pub keys: BTreeMap<Bytes, KeyValue>,
     pub deleted: Vec<KeyValue>,
+    /// The method of each call, in order.
+    pub calls: Vec<String>,
 }
 
 /// Replaces the store of this thread.
 pub fn start() {
-    let (connections, leases, keys, deleted) = Default::default();
+    let (connections, leases, keys, deleted, calls) = Default::default();
     let start = Instant::now();
     STORE.set(Some(Store {
         start,
@@ -59,6 +61,7 @@ pub fn start() {
         leases,
         keys,
         deleted,
+        calls,
     }));
     tokio::spawn(async {
         loop {
@@ -123,6 +126,7 @@ async fn serve(
 ) -> Option<()> {
     let (head, mut body) = request.into_parts();
     let method = head.uri.path().rsplit('/').next()?;
+    with(|store| store.calls.push(method.into()));
     let response = http::Response::builder().header("content-type", "application/grpc").body(()).ok()?;
     let mut output = respond.send_response(response, false).ok()?;
     let (mut input, mut watches) = (BytesMut::new(), Vec::new());
