@@ -1,6 +1,6 @@
 # Rules for the Python SDK. The Makefile at the root includes this file.
 
-.PHONY: python-dev python python-sync python-lint python-test python-wheel python-bench
+.PHONY: python-dev python-optimised python python-sync python-lint python-test python-wheel python-bench
 
 PYTHON_ENV := $(abspath $(TARGET))/python
 IN_PYTHON_ENV := VIRTUAL_ENV=$(PYTHON_ENV) PATH=$(PYTHON_ENV)/bin:$$PATH
@@ -20,6 +20,10 @@ $(PYTHON_ENV)/ready: sdk-python/requirements-dev.txt
 python-dev: $(PYTHON_ENV)/ready
 	$(if $(CLIENTS_READY),@:,$(call maturin,develop --quiet,release))
 
+# The same with the profile of the wheel, for benchmarks.
+python-optimised: $(PYTHON_ENV)/ready
+	$(call maturin,develop --quiet,client)
+
 python: python-lint python-test ## check and test the Python SDK
 
 # Generates folkmoot.sync from the asyncio client.
@@ -38,7 +42,6 @@ python-wheel: $(PYTHON_ENV)/ready ## build the Python package for this machine
 	$(call maturin,build,$(PROFILE)) --out $(LOCAL_PACKAGES)
 
 # Compares the puts per second with aetcd, against a running server: `make python-bench ENDPOINT=host:port`.
-python-bench: $(PYTHON_ENV)/ready
+python-bench: python-optimised
 	$(IN_PYTHON_ENV) pip install --quiet aetcd
-	$(call maturin,develop --quiet,client)
 	cd sdk-python && $(IN_PYTHON_ENV) python bench/puts.py $(ENDPOINT)

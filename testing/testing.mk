@@ -241,7 +241,7 @@ BENCH_OUT ?= docs
 BENCH_BUILD ?= dist
 BUILD_NAME_run := binary of `make run`, which is less optimised than the release binary
 BUILD_NAME_dist = release binary $(if $(filter no,$(PGO)),without,with) profile-guided optimisation
-bench: setup-test tools python-dev ## compare Folkmoot with etcd, ZooKeeper and Redis, and write docs/performance.md
+bench: setup-test tools python-optimised ## compare Folkmoot with etcd, ZooKeeper and Redis, and write docs/performance.md
 	scripts/setup zookeeper
 	CGO_ENABLED=0 go build -C testing/bench/etcd-benchmark -trimpath -o $(BENCH_DIR)/etcd-benchmark \
 		go.etcd.io/etcd/v3/tools/benchmark
