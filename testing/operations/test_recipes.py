@@ -68,6 +68,17 @@ def test_j_5_a_failed_run_is_recorded_and_the_job_continues(site, member):
     until(lambda: failed.items() <= read(member, "every", "report", "--last").items())
 
 
+def test_j_5_a_run_that_ends_on_a_full_store_is_recorded_later_and_not_repeated(site, member):
+    start(member, "every report 100ms --repeat", f"{RECORD}; until [ -e go ]; do sleep 0.05; done")
+    runs(site, 1)
+    alarm = {"memberID": member.call("maintenance/status")["header"]["member_id"], "alarm": "NOSPACE"}
+    member.call("maintenance/alarm", action="ACTIVATE", **alarm)
+    (site.folder / "go").touch()
+    until(lambda: "result of the work was not stored" in (site.folder / "log").read_text())
+    member.call("maintenance/alarm", action="DEACTIVATE", **alarm)
+    assert [attempt for _, attempt, *_ in runs(site, 2)] == ["1", "1"]
+
+
 @pytest.mark.parametrize("how", ["SIGTERM", "SIGKILL", "SIGSTOP"])
 def test_j_4_an_interrupted_command_ends_and_its_tick_is_repeated(site, member, how):
     ttl = 5 if how == "SIGSTOP" else 600
@@ -92,6 +103,7 @@ def test_j_6_invalid_jobs_and_modes_are_rejected(member):
     for words, text in [
         (["every", "j", "0 0 30 2 *"], "0 0 30 2 *"),
         (["every", "j", "0 0 * * *", "--time-zone=Mars/Olympus"], "Mars/Olympus"),
+        (["every", "j", "1d", "--time-zone=Europe/Berlin"], "time zone"),
         (["every", "j"], "SCHEDULE"),
         (["every", "j", "1s", "--last"], "--last"),
         (["lock", "--limit=0", "l"], "--limit"),

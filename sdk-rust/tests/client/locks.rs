@@ -48,6 +48,16 @@ on_each! {
         assert!(guard.unlock().await.unwrap());
     }
 
+    async fn a_double_barrier_refuses_a_name_with_other_data(server) {
+        let client = server.client().await;
+        for (name, key) in [("a", "a/ready"), ("b", "b/waiters/note")] {
+            client.put(key, "data").await.unwrap();
+            let entered = soon("the error", client.enter_barrier(name, 1, Default::default())).await;
+            assert_eq!(entered.unwrap_err().kind(), ErrorKind::Conflict);
+            assert_eq!(client.get(key).await.unwrap().first().unwrap().value, "data");
+        }
+    }
+
     async fn m_5_a_free_lock_costs_one_request(server) {
         let proxy = server.proxy().await;
         let client = support::client(&proxy.endpoint()).await;
