@@ -235,7 +235,7 @@ pub struct StateReport {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
     fn ids(range: std::ops::RangeInclusive<u64>) -> Vec<MemberId> {
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn mismatches_at_different_indexes_do_not_form_a_quorum() {
+    pub(in crate::node) fn mismatches_at_different_indexes_do_not_form_a_quorum() {
         let mut right = at_ten(5);
         right.received(MemberId(2), LogIndex(9), 666);
         // Member 2 has been repaired but has not sent a new hash yet. Now member 3 becomes corrupt.

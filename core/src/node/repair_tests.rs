@@ -206,7 +206,7 @@ fn about_to_repair(cluster: &mut TestCluster, leader: usize, delay: Duration) ->
 }
 
 #[test]
-fn a_repair_requests_no_snapshot_that_the_next_leader_cannot_commit() {
+pub(super) fn a_repair_requests_no_snapshot_that_the_next_leader_cannot_commit() {
     for offset in 0..25 {
         let (mut cluster, leader) = settled();
         let (wrong, third) = about_to_repair(&mut cluster, leader, Duration::from_millis(40 * offset));

@@ -81,11 +81,16 @@ fn a_removal_is_durable_on_the_last_voter_before_the_peer_stops() {
 #[test]
 #[ignore = "puts a bug into the whole process"]
 fn each_test_fails_with_the_bug() {
+    use super::integrity::tests::mismatches_at_different_indexes_do_not_form_a_quorum as mismatches;
+    use super::repair_tests::a_repair_requests_no_snapshot_that_the_next_leader_cannot_commit as request;
     use super::repair_tests::a_self_reported_corrupt_member_is_repaired_by_a_restarted_leader as repair;
     let removal: fn() = a_removal_is_durable_on_the_last_voter_before_the_peer_stops;
     for (bug, test) in [
         ("a_removed_member_stops_before_its_removal_is_durable", removal),
         ("a_corrupt_member_does_not_report", repair),
+        ("an_impossible_snapshot_is_requested", request),
+        ("mismatches_of_different_times_count_together", mismatches),
+        ("a_late_duplicate_is_rejected", a_late_duplicate_of_an_applied_command_is_not_refused),
     ] {
         crate::mutant::choose(Some(bug));
         assert!(std::panic::catch_unwind(test).is_err(), "the bug went unnoticed: {bug}");
@@ -245,6 +250,28 @@ fn a_late_duplicate_of_a_refused_command_is_not_applied() {
     cluster.run();
     cluster.pass(SECOND);
     assert_eq!(cluster.hosts[leader].node().chain_hash().0, before);
+}
+
+#[test]
+fn a_late_duplicate_of_an_applied_command_is_not_refused() {
+    let (mut cluster, leader) = settled();
+    let follower = (leader + 1) % 3;
+    let queued = |cluster: &mut TestCluster, at: usize, input| -> Vec<Message> {
+        cluster.hosts[at].node.as_mut().unwrap().step(cluster.now, input);
+        cluster.drain(at);
+        cluster.hosts[at].outbox.iter().filter_map(|(_, message)| Message::decode(message.clone())).collect()
+    };
+    let slot = Slot(1 << 40);
+    let sent = queued(&mut cluster, follower, Input::Propose { slot, command: put(b"a", b"1".to_vec()) });
+    let message = sent.iter().find(|message| matches!(message, Message::Forward { .. })).unwrap().encode();
+    cluster.pass(SECOND);
+    ok(cluster.reply(follower, slot));
+    // The restart drops the record of accepted commands.
+    cluster.crash(leader);
+    cluster.start(leader);
+    let from = cluster.hosts[follower].id;
+    let sent = queued(&mut cluster, leader, Input::Peer { from, message });
+    assert!(!sent.iter().any(|message| matches!(message, Message::Refused { .. })));
 }
 
 #[test]

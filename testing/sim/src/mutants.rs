@@ -111,8 +111,13 @@ pub fn choose(name: Option<&str>) -> bool {
 
 /// Mutants that almost no seed detects. Tests in the core crate cover them, so the simulator runs them only if they are
 /// named on the command line.
-const LEFT_TO_THE_CORE: [&str; 2] =
-    ["a_removed_member_stops_before_its_removal_is_durable", "a_corrupt_member_does_not_report"];
+const LEFT_TO_THE_CORE: [&str; 5] = [
+    "an_impossible_snapshot_is_requested",
+    "mismatches_of_different_times_count_together",
+    "a_late_duplicate_is_rejected",
+    "a_removed_member_stops_before_its_removal_is_durable",
+    "a_corrupt_member_does_not_report",
+];
 
 /// Mutants that are detectable only while authentication is enabled.
 const ABOUT_USERS: [&str; 3] = [
