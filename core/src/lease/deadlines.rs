@@ -235,11 +235,11 @@ impl Deadlines {
         RenewOutcome::Renewed { ttl, clear_checkpoint: lease.remaining_ttl > 0 }
     }
 
-    /// Returns whether the lease exists, and this leader has neither granted nor renewed it after `since`.
-    pub fn is_silent_since(&self, leases: &Leases, id: LeaseId, since: Instant64) -> bool {
+    /// Returns whether this leader has granted or renewed the lease after `since`.
+    pub fn is_renewed_after(&self, leases: &Leases, id: LeaseId, since: Instant64) -> bool {
         let (Some(primary), Some(lease)) = (&self.primary, leases.get(id)) else { return false };
         let ttl = seconds(lease.granted_ttl.max(primary.min_ttl));
-        primary.expires(id, lease) <= since.max(primary.promoted).after(ttl)
+        primary.expires(id, lease) > since.max(primary.promoted).after(ttl)
     }
 
     /// Returns the seconds until the lease expires, rounded towards zero as in etcd; 0 or negative if it has expired

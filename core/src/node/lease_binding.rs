@@ -6,25 +6,27 @@
 //! The end is an ordinary revocation in the name of the client's user. Its permission is therefore checked at its position
 //! in the log, after all earlier puts and changes of roles.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::Node;
 use super::message::Message;
+use super::{Node, Output};
 use crate::auth::{Call, Caller};
 use crate::codec;
+use crate::command::{Entry, Kind};
 use crate::limits::{BOUND_LEASE_GRACE, DISCONNECTS_MAX, DISCONNECTS_WITHIN};
 use crate::raft::Role;
 use crate::types::{Instant64, LeaseId, LogIndex, Term};
 
 /// Time for which a member repeats a report to each new leader. The SDK renews often for longer than this.
 const REPORT_VALID_FOR: Duration = Duration::from_secs(5);
-/// Allowance for the drift between the clocks of the leader and of the reporting member.
-const DRIFT_MAX: Duration = Duration::from_millis(100);
+/// Allowance for the drift between the clocks of the leader and of the reporting member: one part in this many.
+const DRIFT_DIVISOR: u32 = 1000;
 
 /// Closed connection of a client of this member.
 struct Report {
     closed: Instant64,
+    applied: LogIndex,
     caller: Caller,
     /// See [`super::Input::ClientDisconnected`].
     leases: Vec<(LeaseId, Duration)>,
@@ -36,6 +38,8 @@ struct Grace {
     elapsed: Duration,
     /// Any later renewal came through another connection.
     silent_since: Instant64,
+    /// A grant after this index is another lease with the same id.
+    applied: LogIndex,
     caller: Caller,
 }
 
@@ -47,6 +51,8 @@ pub struct Disconnects {
     /// Times at which this leader received the latest reports.
     arrivals: VecDeque<Instant64>,
     graces: BTreeMap<LeaseId, Grace>,
+    /// Leases whose reports must be withdrawn, because the next leader would start their graces again.
+    cancelled: Vec<LeaseId>,
     /// Leases whose grace is over, each with the index at which its revocation is applied or denied.
     revocations: BTreeMap<LeaseId, LogIndex>,
 }
@@ -54,7 +60,15 @@ pub struct Disconnects {
 impl Disconnects {
     /// Cancels the grace of a lease, because a keepalive has arrived.
     pub fn keepalive_arrived(&mut self, id: LeaseId) {
-        self.graces.remove(&id);
+        self.cancelled.extend(self.graces.remove(&id).map(|_| id));
+    }
+
+    /// Removes leases from the reports that the leader of `term` has received.
+    pub fn withdraw(&mut self, term: Term, leases: Vec<LeaseId>) {
+        let leases = BTreeSet::from_iter(leases);
+        for report in self.reports.iter_mut().filter(|report| report.sent_in == Some(term)) {
+            report.leases.retain(|(id, _)| !leases.contains(id));
+        }
     }
 
     /// Returns whether a revocation of the lease is in the log and not applied. No keepalive may succeed meanwhile.
@@ -88,7 +102,8 @@ impl Node {
                 && self.machine.permits(caller, &Call::LeaseRevoke(id.get())).is_ok()
         });
         if !leases.is_empty() && !self.corruption.detected {
-            let report = Report { closed: self.now, caller: caller.clone(), leases, sent_in: None };
+            let applied = self.machine.applied().index;
+            let report = Report { closed: self.now, applied, caller: caller.clone(), leases, sent_in: None };
             push_bounded(&mut self.lessor.disconnects.reports, report);
         }
     }
@@ -104,12 +119,12 @@ impl Node {
         });
         for report in reports.iter_mut().filter(|report| report.sent_in != Some(term)) {
             report.sent_in = Some(term);
-            let (age, caller) = (now.since(report.closed), report.caller.clone());
+            let (age, applied, caller) = (now.since(report.closed), report.applied, report.caller.clone());
             let leases = report.leases.iter().map(|(id, silence)| (*id, *silence + age)).collect();
             if leader == self.config.member_id {
-                self.disconnect_reported(term, caller, leases);
+                self.disconnect_reported(term, applied, caller, leases);
             } else {
-                self.notices.push((leader, Message::Disconnected { term, caller, leases }.encode()));
+                self.notices.push((leader, Message::Disconnected { term, applied, caller, leases }.encode()));
             }
         }
         self.lessor.disconnects.reports = reports;
@@ -119,25 +134,54 @@ impl Node {
     pub(super) fn disconnect_reported(
         &mut self,
         term: Term,
+        applied: LogIndex,
         caller: Caller,
         leases: Vec<(LeaseId, Duration)>,
     ) {
         if self.raft.role() != Role::Leader || self.raft.term() != term {
             return;
         }
-        let Disconnects { arrivals, graces, .. } = &mut self.lessor.disconnects;
+        let Disconnects { arrivals, graces, cancelled, .. } = &mut self.lessor.disconnects;
         push_bounded(arrivals, self.now);
         if arrivals.len() > DISCONNECTS_MAX && self.now.since(arrivals[0]) < DISCONNECTS_WITHIN {
-            return graces.clear();
+            return cancelled
+                .extend(std::mem::take(graces).into_keys().chain(leases.iter().map(|(id, _)| *id)));
         }
         for (id, silence) in leases {
             let nanos = u64::try_from(silence.as_nanos()).unwrap_or(u64::MAX);
-            let silent_since = Instant64(self.now.0.saturating_sub(nanos)).after(DRIFT_MAX);
+            let silent_since = Instant64(self.now.0.saturating_sub(nanos)).after(silence / DRIFT_DIVISOR);
             // The report of an earlier connection may arrive last.
-            if graces.get(&id).is_none_or(|other| other.silent_since <= silent_since) {
-                graces.insert(id, Grace { elapsed: Duration::ZERO, silent_since, caller: caller.clone() });
+            if graces.get(&id).is_some_and(|other| other.silent_since > silent_since) {
+                continue;
+            }
+            if self.lessor.deadlines.is_renewed_after(self.machine.leases(), id, silent_since) {
+                cancelled.push(id);
+            } else {
+                graces.insert(
+                    id,
+                    Grace { elapsed: Duration::ZERO, silent_since, applied, caller: caller.clone() },
+                );
             }
         }
+    }
+
+    /// Reports the cancelled graces to all members.
+    pub(super) fn withdraw_reports(&mut self, out: &mut Vec<Output>) {
+        let (term, leases) = (self.raft.term(), std::mem::take(&mut self.lessor.disconnects.cancelled));
+        if !leases.is_empty() {
+            self.lessor.disconnects.withdraw(term, leases.clone());
+            let message = Message::Withdraw { term, leases }.encode();
+            let others = self.machine.members().iter().filter(|member| member.id != self.config.member_id);
+            out.extend(others.map(|member| Output::Send { to: member.id, message: message.clone() }));
+        }
+    }
+
+    /// Returns the ids in the grants that are in the log and not applied, or `None` if they are unknown.
+    fn pending_grants(&self) -> Option<BTreeSet<i64>> {
+        let payloads = self.raft.payloads_after(self.machine.applied().index)?;
+        let commands = payloads.into_iter().flat_map(Entry::decode).flat_map(|entry| entry.commands);
+        let grants = commands.filter(|(_, command)| command.kind == Kind::LeaseGrant);
+        Some(grants.flat_map(|(_, grant)| codec::lease::decode_grant(grant.body)).map(|(id, _)| id).collect())
     }
 
     /// Advances the graces, and revokes the leases whose grace is over. Called once per tick.
@@ -152,11 +196,21 @@ impl Node {
         if !self.may_expire() || self.lessor.stalled {
             return;
         }
-        for (id, mut grace) in std::mem::take(&mut self.lessor.disconnects.graces) {
-            if grace.elapsed < BOUND_LEASE_GRACE {
-                grace.elapsed += self.config.tick;
-                self.lessor.disconnects.graces.insert(id, grace);
-            } else if self.lessor.deadlines.is_silent_since(self.machine.leases(), id, grace.silent_since)
+        let graces = &mut self.lessor.disconnects.graces;
+        let over: BTreeMap<_, _>;
+        (over, *graces) =
+            std::mem::take(graces).into_iter().partition(|(_, grace)| grace.elapsed >= BOUND_LEASE_GRACE);
+        graces.values_mut().for_each(|grace| grace.elapsed += self.config.tick);
+        if over.is_empty() {
+            return;
+        }
+        // A revocation names only the id, so it would also end a new lease that is ahead of it in the log.
+        let Some(pending) = self.pending_grants() else { return };
+        for (id, grace) in over {
+            let leases = self.machine.leases();
+            if leases.get(id).is_some_and(|lease| lease.grant_index <= grace.applied)
+                && !pending.contains(&id.get())
+                && !self.lessor.deadlines.is_renewed_after(leases, id, grace.silent_since)
                 && let Ok(revoke) = self.in_agreed_format(codec::lease::revoke(id.get()).by(grace.caller))
                 && self.append(vec![self.proposals.own_entry(&revoke)])
             {
@@ -241,6 +295,46 @@ mod tests {
         cluster.elect();
         assert_eq!(ended_after(&mut cluster, 800), 0);
         assert_eq!(ended_after(&mut cluster, 700), 1);
+    }
+
+    #[test]
+    fn s_13_a_keepalive_or_a_new_grant_voids_the_report_also_for_the_next_leader() {
+        for (millis, case) in
+            [5, 50, 400].into_iter().flat_map(|millis| (0..12).map(move |case| (millis, case)))
+        {
+            let (mut cluster, members @ [leader, ..]) = with_leases();
+            let (closed_at, grants, elects) = (members[case / 4], case & 1 != 0, case & 2 != 0);
+            renew(&mut cluster, closed_at, 1);
+            let leases = vec![(LeaseId::from_wire(1).unwrap(), Duration::ZERO)];
+            cluster.submit(closed_at, |_| Input::ClientDisconnected { leases, caller: Caller::Anonymous });
+            cluster.pass(Duration::from_millis(millis));
+            if grants {
+                cluster.command(leader, codec::lease::revoke(1));
+                cluster.command(leader, codec::lease::grant(1, 600));
+            } else {
+                renew(&mut cluster, members[1], 1);
+            }
+            cluster.pass(SECOND / 5);
+            if elects {
+                let target = cluster.hosts[members[1]].id;
+                cluster.submit(leader, |slot| Input::TransferLeader { slot, target });
+            }
+            assert_eq!(ended_after(&mut cluster, 6000), 0, "millis={millis} case={case}");
+        }
+    }
+
+    #[test]
+    fn s_13_a_new_grant_in_flight_is_not_revoked() {
+        let (mut cluster, [leader, ..]) = with_leases();
+        (1..=2).for_each(|id| disconnect(&mut cluster, leader, id));
+        assert_eq!(ended_after(&mut cluster, 900), 0);
+        cluster.stuck = cluster.hosts.iter().map(|host| host.id).collect();
+        cluster.command(leader, codec::lease::revoke(1));
+        cluster.command(leader, codec::lease::grant(1, 600));
+        cluster.pass(SECOND / 2);
+        cluster.stuck.clear();
+        (0..3).for_each(|at| cluster.sync(at));
+        assert_eq!(ended_after(&mut cluster, 3000), 1);
     }
 
     #[test]

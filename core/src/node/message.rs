@@ -16,7 +16,9 @@
 //! 11 contacts        0 u64 le | (member u64 le | milliseconds uv)…
 //! 11 entry format    newest u64 le
 //! 12 (retired)
-//! 13 disconnected    term u64 le | auth revision uv | user length uv | user | (lease i64 le | milliseconds uv)…
+//! 13 disconnected    term u64 le | applied uv | auth revision uv | user length uv | user
+//!                    | (lease i64 le | milliseconds uv)…
+//! 14 withdraw        term u64 le | lease i64 le…
 //! ```
 //!
 //! The entry format report has the same kind number as the contacts message, so that older builds decode it as an empty
@@ -88,10 +90,19 @@ pub enum Message {
     Disconnected {
         /// Term in which the receiver must lead.
         term: Term,
+        /// Applied index of the sender at the close. A later grant is another lease.
+        applied: LogIndex,
         /// The client. Any caller but a user arrives as anonymous.
         caller: Caller,
         /// Each lease, with the time since its last acknowledged keepalive on the closed connection.
         leases: Vec<(LeaseId, Duration)>,
+    },
+    /// Keeps the receiver from repeating a [`Self::Disconnected`] to the next leader.
+    Withdraw {
+        /// Term in which the sender has received the report.
+        term: Term,
+        /// Leases whose grace was cancelled.
+        leases: Vec<LeaseId>,
     },
     /// Hash of the sender's state at one log index.
     Hash {
@@ -207,9 +218,10 @@ impl Message {
                     buf.put_u64_le(reply.applied.0);
                 }
             }
-            Self::Disconnected { term, caller, leases } => {
+            Self::Disconnected { term, applied, caller, leases } => {
                 buf.put_u8(13);
                 buf.put_u64_le(term.0);
+                put_uv(&mut buf, applied.0);
                 let (revision, name) = match caller {
                     Caller::User(user) => (user.revision, user.name.as_bytes()),
                     Caller::Anonymous | Caller::Member => (0, &[][..]),
@@ -220,6 +232,11 @@ impl Message {
                     buf.put_i64_le(id.get());
                     put_millis(&mut buf, *silence);
                 }
+            }
+            Self::Withdraw { term, leases } => {
+                buf.put_u8(14);
+                buf.put_u64_le(term.0);
+                leases.iter().for_each(|id| buf.put_i64_le(id.get()));
             }
             Self::Hash { index, hash } => {
                 buf.put_u8(7);
@@ -333,6 +350,7 @@ impl Message {
                 Self::Contacts { ages }
             }
             13 => {
+                let applied = LogIndex(get_uv(&mut bytes)?);
                 let caller = match (get_uv(&mut bytes)?, get_bytes(&mut bytes)?) {
                     (0, _) => Caller::Anonymous,
                     (revision, name) => {
@@ -343,7 +361,11 @@ impl Message {
                     let id = LeaseId::from_wire(bytes.try_get_i64_le().ok()?)?;
                     Some((id, Duration::from_millis(get_uv(bytes)?)))
                 })?;
-                Self::Disconnected { term: Term(first), caller, leases }
+                Self::Disconnected { term: Term(first), applied, caller, leases }
+            }
+            14 => {
+                let leases = read_all(&mut bytes, |bytes| LeaseId::from_wire(bytes.try_get_i64_le().ok()?))?;
+                Self::Withdraw { term: Term(first), leases }
             }
             _ => return None,
         })
@@ -423,10 +445,13 @@ mod tests {
             (any::<u64>(), prop::collection::vec((lease(), time()), 0..5)).prop_map(|(term, leases)| {
                 Message::Disconnected {
                     term: Term(term),
+                    applied: LogIndex(300),
                     caller: Caller::User(Identity { name: "ann".into(), revision: 7 }),
                     leases,
                 }
             }),
+            prop::collection::vec(lease(), 0..5)
+                .prop_map(|leases| Message::Withdraw { term: Term(7), leases }),
             (1..=u64::MAX).prop_map(|newest| Message::EntryFormat { newest }),
         ]
     }

@@ -376,6 +376,7 @@ impl Node {
         self.propose_waiting(out);
         self.change_membership(out);
         self.forward_lease_requests(out);
+        self.withdraw_reports(out);
         let now = self.now;
         self.reads.start(now, |round| self.raft.read_index(round));
         self.raft.drain(&mut self.ready)?;

@@ -1,5 +1,6 @@
 //! Role, term and log position of this member, and transfer of leadership.
 
+use bytes::Bytes;
 use raft::StateRole;
 
 use super::driver::RaftDriver;
@@ -50,6 +51,13 @@ impl RaftDriver {
     /// Returns the last index of the log.
     pub fn last_index(&self) -> LogIndex {
         LogIndex(self.raw.raft.raft_log.last_index())
+    }
+
+    /// Returns the payloads of all entries after `index`, or `None` if some have left the memory.
+    pub fn payloads_after(&self, index: LogIndex) -> Option<Vec<Bytes>> {
+        let entries =
+            self.raw.raft.raft_log.entries(index.0 + 1, None, raft::GetEntriesContext::empty(false));
+        Some(entries.ok()?.into_iter().map(|entry| entry.data).collect())
     }
 
     /// Returns the size of the log entries in memory, in bytes.
