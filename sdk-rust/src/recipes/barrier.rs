@@ -10,10 +10,10 @@ use super::fence::FencingToken;
 use super::group::disagreement;
 use super::keys::{check_name, key_of, prefix};
 use super::retry::{commit_with_retry, through_outages};
-use super::waiter::{Waiter, blocked_by};
+use super::waiter::Waiter;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Compare, Delete, Is, KeyValue, Keys, Put, Txn};
+use crate::kv::{Compare, Delete, Get, Is, KeyValue, Keys, Put, Txn};
 use crate::runtime;
 use crate::session::Session;
 use crate::view::PrefixView;
@@ -32,11 +32,18 @@ impl Client {
 
     /// Opens the barrier. Returns false if it was open already.
     ///
+    /// # Errors
+    /// [`Conflict`](ErrorKind::Conflict) if the key has a value or a lease. It is then no barrier, and is kept.
+    ///
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied.
     pub async fn release_barrier(&self, name: &str) -> Result<bool> {
         check_name(name)?;
-        Ok(self.delete(Delete::new(name)).await?.deleted > 0)
+        let response = self.commit(delete_marker(name).or_else(Get::new(name).keys_only())).await?;
+        match response.get(0).and_then(|found| found.first()) {
+            Some(kv) => Err(foreign_key(kv)),
+            None => Ok(response.succeeded),
+        }
     }
 
     /// Waits until the barrier is open, also through outages. Fails with
@@ -60,6 +67,7 @@ impl Client {
     ///
     /// # Errors
     /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) if the barrier is full, or others state another `count`;
+    /// [`Conflict`](ErrorKind::Conflict) if its keys hold other data;
     /// [`NotHeld`](ErrorKind::NotHeld) or [`SessionLost`](ErrorKind::SessionLost) after a loss, which drops `work`.
     ///
     /// # Cancel safety
@@ -113,6 +121,19 @@ impl Client {
     }
 }
 
+/// Deletes `key` only if a barrier can have written it: without a value and without a lease.
+fn delete_marker(key: &str) -> Txn {
+    Txn::new()
+        .when(Compare::value(key, Is::Equal, ""))
+        .when(Compare::lease(key, Is::Equal, 0))
+        .and_then(Delete::new(key))
+}
+
+fn foreign_key(kv: &KeyValue) -> Error {
+    let text = "key does not belong to a barrier, delete it or choose another name";
+    Error::new(ErrorKind::Conflict, format!("{text} key={:?}", kv.key_text()))
+}
+
 /// Ends the session of a participant, and deletes `<name>/ready` after the last one. It also runs when it is dropped.
 ///
 /// That key has no lease, because it must separate the rounds for as long as any participant remains.
@@ -134,8 +155,8 @@ impl Cleanup {
             let (client, lease) = (session.client().clone(), session.lease());
             session.detach();
             client.lease_revoke(lease).await?;
-            let is_empty = Txn::new().when(Compare::absent(Keys::prefix(format!("{name}/waiters/"))));
-            client.commit_idempotent(is_empty.and_then(Delete::new(format!("{name}/ready")))).await.map(drop)
+            let is_empty = Compare::absent(Keys::prefix(format!("{name}/waiters/")));
+            client.commit_idempotent(delete_marker(&format!("{name}/ready")).when(is_empty)).await.map(drop)
         }))
     }
 }
@@ -152,10 +173,6 @@ async fn enter(session: &Session, name: &str, count: u32) -> Result<(Waiter, i64
     let key = key_of(&folder, session.lease());
     // The view starts before the put, so that it passes through every state after it.
     let mut view = through_outages(|| PrefixView::open(session.client(), prefix(name))).await?;
-    let is_foreign = |kv: &&KeyValue| kv.lease == 0 && (kv.key != ready || !kv.value.is_empty());
-    if let Some(kv) = view.below(prefix(&folder)).chain(view.get(ready.as_bytes())).find(is_foreign) {
-        return Err(blocked_by(&kv.key));
-    }
     let put =
         Txn::new().when(Compare::absent(key.clone())).and_then(Put::new(&key, &value).lease(session.lease()));
     commit_with_retry(session, &put).await?;
@@ -165,6 +182,11 @@ async fn enter(session: &Session, name: &str, count: u32) -> Result<(Waiter, i64
             None => view.next().await?,
         };
     };
+    // The check follows the put, because `ready` is overwritten below only if it has not changed since then.
+    let foreign_ready = view.get(ready.as_bytes()).filter(|kv| kv.lease != 0 || !kv.value.is_empty());
+    if let Some(kv) = foreign_ready.or_else(|| view.below(prefix(&folder)).find(|kv| kv.lease == 0)) {
+        return Err(foreign_key(kv));
+    }
     let opened = |view: &PrefixView| view.get(ready.as_bytes()).map_or(0, |kv| kv.mod_revision);
     if opened(&view) < own.created {
         // Go's participants state no count.

@@ -294,7 +294,7 @@ impl Waiter {
     }
 }
 
-pub(super) fn blocked_by(key: &Bytes) -> Error {
+fn blocked_by(key: &Bytes) -> Error {
     let text = "a key without a lease blocks the queue, delete it or choose another name";
     Error::new(ErrorKind::Conflict, format!("{text} key={:?}", String::from_utf8_lossy(key)))
 }

@@ -48,14 +48,26 @@ on_each! {
         assert!(guard.unlock().await.unwrap());
     }
 
-    async fn a_double_barrier_refuses_a_name_with_other_data(server) {
+    async fn b_4_barriers_keep_other_data(server) {
         let client = server.client().await;
-        for (name, key) in [("a", "a/ready"), ("b", "b/waiters/note")] {
-            client.put(key, "data").await.unwrap();
-            let entered = soon("the error", client.enter_barrier(name, 1, Default::default())).await;
-            assert_eq!(entered.unwrap_err().kind(), ErrorKind::Conflict);
-            assert_eq!(client.get(key).await.unwrap().first().unwrap().value, "data");
+        let session = session(&client).await;
+        let lease = session.lease();
+        let cases = [("ready", "data", 0), ("ready", "data", lease), ("ready", "", lease), ("waiters/note", "data", 0)];
+        for (suffix, value, lease) in cases {
+            let key = format!("b/{suffix}");
+            client.put_with(Put::new(&key, value).lease(lease)).await.unwrap();
+            let before = client.get(Get::prefix("b/")).await.unwrap().kvs;
+            for count in [1, 2] {
+                let entered = soon("the error", client.enter_barrier("b", count, Default::default())).await;
+                assert_eq!(entered.unwrap_err().kind(), ErrorKind::Conflict);
+            }
+            assert_eq!(client.release_barrier(&key).await.unwrap_err().kind(), ErrorKind::Conflict);
+            assert_eq!(client.get(Get::prefix("b/")).await.unwrap().kvs, before);
+            client.delete(key).await.unwrap();
         }
+        let write = client.double_barrier("b", 1, |_| client.put("b/ready", "written during the work"));
+        soon("the round", write).await.unwrap().unwrap();
+        assert_eq!(client.get("b/ready").await.unwrap().count, 1);
     }
 
     async fn m_5_a_free_lock_costs_one_request(server) {
