@@ -329,9 +329,10 @@ impl Stream {
                 // Sending fails only if the connection has ended, and the reader task reports that separately.
                 let _ = connection.orders.send(pb::LeaseKeepAliveRequest { id: *lease });
             }
-            let overdue = entry
-                .waiting_since
-                .is_some_and(|waiting_since| now.since(waiting_since) >= response_timeout(&entry.deadline));
+            // A member that does not respond must not use up the grace of a bound lease.
+            let timeout = response_timeout(&entry.deadline).min(interval_max);
+            let overdue =
+                entry.waiting_since.is_some_and(|waiting_since| now.since(waiting_since) >= timeout);
             if overdue && !entry.repeated {
                 entry.repeated = true;
                 let once = once(self.connections.clone(), entry.deadline.clone(), connection.index);

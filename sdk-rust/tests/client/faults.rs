@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::support::{self, HANG_TIMEOUT, Server, eventually, soon};
-use folkmoot_client::{Client, ErrorKind, EventKind, Get, Keys, LostReason, Put, Session, SessionState};
+use folkmoot_client::{
+    BindLeases, Client, ErrorKind, EventKind, Get, Keys, LostReason, Put, Session, SessionState,
+};
 use folkmoot_harness::{Faults, Proxy};
 use futures_util::StreamExt as _;
 use rustix::process::Signal;
@@ -274,6 +276,25 @@ on_each! {
         assert_eq!(direct.leader("e").await.unwrap().unwrap().value, "y");
         direct.delete(lead.key().clone()).await.unwrap();
         assert_eq!(lead.proclaim("z").await.unwrap_err().kind(), ErrorKind::NotLeader);
+    }
+
+    async fn s_13_a_bound_lease_does_not_wait_for_a_silent_member_after_a_break(server) {
+        let mut proxies = [server.proxy().await, server.proxy().await];
+        let builder = Client::builder().endpoints(proxies.iter().map(Proxy::endpoint));
+        let client = builder.bind_leases(BindLeases::All).connect().await.unwrap();
+        eventually("a connection to each", async || {
+            client.get("k").await.unwrap();
+            proxies.iter().all(|proxy| proxy.connection_count() == 1).then_some(())
+        })
+        .await;
+        // Every timeout that follows from this TTL outlasts the test.
+        let _session = client.session().ttl(Duration::from_secs(36_000)).open().await.unwrap();
+        proxies.sort_by_key(Proxy::connection_count);
+        let [other, bound] = &proxies;
+        other.set(Faults::BLACK_HOLE);
+        let before = bound.requests();
+        bound.drop_connections();
+        eventually("a keepalive", async || (bound.requests() > before).then_some(())).await;
     }
 
     async fn s_2b_w_7_keepalives_and_watches_fail_over_from_an_unresponsive_connection(server) {
