@@ -21,6 +21,7 @@
 //! paused and replaced could revoke leases (etcd issue 15247).
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use crate::mutant::mutant;
@@ -100,6 +101,8 @@ struct Sweep {
 struct Deadline {
     expires: Instant64,
     location: Location,
+    /// Id of the newest renewal in this term.
+    renewal: Option<NonZeroU64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -138,14 +141,14 @@ impl Primary {
     /// after a renewal it moves when its old slot elapses.
     fn set(&mut self, id: LeaseId, expires: Instant64) {
         let location = match self.by_id.get(&id) {
-            Some(Deadline { expires: before, location: location @ Location::Slot(_) })
+            Some(Deadline { expires: before, location: location @ Location::Slot(_), .. })
                 if *before <= expires =>
             {
                 *location
             }
             _ => Location::Slot(self.wheel.insert(id, expires)),
         };
-        self.by_id.insert(id, Deadline { expires, location });
+        self.by_id.insert(id, Deadline { expires, location, renewal: None });
     }
 
     fn fill(&mut self, leases: &Leases) {
@@ -235,11 +238,17 @@ impl Deadlines {
         RenewOutcome::Renewed { ttl, clear_checkpoint: lease.remaining_ttl > 0 }
     }
 
-    /// Returns whether this leader has granted or renewed the lease after `since`.
-    pub fn is_renewed_after(&self, leases: &Leases, id: LeaseId, since: Instant64) -> bool {
-        let (Some(primary), Some(lease)) = (&self.primary, leases.get(id)) else { return false };
-        let ttl = seconds(lease.granted_ttl.max(primary.min_ttl));
-        primary.expires(id, lease) > since.max(primary.promoted).after(ttl)
+    /// Records the id of the renewal that [`Self::renew`] has just made.
+    pub fn identify_renewal(&mut self, id: LeaseId, renewal: NonZeroU64) {
+        if let Some(deadline) = self.primary.as_mut().and_then(|primary| primary.by_id.get_mut(&id)) {
+            deadline.renewal = Some(renewal);
+        }
+    }
+
+    /// Returns whether the newest renewal of the lease in this term is another one than `renewal`.
+    pub fn is_renewed_after(&self, id: LeaseId, renewal: NonZeroU64) -> bool {
+        let newest = self.primary.as_ref().and_then(|primary| primary.by_id.get(&id)?.renewal);
+        newest.is_some_and(|newest| newest != renewal)
     }
 
     /// Returns the seconds until the lease expires, rounded towards zero as in etcd; 0 or negative if it has expired

@@ -215,7 +215,7 @@ fn s_14_a_disconnect_ends_only_leases_that_the_caller_may_revoke() {
     // Reports of an empty lease do not count as many disconnects.
     result(&mut cluster, 0, codec::lease::grant(4, 60).by(ann.clone())).unwrap();
     for id in [1, 2, 3].into_iter().chain([4; 9]) {
-        let leases = vec![(LeaseId::from_wire(id).unwrap(), SECOND / 10)];
+        let leases = vec![cluster.renew(0, id)];
         cluster.submit(0, |_| Input::ClientDisconnected { leases, caller: ann.clone() });
     }
     result(&mut cluster, 0, put("late", 3).by(root)).unwrap();
@@ -233,7 +233,8 @@ fn s_14_an_early_end_respects_all_that_was_acknowledged_before_it() {
         let (root, ann) = (by(&cluster, 0, "root"), by(&cluster, 0, "ann"));
         result(&mut cluster, 0, codec::lease::grant(1, 60).by(ann.clone())).unwrap();
         result(&mut cluster, 0, put("a", 1).by(ann.clone())).unwrap();
-        cluster.submit(0, |_| Input::ClientDisconnected { leases: vec![(id, SECOND / 10)], caller: ann });
+        let leases = vec![cluster.renew(0, 1)];
+        cluster.submit(0, |_| Input::ClientDisconnected { leases, caller: ann });
         cluster.pass(tenths * SECOND / 10);
         let is_ahead = cluster.get(0, "a").is_some();
         assert!(is_ahead || tenths > 10);

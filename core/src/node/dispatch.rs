@@ -31,8 +31,8 @@ impl Node {
             Some(Message::LeaseReplies { generation, replies }) => {
                 self.lease_replies_arrived(from, generation, replies)
             }
-            Some(Message::Disconnected { term, applied, caller, leases }) => {
-                self.disconnect_reported(term, applied, caller, leases);
+            Some(Message::Disconnected { term, caller, leases }) => {
+                self.disconnect_reported(term, caller, leases);
             }
             Some(Message::Withdraw { term, leases }) => self.lessor.disconnects.withdraw(term, leases),
             Some(Message::Hash { index, hash }) => self.integrity.received(from, index, hash),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Reply, Status};
+use super::{Renewal, Reply, Status};
 use crate::apply::meta::Applied;
 use crate::auth::{Caller, Identity};
 use crate::command::Command;
@@ -50,8 +50,8 @@ pub enum Input {
     },
     /// A client has closed a connection with bound leases without a goodbye, so it has probably died.
     ClientDisconnected {
-        /// Each lease, with the time since its last acknowledged keepalive on that connection.
-        leases: Vec<(LeaseId, Duration)>,
+        /// Each lease, with its last acknowledged keepalive on that connection.
+        leases: Vec<(LeaseId, Renewal)>,
         /// Caller, which must be permitted to revoke a lease. Other leases are ignored.
         caller: Caller,
     },

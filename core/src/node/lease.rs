@@ -133,6 +133,7 @@ impl Node {
         }
         match self.lessor.deadlines.renew(self.now, self.machine.leases(), id) {
             RenewOutcome::Renewed { ttl, clear_checkpoint } => {
+                self.lessor.deadlines.identify_renewal(id, self.renewal_for(requester).id);
                 if !clear_checkpoint {
                     return self.reply_to(requester, ttl, ttl);
                 }
@@ -241,7 +242,9 @@ impl Node {
         }
         let revision = self.machine.store().revision();
         let reply = match operation {
-            LeaseOperation::Renew => Reply::LeaseRenewed { ttl, revision },
+            LeaseOperation::Renew => {
+                Reply::LeaseRenewed { ttl, revision, renewal: self.renewal_for(Requester::Local(request)) }
+            }
             LeaseOperation::TimeToLive { keys } => {
                 let lease = self.machine.leases().get(id).filter(|_| keys);
                 let keys = lease.map(|lease| lease.keys().clone()).unwrap_or_default();

@@ -7,8 +7,11 @@
 //! in the log, after all earlier puts and changes of roles.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::time::Duration;
 
+use super::lease_requests::Requester;
 use super::message::Message;
 use super::{Node, Output};
 use crate::auth::{Call, Caller};
@@ -20,16 +23,26 @@ use crate::types::{Instant64, LeaseId, LogIndex, Term};
 
 /// Time for which a member repeats a report to each new leader. The SDK renews often for longer than this.
 const REPORT_VALID_FOR: Duration = Duration::from_secs(5);
-/// Allowance for the drift between the clocks of the leader and of the reporting member: one part in this many.
-const DRIFT_DIVISOR: u32 = 1000;
+/// Delay of a tick from which this process counts as paused.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+/// Time in which a member that was paused reads what has waited in its sockets.
+const CATCH_UP: Duration = Duration::from_secs(1);
+
+/// Identifies an acknowledged keepalive without clocks, whose comparison would depend on the delays between members.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Renewal {
+    /// Hash of the client's member, its generation and its request number. The leader knows these too.
+    pub(super) id: NonZeroU64,
+    /// A grant after this index is another lease with the same id.
+    pub(super) applied: LogIndex,
+}
 
 /// Closed connection of a client of this member.
 struct Report {
     closed: Instant64,
-    applied: LogIndex,
     caller: Caller,
     /// See [`super::Input::ClientDisconnected`].
-    leases: Vec<(LeaseId, Duration)>,
+    leases: Vec<(LeaseId, Renewal)>,
     sent_in: Option<Term>,
 }
 
@@ -37,9 +50,7 @@ struct Grace {
     /// Counted in ticks, because keepalives wait unread while this process is paused.
     elapsed: Duration,
     /// Any later renewal came through another connection.
-    silent_since: Instant64,
-    /// A grant after this index is another lease with the same id.
-    applied: LogIndex,
+    renewal: Renewal,
     caller: Caller,
 }
 
@@ -48,6 +59,8 @@ struct Grace {
 pub struct Disconnects {
     /// If full, the oldest is dropped: the rest already exceeds [`DISCONNECTS_MAX`].
     reports: VecDeque<Report>,
+    /// The last pause of this process. A close that is read in this time may be as old as its start.
+    pause: Range<Instant64>,
     /// Times at which this leader received the latest reports.
     arrivals: VecDeque<Instant64>,
     graces: BTreeMap<LeaseId, Grace>,
@@ -58,6 +71,17 @@ pub struct Disconnects {
 }
 
 impl Disconnects {
+    /// Dates back the closes that a pause may have delayed. Their clients may no longer renew often.
+    pub fn ticked(&mut self, due: Instant64, now: Instant64) {
+        if now.since(due) > PAUSE_MIN {
+            let start = if self.pause.contains(&due) { self.pause.start } else { due };
+            self.pause = start..now.after(CATCH_UP);
+        }
+        for report in self.reports.iter_mut().filter(|report| self.pause.contains(&report.closed)) {
+            report.closed = self.pause.start;
+        }
+    }
+
     /// Cancels the grace of a lease, because a keepalive has arrived.
     pub fn keepalive_arrived(&mut self, id: LeaseId) {
         self.cancelled.extend(self.graces.remove(&id).map(|_| id));
@@ -93,8 +117,18 @@ fn push_bounded<T>(queue: &mut VecDeque<T>, item: T) {
 }
 
 impl Node {
+    /// Returns the identity of a keepalive that is answered now.
+    pub(super) fn renewal_for(&self, requester: Requester) -> Renewal {
+        let parts = match requester {
+            Requester::Local(request) => [self.config.member_id.0, self.config.generation, request],
+            Requester::Remote { member, generation, request } => [member.0, generation, request],
+        };
+        let hash = xxhash_rust::xxh3::xxh3_64(parts.map(u64::to_le_bytes).as_flattened());
+        Renewal { id: NonZeroU64::MIN | hash, applied: self.machine.applied().index }
+    }
+
     /// Queues a report of those leases that the caller could also revoke.
-    pub(super) fn client_disconnected(&mut self, mut leases: Vec<(LeaseId, Duration)>, caller: &Caller) {
+    pub(super) fn client_disconnected(&mut self, mut leases: Vec<(LeaseId, Renewal)>, caller: &Caller) {
         let has_users = self.machine.auth().is_enabled();
         leases.retain(|(id, _)| {
             // A user without any permission could report empty leases, and so cancel the graces of all others.
@@ -102,8 +136,7 @@ impl Node {
                 && self.machine.permits(caller, &Call::LeaseRevoke(id.get())).is_ok()
         });
         if !leases.is_empty() && !self.corruption.detected {
-            let applied = self.machine.applied().index;
-            let report = Report { closed: self.now, applied, caller: caller.clone(), leases, sent_in: None };
+            let report = Report { closed: self.now, caller: caller.clone(), leases, sent_in: None };
             push_bounded(&mut self.lessor.disconnects.reports, report);
         }
     }
@@ -119,12 +152,11 @@ impl Node {
         });
         for report in reports.iter_mut().filter(|report| report.sent_in != Some(term)) {
             report.sent_in = Some(term);
-            let (age, applied, caller) = (now.since(report.closed), report.applied, report.caller.clone());
-            let leases = report.leases.iter().map(|(id, silence)| (*id, *silence + age)).collect();
+            let (caller, leases) = (report.caller.clone(), report.leases.clone());
             if leader == self.config.member_id {
-                self.disconnect_reported(term, applied, caller, leases);
+                self.disconnect_reported(term, caller, leases);
             } else {
-                self.notices.push((leader, Message::Disconnected { term, applied, caller, leases }.encode()));
+                self.notices.push((leader, Message::Disconnected { term, caller, leases }.encode()));
             }
         }
         self.lessor.disconnects.reports = reports;
@@ -134,9 +166,8 @@ impl Node {
     pub(super) fn disconnect_reported(
         &mut self,
         term: Term,
-        applied: LogIndex,
         caller: Caller,
-        leases: Vec<(LeaseId, Duration)>,
+        leases: Vec<(LeaseId, Renewal)>,
     ) {
         if self.raft.role() != Role::Leader || self.raft.term() != term {
             return;
@@ -147,20 +178,12 @@ impl Node {
             return cancelled
                 .extend(std::mem::take(graces).into_keys().chain(leases.iter().map(|(id, _)| *id)));
         }
-        for (id, silence) in leases {
-            let nanos = u64::try_from(silence.as_nanos()).unwrap_or(u64::MAX);
-            let silent_since = Instant64(self.now.0.saturating_sub(nanos)).after(silence / DRIFT_DIVISOR);
-            // The report of an earlier connection may arrive last.
-            if graces.get(&id).is_some_and(|other| other.silent_since > silent_since) {
-                continue;
-            }
-            if self.lessor.deadlines.is_renewed_after(self.machine.leases(), id, silent_since) {
+        for (id, renewal) in leases {
+            if !self.lessor.deadlines.is_renewed_after(id, renewal.id) {
+                graces.insert(id, Grace { elapsed: Duration::ZERO, renewal, caller: caller.clone() });
+            } else if !graces.contains_key(&id) {
+                // A running grace belongs to a later connection, whose report remains valid.
                 cancelled.push(id);
-            } else {
-                graces.insert(
-                    id,
-                    Grace { elapsed: Duration::ZERO, silent_since, applied, caller: caller.clone() },
-                );
             }
         }
     }
@@ -208,9 +231,9 @@ impl Node {
         let Some(pending) = self.pending_grants() else { return };
         for (id, grace) in over {
             let leases = self.machine.leases();
-            if leases.get(id).is_some_and(|lease| lease.grant_index <= grace.applied)
+            if leases.get(id).is_some_and(|lease| lease.grant_index <= grace.renewal.applied)
                 && !pending.contains(&id.get())
-                && !self.lessor.deadlines.is_renewed_after(leases, id, grace.silent_since)
+                && !self.lessor.deadlines.is_renewed_after(id, grace.renewal.id)
                 && let Ok(revoke) = self.in_agreed_format(codec::lease::revoke(id.get()).by(grace.caller))
                 && self.append(vec![self.proposals.own_entry(&revoke)])
             {
@@ -238,14 +261,13 @@ mod tests {
         (cluster, [0, 1, 2].map(|step| (leader + step) % 3))
     }
 
-    fn disconnect(cluster: &mut TestCluster, at: usize, id: i64) {
-        let leases = vec![(LeaseId::from_wire(id).unwrap(), 3 * SECOND)];
+    fn close(cluster: &mut TestCluster, at: usize, leases: Vec<(LeaseId, Renewal)>) {
         cluster.submit(at, |_| Input::ClientDisconnected { leases, caller: Caller::Anonymous });
     }
 
-    fn renew(cluster: &mut TestCluster, at: usize, id: i64) {
-        let id = LeaseId::from_wire(id).unwrap();
-        cluster.submit(at, |slot| Input::LeaseRenew { slot, id, caller: Caller::Anonymous });
+    fn disconnect(cluster: &mut TestCluster, at: usize, id: i64) {
+        let bound = cluster.renew(at, id);
+        close(cluster, at, vec![bound]);
     }
 
     fn ended_after(cluster: &mut TestCluster, millis: u64) -> usize {
@@ -266,11 +288,12 @@ mod tests {
     fn s_13_a_keepalive_at_any_member_keeps_the_lease_before_or_after_the_report() {
         for (closed_at, renewed_at) in (0..9).map(|pair| (pair / 3, pair % 3)) {
             let (mut cluster, _) = with_leases();
-            renew(&mut cluster, renewed_at, 1);
+            let bound = (1..=3).map(|id| cluster.renew(closed_at, id)).collect();
+            cluster.renew(renewed_at, 1);
             cluster.pass(SECOND);
-            (1..=3).for_each(|id| disconnect(&mut cluster, closed_at, id));
+            close(&mut cluster, closed_at, bound);
             cluster.pass(SECOND);
-            renew(&mut cluster, renewed_at, 2);
+            cluster.renew(renewed_at, 2);
             assert_eq!(ended_after(&mut cluster, 6000), 1);
         }
     }
@@ -278,11 +301,9 @@ mod tests {
     #[test]
     fn s_13_the_report_of_an_earlier_connection_does_not_save_the_lease() {
         let (mut cluster, [_, follower, _]) = with_leases();
+        let earlier = cluster.renew(follower, 1);
         disconnect(&mut cluster, follower, 1);
-        let leases = vec![(LeaseId::from_wire(1).unwrap(), Duration::ZERO)];
-        renew(&mut cluster, follower, 1);
-        cluster.submit(follower, |_| Input::ClientDisconnected { leases, caller: Caller::Anonymous });
-        disconnect(&mut cluster, follower, 1);
+        close(&mut cluster, follower, vec![earlier]);
         assert_eq!(ended_after(&mut cluster, 1400), 1);
     }
 
@@ -304,15 +325,13 @@ mod tests {
         {
             let (mut cluster, members @ [leader, ..]) = with_leases();
             let (closed_at, grants, elects) = (members[case / 4], case & 1 != 0, case & 2 != 0);
-            renew(&mut cluster, closed_at, 1);
-            let leases = vec![(LeaseId::from_wire(1).unwrap(), Duration::ZERO)];
-            cluster.submit(closed_at, |_| Input::ClientDisconnected { leases, caller: Caller::Anonymous });
+            disconnect(&mut cluster, closed_at, 1);
             cluster.pass(Duration::from_millis(millis));
             if grants {
                 cluster.command(leader, codec::lease::revoke(1));
                 cluster.command(leader, codec::lease::grant(1, 600));
             } else {
-                renew(&mut cluster, members[1], 1);
+                cluster.renew(members[1], 1);
             }
             cluster.pass(SECOND / 5);
             if elects {
@@ -320,6 +339,33 @@ mod tests {
                 cluster.submit(leader, |slot| Input::TransferLeader { slot, target });
             }
             assert_eq!(ended_after(&mut cluster, 6000), 0, "millis={millis} case={case}");
+        }
+    }
+
+    #[test]
+    fn s_13_a_grant_before_the_close_is_another_lease() {
+        for at in 0..3 {
+            let (mut cluster, [leader, follower, _]) = with_leases();
+            let bound = vec![cluster.renew(at, 1), cluster.renew(at, 2)];
+            cluster.command(leader, codec::lease::revoke(1));
+            cluster.command(leader, codec::lease::grant(1, 600));
+            let target = cluster.hosts[follower].id;
+            cluster.submit(leader, |slot| Input::TransferLeader { slot, target });
+            cluster.pass(SECOND);
+            close(&mut cluster, at, bound);
+            assert_eq!(ended_after(&mut cluster, 3000), 1);
+        }
+    }
+
+    #[test]
+    fn s_14_a_close_that_is_read_after_a_long_pause_is_not_reported() {
+        for (paused, read_after, ended) in [(6, 0, 0), (6, 500, 0), (6, 1500, 1), (2, 0, 1)] {
+            let (mut cluster, [_, follower, _]) = with_leases();
+            let bound = cluster.renew(follower, 1);
+            cluster.now = cluster.now.after(paused * SECOND);
+            cluster.pass(Duration::from_millis(read_after));
+            close(&mut cluster, follower, vec![bound]);
+            assert_eq!(ended_after(&mut cluster, 3000), ended, "paused={paused} read_after={read_after}");
         }
     }
 
@@ -361,9 +407,10 @@ mod tests {
     #[test]
     fn s_14_a_member_that_was_cut_off_drops_its_old_reports() {
         let (mut cluster, [_, follower, _]) = with_leases();
+        let bound = cluster.renew(follower, 1);
         cluster.cut = vec![cluster.hosts[follower].id];
         cluster.pass(3 * SECOND);
-        disconnect(&mut cluster, follower, 1);
+        close(&mut cluster, follower, vec![bound]);
         cluster.pass(REPORT_VALID_FOR);
         cluster.cut.clear();
         assert_eq!(ended_after(&mut cluster, 5000), 0);

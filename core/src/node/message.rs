@@ -16,8 +16,8 @@
 //! 11 contacts        0 u64 le | (member u64 le | milliseconds uv)…
 //! 11 entry format    newest u64 le
 //! 12 (retired)
-//! 13 disconnected    term u64 le | applied uv | auth revision uv | user length uv | user
-//!                    | (lease i64 le | milliseconds uv)…
+//! 13 disconnected    term u64 le | auth revision uv | user length uv | user
+//!                    | (lease i64 le | renewal u64 le | applied uv)…
 //! 14 withdraw        term u64 le | lease i64 le…
 //! ```
 //!
@@ -34,6 +34,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::Renewal;
 use super::Uncounted;
 use crate::auth::{Caller, Identity};
 use crate::command::{get_bytes, get_uv, put_bytes, put_uv};
@@ -90,12 +91,10 @@ pub enum Message {
     Disconnected {
         /// Term in which the receiver must lead.
         term: Term,
-        /// Applied index of the sender at the close. A later grant is another lease.
-        applied: LogIndex,
         /// The client. Any caller but a user arrives as anonymous.
         caller: Caller,
-        /// Each lease, with the time since its last acknowledged keepalive on the closed connection.
-        leases: Vec<(LeaseId, Duration)>,
+        /// Each lease, with its last acknowledged keepalive on the closed connection.
+        leases: Vec<(LeaseId, Renewal)>,
     },
     /// Keeps the receiver from repeating a [`Self::Disconnected`] to the next leader.
     Withdraw {
@@ -218,19 +217,19 @@ impl Message {
                     buf.put_u64_le(reply.applied.0);
                 }
             }
-            Self::Disconnected { term, applied, caller, leases } => {
+            Self::Disconnected { term, caller, leases } => {
                 buf.put_u8(13);
                 buf.put_u64_le(term.0);
-                put_uv(&mut buf, applied.0);
                 let (revision, name) = match caller {
                     Caller::User(user) => (user.revision, user.name.as_bytes()),
                     Caller::Anonymous | Caller::Member => (0, &[][..]),
                 };
                 put_uv(&mut buf, revision);
                 put_bytes(&mut buf, name);
-                for (id, silence) in leases {
+                for (id, renewal) in leases {
                     buf.put_i64_le(id.get());
-                    put_millis(&mut buf, *silence);
+                    buf.put_u64_le(renewal.id.get());
+                    put_uv(&mut buf, renewal.applied.0);
                 }
             }
             Self::Withdraw { term, leases } => {
@@ -350,7 +349,6 @@ impl Message {
                 Self::Contacts { ages }
             }
             13 => {
-                let applied = LogIndex(get_uv(&mut bytes)?);
                 let caller = match (get_uv(&mut bytes)?, get_bytes(&mut bytes)?) {
                     (0, _) => Caller::Anonymous,
                     (revision, name) => {
@@ -359,9 +357,10 @@ impl Message {
                 };
                 let leases = read_all(&mut bytes, |bytes| {
                     let id = LeaseId::from_wire(bytes.try_get_i64_le().ok()?)?;
-                    Some((id, Duration::from_millis(get_uv(bytes)?)))
+                    let renewal = bytes.try_get_u64_le().ok()?.try_into().ok()?;
+                    Some((id, Renewal { id: renewal, applied: LogIndex(get_uv(bytes)?) }))
                 })?;
-                Self::Disconnected { term: Term(first), applied, caller, leases }
+                Self::Disconnected { term: Term(first), caller, leases }
             }
             14 => {
                 let leases = read_all(&mut bytes, |bytes| LeaseId::from_wire(bytes.try_get_i64_le().ok()?))?;
@@ -398,6 +397,8 @@ mod tests {
     use proptest::prelude::*;
 
     fn any_message() -> impl Strategy<Value = Message> {
+        let renewal =
+            (1..=u64::MAX).prop_map(|id| Renewal { id: id.try_into().unwrap(), applied: LogIndex(id / 2) });
         let payload = || prop::collection::vec(any::<u8>(), 0..50).prop_map(Bytes::from);
         let lease = || any::<i64>().prop_filter_map("no lease", LeaseId::from_wire);
         let request = (any::<u64>(), any::<bool>(), lease()).prop_map(|(number, renew, id)| LeaseRequest {
@@ -442,10 +443,9 @@ mod tests {
                 |(generation, request, uncounted)| Message::Unhealthy { generation, request, uncounted }
             ),
             prop::collection::vec(age, 0..5).prop_map(|ages| Message::Contacts { ages }),
-            (any::<u64>(), prop::collection::vec((lease(), time()), 0..5)).prop_map(|(term, leases)| {
+            (any::<u64>(), prop::collection::vec((lease(), renewal), 0..5)).prop_map(|(term, leases)| {
                 Message::Disconnected {
                     term: Term(term),
-                    applied: LogIndex(300),
                     caller: Caller::User(Identity { name: "ann".into(), revision: 7 }),
                     leases,
                 }

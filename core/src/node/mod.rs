@@ -67,6 +67,7 @@ pub use bootstrap::{Bootstrap, bootstrap, bootstrap_restored, check_log};
 use bytes::Bytes;
 pub use config::NodeConfig;
 pub use io::{Input, Output, Slot, SnapshotId, StoreWrite, Uncounted, WalWrite};
+pub use lease_binding::Renewal;
 pub use replay::{Replayed, moved_members, replay};
 pub use reply::Reply;
 pub use status::{Status, StatusCounts};
@@ -415,6 +416,7 @@ impl Node {
         // A pause of any length counts as one tick. Counting the missed ticks would make a member that was only
         // paused start an election against a healthy leader.
         if !first {
+            self.lessor.disconnects.ticked(self.next_tick, self.now);
             self.lessor.stalled |= self.now.since(self.next_tick) > self.config.election_timeout();
             // An observer (a permanent learner that serves clients) must not use the ordinary tick: `raft` never times
             // out a learner's leader, so the observer's clients would keep waiting for a leader that is gone.

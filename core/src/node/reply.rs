@@ -59,6 +59,8 @@ pub enum Reply {
     },
     /// Reply to [`super::Input::LeaseRenew`].
     LeaseRenewed {
+        /// Identifies this keepalive in [`super::Input::ClientDisconnected`].
+        renewal: super::Renewal,
         /// Granted time to live in seconds; 0 if the lease does not exist.
         ttl: i64,
         /// Current revision.

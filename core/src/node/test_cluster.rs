@@ -11,12 +11,14 @@ use prost::Message as _;
 
 use super::*;
 use crate::apply::meta::Applied;
+use crate::auth::Caller;
 use crate::auth::Identity;
 use crate::cluster::Member;
 use crate::command::{Command, Kind};
 use crate::env::{Engine, MemoryEngine, WriteBatch};
 use crate::mvcc::RangeRequest;
 use crate::types::ClusterId;
+use crate::types::LeaseId;
 use crate::wal::{HardState, LogEntry, LogPoint, Record, WalBatch, records};
 
 pub const CLUSTER: ClusterId = ClusterId(0xc1);
@@ -385,6 +387,16 @@ impl TestCluster {
 
     pub fn command(&mut self, at: usize, command: Command) -> Slot {
         self.submit(at, |slot| Input::Propose { slot, command })
+    }
+
+    /// Renews a lease, and returns what a bound stream records.
+    pub fn renew(&mut self, at: usize, id: i64) -> (LeaseId, Renewal) {
+        let id = LeaseId::from_wire(id).unwrap();
+        let slot = self.submit(at, |slot| Input::LeaseRenew { slot, id, caller: Caller::Member });
+        match self.reply(at, slot) {
+            Some(Ok(Reply::LeaseRenewed { renewal, .. })) => (id, *renewal),
+            other => panic!("{other:?}"),
+        }
     }
 
     pub fn reply(&self, at: usize, slot: Slot) -> Option<&Result<Reply, Error>> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use folkmoot_core::auth::Caller;
 use folkmoot_core::codec;
-use folkmoot_core::node::Reply;
+use folkmoot_core::node::{Renewal, Reply};
 use folkmoot_core::types::{Instant64, LeaseId};
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::lease_server;
@@ -61,16 +61,17 @@ async fn keep_alive(
     node: &NodeHandle,
     caller: &Caller,
     request: pb::LeaseKeepAliveRequest,
-) -> Result<pb::LeaseKeepAliveResponse, Status> {
+) -> Result<(pb::LeaseKeepAliveResponse, Option<Renewal>), Status> {
     // Build the header first. Otherwise a successful renewal could report a revision at which the lease is already
     // revoked.
     let header = node.header_now();
-    let ttl = match LeaseId::from_wire(request.id) {
+    let renewed = match LeaseId::from_wire(request.id) {
         Some(id) => node.lease_renew(caller, id).await.map_err(status)?,
         // No such lease can exist, but still require authentication, because the response header reveals cluster state.
-        None => node.authenticator().check_user(caller).map(|()| 0).map_err(status)?,
+        None => node.authenticator().check_user(caller).map(|()| None).map_err(status)?,
     };
-    Ok(pb::LeaseKeepAliveResponse { header, id: request.id, ttl })
+    let (ttl, renewal) = renewed.unzip();
+    Ok((pb::LeaseKeepAliveResponse { header, id: request.id, ttl: ttl.unwrap_or(0) }, renewal))
 }
 
 /// Returns the remaining and granted time to live of a lease, and its keys if they are requested.
@@ -121,16 +122,18 @@ impl lease_server::Lease for Lease {
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Answer<Self::LeaseKeepAliveStream> {
         let (node, caller) = (self.node.clone(), caller_of(&request));
-        let bound = BoundLeases::requested_by(&request, &node);
+        let mut bound = BoundLeases::requested_by(&request, &node);
         let responses = respond_in_order(&self.node, request.into_inner(), move |request| {
             let (node, caller) = (node.clone(), caller.clone());
             async move { keep_alive(&node, &caller, request).await }
         });
-        let Some(mut bound) = bound else { return Ok(Response::new(responses)) };
-        Ok(Response::new(Box::pin(responses.inspect_ok(move |response| {
-            if let Some(id) = LeaseId::from_wire(response.id).filter(|_| response.ttl > 0) {
-                bound.renewed(id);
+        Ok(Response::new(Box::pin(responses.map_ok(move |(response, renewal)| {
+            if let (Some(bound), Some(id), Some(renewal)) =
+                (&mut bound, LeaseId::from_wire(response.id), renewal)
+            {
+                bound.renewed(id, renewal);
             }
+            response
         }))))
     }
 

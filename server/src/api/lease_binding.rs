@@ -2,11 +2,10 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::time::Instant;
 
 use folkmoot_core::auth::Caller;
 use folkmoot_core::limits::BOUND_LEASES_PER_STREAM_MAX;
-use folkmoot_core::node::Input;
+use folkmoot_core::node::{Input, Renewal};
 use folkmoot_core::types::LeaseId;
 use tonic::Request;
 
@@ -21,7 +20,7 @@ const BIND_HEADER: &str = "folkmoot-bind";
 pub struct BoundLeases {
     node: NodeHandle,
     caller: Caller,
-    last_renewed: HashMap<LeaseId, Instant>,
+    last_renewed: HashMap<LeaseId, Renewal>,
     charge: Charge,
 }
 
@@ -41,10 +40,10 @@ impl BoundLeases {
     }
 
     /// Records an acknowledged keepalive.
-    pub fn renewed(&mut self, id: LeaseId) {
+    pub fn renewed(&mut self, id: LeaseId, renewal: Renewal) {
         if self.last_renewed.len() < BOUND_LEASES_PER_STREAM_MAX || self.last_renewed.contains_key(&id) {
-            self.last_renewed.insert(id, Instant::now());
-            self.charge.raise_to(self.last_renewed.capacity() * size_of::<(LeaseId, Instant)>());
+            self.last_renewed.insert(id, renewal);
+            self.charge.raise_to(self.last_renewed.capacity() * size_of::<(LeaseId, Renewal)>());
         }
     }
 }
@@ -54,7 +53,7 @@ impl Drop for BoundLeases {
         let usage = self.charge.usage();
         if usage.ending.get() == Some(&Ending::Vanished) && !*self.node.stopping().borrow() {
             tracing::debug!(peer = ?usage.peer, "client with bound leases disconnected without a goodbye");
-            let leases = self.last_renewed.drain().map(|(id, at)| (id, at.elapsed())).collect();
+            let leases = self.last_renewed.drain().collect();
             self.node.notify_core(Input::ClientDisconnected { leases, caller: self.caller.clone() });
         }
     }

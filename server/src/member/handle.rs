@@ -10,7 +10,7 @@ use folkmoot_core::command::{Command, Kind};
 use folkmoot_core::error::{Error, Failure};
 use folkmoot_core::limits::RESPONSE_BYTES_MAX;
 use folkmoot_core::mvcc::Reader;
-use folkmoot_core::node::{Input, Reply, Slot};
+use folkmoot_core::node::{Input, Renewal, Reply, Slot};
 use folkmoot_core::types::{ClusterId, Instant64, LeaseId, MemberId};
 use folkmoot_proto::etcdserverpb::{LeaseTimeToLiveResponse, ResponseHeader};
 use folkmoot_proto::folkmootpb::BackUpResponse;
@@ -461,13 +461,17 @@ impl NodeHandle {
         in_time(self.reads.wait().await).map(|_| ())
     }
 
-    /// Renews a lease. Returns its granted time to live in seconds, or 0 if it does not exist.
-    pub async fn lease_renew(&self, caller: &Caller, id: LeaseId) -> Result<i64, CallError> {
+    /// Renews a lease. Returns its granted time to live in seconds and the renewal, or `None` if it does not exist.
+    pub async fn lease_renew(
+        &self,
+        caller: &Caller,
+        id: LeaseId,
+    ) -> Result<Option<(i64, Renewal)>, CallError> {
         let caller = caller.clone();
         match self.submit_to_lessor(|slot| Input::LeaseRenew { slot, id, caller }).await? {
-            Reply::LeaseRenewed { ttl, .. } => {
+            Reply::LeaseRenewed { ttl, renewal, .. } => {
                 self.metrics.leases_renewed.add(u64::from(ttl > 0));
-                Ok(ttl)
+                Ok((ttl > 0).then_some((ttl, renewal)))
             }
             other => unreachable!("unexpected reply to a lease renewal: {other:?}"),
         }

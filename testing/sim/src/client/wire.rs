@@ -215,7 +215,7 @@ pub fn reply(reply: node::Reply) -> Result<Option<Reply>, Error> {
             (revision, ReplyBody::LeaseGrant { id: id.get(), ttl })
         }
         node::Reply::LeaseRevoke { revision } => (revision, ReplyBody::LeaseRevoke),
-        node::Reply::LeaseRenewed { ttl, revision } => (revision, ReplyBody::LeaseKeepAlive { ttl }),
+        node::Reply::LeaseRenewed { ttl, revision, .. } => (revision, ReplyBody::LeaseKeepAlive { ttl }),
         node::Reply::LeaseTimeToLive { ttl, granted_ttl, keys, revision } => {
             (revision, ReplyBody::LeaseTimeToLive { ttl, granted_ttl, keys: keys.iter().cloned().collect() })
         }
