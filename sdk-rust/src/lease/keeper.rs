@@ -6,7 +6,7 @@
 //!
 //! Bound leases have their own streams, each on a connection of its own (decision 44).
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -135,7 +135,12 @@ pub(crate) fn keep(connections: &Arc<Connections>, deadline: &Arc<LeaseDeadline>
 /// Event from the connection of a stream.
 enum ConnectionEvent {
     Response(pb::LeaseKeepAliveResponse),
-    Down { status: Option<Status>, is_login_refused: bool },
+    Down {
+        status: Option<Status>,
+        is_login_refused: bool,
+    },
+    /// Another member has renewed this lease.
+    RenewedElsewhere(i64),
 }
 
 type NumberedEvent = (u64, ConnectionEvent);
@@ -335,8 +340,18 @@ impl Stream {
                 entry.waiting_since.is_some_and(|waiting_since| now.since(waiting_since) >= timeout);
             if overdue && !entry.repeated {
                 entry.repeated = true;
-                let once = once(self.connections.clone(), entry.deadline.clone(), connection.index);
-                self.connections.handle.spawn(once);
+                // The grace leaves no time to try the members in turn.
+                let count = if now < self.hurry_until { self.connections.member_count() } else { 1 };
+                let others: HashSet<_> =
+                    (0..count).map(|_| self.connections.pick(Some(connection.index)).0).collect();
+                for index in others {
+                    let once = once(self.connections.clone(), entry.deadline.clone(), index);
+                    let (events, event) = (
+                        self.events.0.clone(),
+                        (connection.number, ConnectionEvent::RenewedElsewhere(*lease)),
+                    );
+                    self.connections.handle.spawn(async move { once.await && events.send(event).is_ok() });
+                }
             }
         }
         if self.entries.values().any(|entry| entry.finds_dead(connection.last_response, now)) {
@@ -419,7 +434,9 @@ impl Stream {
     }
 
     fn handle_event_from(&mut self, number: u64, event: ConnectionEvent) {
-        if self.connection.as_ref().is_some_and(|connection| connection.number == number) {
+        if matches!(event, ConnectionEvent::RenewedElsewhere(_))
+            || self.connection.as_ref().is_some_and(|connection| connection.number == number)
+        {
             self.handle_event(event);
         }
     }
@@ -444,6 +461,13 @@ impl Stream {
                 let Some(sent) = entry.unanswered.pop_front() else { return };
                 (entry.waiting_since, entry.repeated) = (entry.unanswered.front().copied(), false);
                 entry.deadline.acknowledged(sent, response.ttl, now);
+            }
+            ConnectionEvent::RenewedElsewhere(lease) => {
+                // A lease is bound only while its newest keepalive is from this stream. The delay keeps
+                // keepalives and fallbacks from multiplying each other in a slow cluster.
+                if let Some(entry) = self.entries.get_mut(&lease).filter(|_| self.is_bound) {
+                    entry.due = entry.due.min(BootInstant::now() + HURRY_INTERVAL);
+                }
             }
             ConnectionEvent::Down { status, is_login_refused } => {
                 if let Some(Fault::NotSent | Fault::Broken) = status.as_ref().map(status::fault) {
@@ -492,9 +516,9 @@ fn outgoing(
     })
 }
 
-/// Renews a lease once at a member other than `avoid`, on a stream of its own.
-async fn once(connections: Arc<Connections>, deadline: Arc<LeaseDeadline>, avoid: usize) {
-    let (index, link) = connections.pick(Some(avoid));
+/// Renews a lease once at one member, on a stream of its own. Returns whether the member has responded.
+async fn once(connections: Arc<Connections>, deadline: Arc<LeaseDeadline>, index: usize) -> bool {
+    let link = connections.link(index);
     let sent = BootInstant::now();
     let left = deadline.instant().since(sent);
     let token = connections.current_token();
@@ -503,12 +527,14 @@ async fn once(connections: Arc<Connections>, deadline: Arc<LeaseDeadline>, avoid
         Ok(Ok(Some(response))) => {
             connections.succeeded(index);
             deadline.acknowledged(sent, response.ttl, BootInstant::now());
+            return true;
         }
         Ok(Err(status)) if matches!(status::fault(&status), Fault::NotSent | Fault::Broken) => {
             connections.failed(index)
         }
         Ok(_) | Err(_) => {}
     }
+    false
 }
 
 /// Sends one keepalive on a new stream, and returns its response.

@@ -259,6 +259,11 @@ impl Connections {
         (index, self.link(index))
     }
 
+    /// Returns the number of members in use, including suspects.
+    pub fn member_count(&self) -> usize {
+        self.pool.lock().len()
+    }
+
     pub fn link(&self, index: usize) -> Arc<Link> {
         self.links.read()[index].clone()
     }
@@ -309,7 +314,7 @@ impl Connections {
     /// Records that this member rejects the client certificate. Returns whether all members have done so.
     pub(super) fn all_refuse(&self, refusers: &mut BTreeSet<usize>, index: usize) -> bool {
         refusers.insert(index);
-        refusers.len() >= self.pool.lock().len()
+        refusers.len() >= self.member_count()
     }
 
     /// Builds a streaming request that carries `token`. A member rejects the request if it has no leader.
@@ -425,7 +430,7 @@ impl Connections {
             // A member that accepts the request but does not answer must not use up the whole timeout.
             let attempt_timeout = match call.safety {
                 Safety::Once => left,
-                _ if call.only.is_some() || self.pool.lock().len() == 1 => left,
+                _ if call.only.is_some() || self.member_count() == 1 => left,
                 _ => left.min((left / 2).max(ATTEMPT_MIN)),
             };
             let first_attempt = link.mark(kind);
@@ -440,7 +445,7 @@ impl Connections {
                         Freshness::Fresh => return Ok(response),
                         Freshness::Stale => {
                             stale += 1;
-                            if stale > 2 * self.pool.lock().len() {
+                            if stale > 2 * self.member_count() {
                                 let text = "all members that responded lag behind earlier reads";
                                 return Err(Error::new(ErrorKind::StaleRead, text).at(&link.name));
                             }

@@ -278,8 +278,8 @@ on_each! {
         assert_eq!(lead.proclaim("z").await.unwrap_err().kind(), ErrorKind::NotLeader);
     }
 
-    async fn s_13_a_bound_lease_does_not_wait_for_a_silent_member_after_a_break(server) {
-        let mut proxies = [server.proxy().await, server.proxy().await];
+    async fn s_13_a_bound_lease_does_not_wait_for_silent_members_after_a_break(server) {
+        let mut proxies = futures_util::future::join_all((0..5).map(|_| server.proxy())).await;
         let builder = Client::builder().endpoints(proxies.iter().map(Proxy::endpoint));
         let client = builder.bind_leases(BindLeases::All).connect().await.unwrap();
         eventually("a connection to each", async || {
@@ -290,8 +290,8 @@ on_each! {
         // Every timeout that follows from this TTL outlasts the test.
         let _session = client.session().ttl(Duration::from_secs(36_000)).open().await.unwrap();
         proxies.sort_by_key(Proxy::connection_count);
-        let [other, bound] = &proxies;
-        other.set(Faults::BLACK_HOLE);
+        let (bound, others) = proxies.split_last().unwrap();
+        others.iter().for_each(|other| other.set(Faults::BLACK_HOLE));
         let before = bound.requests();
         bound.drop_connections();
         eventually("a keepalive", async || (bound.requests() > before).then_some(())).await;
