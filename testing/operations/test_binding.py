@@ -106,6 +106,9 @@ def test_s_14_a_client_says_goodbye_to_a_paused_member(site):
     # Of its three connections, the client keeps the idle one.
     until(lambda: len(sockets(holder) & before & connections) <= 1)
     member.process.send_signal(signal.SIGCONT)
+    # A member dates the closes of its first second back to the start of the pause. This lease outlasts that second.
+    member.call("lease/grant", ID=1, TTL=2)
+    until(lambda: 1 not in leases(member))
     outlast_graces(member)
     assert member.keys() == held
     assert member.log.read_text().count("without a goodbye") == 1
