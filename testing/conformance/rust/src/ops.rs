@@ -428,7 +428,10 @@ async fn hello(actor: &Actor, a: Args<'_>) -> OpResult {
 
 /// Executes an operation that opens a resource; returns `None` for any other operation.
 async fn open(actor: &Actor, op: &str, a: Args<'_>) -> OpResult<Option<Resource>> {
-    let mutex = || Ok::<_, Failure>(actor.session()?.mutex(a.text("name")).owner(a.text("owner")));
+    let mutex = || {
+        let (mutex, owner) = (actor.session()?.mutex(a.text("name")), a.text("owner"));
+        Ok::<_, Failure>(if owner.is_empty() { mutex } else { mutex.owner(owner) })
+    };
     let registry = || {
         Ok::<_, Failure>(
             actor.client()?.registry(a.text("namespace")).matching(a.filter()).zone(a.text("zone")),
