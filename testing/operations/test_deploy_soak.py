@@ -71,7 +71,7 @@ def test_compose_starts_three_members_that_keep_their_data(machine, image):
     compose("up", "--detach")
     until(lambda: machine.run(FOLKMOOT, "put", "key", "kept"))
     machine.run("podman", "healthcheck", "run", "folkmoot-m1-1")
-    machine.run(FOLKMOOT, "backup", "now")
+    machine.run(FOLKMOOT, "--endpoints=127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379", "backup", "now")
     compose("down")
     compose("up", "--detach")
     for port in 2379, 22379, 32379:
