@@ -124,6 +124,25 @@ class ClientTest < Minitest::Test
     assert_empty @client.leases
   end
 
+  def test_a_tick_waits_for_the_cleanup_of_a_lost_one_and_a_close_ends_it
+    events = Queue.new
+    work = lambda do |_tick|
+      events.push(:start) && sleep
+    ensure
+      sleep 0.3 # a slow cleanup
+      events.push(:end)
+    end
+    capture_io do
+      job = Thread.new { assert_raises(Folkmoot::Closed) { @client.every("j", "10ms", &work) } }
+      events.pop
+      @client.delete("j/runner")
+      seen = Array.new(2) { events.pop }
+      @client.close
+      job.join
+      assert_equal %i[end start], seen
+    end
+  end
+
   def test_a_killed_member_owns_its_partitions_until_their_ensure_clauses_have_run
     started = Queue.new
     member = Thread.new do

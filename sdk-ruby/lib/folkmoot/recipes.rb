@@ -197,6 +197,8 @@ module Folkmoot
         # The worker inherits the mask, so it releases its claim even if it is killed before it starts.
         Thread.handle_interrupt(Object => :never) { @workers << Thread.new { run(work, type.new(claim), claim) } }
       end
+      # The work of a lost tick may still be cleaning up, and must not overlap with the next.
+      Calls.interruptible { @workers.each(&:join) } if type == Tick
     end
 
     # Leaves only after all work has ended, because other processes then take the claims over.
