@@ -148,16 +148,21 @@ private func serve<H: Held>(
     _ body: @escaping @Sendable (H) async throws -> Void
 ) async throws {
     try await scoped {
-        // One task always waits for the next claim, so that this loop also collects finished work. A discarding group
+        // A task waits for the next claim, so that this loop also collects finished work. A discarding group
         // would need macOS 14.
         try await withThrowingTaskGroup(of: H?.self) { group in
             group.addTask { try wrap(await call(claims.claim)) }
             for try await case .some(let held) in group {
-                group.addTask { try wrap(await call(claims.claim)) }
-                group.addTask {
+                if held is Tick {
+                    // The work of a lost tick may still be cleaning up, and must not overlap with the next.
                     await held.finish { try await body(held) }
-                    return nil
+                } else {
+                    group.addTask {
+                        await held.finish { try await body(held) }
+                        return nil
+                    }
                 }
+                group.addTask { try wrap(await call(claims.claim)) }
             }
         }
     } release: {
