@@ -95,6 +95,27 @@ try await test("a job continues after an error, and ends with its task") { clien
     expect(try await client.lastRun("j")?.state == .interrupted)
 }
 
+try await test("a tick waits for the cleanup of a lost one") { client in
+    let (events, sink) = AsyncStream.makeStream(of: String.self)
+    let job = Task {
+        try await client.every("j", schedule: "10ms") { _ in
+            sink.yield("start")
+            try? await Task.sleep(for: .seconds(1000))
+            // A slow cleanup, in a task that is not cancelled.
+            try await Task { try await Task.sleep(for: .milliseconds(300)) }.value
+            sink.yield("end")
+        }
+    }
+    var seen: [String] = []
+    for await event in events.prefix(3) {
+        if seen.isEmpty { try await client.delete(.one("j/runner")) }
+        seen.append(event)
+    }
+    job.cancel()
+    _ = await job.result
+    expect(seen == ["start", "end", "start"])
+}
+
 try await test("a partition moves after its work has ended") { client in
     let work: @Sendable (Partition) async throws -> Void = { partition in
         _ = try? await client.increment("started")
