@@ -1,7 +1,7 @@
 # Rules for the tests and the tools in this folder. The Makefile at the root includes this file.
 
 .PHONY: tools programs client-tools clients unit deadlines doctests actors conformance cancels parity oracle oracle-dose crash engines compat \
-	slips certificates software tour sim sim-dose mutants chaos attacks attacks-generated attacks-dose fuzz bench \
+	slips certificates software tour sim sim-dose mutant-programs mutants chaos attacks attacks-generated attacks-dose fuzz bench \
 	discovery discovery-soak discovery-bench operations operations-soak go-recipes recipes recipes-soak stm-bench
 
 ##@ Tests (testing/README.md explains them)
@@ -201,14 +201,22 @@ sim-dose: setup
 	$(CARGO) build --release --locked $(ALL) --bin folkmoot-sim
 	$(SIM) --seeds 20 $(SIM_FLAGS)
 
-# The other compiler flags need a separate target directory. RocksDB is not compiled for these tests.
-mutants: ## restore known bugs one by one, and check that a test detects each
-	RUSTFLAGS='--cfg mutant="any"' $(CARGO) test --release --locked --target-dir $(TARGET)/mutants \
-		-p folkmoot-sim --test kept
-	RUSTFLAGS='--cfg mutant="any"' $(CARGO) test --release --locked --target-dir $(TARGET)/mutants \
-		-p folkmoot-core --lib -- --ignored with_the_bug
-	RUSTFLAGS='--cfg mutant="any"' $(CARGO) run --release --locked --target-dir $(TARGET)/mutants \
-		-p folkmoot-sim -- mutants --jobs $$(nproc)
+# Programs with known bugs get a folder of their own, so that no other test runs them. They share the compiled
+# dependencies with the ordinary build; before Rust 1.91, cargo compiles those again.
+MUTANTS := $(TARGET)/mutants/release
+# $(call with_mutants,COMMAND)
+with_mutants = CARGO_BUILD_BUILD_DIR=$(abspath $(TARGET)) $(CARGO) $1 --release --locked $(ALL) \
+	--features folkmoot-core/mutants --target-dir $(TARGET)/mutants
+
+mutant-programs: setup console
+	$(call with_mutants,build) --bin folkmoot-sim --bin folkmoot
+
+mutants: setup ## restore known bugs one by one, and check that a test detects each
+	$(call with_mutants,test) --test kept
+	CARGO_BUILD_BUILD_DIR=$(abspath $(TARGET)) $(CARGO) test --release --locked --target-dir $(TARGET)/mutants \
+		-p folkmoot-core --features mutants --lib -- --ignored with_the_bug
+	$(call with_mutants,build) --bin folkmoot-sim
+	$(MUTANTS)/folkmoot-sim mutants --jobs $$(nproc)
 
 chaos: tools ## run three and five real members under faults (ROUNDS=20 each)
 	$(foreach members,$(SIZES),\

@@ -1,21 +1,30 @@
-//! Mutants: known bugs that can be compiled in, to verify that the simulator finds them.
+//! Mutants: known bugs that can be compiled in, to verify that the tests find them.
 //!
-//! `mutant!("name")` is the constant `false` in ordinary builds. With `--cfg mutant="name"` it is `true` for that name.
-//! With `--cfg mutant="any"` it is `true` for the mutant [chosen](choose) at run time, so that one build can test every
-//! mutant.
+//! `mutant!("name")` is the constant `false` in ordinary builds. With the feature `mutants`, it is `true` for the
+//! mutant that is [chosen](choose) at run time, so that one build can test every mutant. A whole member of such a build
+//! starts with the mutant that the environment variable `MUTANT` names.
 
-#[cfg(mutant = "any")]
-static CHOSEN: std::sync::RwLock<Option<String>> = std::sync::RwLock::new(None);
+#[cfg(feature = "mutants")]
+mod chosen {
+    use std::sync::LazyLock;
 
-/// Activates the named mutant for this process and returns `true`. Without `--cfg mutant="any"` it does nothing and
+    use parking_lot::RwLock;
+
+    pub(super) static NAME: LazyLock<RwLock<Option<String>>> = LazyLock::new(|| {
+        let name = std::env::var_os("MUTANT").and_then(|name| name.into_string().ok());
+        RwLock::new(name)
+    });
+}
+
+/// Activates the named mutant for this process and returns `true`. Without the feature `mutants` it does nothing and
 /// returns `false`.
 pub fn choose(name: Option<&str>) -> bool {
-    #[cfg(mutant = "any")]
+    #[cfg(feature = "mutants")]
     {
-        *CHOSEN.write().unwrap_or_else(std::sync::PoisonError::into_inner) = name.map(str::to_owned);
+        *chosen::NAME.write() = name.map(str::to_owned);
         true
     }
-    #[cfg(not(mutant = "any"))]
+    #[cfg(not(feature = "mutants"))]
     {
         let _ = name;
         false
@@ -23,18 +32,18 @@ pub fn choose(name: Option<&str>) -> bool {
 }
 
 /// Returns whether this mutant was chosen.
-#[cfg(mutant = "any")]
+#[cfg(feature = "mutants")]
 pub fn is_chosen(name: &str) -> bool {
-    CHOSEN.read().unwrap_or_else(std::sync::PoisonError::into_inner).as_deref() == Some(name)
+    chosen::NAME.read().as_deref() == Some(name)
 }
 
 /// Evaluates to `true` if the known bug of this name is active; see the module.
 macro_rules! mutant {
-    ($name:tt) => {{
-        #[cfg(mutant = "any")]
+    ($name:literal) => {{
+        #[cfg(feature = "mutants")]
         let chosen = $crate::mutant::is_chosen($name);
-        #[cfg(not(mutant = "any"))]
-        let chosen = cfg!(mutant = $name);
+        #[cfg(not(feature = "mutants"))]
+        let chosen = false;
         chosen
     }};
 }

@@ -77,7 +77,7 @@ fn a_removal_is_durable_on_the_last_voter_before_the_peer_stops() {
 
 /// Injects the known bugs that the simulator finds too rarely, and checks that a test catches each. Run by
 /// `make mutants`.
-#[cfg(mutant = "any")]
+#[cfg(feature = "mutants")]
 #[test]
 #[ignore = "puts a bug into the whole process"]
 fn each_test_fails_with_the_bug() {

@@ -33,7 +33,7 @@ struct Cli {
 enum Command {
     /// Reduce a failing seed and write it to testing/sim/seeds
     Shrink(ShrinkArgs),
-    /// Reintroduce known bugs one at a time and check that seeds find them; build with RUSTFLAGS='--cfg mutant="any"'
+    /// Reintroduce known bugs one at a time and check that seeds find them; needs the build of `make mutant-programs`
     Mutants(MutantArgs),
 }
 
@@ -88,7 +88,7 @@ struct SeedArgs {
     /// End the faults after this many simulated milliseconds, if that is earlier than planned
     #[arg(long)]
     end_ms: Option<u64>,
-    /// Reintroduce this known bug; build with RUSTFLAGS='--cfg mutant="any"'
+    /// Reintroduce this known bug; needs the build of `make mutant-programs`
     #[arg(long)]
     mutant: Option<String>,
 }
@@ -153,7 +153,7 @@ fn main() -> ExitCode {
         _ => &cli.run.seed,
     };
     if seed.mutant.is_some() && !mutants::choose(seed.mutant.as_deref()) {
-        print("this build contains no known bugs, rebuild with RUSTFLAGS='--cfg mutant=\"any\"'");
+        print("this build contains no known bugs, build it with `make mutant-programs`");
         return ExitCode::FAILURE;
     }
     let ok = match cli.command {

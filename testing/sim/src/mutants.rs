@@ -145,7 +145,7 @@ pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn F
     let mut survivors = 0;
     for known in MUTANTS.iter().chain(CLIENT_MUTANTS).filter(wanted) {
         if !choose(Some(known.name)) {
-            print("this build contains no known bugs, rebuild with RUSTFLAGS='--cfg mutant=\"any\"'");
+            print("this build contains no known bugs, build it with `make mutant-programs`");
             return false;
         }
         let mut seeds = 0;
