@@ -2,7 +2,6 @@
 
 .PHONY: swift
 
-# Requires Swift 6, which `make test` does not install.
-swift: ffi-dev ## test the Swift SDK against the server at ENDPOINT
-	swift run --package-path sdk-swift --scratch-path $(TARGET)/swift \
-		-Xlinker -L$(dir $(LIBRARY)) -Xlinker -rpath -Xlinker $(dir $(LIBRARY)) FolkmootCheck $(ENDPOINT)
+# Swift is a large download, so only the soak runs this.
+swift: tools ffi-dev ## build and test the Swift SDK; installs Swift 6 if it is missing
+	$(PYTHON) sdk-swift/check.py $(FOLKMOOT) $(LIBRARY) $(TARGET)/swift
