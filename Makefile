@@ -25,21 +25,27 @@ ARGS ?=
 ENDPOINT ?= 127.0.0.1:2379
 MEMBERS ?= 3
 
-.PHONY: run cluster check check-macos test soak verify fix clean help setup setup-test build lint generators
+.PHONY: run cluster check check-macos minimal-build test soak verify fix clean help help-all setup setup-test build lint generators
 
 ##@ Folkmoot
 
-run: build ## start a member on 127.0.0.1:2379 with its console, and an agent (ROCKSDB=no needs no C++ compiler)
+run: build ### start a member on 127.0.0.1:2379 with its console, and an agent (ROCKSDB=no needs no C++ compiler)
 	$(FOLKMOOT) dev $(ARGS)
 
-cluster: build ## start three members on this machine (MEMBERS=5 for five)
+cluster: build ### start three members on this machine (MEMBERS=5 for five)
 	scripts/cluster $(FOLKMOOT) $(MEMBERS)
 
-check: setup-test ## test your change within minutes
+check: setup-test ### test your change within minutes
 	scripts/check
 
 check-macos: setup ## type-check the binary for macOS (requires rustup)
 	scripts/check-macos
+
+OLDEST_RUST := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+minimal-build: ## build with the oldest supported Rust and without RocksDB, and run the tour (requires rustup)
+	rustup toolchain install --profile minimal --no-self-update $(OLDEST_RUST)
+	RUSTUP_TOOLCHAIN=$(OLDEST_RUST) CARGO_TARGET_DIR=$(TARGET)/minimal $(MAKE) build ROCKSDB=no
+	$(PYTHON) testing/tour.py $(TARGET)/minimal/release/folkmoot
 
 # Each part is a target of an included file. PART_TIMEOUT limits each part, in seconds. The stages are: the builds; the
 # tests that compute; the tests that wait for real deadlines; console and operations, which do both; and chaos, which limits the
@@ -52,33 +58,14 @@ PARTS ?= programs client-tools then clients \
 test: export ROUNDS = 2
 # More scenarios at a time would starve the other parts of CPU time.
 test: export SCENARIO_JOBS = 4
-test: setup-test ## run all tests
+test: setup-test ### run all tests
 	CLIENTS_READY=1 scripts/parts --lanes 4 --logs $(TARGET)/parts $(addprefix --timeout ,$(PART_TIMEOUT)) $(PARTS)
 
-# A failure prints its seed. testing/README.md explains how to keep it.
-SOAK_START ?= $(shell date +%s)
-soak: export START := $(SOAK_START)
-soak: setup-test tools ## run the random tests for hours, with new seeds
-	@echo "seeds start at $(START); to repeat them: make soak SOAK_START=$(START)"
-	$(MAKE) check-macos unit conformance
-	$(MAKE) cancels
-	$(MAKE) sim WORLDS=20000
-	$(MAKE) oracle SEEDS=10000
-	$(MAKE) certificates SAMPLES=5000
-	$(MAKE) crash slips CRASHES=100 SLIPS=
-	$(CARGO) test --release --locked $(ALL) --test against_etcd -- --ignored --test-threads 1
-	$(MAKE) chaos ROUNDS=50
-	$(MAKE) mutants engines parity packages packages-aarch64 fixture-packages
-	$(MAKE) fuzz FUZZ_SECONDS=300
-	$(MAKE) software SOFTWARE='apiserver kubernetes'
-	$(MAKE) compat TOOL_LINES=5000
-	RESTARTS=10 $(MAKE) example-gateway
-	$(MAKE) spring spring-boot4
-	$(MAKE) discovery-soak operations-soak recipes-soak
-	$(MAKE) attacks
-	$(MAKE) attacks-generated
+# testing/soak.md defines the parts, and records their results.
+soak: setup-test tools ### run the oldest parts of the soak for an hour (ARGS names parts; see testing/soak.md)
+	scripts/soak --logs $(TARGET)/soak $(ARGS)
 
-verify: lint ffi-dev generators docs-check ## check lints, generated code, links and dependencies; changes no files
+verify: lint ffi-dev generators docs-check ### check lints, generated code, links and dependencies; changes no files
 	$(PROTO_GEN) --check
 	scripts/bindings --check $(BINDGEN) $(LIBRARY)
 	scripts/version
@@ -86,9 +73,10 @@ verify: lint ffi-dev generators docs-check ## check lints, generated code, links
 	scripts/layers
 	scripts/compatibility
 	scripts/wording
+	scripts/test_soak.py
 	"$$(scripts/setup which-deny)" --locked check --hide-inclusion-graph bans licenses sources
 
-fix: console/node_modules/.ready generators python-sync ## format, apply lint fixes and generate code
+fix: console/node_modules/.ready generators python-sync ### format, apply lint fixes and generate code
 	scripts/version --write
 	$(PROTO_GEN)
 	$(MAKE) ffi-dev
@@ -97,11 +85,16 @@ fix: console/node_modules/.ready generators python-sync ## format, apply lint fi
 	$(CARGO) fmt --all
 	$(IN_CONSOLE) npm run --silent format
 
-clean:
+clean: ## delete all that cargo has built
 	$(CARGO) clean
 
+# A comment with three number signs describes a command that people type, and one with two describes another target.
 help:
-	@awk -F ':.* ## ' '/^##@/ { print "\n" substr($$0, 5) } NF > 1 && /^[a-z]/ { printf "  make %-16s %s\n", $$1, $$2 }' \
+	@awk -F ':.* ### ' 'NF > 1 && /^[a-z]/ { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@printf '  make %-14s %s\n' help-all 'list all commands: for each SDK, test tool and package'
+
+help-all:
+	@awk -F ':.* ###? ' '/^##@/ { print "\n" substr($$0, 5) } NF > 1 && /^[a-z]/ { printf "  make %-20s %s\n", $$1, $$2 }' \
 		$(MAKEFILE_LIST)
 
 setup:
@@ -110,8 +103,8 @@ setup:
 setup-test: setup
 	@scripts/setup test
 
-# The server and its command line. ROCKSDB=no needs no C++ compiler, and makes the B-tree the default engine.
-build: setup console
+# ROCKSDB=no needs no C++ compiler, and makes the B-tree the default engine.
+build: setup console ## build the server and its command line
 ifeq ($(ROCKSDB),no)
 	@test -x $(FOLKMOOT) || echo 'building folkmoot without RocksDB: about 7 minutes on two cores'
 	$(CARGO) build --release --locked -p folkmoot --no-default-features --features s3
@@ -120,7 +113,7 @@ else
 	$(CARGO) build --release --locked $(ALL) --bin folkmoot
 endif
 
-lint: console
+lint: console ## check the format of the Rust code, and run clippy
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --release --locked $(ALL) --all-targets -- -D warnings
 

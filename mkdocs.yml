@@ -94,6 +94,7 @@ nav:
       - Verifier of certificates: ../crates/trust/README.md
       - Testing:
           - Test tools: ../testing/README.md
+          - The soak: ../testing/soak.md
           - Conformance of the SDKs: ../testing/conformance/README.md
           - Third-party software: ../testing/compat/README.md
           - Mutants: mutants.md

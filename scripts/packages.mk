@@ -16,7 +16,7 @@ PROFILE ?= client
 LOCAL_PACKAGES = $(abspath $(TARGET))/$(if $(filter client,$(PROFILE)),local,test)-packages
 
 # The release binary, with link-time and profile-guided optimisation. PGO=no compiles it only once, without a profile.
-dist: setup-test tools ## build and test the release binary (PGO=no for a faster build)
+dist: setup-test tools ### build and test the release binary (PGO=no for a faster build)
 	$(call build_dist,$(DIST))
 	$(MAKE) oracle crash tour FOLKMOOT=$(DIST)
 	@ls -lh $(DIST) $(DIST).debug
@@ -26,7 +26,7 @@ BINARY ?= $(or $(shell ls -t $(DIST) $(FOLKMOOT) 2>/dev/null | head -1),$(DIST))
 PREFIX ?= /usr/local
 RELEASE = scripts/release --binary '$(BINARY)' --out $(TARGET)/server
 
-install: ## install the binary of `make dist` or `make build`, with its unit for systemd (PREFIX, DESTDIR)
+install: ### install the binary of `make dist` or `make build`, with its unit for systemd (PREFIX, DESTDIR)
 	scripts/release --binary '$(BINARY)' --prefix '$(PREFIX)' --out '$(DESTDIR)/' install
 
 deb: ## package that binary for Debian and Ubuntu

@@ -1,0 +1,61 @@
+# Runs each part of the soak on a machine of its own, once a week. testing/soak.md defines the parts. The summary of a
+# run has the new rows of that page, for a maintainer to commit. This workflow has not run on a hosted runner yet.
+name: soak
+
+on:
+  schedule:
+    - cron: "17 2 * * 6"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  parts:
+    runs-on: ubuntu-24.04
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v5
+        with: { persist-credentials: false }
+      - id: list
+        shell: bash
+        run: |
+          names=$(scripts/soak --list | jq --raw-input . | jq --slurp --compact-output .)
+          echo "names=$names" >> "$GITHUB_OUTPUT"
+
+  soak:
+    needs: parts
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.parts.outputs.names) }}
+    runs-on: ubuntu-24.04
+    # The first build, and the largest budget.
+    timeout-minutes: 180
+    env:
+      PART: ${{ matrix.part }}
+    steps:
+      # The test of upgrades builds an earlier commit.
+      - uses: actions/checkout@v5
+        with: { persist-credentials: false, fetch-depth: 0 }
+      - uses: mamba-org/setup-micromamba@v2
+      - id: rust
+        run: |
+          rustup update stable
+          echo "version=$(rustc --version | cut -d ' ' -f 2)" >> "$GITHUB_OUTPUT"
+      # The workflow `ci` saves this cache.
+      - uses: actions/cache/restore@v4
+        with:
+          path: ~/.cache/folkmoot
+          key: ci-${{ runner.arch }}-${{ steps.rust.outputs.version }}-${{ hashFiles('Cargo.lock') }}
+          restore-keys: ci-${{ runner.arch }}-${{ steps.rust.outputs.version }}-
+      # Loop devices, namespaces and containers need root.
+      - run: |
+          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" "CARGO_TARGET_DIR=$HOME/.cache/folkmoot/target" \
+            make soak ARGS="$PART"
+      - if: always()
+        run: grep -F -e '| part |' -e '|---' -e "| \`$PART\` |" testing/soak.md >> "$GITHUB_STEP_SUMMARY"
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with: { name: "soak-${{ matrix.part }}", path: ~/.cache/folkmoot/target/soak }

@@ -1,0 +1,131 @@
+#!/usr/bin/env python3
+"""Tests scripts/soak and scripts/parts in a small repository, whose parts pass, fail or hang on purpose."""
+
+import os
+import runpy
+import shutil
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+SCRIPTS = Path(__file__).resolve().parent
+SOAK = runpy.run_path(str(SCRIPTS / "soak"))
+Part = SOAK["Part"]
+
+MAKEFILE = """
+SIZE ?= full
+soak:
+\tscripts/soak $(ARGS)
+passes:
+\ttest "$(SIZE) $(CI) $(ARGS)" = "full 1 "
+fails:
+\tfalse
+edits:
+\techo >> Makefile
+hangs:
+\ttrap 'touch target/cleaned; exit' TERM; sleep 600 & wait
+"""
+
+
+def part(name, latest="never", budget=10):
+    return Part(name, name, budget, "never", latest)
+
+
+class InRepository(unittest.TestCase):
+    def setUp(self):
+        self.root = Path(tempfile.mkdtemp())
+        self.addCleanup(shutil.rmtree, self.root)
+        for folder in "scripts", "testing":
+            (self.root / folder).mkdir()
+        for script in "soak", "parts":
+            shutil.copy(SCRIPTS / script, self.root / "scripts")
+
+        self.record = self.root / "testing/soak.md"
+        self.record.write_text("".join(part(name).row() + "\n" for name in ["fails", "passes", "edits"]))
+        (self.root / "Makefile").write_text(MAKEFILE)
+        (self.root / ".gitignore").write_text("target\n")
+
+        self.call("git", "init")
+        self.call("git", "add", ".")
+        self.call("git", "-c", "user.name=test", "-c", "user.email=test@example.com", "commit", "-m", "first")
+        self.commit = self.call("git", "rev-parse", "--short=8", "HEAD").stdout.strip()
+
+    def call(self, *command):
+        variables = {"PATH": os.environ["PATH"]}
+        return subprocess.run(command, cwd=self.root, env=variables, capture_output=True, text=True, check=False)
+
+    def recorded(self, name):
+        return SOAK["parse"](self.record.read_text())[name]
+
+    def test_a_failure_is_recorded_and_does_not_stop_the_next_part(self):
+        result = self.call("scripts/soak", "--seed", "7", "fails", "passes")
+
+        self.assertEqual(result.returncode, 1)
+        self.assertIn("make soak ARGS='--seed 7 fails'", result.stdout)
+        self.assertTrue(self.recorded("fails").is_failing())
+        self.assertEqual(self.recorded("fails").last_green, "never")
+        self.assertTrue(self.recorded("passes").last_green.startswith(self.commit))
+
+    def test_a_later_run_reports_a_part_that_still_fails(self):
+        self.call("scripts/soak", "fails")
+        self.assertIn("fails: not run now, and its latest run failed", self.call("scripts/soak", "passes").stdout)
+
+    def test_variables_of_the_caller_do_not_shrink_a_part(self):
+        result = self.call("make", "soak", "SIZE=small", "ARGS=--seed 7 passes")
+        self.assertEqual(result.returncode, 0, result.stdout)
+
+    def test_a_result_of_a_changed_tree_is_not_recorded(self):
+        # The first part changes the tree, and the second starts on the changed one.
+        result = self.call("scripts/soak", "edits", "passes")
+
+        self.assertEqual(result.returncode, 0, result.stdout)
+        self.assertEqual(self.recorded("edits"), part("edits"))
+        self.assertEqual(self.recorded("passes"), part("passes"))
+
+    def test_a_malformed_row_is_refused(self):
+        self.record.write_text("| `passes` | `make passes` | ten | never | never |\n")
+        result = self.call("scripts/soak")
+
+        self.assertEqual(result.returncode, 1)
+        self.assertIn("testing/soak.md:1", result.stderr)
+
+    def test_a_part_that_hangs_cleans_up_and_fails(self):
+        result = self.call("scripts/parts", "--timeout", "3", "hangs")
+
+        self.assertEqual(result.returncode, 1)
+        self.assertIn("FAILED with a timeout", result.stdout)
+        self.assertTrue((self.root / "target/cleaned").exists())
+
+
+class Selection(unittest.TestCase):
+    def selected(self, parts):
+        """Returns the names that run in an hour, if each part takes as long as expected."""
+        seconds = 0
+        names = []
+        for chosen in SOAK["oldest"](parts, 60, clock=lambda: seconds):
+            seconds += chosen.expected_minutes() * 60
+            names.append(chosen.name)
+        return names
+
+    def test_the_oldest_parts_that_fit_run_first(self):
+        parts = [
+            part("newest", "2026-03-01 10:00, passed, 20 min, seed 1"),
+            part("too-long", "2026-02-01 10:00, passed, 40 min, seed 1"),
+            part("old", "2026-01-01 10:00, passed, 25 min, seed 1"),
+            part("new"),
+        ]
+        self.assertEqual(self.selected(parts), ["new", "old", "newest"])
+
+    def test_a_part_longer_than_the_hour_runs_when_it_is_the_oldest(self):
+        parts = [part("long", budget=120), part("short", "2026-01-01 10:00, passed, 1 min, seed 1")]
+        self.assertEqual(self.selected(parts), ["long"])
+
+    def test_a_broken_part_does_not_take_the_turn_of_the_others(self):
+        broken = part("broken", "2026-03-01 10:00, **FAILED** on 0123abcd, 90 min, seed 1", budget=90)
+        healthy = part("healthy", "2026-01-01 10:00, passed, 5 min, seed 1")
+        self.assertEqual(self.selected([broken, healthy]), ["healthy"])
+
+
+if __name__ == "__main__":
+    unittest.main()
