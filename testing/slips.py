@@ -6,103 +6,57 @@ member must serve every acknowledged write and keep the operator's copies, or re
 """
 
 import argparse
-import base64
 import collections
-import contextlib
-import http.client
-import json
 import random
 import shutil
 import signal
-import socket
-import subprocess
 import sys
-import tempfile
-import time
 from pathlib import Path
 
-HANG_SECONDS = 60
+sys.path.append(str(Path(__file__).resolve().parent / "harness/python"))
+from harness import Member, Site, b64, exit_on_signals, form_cluster
+
+FLAGS = ["--heartbeat-interval=10", "--election-timeout=2500", "--strict-reconfig-check=false"]
 
 
-def encoded(text):
-    return base64.b64encode(text.encode()).decode()
-
-
-class Member:
+class RecordedMember(Member):
     """One member, its acknowledged writes, and copies of its directory at earlier stops."""
 
-    def __init__(self, cleanup, binary, engine):
-        self.cleanup, self.binary, self.engine = cleanup, binary, engine
-        self.home = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
-        self.dir, self.log, self.name = self.home / "data", self.home / "log", self.home.name
-        self.address, self.peer = self.reserve(), f"http://{self.reserve()}"
-        self.cluster = f"{self.name}={self.peer}"
-        self.process, self.written, self.revision, self.copies = None, {}, 0, []
-        cleanup.callback(self.stop, signal.SIGKILL)
-
-    def reserve(self):
-        """Returns an address that no other test gets. The socket does not listen, so the member can."""
-        holder = self.cleanup.enter_context(socket.socket())
-        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        holder.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{holder.getsockname()[1]}"
+    def __init__(self, site, name, engine):
+        self.home = site.folder / name
+        self.home.mkdir()
+        super().__init__(site, site.folkmoot, name=name, flags=FLAGS, data_dir=self.home / "data")
+        self.engine = engine
+        self.written = {}
+        self.revision = 0
+        self.copies = []
 
     def identity(self):
-        flags = f"--name {self.name} --initial-cluster {self.cluster} --initial-advertise-peer-urls {self.peer}"
-        return ["--data-dir", self.dir, "--storage-engine", self.engine, *flags.split()]
-
-    def call(self, path, **body):
-        with contextlib.closing(http.client.HTTPConnection(self.address, timeout=HANG_SECONDS)) as connection:
-            connection.request("POST", f"/v3/{path}", json.dumps(body))
-            response = connection.getresponse()
-            if response.status != 200:
-                raise http.client.HTTPException(response.read())
-            return json.load(response)
-
-    def run(self, *arguments):
-        command = [self.binary, "--endpoints", self.address, "--command-timeout", f"{HANG_SECONDS}s", *arguments]
-        subprocess.run(command, check=True, capture_output=True)
+        return [*super().identity(), "--storage-engine", self.engine]
 
     def read(self):
-        response = self.call("kv/range", key=encoded("k"), range_end=encoded("l"))
+        """Returns the revision and the keys that the member serves."""
+        response = self.call("kv/range", key=b64("k"), range_end=b64("l"))
         return int(response["header"]["revision"]), {kv["key"]: kv["value"] for kv in response.get("kvs", [])}
 
-    def start(self, *more):
-        """Returns the revision and the keys that the member serves, or None if it exits."""
-        url = f"http://{self.address}"
-        flags = f"--listen-client-urls {url} --advertise-client-urls {url} --listen-peer-urls {self.peer}"
-        flags += " --heartbeat-interval 10 --election-timeout 2500 --strict-reconfig-check=false"
-        with self.log.open("w") as log:
-            command = [self.binary, "serve", *self.identity(), *flags.split(), *more]
-            self.process = subprocess.Popen(command, stdout=log, stderr=log)
-        deadline = time.monotonic() + HANG_SECONDS
-        while self.process.poll() is None:
-            assert time.monotonic() < deadline, f"member neither serves nor exits: {self.log.read_text()}"
-            with contextlib.suppress(OSError, http.client.HTTPException):
-                return self.read()
-            time.sleep(0.005)
-        return None
-
-    def stop(self, how=signal.SIGTERM):
-        if self.process:
-            self.process.send_signal(how)
-            self.process.wait()
-
-    def serve(self, *more):
+    def serve(self, *flags):
         """Starts the member, and writes some keys."""
-        assert self.start(*more), self.log.read_text()
+        self.launch(*flags).ready(self.read)
         self.write()
 
     def write(self):
         for _ in range(3):
-            key, value = encoded(f"k{len(self.written)}"), encoded(f"after {len(self.copies)} copies")
+            key, value = b64(f"k{len(self.written)}"), b64(f"after {len(self.copies)} copies")
             self.revision = int(self.call("kv/put", key=key, value=value)["header"]["revision"])
             self.written[key] = value
 
     def keep_copy(self, how=signal.SIGTERM):
-        self.stop(how)
+        if how == signal.SIGKILL:
+            self.kill()
+        else:
+            self.stop()
         self.copies.append(self.home / f"copy{len(self.copies)}")
-        mirror(self.dir, self.copies[-1])
+        mirror(self.data_dir, self.copies[-1])
 
 
 def new(member):
@@ -120,7 +74,7 @@ def long_running(member):
     """Writes enough for the log to be purged."""
     restarted(member)
     for _ in range(140):
-        header = member.call("kv/put", key=encoded("ballast"), value=encoded("x" * 2**20))["header"]
+        header = member.call("kv/put", key=b64("ballast"), value=b64("x" * 2**20))["header"]
         member.call("kv/compaction", revision=header["revision"])
     member.write()
 
@@ -132,7 +86,7 @@ def restored(member):
     saved = dict(member.written)
     for _ in range(2):
         member.keep_copy()
-        shutil.rmtree(member.dir)
+        shutil.rmtree(member.data_dir)
         member.run("snapshot", "restore", member.home / "backup", *member.identity())
         member.written = dict(saved)
         member.keep_copy()
@@ -144,26 +98,27 @@ def converted(member):
     member.serve()
     member.keep_copy()
     member.engine = engine
-    member.run("convert", "--data-dir", member.dir, "--storage-engine", engine)
+    member.run("convert", "--data-dir", member.data_dir, "--storage-engine", engine)
     member.keep_copy()
     member.serve()
 
 
 def after_snapshot(member):
     """Joins another member, which sends a snapshot and is then removed."""
-    first = Member(member.cleanup, member.binary, member.engine)
+    first = RecordedMember(member.site, "first", member.engine)
     first.serve()
     added = first.call("cluster/member/add", peerURLs=[member.peer])
-    alone, member.cluster, member.written = member.cluster, f"{first.cluster},{member.cluster}", first.written
+    form_cluster([first, member])
+    member.written = first.written
     member.serve("--initial-cluster-state=existing")
     if member.call("maintenance/status")["leader"] != added["member"]["ID"]:
         first.call("maintenance/transfer-leadership", targetID=added["member"]["ID"])
     member.write()
     member.call("cluster/member/remove", ID=added["header"]["member_id"])
     member.write()
-    first.stop(signal.SIGKILL)
+    first.kill()
     member.keep_copy(signal.SIGKILL)
-    member.cluster = alone
+    form_cluster([member])
     member.serve()
 
 
@@ -222,28 +177,28 @@ def slips(root, current, older):
 
 
 def outcome(member, kept):
-    before = listing(member.dir)
-    served = member.start()
-    member.stop(signal.SIGKILL)
-    after = listing(member.dir)
+    before = listing(member.data_dir)
+    served = member.read() if member.launch().comes_up(member.read) else None
+    status = member.kill()
+    after = listing(member.data_dir)
     if served is None:
-        if member.process.returncode != 1 or "panicked" in member.log.read_text():
+        if status != 1 or "panicked" in member.latest_log():
             return "CRASHED"
         return "refused" if after == before else "CHANGED FILES AND REFUSED"
     if served != (member.revision, member.written):
         return "LOST WRITES"
-    copies = {path: state for path, state in before.items() if kept and (member.dir / path).is_relative_to(kept)}
+    copies = {path: state for path, state in before.items() if kept and (member.data_dir / path).is_relative_to(kept)}
     return "served" if copies.items() <= after.items() else "DELETED A COPY"
 
 
 def run_case(member, how, is_chosen):
     member.keep_copy(how)
     *older, current = member.copies
-    assert outcome(member, None) == "served", member.log.read_text()
-    for slip, paths, must_survive in slips(member.dir, current, older):
+    assert outcome(member, None) == "served", member.latest_log()
+    for slip, paths, must_survive in slips(member.data_dir, current, older):
         text = " ".join([slip.__name__, *(str(path.relative_to(member.home)) for path in paths)])
         if is_chosen(text):
-            mirror(current, member.dir)
+            mirror(current, member.data_dir)
             slip(*paths)
             yield text, outcome(member, must_survive and paths[-1])
 
@@ -255,6 +210,7 @@ def main():
     parser.add_argument("--histories", nargs="+", default=list(HISTORIES), choices=HISTORIES)
     parser.add_argument("--one-in", type=int, default=1, metavar="N", help="try a fixed sample of the slips")
     options = parser.parse_args()
+    exit_on_signals()
     counts = collections.Counter()
     for engine in options.engines:
         for history in options.histories:
@@ -266,13 +222,13 @@ def main():
                     kind = "".join(letter for letter in slip if not letter.isdigit())
                     return random.Random(case + kind).randrange(options.one_in) == 0
 
-                with contextlib.ExitStack() as cleanup:
-                    member = Member(cleanup, options.binary, engine)
+                with Site(folkmoot=options.binary) as site:
+                    member = RecordedMember(site, "member", engine)
                     HISTORIES[history](member)
                     for slip, result in run_case(member, how, is_chosen):
                         counts[result] += 1
                         if result.isupper():
-                            print(f"{result}: {case}: {slip}\n  {member.log.read_text()[-300:]}", flush=True)
+                            print(f"{result}: {case}: {slip}\n  {member.latest_log()[-300:]}", flush=True)
     print(f"{counts.total()} slips:", ", ".join(f"{count} {result}" for result, count in counts.items()))
     sys.exit(any(result.isupper() for result in counts))
 

@@ -28,7 +28,10 @@ import kazoo.client
 import kazoo.exceptions
 import redis
 
-HOST = "127.0.0.1"
+sys.path.append(str(Path(__file__).resolve().parent / "../harness/python"))
+import harness
+from harness import HOST
+
 CONTENDERS = 8
 # Times in seconds. The first only ends a run that hangs.
 WAIT_MAX = 60
@@ -47,33 +50,29 @@ BOUND_HOLDER = "the same with `FOLKMOOT_BIND_LEASES=all`"
 LEADER = "leader killed, until the next write"
 
 
-class Site(contextlib.ExitStack):
-    """Owns a temporary folder, ports and processes until the end of its `with` block."""
+class Site(harness.Site):
+    """A site in a temporary folder below `parent`, with its servers by their ports, and with client processes."""
 
     def __init__(self, parent):
-        super().__init__()
-        self.folder = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="bench-", dir=parent)))
+        folder = tempfile.TemporaryDirectory(prefix="bench-", dir=parent)
+        super().__init__(Path(folder.name))
+        self.enter_context(folder)
         self.servers = {}
+        self.clients = contextlib.ExitStack()
 
     def __exit__(self, kind, error, traceback):
+        # The clients end first, or they would report the loss of their servers.
+        self.clients.close()
         if isinstance(error, Exception):
             for log in self.folder.glob("*.log"):
                 print(log.read_text()[-1000:], file=sys.stderr)
         return super().__exit__(kind, error, traceback)
 
     def ports(self, count):
-        """Reserves ports with sockets that do not listen, so that servers can still bind to them."""
-        sockets = [self.enter_context(socket.socket()) for _ in range(count)]
-        for reserved in sockets:
-            reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            reserved.bind((HOST, 0))
-        return [reserved.getsockname()[1] for reserved in sockets]
+        return [self.port() for _ in range(count)]
 
     def serve(self, port, *command):
-        with open(self.folder / f"{port}.log", "w") as log:
-            server = subprocess.Popen(list(map(str, command)), stdout=log, stderr=log)
-        self.servers[port] = self.enter_context(server)
-        self.callback(server.kill)
+        self.servers[port] = self.spawn(*command, log=self.folder / f"{port}.log")
 
     def fork(self, function, *arguments):
         """Runs `function(pipe, *arguments)` in a new process, and returns the other end of the pipe."""
@@ -81,9 +80,9 @@ class Site(contextlib.ExitStack):
         process = multiprocessing.Process(target=function, args=(theirs, *arguments))
         process.start()
         theirs.close()
-        self.enter_context(ours)
-        self.callback(process.join)
-        self.callback(process.kill)
+        self.clients.enter_context(ours)
+        self.clients.callback(process.join)
+        self.clients.callback(process.kill)
         return ours
 
 
@@ -116,14 +115,9 @@ class Etcd:
         self.version_command = (program, "--version")
 
     def launch(self, site, ports):
-        peers = {port: f"http://{HOST}:{site.ports(1)[0]}" for port in ports}
-        cluster = ",".join(f"m{port}={peer}" for port, peer in peers.items())
-        for port, peer in peers.items():
-            url = f"http://{HOST}:{port}"
-            flags = ["--name", f"m{port}", "--data-dir", site.folder / str(port), "--initial-cluster", cluster]
-            flags += ["--listen-client-urls", url, "--advertise-client-urls", url]
-            flags += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
-            site.serve(port, self.program, *flags)
+        members = harness.form_cluster([site.member(self.program, endpoint=f"{HOST}:{port}") for port in ports])
+        for port, member in zip(ports, members, strict=True):
+            site.servers[port] = member.launch().process
 
     def connect(self, port, **options):
         return folkmoot.sync.Client(f"{HOST}:{port}", **options)
@@ -423,8 +417,7 @@ def main():
     systems = [system for system in systems if system.name.lower() in args.systems]
 
     os.environ.pop("FOLKMOOT_BIND_LEASES", None)
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, lambda *_: sys.exit("interrupted"))
+    harness.exit_on_signals()
     # Clients start in milliseconds, and inherit no threads or sockets.
     multiprocessing.set_start_method("forkserver")
     multiprocessing.set_forkserver_preload(["folkmoot.sync", "kazoo.client", "redis"])

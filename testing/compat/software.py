@@ -10,101 +10,19 @@ file). A program whose language is not installed is skipped, or fails if the var
 
 import argparse
 import os
-import random
 import shutil
-import socket
 import subprocess
 import sys
-import tempfile
 import time
-import urllib.error
-import urllib.request
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parent / "../harness/python"))
+from harness import Site, exit_on_signals
 
 HERE = Path(__file__).resolve().parent
 CACHE = Path(os.environ.get("COMPAT_CACHE", HERE / ".cache")).resolve()
 # Timeout for each program in seconds, excluding package installation.
 PATIENCE = 120
-LOG_LINES = 20
-# Each port is tried only once, so no two members get the same one. Other tests use other ranges.
-UNTRIED_PORTS = random.sample(range(31000, 32000), 1000)
-
-
-def free_port():
-    """Returns a free port below the ephemeral range, so no connection can take it while its member restarts."""
-    while True:
-        port = UNTRIED_PORTS.pop()
-        with socket.socket() as probe:
-            try:
-                probe.bind(("127.0.0.1", port))
-                return port
-            except OSError:
-                continue
-
-
-class Cluster:
-    """Three members on this machine."""
-
-    def __init__(self, command, work):
-        self.command = command
-        self.work = work
-        names = ["a", "b", "c"]
-        self.clients = {name: f"http://127.0.0.1:{free_port()}" for name in names}
-        self.peers = {name: f"http://127.0.0.1:{free_port()}" for name in names}
-        self.processes = {}
-
-    def start(self):
-        """Starts all members that are not running, and waits until each is healthy."""
-        for name, client in self.clients.items():
-            if name in self.processes and self.processes[name].poll() is None:
-                continue
-            peer = self.peers[name]
-            with (self.work / f"{name}.log").open("ab") as log:
-                self.processes[name] = subprocess.Popen(
-                    [
-                        *self.command,
-                        "--name",
-                        name,
-                        "--data-dir",
-                        self.work / name,
-                        "--listen-client-urls",
-                        client,
-                        "--advertise-client-urls",
-                        client,
-                        "--listen-peer-urls",
-                        peer,
-                        "--initial-advertise-peer-urls",
-                        peer,
-                        "--initial-cluster",
-                        ",".join(f"{name}={url}" for name, url in self.peers.items()),
-                    ],
-                    stdin=subprocess.DEVNULL,
-                    stdout=log,
-                    stderr=log,
-                )
-        deadline = time.monotonic() + 60
-        for name, client in self.clients.items():
-            while not self.is_healthy(client):
-                if self.processes[name].poll() is not None or time.monotonic() > deadline:
-                    sys.exit(f"a member does not serve; its log ends with:\n{self.log(name)}")
-                time.sleep(0.1)
-
-    @staticmethod
-    def is_healthy(client):
-        try:
-            with urllib.request.urlopen(f"{client}/health", timeout=5) as response:
-                return response.status == 200
-        except (urllib.error.URLError, OSError):
-            return False
-
-    def log(self, name):
-        lines = (self.work / f"{name}.log").read_text(errors="replace").splitlines()
-        return "\n".join(lines[-LOG_LINES:])
-
-    def stop(self):
-        for process in self.processes.values():
-            process.kill()
-            process.wait()
 
 
 class Missing(Exception):
@@ -174,7 +92,16 @@ PROGRAMS = {
 }
 
 
-def run(name, cluster):
+def revive(members):
+    """Starts all members that are not running, and waits until each is healthy."""
+    for member in members:
+        if not member.is_running():
+            member.launch()
+    for member in members:
+        member.ready()
+
+
+def run(name, members):
     """Runs a program. Returns "ok", "FAILED" or "skipped", and its summary or its output."""
     try:
         command = PROGRAMS[name](name)
@@ -182,12 +109,12 @@ def run(name, cluster):
         return "FAILED" if os.environ.get("CI") else "skipped", str(missing)
     except subprocess.SubprocessError as error:
         return "FAILED", f"cannot install its packages: {error}"
-    cluster.start()
-    pids = ",".join(str(process.pid) for process in cluster.processes.values())
+    revive(members)
+    pids = ",".join(str(member.process.pid) for member in members)
     start = time.monotonic()
     try:
         done = subprocess.run(
-            [*command, ",".join(cluster.clients.values())],
+            [*command, ",".join(member.url for member in members)],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -212,15 +139,13 @@ def main():
         parser.error("COMMAND is missing")
     CACHE.mkdir(parents=True, exist_ok=True)
     count = {"ok": 0, "FAILED": 0, "skipped": 0}
-    with tempfile.TemporaryDirectory(prefix="folkmoot-compat-") as work:
-        cluster = Cluster(options.command, Path(work))
-        try:
-            for name in options.only or PROGRAMS:
-                outcome, text = run(name, cluster)
-                count[outcome] += 1
-                print(f"{outcome:7} {name:10} {text}", flush=True)
-        finally:
-            cluster.stop()
+    exit_on_signals()
+    with Site() as site:
+        members = site.cluster(3, options.command)
+        for name in options.only or PROGRAMS:
+            outcome, text = run(name, members)
+            count[outcome] += 1
+            print(f"{outcome:7} {name:10} {text}", flush=True)
     print(f"{count['ok']} passed, {count['FAILED']} failed, {count['skipped']} skipped")
     sys.exit(1 if count["FAILED"] else 0)
 

@@ -8,16 +8,14 @@ the other program has signed. With a private key, the member must also accept it
 import argparse
 import base64
 import itertools
-import json
 import random
-import socket
 import subprocess
 import sys
-import tempfile
-import time
-from contextlib import closing, contextmanager
-from http.client import HTTPConnection
+from contextlib import contextmanager
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parent / "../harness/python"))
+from harness import ErrorResponse, Site, exit_on_signals
 
 KEYS = {
     "rsa": "RSA -pkeyopt rsa_keygen_bits:2048",
@@ -63,62 +61,54 @@ STARTS = [
     ("ES384,pub-key=p256.pub", False, True),
 ]
 ROOT = {"name": "root", "password": "x"}
+FLAGS = ["--bcrypt-cost=4", "--heartbeat-interval=5", "--election-timeout=25", "--unsafe-no-fsync"]
 
 
 class Store:
     """A program with a data directory in which authentication is enabled."""
 
-    def __init__(self, program, folder, name):
-        self.folder = folder
-        # The bound socket reserves the port between the starts.
-        self.socket = socket.socket()
-        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        self.socket.bind(("127.0.0.1", 0))
-        url = f"http://127.0.0.1:{self.socket.getsockname()[1]}"
-        flags = f"--data-dir={name} --listen-client-urls={url} --advertise-client-urls={url} --bcrypt-cost=4"
-        flags += " --listen-peer-urls=http://127.0.0.1:0 --heartbeat-interval=5 --election-timeout=25 --unsafe-no-fsync"
-        self.command = [Path(program).absolute(), *flags.split()]
-        with self.started("ES256,priv-key=p256"):
-            self.post("auth/user/add", ROOT)
-            self.post("auth/user/grant", {"user": "root", "role": "root"})
-            self.post("auth/enable", {})
+    def __init__(self, site, program, name):
+        self.member = site.member(Path(program).absolute(), name=name, flags=FLAGS)
+        with self.started("ES256,priv-key=p256") as is_up:
+            assert is_up, self.member.log_tail()
+            self.member.call("auth/user/add", **ROOT)
+            self.member.call("auth/user/grant", user="root", role="root")
+            self.member.call("auth/enable")
             assert not self.accepts("a.b.c")
 
     @contextmanager
     def started(self, options):
-        """Runs a member, and yields whether it has started."""
-        log, until = self.folder / "log", time.monotonic() + 60
+        """Runs the member, and yields whether it has started."""
         ttl = "" if "ttl" in options else ",ttl=24h"
-        command = [*self.command, f"--auth-token=jwt,sign-method={options}{ttl}"]
-        with log.open("w") as file, subprocess.Popen(command, cwd=self.folder, stderr=file) as process:
-            try:
-                while process.poll() is None and "ready to serve client requests" not in log.read_text():
-                    assert time.monotonic() < until, log.read_text()
-                    time.sleep(0.01)
-                yield process.poll() is None
-            finally:
-                process.terminate()
-
-    def post(self, method, body, token=None):
-        with closing(HTTPConnection(*self.socket.getsockname(), timeout=60)) as connection:
-            connection.request("POST", f"/v3/{method}", json.dumps(body), {"Authorization": token} if token else {})
-            return json.load(connection.getresponse())
+        self.member.launch(f"--auth-token=jwt,sign-method={options}{ttl}")
+        # The health check of etcd signs a token, which a public key cannot do.
+        yield self.member.comes_up(lambda: "ready to serve client requests" in self.member.latest_log())
+        self.member.stop()
 
     def log_in(self):
-        return self.post("auth/authenticate", ROOT).get("token")
+        """Returns a token, or None if the member cannot sign one."""
+        try:
+            return self.member.call("auth/authenticate", **ROOT).get("token")
+        except ErrorResponse:
+            return None
 
     def accepts(self, token):
-        return "header" in self.post("kv/range", {"key": "YQ==", "serializable": True}, token)
+        try:
+            return "header" in self.member.call("kv/range", token, key="YQ==", serializable=True)
+        except ErrorResponse:
+            return False
 
 
-def differences(arguments, folder):
+def differences(arguments, site):
+    folder = site.folder
+
     def openssl(line):
         return subprocess.run(["openssl", *line.split()], cwd=folder, check=True, capture_output=True, text=True).stdout
 
     for name, algorithm in KEYS.items():
         openssl(f"genpkey -out {name} -algorithm {algorithm}")
         openssl(f"pkey -in {name} -pubout -out {name}.pub")
-    stores = {name: Store(getattr(arguments, name), folder, name) for name in ("folkmoot", "etcd")}
+    stores = {name: Store(site, getattr(arguments, name), name) for name in ("folkmoot", "etcd")}
     for options, *expected in STARTS:
         for (name, store), starts in zip(stores.items(), expected):
             with store.started(options) as is_up:
@@ -148,8 +138,10 @@ def main():
     parser.add_argument("etcd", help="version 3.6 or later")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--samples", type=int, default=50, help="number of files; at least one per method and encoding")
-    with tempfile.TemporaryDirectory() as folder:
-        found = list(differences(parser.parse_args(), Path(folder)))
+    arguments = parser.parse_args()
+    exit_on_signals()
+    with Site() as site:
+        found = list(differences(arguments, site))
     print(*found, f"keys of tokens: {len(found)} differences", sep="\n")
     sys.exit(bool(found))
 

@@ -6,9 +6,6 @@ state. They must agree in the exit code, standard output, the use of standard er
 """
 
 import argparse
-import base64
-import contextlib
-import http.client
 import itertools
 import json
 import os
@@ -17,15 +14,15 @@ import re
 import select
 import shlex
 import shutil
-import socket
 import subprocess
 import sys
-import tempfile
-import time
 from collections import Counter, namedtuple
 from pathlib import Path
 
-HANG_SECONDS = 60
+sys.path.append(str(Path(__file__).resolve().parent / "../harness/python"))
+from harness import HANG_SECONDS, ErrorResponse, Site, b64, exit_on_signals, until
+
+MEMBER_FLAGS = ["--unsafe-no-fsync", "--bcrypt-cost=4", "--max-learners=9", "--strict-reconfig-check=false"]
 # The id of a member depends on its URL and the second, and the id of a removed member is refused.
 UNUSED_URLS = (f"http://127.1.{n // 256 % 256}.{n % 256}:1" for n in itertools.count())
 Flag = namedtuple("Flag", "name short type")
@@ -235,41 +232,23 @@ def generate(tools, rng, count):
     yield from SPECIAL
 
 
-def reserve(stack):
-    """Returns an address that refuses connections until a member listens on it. No other socket receives its port."""
-    holder = stack.enter_context(socket.socket())
-    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    holder.bind(("127.0.0.1", 0))
-    return f"127.0.0.1:{holder.getsockname()[1]}"
-
-
-def encoded(text):
-    return base64.b64encode(text.encode()).decode()
-
-
 class Store:
     """One member, whose state is set and read through the JSON gateway."""
 
-    def __init__(self, stack, command, folder, urls=()):
-        plain, peer = reserve(stack), f"http://{reserve(stack)}"
-        flags = f"""--unsafe-no-fsync --bcrypt-cost=4 --max-learners=9 --strict-reconfig-check=false --log-level=fatal
-            --listen-client-urls={",".join([f"http://{plain}", *urls])} --advertise-client-urls=http://{plain}
-            --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} --initial-cluster=default={peer}"""
-        process = stack.enter_context(subprocess.Popen([*command, *flags.split()], cwd=folder))
-        stack.callback(process.terminate)
-        self.names, self.is_changed = {"plain": plain, "peer": peer}, True
-        deadline = time.monotonic() + HANG_SECONDS
-        while True:
-            with contextlib.suppress(OSError):
-                if "header" in self.call("kv/put", key=encoded("a")):
-                    return
-            assert process.poll() is None and time.monotonic() < deadline, "the member did not start"
-            time.sleep(0.05)
+    def __init__(self, site, program, data_dir, flags=(), urls=()):
+        """Starts the member, which also listens on `urls`."""
+        self.member = site.member(program, name="default", flags=MEMBER_FLAGS, data_dir=site.folder / data_dir)
+        self.member.start(*flags, "--listen-client-urls", ",".join([self.member.url, *urls]))
+        self.member.put("a", "")
+        self.names = {"plain": self.member.endpoint, "peer": self.member.peer}
+        self.is_changed = True
 
     def call(self, path, token="", **request):
-        with contextlib.closing(http.client.HTTPConnection(self.names["plain"], timeout=HANG_SECONDS)) as connection:
-            connection.request("POST", f"/v3/{path}", json.dumps(request), {"Authorization": token} if token else {})
-            return json.load(connection.getresponse())
+        """Returns the response, which may describe an error."""
+        try:
+            return self.member.call(path, token, **request)
+        except ErrorResponse as error:
+            return json.loads(error.body)
 
     def log_in(self):
         return self.call("auth/authenticate", name="root", password="pw").get("token", "")
@@ -284,7 +263,7 @@ class Store:
                 self.call("auth/user/add", name=user, password="pw")
                 self.call("auth/role/add", name=role)
                 self.call("auth/user/grant", user=user, role=role)
-            self.call("auth/role/grant", name="r", perm={"key": encoded("a"), "range_end": encoded("b")})
+            self.call("auth/role/grant", name="r", perm={"key": b64("a"), "range_end": b64("b")})
         if "member" in line:
             for member in self.call("cluster/member/list")["members"]:
                 if member.get("isLearner"):
@@ -296,7 +275,7 @@ class Store:
             self.call("kv/deleterange", key="AA==", range_end="AA==")
             self.call("lease/grant", ID=0x1F, TTL=9999)
             pairs = [("a", "1", 0x1F), ("ab", '"é\n', 0), ("b", "", 0)]
-            puts = [{"request_put": {"key": encoded(k), "value": encoded(v), "lease": lease}} for k, v, lease in pairs]
+            puts = [{"request_put": {"key": b64(k), "value": b64(v), "lease": lease}} for k, v, lease in pairs]
             header = self.call("kv/txn", success=puts)["header"]
             self.names.update(rev=header["revision"], leader=f"{int(header['member_id']):x}")
             self.is_changed = False
@@ -392,28 +371,30 @@ def compare(sides, store, line, prepared):
     return "FAILED"
 
 
+def save_snapshot(folder, endpoint):
+    """Saves s.db, and returns its storage version. etcd stores one only some time after it starts to serve."""
+    save = [folder / "etcdctl", "--endpoints", endpoint, "snapshot", "save", "s.db"]
+    subprocess.run(save, cwd=folder, check=True, capture_output=True)
+    status = [folder / "etcdutl", "snapshot", "status", "-w=json", "s.db"]
+    return json.loads(subprocess.check_output(status, cwd=folder, stderr=subprocess.DEVNULL))["version"]
+
+
 def prepare(folder, server, programs, snapshot=None):
     """Creates a folder with the two programs, a stopped member, and its snapshot unless one is given."""
     folder.mkdir()
     for name, program in zip(["etcdctl", "etcdutl"], programs):
         (folder / name).symlink_to(program)
-    with contextlib.ExitStack() as stack:
-        store = Store(stack, [*server, "--data-dir=stopped"], folder)
-        save = [folder / "etcdctl", "--endpoints", store.names["plain"], "snapshot", "save", "s.db"]
-        status, until = [folder / "etcdutl", "snapshot", "status", "-w=json", "s.db"], time.monotonic() + 60
+    with Site(folder) as site:
+        store = Store(site, server, "stopped")
         if snapshot:
             shutil.copy(snapshot, folder)
-            return folder
-        # etcd stores its storage version only some time after it starts to serve.
-        while True:
-            subprocess.run(save, cwd=folder, check=True, capture_output=True)
-            if json.loads(subprocess.check_output(status, cwd=folder, stderr=subprocess.DEVNULL))["version"]:
-                break
-            assert time.monotonic() < until, "the snapshot has no storage version"
+        else:
+            until(lambda: save_snapshot(folder, store.names["plain"]))
+        store.member.stop()
     return folder
 
 
-def main(stack):
+def main(site):
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("folkmoot", type=os.path.abspath)
     parser.add_argument("etcd", type=os.path.abspath, help="etcd 3.7, which writes the files for etcdutl")
@@ -425,19 +406,19 @@ def main(stack):
     if not options.tools:
         print("skipped: etcdctl and etcdutl 3.7 are missing")
         return bool(os.environ.get("CI"))
-    tools, work = Path(options.tools).resolve(), Path(stack.enter_context(tempfile.TemporaryDirectory()))
-    serve = [options.folkmoot, "serve"]
+    tools = Path(options.tools).resolve()
+    work = site.folder
     sides = [
-        prepare(work / "real", [options.etcd], [tools / "etcdctl", tools / "etcdutl"]),
-        prepare(work / "ours", serve, [options.folkmoot] * 2, work / "real/s.db"),
+        prepare(work / "real", options.etcd, [tools / "etcdctl", tools / "etcdutl"]),
+        prepare(work / "ours", options.folkmoot, [options.folkmoot] * 2, work / "real/s.db"),
     ]
     certificate = """openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key.pem -out ca.pem
         -subj /CN=test -addext subjectAltName=DNS:localhost,IP:127.0.0.1"""
     subprocess.run(certificate.split(), cwd=work, check=True, capture_output=True)
-    tls = reserve(stack)
+    tls = site.address()
     urls = [f"https://{tls}", f"unix://{work}/plain.sock", "unixs://localhost:1"]
-    store = Store(stack, [*serve, "--cert-file=ca.pem", "--key-file=key.pem"], work, urls)
-    store.names.update(tls=tls, socket=work / "plain.sock", ca=work / "ca.pem", dead=reserve(stack))
+    store = Store(site, options.folkmoot, "data", ["--cert-file=ca.pem", "--key-file=key.pem"], urls)
+    store.names.update(tls=tls, socket=work / "plain.sock", ca=work / "ca.pem", dead=site.address())
     store.reset("user ")
     store.call("kv/compaction", revision=2)
     results = Counter()
@@ -462,5 +443,6 @@ def main(stack):
 
 
 if __name__ == "__main__":
-    with contextlib.ExitStack() as resources:
-        sys.exit(main(resources))
+    exit_on_signals()
+    with Site() as main_site:
+        sys.exit(main(main_site))

@@ -7,7 +7,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from stage import CONDA, INSTALLED, Stage, kill, request, until
+from stage import CONDA, INSTALLED, Stage, request, until
 
 FANOUT = INSTALLED / "bin/fanout"
 
@@ -40,7 +40,7 @@ def speed(stage, name):
 
 
 def consul(stage):
-    kill(stage.store)
+    stage.store.kill()
     ports = {"dns": stage.dns, "http": stage.http, "server": stage.port(), "serf_lan": stage.port(), "serf_wan": -1}
     settings = {"ports": ports, "limits": {"http_max_conns_per_client": 5000}, "dns_config": {"use_cache": True}}
     flags = "agent -server -bootstrap -bind=127.0.0.1 -data-dir=consul -domain=folkmoot -log-level=err -config-file"
@@ -66,20 +66,20 @@ def memory(stage):
     stage.start_agent()
     print("agent: resident / peak MB, idle:", megabytes(stage.agent))
     flags = ["--data-dir=other", "--dns-listen=off", "--xds-listen=off", f"--http-listen=127.0.0.1:{stage.front}"]
-    other = stage.start("other", *stage.folkmoot, "agent", *flags)
+    other = stage.start("other", *stage.client, "agent", *flags)
     until(lambda: request(stage.front, "/readyz").status == 200)
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(register, range(10_000)))
     until(lambda: stage.metric("instances") == 10_000)
     print("agent: with 10,000 instances of 1,000 services:", megabytes(stage.agent))
     print("agent: if it has also registered all of them:", megabytes(other))
-    kill(stage.store)
+    stage.store.kill()
     stage.stop_agent()
     start = time.monotonic()
     stage.start_agent()
     assert len(stage.addresses("service-7")) == 10
     print(f"agent: seconds from a start without the store to an answer: {time.monotonic() - start:.2f}")
-    stage.start_store()
+    stage.store.start()
     until(lambda: not stage.metric("view_stale"))
     time.sleep(15)
     print("agent: MB after it has read them all again:", megabytes(stage.agent))

@@ -1,21 +1,20 @@
-"""Starts a store, an agent and other programs on loopback, and ends them."""
+"""A store, an agent and other programs on loopback, for the tests of discovery and their benchmark."""
 
 import contextlib
 import http.client
 import json
 import os
-import random
 import re
-import signal
-import socket
 import subprocess
 import sys
-import time
 from collections import namedtuple
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parent / "../harness/python"))
+import harness
+from harness import FOLKMOOT, Site
+
 HERE = Path(__file__).resolve().parent
-FOLKMOOT = os.environ["FOLKMOOT_BINARY"]
 INSTALLED = Path(sys.prefix)
 CONDA = INSTALLED / "conda/bin"
 PATIENCE = 120
@@ -25,14 +24,8 @@ Response = namedtuple("Response", "status body headers")
 
 
 def until(condition):
-    """Polls until the condition is true, and returns its value. A refused connection counts as false."""
-    end = time.monotonic() + PATIENCE
-    while time.monotonic() < end:
-        with contextlib.suppress(ConnectionError):
-            if value := condition():
-                return value
-        time.sleep(0.05)
-    raise AssertionError("the condition did not become true")
+    """Like `harness.until`, with the time that a JVM or Envoy needs to start on a busy machine."""
+    return harness.until(condition, PATIENCE)
 
 
 def request(port, path, body=None, method=None, headers=None, tls=None):
@@ -51,47 +44,25 @@ def request(port, path, body=None, method=None, headers=None, tls=None):
 
 
 def kill(process):
-    if process.poll() is None:
-        os.killpg(process.pid, signal.SIGKILL)
-        process.wait()
+    process.kill()
+    process.wait()
 
 
-class Stage(contextlib.ExitStack):
+class Stage(Site):
+    """A running store, and the ports of an agent and a gateway."""
+
     def __init__(self, folder, store="folkmoot"):
-        super().__init__()
-        self.folder = folder
-        self.client_port, peer, self.dns, self.http, self.xds, self.front = (self.port() for _ in range(6))
-        self.url = f"http://127.0.0.1:{self.client_port}"
-        self.folkmoot = [FOLKMOOT, "--endpoints", self.url]
-        self.store_command = [FOLKMOOT, "serve"] if store == "folkmoot" else [os.environ["ETCD"]]
-        self.store_flags = ["--listen-client-urls", self.url, "--advertise-client-urls", self.url]
-        self.store_flags += ["--listen-peer-urls", f"http://127.0.0.1:{peer}", "--data-dir", "store"]
+        super().__init__(folder)
+        self.client_port, self.dns, self.http, self.xds, self.front = (self.port() for _ in range(5))
+        program = FOLKMOOT if store == "folkmoot" else os.environ["ETCD"]
+        self.store = self.member(program, name="store", endpoint=f"127.0.0.1:{self.client_port}")
+        self.client = [FOLKMOOT, "--endpoints", self.store.url]
+        """The first words of a client command."""
         self.listen_flags = [f"--{name}-listen=127.0.0.1:{getattr(self, name)}" for name in ("dns", "http", "xds")]
-        self.start_store()
-
-    def port(self):
-        """Reserves a port in the same way as testing/harness."""
-        while True:
-            port = random.randrange(10_000, 30_000)
-            with contextlib.suppress(OSError), socket.socket() as probe:
-                self.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)).bind(f"\0folkmoot-port-{port}")
-                probe.bind(("127.0.0.1", port))
-                return port
+        self.store.start()
 
     def start(self, name, *command, stdout=None, **variables):
-        with open(self.folder / f"{name}.log", "a") as log:
-            process = subprocess.Popen(
-                [str(word) for word in command],
-                cwd=self.folder,
-                env=os.environ | variables,
-                text=True,
-                stdin=subprocess.DEVNULL,
-                stdout=stdout or log,
-                stderr=log,
-                preexec_fn=os.setpgrp,
-            )
-        self.callback(kill, process)
-        return process
+        return self.spawn(*command, log=self.folder / f"{name}.log", env=variables, stdout=stdout)
 
     def log(self, name):
         return (self.folder / f"{name}.log").read_text()
@@ -114,15 +85,11 @@ class Stage(contextlib.ExitStack):
         return re.sub("|".join(ports), lambda port: str(ports[port[0]]), code)
 
     def cli(self, *words):
-        return subprocess.check_output([*self.folkmoot, "--command-timeout=60s", *words], text=True)
-
-    def start_store(self):
-        self.store = self.start("store", *self.store_command, *self.store_flags)
-        until(lambda: request(self.client_port, "/health").status == 200)
+        return subprocess.check_output([*self.client, "--command-timeout=60s", *words], text=True)
 
     def start_agent(self, *flags, probe="/readyz"):
         own = ["--node=n1", "--advertise-address=127.0.0.1", "--ttl=600"]
-        self.agent = self.start("agent", *self.folkmoot, "agent", *self.listen_flags, *own, *flags)
+        self.agent = self.start("agent", *self.client, "agent", *self.listen_flags, *own, *flags)
         if probe:
             until(lambda: self.agent.poll() is not None or self.api(probe).status == 200)
             assert self.agent.poll() is None

@@ -30,27 +30,27 @@ def births(stage):
 
 @on_both_stores
 def test_views_registrations_and_drains_survive_a_crash_during_an_outage(stage):
-    kill(stage.store)
+    stage.store.kill()
     stage.start_agent(probe="/livez")
     assert "SERVFAIL" in stage.dig("api.service.folkmoot")
     assert {stage.api(path).status for path in ("/readyz", "/v1/health/service/api", "/prometheus/targets")} == {503}
     for number in 1, 2, 3:
         stage.register(Name="api", ID=str(number), Address=f"10.0.0.{number}", Check={"TTL": "1h"})
         stage.api(f"/v1/agent/check/pass/service:{number}", "")
-    stage.start_store()
+    stage.store.start()
     until(lambda: len(stage.addresses("api")) == 3)
     stage.cli("registry", "drain", "api", "3@n1")
     until(lambda: "DRAINING" in "".join(one.read_text() for one in stage.folder.glob("agent.folkmoot/views*/*.json")))
     before = births(stage)
 
-    kill(stage.store)
+    stage.store.kill()
     stage.register(Name="api", ID="4", Address="10.0.0.4")
     kill(stage.agent)
     stage.start_agent()
     assert stage.addresses("api") == ["10.0.0.1", "10.0.0.2"]
     assert (stage.metric("view_stale"), stage.api("/v1/health/service/api?consistent").status) == (1, 503)
     stage.api("/v1/agent/service/deregister/2", "")
-    stage.start_store()
+    stage.store.start()
     until(lambda: stage.addresses("api") == ["10.0.0.1", "10.0.0.4"])
     assert births(stage)[:2] == before[::2]
 
@@ -69,7 +69,7 @@ def test_no_lookup_fails_and_no_record_is_deleted_in_outages_around_the_ttl(stag
         stage.register(Name="api", ID=str(number), Address=f"10.0.0.{number}")
     before, lookups = births(stage), 0
     for outage in 5, 20, 25, 120:
-        for step, seconds in (lambda: kill(stage.store), outage), (stage.start_store, 20):
+        for step, seconds in (stage.store.kill, outage), (stage.store.start, 20):
             step()
             end = time.monotonic() + seconds
             while time.monotonic() < end:
@@ -108,12 +108,12 @@ def test_the_store_ends_with_exactly_the_acknowledged_changes_after_generated_fa
                 200 if expected.pop(id, None) else 404
             )
         elif step == "store":
-            kill(stage.store) if stage.store.poll() is None else stage.start_store()
+            stage.store.kill() if stage.store.is_running() else stage.store.start()
         elif step == "agent":
             kill(stage.agent)
             stage.start_agent("--ttl=20", probe="/livez")
-    if stage.store.poll() is not None:
-        stage.start_store()
+    if not stage.store.is_running():
+        stage.store.start()
     until(lambda: stored() == sorted(expected.values()))
 
 
@@ -306,7 +306,7 @@ def test_each_kind_of_check_sets_its_status_and_then_writes_nothing(stage):
 
 def test_the_end_of_a_drain_restores_the_verdict_of_the_check(stage):
     check = ["--check-command=false", "--check-interval=10000h", "--check-timeout=60s"]
-    stage.start("api", *stage.folkmoot, "registry", "register", "api", "10.0.0.1:1", "--id=a", "--ttl=600", *check)
+    stage.start("api", *stage.client, "registry", "register", "api", "10.0.0.1:1", "--id=a", "--ttl=600", *check)
     for _ in range(2):
         until(lambda: "DEGRADED" in stage.cli("registry", "list", "api"))
         stage.cli("registry", "drain", "api", "a")
@@ -379,7 +379,7 @@ def test_tokens_and_certificates_decide_on_access(stage):
     stage.write("d/a.json", {"service": {"name": "tls", "checks": checks}})
     files = [f"--{name}-{kind}-file={kind}" for name in ("http", "xds") for kind in ("cert", "key")]
     files += ["--http-token-file=tokens", "--xds-trusted-ca-file=cert", "--services-dir=d"]
-    agent = stage.start("agent", *stage.folkmoot, "agent", *stage.listen_flags, *files, SSL_CERT_FILE="cert")
+    agent = stage.start("agent", *stage.client, "agent", *stage.listen_flags, *files, SSL_CERT_FILE="cert")
     server.start()
     stage.callback(server.stop, None)
     tls = ssl.create_default_context(cafile=stage.folder / "cert")
@@ -424,10 +424,11 @@ def test_tokens_and_certificates_decide_on_access(stage):
 
 
 def test_the_commands_in_the_greeting_of_dev_work(stage):
-    kill(stage.store)
-    stage.start("dev", FOLKMOOT, "dev", "--dns-domain", "consul", *stage.store_flags, *stage.listen_flags)
-    until(lambda: "Ctrl-C" in stage.log("dev") and stage.api("/readyz").status == 200)
+    stage.store.kill()
+    stage.store.program = [FOLKMOOT, "dev"]
+    stage.store.launch("--dns-domain", "consul", *stage.listen_flags)
+    until(lambda: "Ctrl-C" in stage.store.latest_log() and stage.api("/readyz").status == 200)
     output = subprocess.check_output(
-        ["sh", "-ec", "\n".join(re.findall(r"(?m)^    (.*)", stage.log("dev")))], text=True
+        ["sh", "-ec", "\n".join(re.findall(r"(?m)^    (.*)", stage.store.latest_log()))], text=True
     )
     assert '"Port":8080' in output and "8080 7f000001.addr.consul." in output

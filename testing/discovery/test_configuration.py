@@ -8,7 +8,7 @@ import socket
 import subprocess
 
 import pytest
-from stage import HERE, PATIENCE, kill, request, until
+from stage import HERE, PATIENCE, request, until
 from test_consumers import GATEWAYS
 
 both_stores = pytest.mark.parametrize("stage", ["folkmoot", "etcd"], indirect=True)
@@ -20,14 +20,14 @@ def read(stage, *words):
 
 def refusal(stage, *words):
     result = subprocess.run(
-        [*stage.folkmoot, "--command-timeout=60s", *words], capture_output=True, text=True, check=False
+        [*stage.client, "--command-timeout=60s", *words], capture_output=True, text=True, check=False
     )
     assert result.returncode != 0, result.stdout
     return result.stdout + result.stderr
 
 
 def start(stage, name, *words):
-    return stage.start(name, *stage.folkmoot, "--command-timeout=60s", *words)
+    return stage.start(name, *stage.client, "--command-timeout=60s", *words)
 
 
 def until_current(stage, namespace):
@@ -115,7 +115,7 @@ def test_render_shows_whole_transactions_and_repeats_a_failed_reload(stage):
     for digit in range(9):
         until(lambda digit=digit: str(digit) * 6 in stage.log("reloads"))
         puts = "".join(f"put {name} {digit + 1}\n" for name in "abcdef")
-        subprocess.run([*stage.folkmoot, "txn"], input=f"\n{puts}\n\n", text=True, check=True)
+        subprocess.run([*stage.client, "txn"], input=f"\n{puts}\n\n", text=True, check=True)
     assert all(len(set(line)) == 1 for line in stage.log("reloads").split() if line.isdigit())
 
 
@@ -173,8 +173,8 @@ def test_the_past_of_a_key_survives_a_crash_and_ends_at_a_compaction(stage):
     for words in "put k one", "put k two", "del k":
         stage.cli(*words.split())
     before = stage.cli("history", "k")
-    kill(stage.store)
-    stage.start_store()
+    stage.store.kill()
+    stage.store.start()
     assert stage.cli("history", "k") == before
     first = " ".join(before.splitlines()[-1].split()[1:3])
     assert stage.cli("get", "k", "--at", first) == "k\none\n"
@@ -183,7 +183,7 @@ def test_the_past_of_a_key_survives_a_crash_and_ends_at_a_compaction(stage):
     stage.cli("compact", str(stage.revision()))
     assert "compacted" in refusal(stage, "get", "k", "--at", first)
     assert "compacted" in refusal(stage, "undo", "k")
-    stage.start("load", "sh", "-c", 'while "$@" put jobs/a/1 x; do :; done', "sh", *stage.folkmoot)
+    stage.start("load", "sh", "-c", 'while "$@" put jobs/a/1 x; do :; done', "sh", *stage.client)
     until(lambda: "jobs/a/ " in stage.cli("top", "--duration=200ms"))
 
 

@@ -112,7 +112,7 @@ def test_no_request_fails_in_a_rolling_restart_or_without_the_store(stage, guide
         flags += [f"--drain={drain}s"] if IS_SOAK else ["--drain=1h", "--ttl=600"]
         running[name] = (
             backend,
-            stage.start(name, *stage.folkmoot, "registry", "register", "api", f"127.0.0.1:{port}", *flags),
+            stage.start(name, *stage.client, "registry", "register", "api", f"127.0.0.1:{port}", *flags),
         )
 
     def stop(name):
@@ -151,7 +151,7 @@ def test_no_request_fails_in_a_rolling_restart_or_without_the_store(stage, guide
     load.settles_on("ef")
     load.take()
 
-    kill(stage.store)
+    stage.store.kill()
     load.settles_on("ef")
     load.assert_no_failure("before the agent's restart")
     stage.stop_agent()
@@ -164,7 +164,7 @@ def test_no_request_fails_in_a_rolling_restart_or_without_the_store(stage, guide
     until(lambda: guide not in ("grpc", "envoy") or stage.metric("xds_streams"))
     time.sleep(OUTAGE)
     load.settles_on("ef")
-    stage.start_store()
+    stage.store.start()
     start("light", weight=10)
     load.settles_on(running)
     load.assert_no_failure("outage")
@@ -194,7 +194,7 @@ def test_prometheus_follows_the_instances_and_finds_them_without_the_store(stage
 
     stage.start_agent()
     (_, a), (victim, b), (_, c) = map(start, "abc")
-    kill(stage.store)
+    stage.store.kill()
     file = stage.write("prometheus.yaml", stage.guide("prometheus", block))
     stage.start(
         "prometheus",
@@ -206,7 +206,7 @@ def test_prometheus_follows_the_instances_and_finds_them_without_the_store(stage
     )
     time.sleep(OUTAGE)
     until(lambda: targets() == {a: "up", b: "up", c: "up"})
-    stage.start_store()
+    stage.store.start()
     stage.api("/v1/agent/service/deregister/a", "")
     kill(victim)
     _, d = start("d")
@@ -224,7 +224,7 @@ def test_py_consul_registers_waits_for_a_change_and_reads_without_the_store(stag
     ).start()
     assert len(consul.health.service("api", index=names["index"])[1]) == 2
     consul.agent.service.deregister("api-1")
-    kill(stage.store)
+    stage.store.kill()
     assert [one["ServiceID"] for one in consul.catalog.service("api")[1]] == ["api"]
 
 
@@ -244,9 +244,9 @@ def test_only_an_unsealed_vault_is_found(stage):
     assert stage.addresses("vault") == []
     request(stage.front, "/v1/sys/unseal", {"key": keys["keys"][0]})
     until(lambda: stage.addresses("active.vault"))
-    kill(stage.store)
+    stage.store.kill()
     time.sleep(OUTAGE)
     assert stage.addresses("active.vault") == ["127.0.0.1"]
-    stage.start_store()
+    stage.store.start()
     vault.terminate()
     until(lambda: stage.statuses("vault") == [])

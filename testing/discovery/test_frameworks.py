@@ -7,7 +7,7 @@ import subprocess
 import sys
 
 import pytest
-from stage import HERE, PATIENCE, kill, request, until
+from stage import HERE, PATIENCE, request, until
 
 on_both_stores = pytest.mark.parametrize("stage", ["folkmoot", "etcd"], indirect=True)
 LEASE = 0x1234
@@ -109,7 +109,7 @@ def test_the_agent_serves_the_records_on_all_interfaces_and_from_its_cache(stage
     until(lambda: answer() == "backend\n")
 
     stage.stop_agent()
-    kill(stage.store)
+    stage.store.kill()
     stage.start_agent(*flags)
     assert ports(stage, "user.rpc.service.go-zero") == ports(stage, "_user.rpc._tcp.service.go-zero") == [port]
     assert ports(stage, "_http._tcp.shop.cart.service.shop") == [2]
@@ -117,7 +117,7 @@ def test_the_agent_serves_the_records_on_all_interfaces_and_from_its_cache(stage
         assert "NOERROR" in stage.dig(f"{name}.service.go-zero.folkmoot")
     for name in "pc", "user", "x.user.rpc":
         assert "NXDOMAIN" in stage.dig(f"{name}.service.go-zero.folkmoot")
-    stage.start_store()
+    stage.store.start()
     post(stage, "lease/revoke", {"ID": LEASE})
     until(lambda: ports(stage, "user.rpc.service.go-zero") == [])
 
@@ -138,7 +138,7 @@ def test_writes_and_unsupported_uses_are_refused(stage):
         f"agent --namespace=go-zero: --services-dir=services {' '.join(stage.listen_flags)}": "read-only",
     }.items():
         stage.write("refused.log", "")
-        assert stage.start("refused", *stage.folkmoot, *command.split()).wait(PATIENCE) != 0
+        assert stage.start("refused", *stage.client, *command.split()).wait(PATIENCE) != 0
         assert error in stage.log("refused"), command
     stage.start_agent("--namespace=go-zero:")
     response = stage.api("/v1/agent/service/register", {"Name": "s"})

@@ -7,7 +7,7 @@ import os
 import subprocess
 
 import pytest
-from conftest import FOLKMOOT, ROOT, until
+from harness import FOLKMOOT, HOST, ROOT, until
 
 CHART = ROOT / "deploy/chart"
 NODE = "10.77.0.1"
@@ -63,18 +63,18 @@ class Kubernetes:
     """An API server whose default namespace admits only pods of the standard "restricted"."""
 
     def __init__(self, machine):
-        self.machine, host = machine, machine.site.host
-        store = f"http://{host}:7900"
-        urls = [f"--listen-client-urls={store}", f"--advertise-client-urls={store}"]
-        machine.spawn(FOLKMOOT, *urls, f"--listen-peer-urls=http://{host}:7901", "--unsafe-no-fsync")
+        self.machine = machine
+        # The store may run in another network namespace, so only the API server can wait for it.
+        store = machine.site.member([*machine.enter, FOLKMOOT]).launch("--unsafe-no-fsync")
+        port = machine.site.port()
         machine.run(*"openssl ecparam -genkey -noout -name prime256v1 -out accounts.key".split())
         machine.write("tokens.csv", "token,admin,1,system:masters")
-        flags = f"""--etcd-servers={store} --bind-address={host} --secure-port=7902 --advertise-address={NODE}
+        flags = f"""--etcd-servers={store.url} --bind-address={HOST} --secure-port={port} --advertise-address={NODE}
             --cert-dir=. --token-auth-file=tokens.csv --service-cluster-ip-range=10.78.0.0/24
             --service-account-key-file=accounts.key --service-account-signing-key-file=accounts.key
             --service-account-issuer=test --kubelet-preferred-address-types=InternalIP"""
         machine.spawn(tool("kube-apiserver"), *flags.split())
-        cluster = {"server": f"https://{host}:7902", "insecure-skip-tls-verify": True}
+        cluster = {"server": f"https://{HOST}:{port}", "insecure-skip-tls-verify": True}
         config = {
             "clusters": [{"name": "test", "cluster": cluster}],
             "users": [{"name": "test", "user": {"token": "token"}}],

@@ -5,20 +5,14 @@ import shutil
 import time
 
 import pytest
-from conftest import until
+from harness import form_cluster, start_all, until
 
 AUTO = "--initial-cluster-state=auto"
 
 
-def start(members, *flags):
-    for member in members:
-        member.launch(AUTO, *flags)
-    return [member.ready() for member in members]
-
-
 def wipe(member):
-    member.stop(kill=True)
-    shutil.rmtree(member.dir, ignore_errors=True)
+    member.kill()
+    shutil.rmtree(member.data_dir, ignore_errors=True)
     member.log.unlink()
 
 
@@ -29,21 +23,21 @@ def voters(member, token=None):
 
 
 def waits(member, reason):
-    until(lambda: reason in member.log.read_text() or (member.dir / "member").exists())
-    assert member.process.poll() is None and not (member.dir / "member").exists()
+    until(lambda: reason in member.log.read_text() or (member.data_dir / "member").exists())
+    assert member.is_running() and not (member.data_dir / "member").exists()
 
 
 def test_a_lost_member_replaces_itself_with_tls_and_without_a_password(site):
     members = lost, other, _ = site.cluster()
     for member in members:
-        member.peer, member.cluster = (text.replace("http:", "https:") for text in (member.peer, member.cluster))
-    start(members, "--peer-auto-tls")
+        member.peer = member.peer.replace("http:", "https:")
+    start_all(form_cluster(members), AUTO, "--peer-auto-tls")
     other.put("key", "value")
     before, keys = voters(other), other.keys()
     for line in ["user add root:secret", "role add root", "user grant-role root root", "auth enable"]:
         other.run(*line.split())
     wipe(lost)
-    start([lost], "--peer-auto-tls")
+    lost.start(AUTO, "--peer-auto-tls")
     other.stop()
     token = until(lambda: lost.call("auth/authenticate", name="root", password="secret"))["token"]
     after = until(lambda: voters(lost, token))
@@ -52,12 +46,12 @@ def test_a_lost_member_replaces_itself_with_tls_and_without_a_password(site):
 
 
 def test_an_empty_majority_waits_until_a_quorum_with_data_is_back(site):
-    members = first, second, third = start(site.cluster())
+    members = first, second, third = start_all(site.cluster(), AUTO)
     first.put("key", "value")
     keys = third.keys()
     for member in members:
-        member.stop(kill=True)
-    volume = second.dir.rename(site.folder / "volume")
+        member.kill()
+    volume = second.data_dir.rename(site.folder / "volume")
     for member in (first, second):
         wipe(member)
         member.launch(AUTO)
@@ -66,7 +60,7 @@ def test_an_empty_majority_waits_until_a_quorum_with_data_is_back(site):
     third.launch(AUTO)
     waits(first, "m3: has data, but no leader")
     second.stop()
-    volume.rename(second.dir)
+    volume.rename(second.data_dir)
     second.start(AUTO)
     assert first.ready().keys() == keys and len(voters(first)) == 3
 
@@ -74,7 +68,7 @@ def test_an_empty_majority_waits_until_a_quorum_with_data_is_back(site):
 def test_empty_members_do_not_bootstrap_beside_a_restored_one(site):
     site.member().start(AUTO).run("snapshot", "save", "backup")
     restored, *empty = site.cluster()
-    site.run("snapshot", "restore", "backup", *restored.place())
+    site.run("snapshot", "restore", "backup", *restored.identity())
     for member in (restored, *empty):
         member.launch(AUTO)
     for member in empty:
@@ -83,15 +77,15 @@ def test_empty_members_do_not_bootstrap_beside_a_restored_one(site):
 
 def test_members_with_different_initial_clusters_do_not_bootstrap(site):
     first, second, _ = site.cluster()
-    first.cluster = first.cluster.rpartition(",")[0]
+    first.initial_cluster = first.initial_cluster.rpartition(",")[0]
     second.launch(AUTO)
     waits(first.launch(AUTO), "m2: has another --initial-cluster")
 
 
 def test_a_directory_that_has_held_a_member_prevents_a_bootstrap(site):
     used, empty = site.cluster(2)
-    used.dir.mkdir()
-    (used.dir / "LOCK").write_text("pid 1\n")
+    used.data_dir.mkdir()
+    (used.data_dir / "LOCK").write_text("pid 1\n")
     used.launch(AUTO)
     waits(empty.launch(AUTO), "m1: waits for an existing cluster")
     waits(used, "delete its file LOCK")
@@ -107,8 +101,8 @@ def test_bootstrap_and_replacement_survive_kills(site, seed, count):
             # The pause only chooses the moment of the fault.
             time.sleep(choice.random() ** 2)
             victim = choice.choice(victims)
-            assert victim.process.poll() is None, victim.log.read_text()[-3000:]
-            victim.stop(kill=True)
+            assert victim.is_running(), victim.log_tail()
+            victim.kill()
             victim.launch(AUTO)
         for member in members:
             member.ready()
@@ -125,12 +119,12 @@ def test_bootstrap_and_replacement_survive_kills(site, seed, count):
 
 @pytest.mark.soak
 def test_waiting_members_join_a_forced_survivor_and_an_old_volume_stays_out(site):
-    members = survivor, first, second = start(site.cluster())
+    members = survivor, first, second = start_all(site.cluster(), AUTO)
     survivor.put("key", "value")
     keys = survivor.keys()
     for member in members:
-        member.stop(kill=True)
-    volume = first.dir.rename(site.folder / "volume")
+        member.kill()
+    volume = first.data_dir.rename(site.folder / "volume")
     for member in (first, second):
         wipe(member)
         member.launch(AUTO)
@@ -139,8 +133,8 @@ def test_waiting_members_join_a_forced_survivor_and_an_old_volume_stays_out(site
     assert first.ready().keys() == second.ready().keys() == keys
     before = voters(survivor)
     wipe(first)
-    volume.rename(first.dir)
-    assert first.launch(AUTO).process.wait(60) == 0 and "permanently removed" in first.log.read_text()
+    volume.rename(first.data_dir)
+    assert first.launch(AUTO).wait() == 0 and "permanently removed" in first.log.read_text()
     assert until(lambda: voters(survivor)) == before
 
 
@@ -148,5 +142,5 @@ def test_a_waiting_member_stops_when_its_directory_receives_data(site):
     site.member().start().run("snapshot", "save", "backup")
     member = site.cluster()[0].launch(AUTO)
     waits(member, "waiting for")
-    site.run("snapshot", "restore", "backup", *member.place())
-    assert member.process.wait(60) == 1 and "has received data" in member.log.read_text()
+    site.run("snapshot", "restore", "backup", *member.identity())
+    assert member.wait() == 1 and "has received data" in member.log.read_text()

@@ -8,7 +8,7 @@ import socket
 from datetime import datetime, timedelta, timezone
 
 import pytest
-from conftest import b64, until
+from harness import HOST, b64, until
 
 OFTEN = "--backup-changes-interval=100ms"
 # Only `backup now`, a start and a change of users then end a change file.
@@ -40,14 +40,14 @@ def metric(member, name):
 
 def restored(site, url, *flags):
     member = site.member()
-    site.run("snapshot", "restore", url, *member.place(), "--keep-revision", *flags)
+    site.run("snapshot", "restore", url, *member.identity(), "--keep-revision", *flags)
     return member.start()
 
 
 def refused(site, url, *flags):
     member = site.member()
-    output = site.run("snapshot", "restore", url, *member.place(), *flags, fails=True)
-    assert not member.dir.exists()
+    output = site.run("snapshot", "restore", url, *member.identity(), *flags, fails=True)
+    assert not member.data_dir.exists()
     return output
 
 
@@ -93,7 +93,7 @@ def test_a_random_history_is_restored_to_its_end_and_to_revisions_within(site, u
         if step % 60 == 0:
             last = saved(site, url, member.put("end", ""))
         if step == 90:
-            member.stop(kill=True)
+            member.kill()
             member.start("--backup-to", url, OFTEN, storage)
     for revision in rng.sample(range(2, last), 2):
         copy = restored(site, url, "--to-revision", revision, storage)
@@ -142,14 +142,14 @@ def test_leaders_continue_one_history_and_a_cluster_is_restored_from_it(site, ur
     assert metric(members[2], 'folkmoot_backup_last_success_timestamp_seconds{kind="full"}') > 0
     last, keys = saved(site, url, members[0].put("end", "after")), members[0].keys()
     for member in members[:2]:
-        member.stop(kill=True)
+        member.kill()
     with pytest.raises(OSError):
         members[2].call("folkmoot/backup")
-    members[2].stop(kill=True)
+    members[2].kill()
     assert len(files(site, "full")) == 2
     for member in members:
-        shutil.rmtree(member.dir)
-        site.run("snapshot", "restore", url, *member.place())
+        shutil.rmtree(member.data_dir)
+        site.run("snapshot", "restore", url, *member.identity())
         member.launch()
     assert members[0].ready().keys() == keys and members[0].put("k", "") == last + 10**9 + 1
 
@@ -158,18 +158,18 @@ def test_leaders_continue_one_history_and_a_cluster_is_restored_from_it(site, ur
 def test_a_new_history_leaves_the_old_backups_alone(site, url, event):
     flags, member = ["--backup-to", url, OFTEN, "--backup-keep=1"], site.member().start()
     member.stop()
-    shutil.copytree(member.dir, site.folder / "early")
+    shutil.copytree(member.data_dir, site.folder / "early")
     saved(site, url, member.start(*flags).put("k", "old"))
     member.stop()
     [old] = histories(site, url)
     if event == "forced":
         flags.append("--force-new-cluster")
     else:
-        shutil.rmtree(member.dir)
+        shutil.rmtree(member.data_dir)
     if event == "restored":
-        site.run("snapshot", "restore", url, *member.place())
+        site.run("snapshot", "restore", url, *member.identity())
     if event == "put back":
-        shutil.copytree(site.folder / "early", member.dir)
+        shutil.copytree(site.folder / "early", member.data_dir)
     else:
         # The new cluster is ahead of the old backups, so only its disk distinguishes it.
         member.start(*flags[4:])
@@ -257,8 +257,9 @@ def test_a_member_serves_while_its_destination_fails_and_then_catches_up(site, u
 
 
 def test_a_member_serves_and_stops_while_s3_hangs(site):
-    with socket.create_server((site.host, 9000)):
-        env = {"AWS_ENDPOINT_URL": f"http://{site.host}:9000", "AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b"}
+    port = site.port()
+    with socket.create_server((HOST, port)):
+        env = {"AWS_ENDPOINT_URL": f"http://{HOST}:{port}", "AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b"}
         patient = site.member().start("--backup-to=s3://b", env=env | {"AWS_TIMEOUT": "1h"})
         member = site.member().start("--backup-to=s3://b", env=env | {"AWS_TIMEOUT": "50ms"})
         until(lambda: metric(member, FAILURES))

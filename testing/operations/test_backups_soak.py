@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 
 import pytest
-from conftest import FOLKMOOT, b64, until
+from harness import FOLKMOOT, HOST, b64, until
 from test_backups import FAILURES, OFTEN, hash_of, histories, key_file, metric, restored, saved, state
 
 pytestmark = pytest.mark.soak
@@ -21,6 +21,8 @@ CURRENT = 'folkmoot_backup_last_success_timestamp_seconds{kind="changes"}'
 
 
 def start_s3(site, scheme="http"):
+    """Starts MinIO, directs the site's processes to it, and returns its port."""
+    port = site.port()
     tools = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "folkmoot/minio"
     if not (tools / "bin/minio").exists():
         subprocess.check_call(["micromamba", "create", "-qyp", tools, "-c", "conda-forge", "minio-server=2025.01.20"])
@@ -28,14 +30,15 @@ def start_s3(site, scheme="http"):
     (site.folder / "certs").mkdir()
     if scheme == "https":
         words = "req -x509 -newkey rsa:2048 -nodes -keyout certs/private.key -out certs/public.crt -subj /CN=s3"
-        site.run(*words.split(), "-addext", f"subjectAltName=IP:{site.host}", program="openssl")
+        site.run(*words.split(), "-addext", f"subjectAltName=IP:{HOST}", program="openssl")
         site.env["SSL_CERT_FILE"] = str(site.folder / "certs/public.crt")
     env = {"MINIO_ROOT_USER": "user", "MINIO_ROOT_PASSWORD": "password", "MINIO_BROWSER": "off", "MINIO_UPDATE": "off"}
-    log, words = site.folder / "s3.log", ["server", "s3", "--certs-dir=certs", f"--address={site.host}:9000"]
+    log, words = site.folder / "s3.log", ["server", "s3", "--certs-dir=certs", f"--address={HOST}:{port}"]
     site.spawn(tools / "bin/minio", *words, log=log, env=env | {"HOME": str(site.folder)})
     until(lambda: f"API: {scheme}" in log.read_text())
     site.env |= {"AWS_ACCESS_KEY_ID": "user", "AWS_SECRET_ACCESS_KEY": "password"}
-    site.env["AWS_ENDPOINT_URL"] = f"{scheme}://{site.host}:9000"
+    site.env["AWS_ENDPOINT_URL"] = f"{scheme}://{HOST}:{port}"
+    return port
 
 
 def fill(member, megabytes):
@@ -69,14 +72,15 @@ def test_a_wrong_secret_and_a_missing_bucket_are_reported(site):
 
 
 def test_a_broken_upload_is_aborted_and_prunes_nothing(site):
-    start_s3(site)
+    s3_port = start_s3(site)
+    proxy_port = site.port()
     requests = []
 
     class DropsSecondParts(socketserver.BaseRequestHandler):
         def handle(self):
             line = self.request.recv(1000, socket.MSG_PEEK).partition(b"\r")[0]
             requests.append(line)
-            with contextlib.suppress(OSError), socket.create_connection((site.host, 9000)) as server:
+            with contextlib.suppress(OSError), socket.create_connection((HOST, s3_port)) as server:
                 other = {server: self.request, self.request: server}
                 while b"partNumber=2" not in line:
                     source = select.select(list(other), [], [])[0][0]
@@ -84,11 +88,11 @@ def test_a_broken_upload_is_aborted_and_prunes_nothing(site):
                         return
                     other[source].sendall(data)
 
-    with socketserver.ThreadingTCPServer((site.host, 9001), DropsSecondParts) as proxy, contextlib.ExitStack() as end:
+    with socketserver.ThreadingTCPServer((HOST, proxy_port), DropsSecondParts) as proxy, contextlib.ExitStack() as end:
         threading.Thread(target=proxy.serve_forever).start()
         end.callback(proxy.shutdown)
         flags = "--backup-to", URL, "--backup-changes-interval=0", "--backup-keep=1"
-        member = site.member().start(*flags, env={"AWS_ENDPOINT_URL": f"http://{site.host}:9001"})
+        member = site.member().start(*flags, env={"AWS_ENDPOINT_URL": f"http://{HOST}:{proxy_port}"})
         member.run("backup", "now")
         before = histories(site, URL)
         fill(member, 10)
@@ -146,7 +150,7 @@ def test_a_million_keys_and_a_million_changes_are_restored_from_s3(site):
     loss = []
     p99_ms(lambda seconds: loss.append(time.time() - metric(member, CURRENT)) or seconds < 22)
     print(f"largest age of a write that was not in S3: {max(loss):.1f} s")
-    member.stop(kill=True)
+    member.kill()
     start = time.monotonic()
     copy = restored(site, URL, key, "--to-revision", revision)
     print(f"restore and start: {time.monotonic() - start:.1f} s")

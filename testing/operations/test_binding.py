@@ -2,13 +2,12 @@
 
 import os
 import random
-import signal
 import socket
 import struct
 from pathlib import Path
 
 import pytest
-from conftest import FOLKMOOT, b64, until
+from harness import FOLKMOOT, b64, start_all, until
 
 DATA, HEADERS, SETTINGS, GOAWAY = 0, 1, 4, 7
 
@@ -101,11 +100,11 @@ def test_s_14_a_client_says_goodbye_to_a_paused_member(site):
     member = site.member().start("--log-level=debug")
     holder = start([member], "lock --bind-lease --ttl=60 l")
     held, before = until(member.keys), until(lambda: sockets(holder))
-    member.process.send_signal(signal.SIGSTOP)
+    member.pause()
     connections = {f"socket:[{line.split()[9]}]" for line in Path("/proc/net/tcp").read_text().splitlines()}
     # Of its three connections, the client keeps the idle one.
     until(lambda: len(sockets(holder) & before & connections) <= 1)
-    member.process.send_signal(signal.SIGCONT)
+    member.resume()
     # A member dates the closes of its first second back to the start of the pause. This lease outlasts that second.
     member.call("lease/grant", ID=1, TTL=2)
     until(lambda: 1 not in leases(member))
@@ -116,9 +115,8 @@ def test_s_14_a_client_says_goodbye_to_a_paused_member(site):
 
 @pytest.mark.parametrize("rounds", [3, pytest.param(100, marks=pytest.mark.soak)])
 def test_s_14_no_live_instance_is_dropped_while_members_fail(site, rounds):
-    members, choices = [member.launch() for member in site.cluster()], random.Random(1)
-    for member in members:
-        member.ready()
+    members = start_all(site.cluster())
+    choices = random.Random(1)
     # Few enough that the rule for many disconnects cannot save them. Three cannot move to another member.
     for endpoints in [members] * 4 + [[member] for member in members]:
         start(endpoints, "registry register --ttl=600 api h:1")
@@ -126,7 +124,10 @@ def test_s_14_no_live_instance_is_dropped_while_members_fail(site, rounds):
     records = until(members[0].keys)
     for number in range(rounds):
         victim, witness = choices.sample(members, 2)
-        victim.stop(kill=number % 2 == 0)
+        if number % 2 == 0:
+            victim.kill()
+        else:
+            victim.stop()
         until(lambda: witness.call("lease/timetolive", ID=1))
         outlast_graces(witness)
         victim.start()

@@ -6,7 +6,7 @@ import re
 import textwrap
 
 import pytest
-from conftest import FOLKMOOT, ROOT
+from harness import FOLKMOOT, ROOT
 from deployment import CHART, Kubernetes, Machine, release, run, tool
 
 FEATURES = (

@@ -7,7 +7,7 @@ import shutil
 import time
 
 import pytest
-from conftest import FOLKMOOT, ROOT, until
+from harness import FOLKMOOT, ROOT, until
 from deployment import Kubernetes, isolated, release, run, tool
 
 pytestmark = [pytest.mark.soak, pytest.mark.skipif(os.geteuid() != 0, reason="containers need root")]

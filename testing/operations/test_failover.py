@@ -1,7 +1,7 @@
 """A killed leader is replaced without an election timeout. The simulator's profile `failover` covers the timing."""
 
 import pytest
-from conftest import until
+from harness import form_cluster, until
 
 
 @pytest.mark.parametrize("count, scheme", [(3, "http:"), (3, "https:"), (5, "http:")])
@@ -9,7 +9,8 @@ def test_a_killed_leader_is_replaced_without_an_election_timeout(site, count, sc
     members = leader, *followers = site.cluster(count)
     tls = ["--peer-auto-tls"] if scheme == "https:" else []
     for member in members:
-        member.peer, member.cluster = (text.replace("http:", scheme) for text in (member.peer, member.cluster))
+        member.peer = member.peer.replace("http:", scheme)
+    for member in form_cluster(members):
         # Only the first member's election timer can run out. Long turns keep a stalled process from splitting the vote.
         timers = [] if member is leader else ["--election-timeout=50000", "--heartbeat-interval=2000"]
         member.launch(*tls, *timers)
@@ -18,7 +19,7 @@ def test_a_killed_leader_is_replaced_without_an_election_timeout(site, count, sc
         until(lambda: member.log.read_text().count("established TCP streaming connection") >= count - 1)
     for member in followers:
         until(lambda: member.put("before", "1"))
-    leader.stop(kill=True)
+    leader.kill()
     for member in followers:
         until(lambda: member.put("after", "2"), 40)
         assert len(until(member.keys)) == 2

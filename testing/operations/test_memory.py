@@ -2,7 +2,7 @@
 
 import re
 
-from conftest import until
+from harness import until
 
 
 def test_a_member_frees_its_write_buffers_when_writes_pause(site):
@@ -14,7 +14,7 @@ def test_a_member_frees_its_write_buffers_when_writes_pause(site):
         return float(re.search(rb'folkmoot_memory_bytes{part="engine"} (\S+)', member.request("/metrics"))[1])
 
     # The periodic flush comes only after 60 s.
-    until(lambda: any(file.stat().st_size > 4 << 20 for file in member.dir.glob("member/db/*.sst")), 40)
+    until(lambda: any(file.stat().st_size > 4 << 20 for file in member.data_dir.glob("member/db/*.sst")), 40)
     until(lambda: engine_bytes() < 9 << 20)
-    member.stop(kill=True)
+    member.kill()
     assert len(member.start().keys(keys_only=True)) == 24

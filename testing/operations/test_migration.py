@@ -15,7 +15,7 @@ import threading
 import time
 
 import pytest
-from conftest import FOLKMOOT, ROOT, b64, until
+from harness import FOLKMOOT, ROOT, b64, until
 
 # A lone member loses no election, and starts sooner this way.
 QUICK = ["--heartbeat-interval=10", "--election-timeout=100", "--bcrypt-cost=4"]
@@ -45,19 +45,21 @@ def save(member, version="newest", *flags):
 def restore_etcd(site, file, version, *flags):
     etcd = site.member(programs(version)[0])
     site.run("snapshot", "status", file, program=programs(version)[2])
-    site.run("snapshot", "restore", file, *etcd.place(), *flags, program=programs(version)[2])
+    site.run("snapshot", "restore", file, *etcd.identity(), *flags, program=programs(version)[2])
     return etcd.start(*QUICK)
 
 
 def imported(site, source, *flags):
     member = site.member()
-    site.run("import", source, *member.place(), *flags)
+    site.run("import", source, *member.identity(), *flags)
     return member.start(*QUICK)
 
 
 def churn(member, chance, steps):
     """Makes random changes, and ends with a live key: without one, etcd's hash depends on its own compaction."""
-    key = lambda: b64(bytes(chance.choices(b"a\0\xff", k=chance.randint(1, 3))) * (13_000 if chance.random() < 0.02 else 1))
+    key = lambda: b64(
+        bytes(chance.choices(b"a\0\xff", k=chance.randint(1, 3))) * (13_000 if chance.random() < 0.02 else 1)
+    )
     size = lambda: chance.choices([0, 10, 3000, 1_400_000], [10, 60, 30, 0.5])[0]
     lease = lambda: chance.choice([-7, 1, 2**63 - 1])
     put = lambda: {"key": key(), "value": b64(chance.randbytes(size())), "lease": chance.choice([0, 0, lease()])}
@@ -95,14 +97,18 @@ def state(member, has_auth=False):
     flags = ["--user=root:root-pw"] if has_auth else []
     hashed = json.loads(member.run("endpoint", "hashkv", "-w=json", *flags))[0]["HashKV"]
     revision, compacted = hashed["header"]["revision"], hashed["compact_revision"]
-    past = {at: member.keys(token=token, revision=at) for at in (max(compacted, 1), (revision + compacted) // 2, revision)}
+    past = {
+        at: member.keys(token=token, revision=at) for at in (max(compacted, 1), (revision + compacted) // 2, revision)
+    }
     leases = [lease["ID"] for lease in call("lease/leases").get("leases", [])]
     leases = [call("lease/timetolive", ID=lease, keys=True) for lease in leases]
     return {
         "hash": (hashed["hash"], revision, compacted),
         "keys": hashlib.sha256(json.dumps(past, sort_keys=True).encode()).hexdigest(),
         "leases": {lease["ID"]: (lease["grantedTTL"], sorted(lease.get("keys", []))) for lease in leases},
-        "users": {name: call("auth/user/get", name=name).get("roles") for name in call("auth/user/list").get("users", [])},
+        "users": {
+            name: call("auth/user/get", name=name).get("roles") for name in call("auth/user/list").get("users", [])
+        },
         "rights": has_auth and call("auth/role/get", role="kim")["perm"],
     }
 
@@ -129,8 +135,8 @@ def test_a_random_history_moves_in_and_out(site, seed):
     back.stop()
     assert state(back.start(*QUICK)) == state(member)
     for store in (etcd, member, back):
-        store.stop(kill=True)
-        shutil.rmtree(store.dir)
+        store.kill()
+        shutil.rmtree(store.data_dir)
 
 
 @both
@@ -139,8 +145,8 @@ def test_an_empty_store_and_a_bumped_one_keep_their_revisions(site, version):
     assert restore_etcd(site, save(imported(site, file)), version).put("a", "1") == 2
     member, packed = site.member(), site.folder / "backup.gz"
     packed.write_bytes(gzip.compress(file.read_bytes()))
-    (member.dir / "lost+found").mkdir(parents=True)
-    site.run("snapshot", "restore", packed, *member.place())
+    (member.data_dir / "lost+found").mkdir(parents=True)
+    site.run("snapshot", "restore", packed, *member.identity())
     assert restore_etcd(site, save(member.start()), version).put("a", "1") == 1_000_000_002
 
 
@@ -160,14 +166,14 @@ def test_a_data_directory_is_imported_only_if_it_has_all_writes(site):
     etcd, member = start_etcd(site), site.member()
     churn(etcd, random.Random(START), 30)
     wanted, cluster = state(etcd), etcd.call("maintenance/status")["header"]["cluster_id"]
-    assert "etcd is running" in site.run("import", etcd.dir, *member.place(), fails=True)
+    assert "etcd is running" in site.run("import", etcd.data_dir, *member.identity(), fails=True)
     etcd.stop()
-    copy = imported(site, etcd.dir)
+    copy = imported(site, etcd.data_dir)
     assert (state(copy), copy.call("maintenance/status")["header"]["cluster_id"]) == (wanted, cluster)
     etcd.start("--backend-batch-interval=1h").put("only-in-the-log", "x")
-    etcd.stop(kill=True)
-    assert "entries=1" in site.run("import", etcd.dir, *member.place(), fails=True)
-    assert "entries=1" in site.run("import", etcd.dir, *member.place(), "--ignore-log-tail")
+    etcd.kill()
+    assert "entries=1" in site.run("import", etcd.data_dir, *member.identity(), fails=True)
+    assert "entries=1" in site.run("import", etcd.data_dir, *member.identity(), "--ignore-log-tail")
 
 
 def database(page_bytes=4096, **contents):
@@ -228,13 +234,15 @@ def test_an_odd_file_is_refused_or_imported_with_a_warning(site, text):
     member = site.member()
     (site.folder / "odd").write_bytes((REFUSED | ACCEPTED)[text])
     flags = ["--skip-hash-check"] * (text in ACCEPTED)
-    assert text in site.run("import", "odd", *member.place(), *flags, fails=text in REFUSED)
-    assert not member.dir.exists() if text in REFUSED else len(member.start().keys()) == 1
+    assert text in site.run("import", "odd", *member.identity(), *flags, fails=text in REFUSED)
+    assert not member.data_dir.exists() if text in REFUSED else len(member.start().keys()) == 1
 
 
 def follow(etcd, member, *flags):
     member.log.write_text("")
-    process = etcd.site.spawn(FOLKMOOT, "import", "--from", etcd.endpoint, "--follow", *member.place(), *flags, log=member.log)
+    process = etcd.site.spawn(
+        FOLKMOOT, "import", "--from", etcd.endpoint, "--follow", *member.identity(), *flags, log=member.log
+    )
     until(lambda: "Caught up" in member.log.read_text() or process.poll() is not None, 600)
     assert "Caught up" in member.log.read_text()
     return process
@@ -262,7 +270,7 @@ def test_three_members_follow_and_a_lock_and_a_watch_outlast_the_move(site, vers
     with pytest.raises(OSError, match="corrupt"):
         etcd.put("w", "fenced")
     wanted = state(etcd)
-    etcd.stop(kill=True)
+    etcd.kill()
     members[0].endpoint = etcd.endpoint
     for member in [member.launch("--election-timeout=2500") for member in members]:
         assert state(member.ready()) == wanted
@@ -282,7 +290,7 @@ def test_a_killed_import_is_repeated_also_from_a_bumped_etcd(site):
     process = follow(etcd, member)
     process.kill()
     process.wait()
-    assert member.launch().process.wait(60) == 1 and "interrupted" in member.log.read_text()
+    assert member.launch().wait() == 1 and "interrupted" in member.log.read_text()
     assert follow(etcd, member, "--fence").wait(60) == 0
     assert member.start().keys() == etcd.keys() and member.put("a", "1") == revision + 1001
     etcd.run("alarm", "disarm")
@@ -297,8 +305,8 @@ def test_a_change_of_rights_fails_the_import(site, version):
     etcd.run("role", "revoke-permission", "kim", "a", "b", login)
     site.run("import", "--from", etcd.endpoint, "--fence", login)
     assert process.wait(60) == 1 and "users or roles have changed" in member.log.read_text()
-    assert member.launch().process.wait(60) == 1, "no empty cluster starts"
-    site.run("import", "--from", etcd.endpoint, "--follow", *member.place(), login)
+    assert member.launch().wait() == 1, "no empty cluster starts"
+    site.run("import", "--from", etcd.endpoint, "--follow", *member.identity(), login)
     assert "kim" in member.start().run("user", "list", login)
 
 
@@ -321,7 +329,10 @@ def test_a_million_keys_move_under_writes(site):
     etcd.stop()
     etcd.start("--max-txn-ops=1000")
     for first in range(0, 1_000_000, 1000):
-        puts = [{"key": b64(f"key/{n * 7919 % 10**6:07}"), "value": b64(chance.randbytes(256))} for n in range(first, first + 1000)]
+        puts = [
+            {"key": b64(f"key/{n * 7919 % 10**6:07}"), "value": b64(chance.randbytes(256))}
+            for n in range(first, first + 1000)
+        ]
         etcd.call("kv/txn", success=[{"request_put": put} for put in puts])
     file, start = save(etcd), time.monotonic()
     _, status, usage = os.wait4(site.spawn(FOLKMOOT, "import", file, log=member.log).pid, 0)
@@ -346,7 +357,7 @@ def test_a_million_keys_move_under_writes(site):
         for writer in writers:
             writer.start()
         assert follow(etcd, member, "--fence").wait(600) == 0
-        etcd.stop(kill=True)
+        etcd.kill()
         member.endpoint, count = etcd.endpoint, len(acknowledged)
         member.start()
         # The writes last longer than the TTL of the lock.
@@ -366,5 +377,8 @@ def test_a_million_keys_move_under_writes(site):
         start = time.monotonic()
         member.run("snapshot", "save", format, "--format", format)
         print(f"save as {format}: {time.monotonic() - start:.1f} s, {(site.folder / format).stat().st_size >> 20} MiB")
-    hashes = [store.run("endpoint", "hashkv", "--rev", last).split(", ")[1] for store in (member, restore_etcd(site, "etcd", "newest"))]
+    hashes = [
+        store.run("endpoint", "hashkv", "--rev", last).split(", ")[1]
+        for store in (member, restore_etcd(site, "etcd", "newest"))
+    ]
     assert hashes[0] == hashes[1]

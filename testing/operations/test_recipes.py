@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 
 import pytest
-from conftest import FOLKMOOT, until
+from harness import FOLKMOOT, until
 
 RECORD = "echo $FOLKMOOT_TICK $FOLKMOOT_ATTEMPT $FOLKMOOT_LOCK_REV $$ >> runs"
 

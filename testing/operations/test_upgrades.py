@@ -1,7 +1,6 @@
 """The procedures of docs/upgrades.md. The file `previous-release` names the commit to upgrade from."""
 
 import contextlib
-import http.client
 import itertools
 import json
 import os
@@ -12,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from conftest import FOLKMOOT, ROOT, b64, until
+from harness import FOLKMOOT, ROOT, b64, until
 
 
 @pytest.fixture
@@ -63,7 +62,7 @@ class Writer:
     def __call__(self):
         number = next(self.numbers)
         member, key = self.members[number % len(self.members)], f"load/{number}"
-        with contextlib.suppress(OSError, http.client.HTTPException):
+        with contextlib.suppress(OSError):
             self.written.append((key, member.put(key, "v" * 256)))
 
     def advance(self, count):
@@ -96,23 +95,21 @@ def test_a_copy_of_a_live_directory_is_correct_or_refused(site, copies):
             copy, (_, acknowledged) = site.member(), writer.written[-1]
             # A defragmentation replaces the files of the database, so `cp` may miss some.
             with repeating(lambda: number % 2 and member.call("maintenance/defragment")):
-                subprocess.run(["cp", "-r", member.dir, copy.dir], stderr=subprocess.DEVNULL)
-            copy.launch()
-            until(lambda: copy.process.poll() is not None or copy.request("/health"))
-            if copy.process.poll() is None:
+                subprocess.run(["cp", "-r", member.data_dir, copy.data_dir], stderr=subprocess.DEVNULL)
+            if copy.launch().comes_up():
                 revision = int(copy.call("kv/range", key=b64("a"))["header"]["revision"])
                 until(lambda: writer.written[-1][1] >= revision)
                 assert revision >= acknowledged and hash_at(copy, revision) == hash_at(member, revision)
                 opened += 1
-                copy.stop(kill=True)
+                copy.kill()
             else:
                 reason = copy.log.read_text().splitlines()[-1]
-                assert copy.process.returncode == 1 and str(copy.dir) in reason, reason
-            shutil.rmtree(copy.dir)
+                assert copy.wait() == 1 and str(copy.data_dir) in reason, reason
+            shutil.rmtree(copy.data_dir)
     print(f"{opened} of {copies} copies opened")
     # Under load, all copies may be refused.
     copy = site.member()
-    subprocess.run(["cp", "-r", member.dir, copy.dir], check=True)
+    subprocess.run(["cp", "-r", member.data_dir, copy.data_dir], check=True)
     assert copy.start().keys() == member.keys()
 
 

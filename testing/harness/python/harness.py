@@ -3,7 +3,7 @@
 A `Site` owns a folder, ports and processes. A `Member` is a name, two addresses and a data directory, which stay the
 same while its process is killed and started again:
 
-    sys.path.append(str(ROOT / "testing/harness/python"))
+    sys.path.append(str(Path(__file__).resolve().parent / "../harness/python"))
     from harness import Site, start_all
 
     with Site(folkmoot="target/release/folkmoot") as site:
@@ -13,7 +13,8 @@ same while its process is killed and started again:
         members[0].kill()
         assert members[0].start().keys() == members[1].keys()
 
-This module uses only the standard library. The crate in the parent folder does the same for Rust.
+Under pytest, testing/conftest.py extends the path and provides the fixture `site`. This module uses only the standard
+library. The crate in the parent folder does the same for Rust.
 """
 
 from __future__ import annotations
@@ -45,13 +46,13 @@ HANG_SECONDS = 60
 """The default limit of each wait. It only ends a test that hangs."""
 
 _COMMAND_SECONDS = 600
-_RETRY_SECONDS = 0.01
+_RETRY_SECONDS = 0.02
 _LOG_LINES = 30
 # Above the fixed ports of Kubernetes. Below the ephemeral ports, so no connection takes the port of a stopped member.
 _PORTS = range(11_000, 30_000)
 _PORT_TRIES = 1000
 # The input of this script ends when its parent does, also after SIGKILL. It then kills its process group.
-_GUARD_SCRIPT = "trap '' HUP; read -r _; kill -KILL 0"
+_GUARD_SCRIPT = "trap '' HUP TERM TSTP; read -r _; kill -KILL 0"
 
 _Result = TypeVar("_Result")
 
@@ -127,9 +128,11 @@ class Site(contextlib.ExitStack):
 
         self._numbers = itertools.count(1)
         self._processes: list[subprocess.Popen[str]] = []
-        self._guard = subprocess.Popen(["sh", "-c", _GUARD_SCRIPT], stdin=subprocess.PIPE, preexec_fn=os.setpgrp)
+        # `process_group` needs Python 3.11. A lone system call takes no lock, so it is safe beside threads.
+        guard = ["sh", "-c", _GUARD_SCRIPT]
+        self._guard = subprocess.Popen(guard, stdin=subprocess.PIPE, preexec_fn=os.setpgrp)  # noqa: PLW1509
 
-    def __exit__(self, *exception: Any) -> bool:
+    def __exit__(self, *exception: Any) -> None:  # noqa: PYI036
         try:
             if self._guard.returncode is None:
                 os.killpg(self._guard.pid, signal.SIGKILL)
@@ -140,7 +143,6 @@ class Site(contextlib.ExitStack):
                 process.wait()
         finally:
             super().__exit__(*exception)
-        return False
 
     def port(self) -> int:
         """Reserves a free port of `HOST`. On Linux, neither another site nor the Rust harness gets the same one."""
@@ -182,7 +184,7 @@ class Site(contextlib.ExitStack):
                 stdout=stdout or output,
                 stderr=output,
                 text=True,
-                preexec_fn=functools.partial(os.setpgid, 0, self._guard.pid),
+                preexec_fn=functools.partial(os.setpgid, 0, self._guard.pid),  # noqa: PLW1509
             )
         self._processes = [earlier for earlier in self._processes if earlier.returncode is None]
         self._processes.append(process)
@@ -328,8 +330,11 @@ class Member:
 
     def latest_log(self) -> str:
         """Returns the log since the latest launch."""
-        log = self.log.read_bytes() if self.log.exists() else b""
-        return log[self._log_start :].decode(errors="replace")
+        if not self.log.exists():
+            return ""
+        with self.log.open("rb") as log:
+            log.seek(self._log_start)
+            return log.read().decode(errors="replace")
 
     def log_tail(self) -> str:
         """Returns the last lines of `latest_log`."""
