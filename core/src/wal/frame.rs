@@ -9,7 +9,7 @@
 //! field is verified before the payload is read. Otherwise a client could store values that look like headers, and
 //! recovery would read megabytes for each of them.
 
-use super::segment::{SECTOR_BYTES, Salt};
+use super::segment::{SECTOR_BYTES, SEGMENT_HEADER_BYTES, Salt};
 use super::{u32_at, u64_at};
 
 /// Size of a frame header in bytes.
@@ -47,6 +47,20 @@ pub fn encode_frame(out: &mut Vec<u8>, salt: Salt, number: u64, synced: u64, par
         out.extend_from_slice(part);
     }
     out.resize(start + frame_bytes(payload_bytes), 0);
+}
+
+/// Returns the payloads of a segment's frames, up to the first frame that is missing or damaged.
+///
+/// This is for tools that inspect a log: the payloads include the entries that a later record replaces or discards. Only
+/// [`super::Recovery`] distinguishes damage from the end of the log.
+pub fn frame_payloads(segment: &[u8], salt: Salt) -> impl Iterator<Item = &[u8]> {
+    let mut offset = SEGMENT_HEADER_BYTES;
+    std::iter::from_fn(move || {
+        let frame = FrameHeader::read(segment, offset, salt)?;
+        let payload = frame.payload(segment, offset, salt)?;
+        offset = frame.end(offset);
+        Some(payload)
+    })
 }
 
 /// A frame header with a valid checksum.

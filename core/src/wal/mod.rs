@@ -37,7 +37,7 @@ use crate::types::{ClusterId, LogIndex, MemberId, Term};
 
 pub use chain::{Chain, ChainError};
 pub use error::WalError;
-pub use frame::{FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES_MAX, encode_frame, frame_bytes};
+pub use frame::{FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES_MAX, encode_frame, frame_bytes, frame_payloads};
 pub use record::{BatchBuilder, Record, RecordError, WalBatch, records};
 pub use recovery::{Recovered, Recovery, Tail};
 pub use segment::{FORMAT_VERSION, SECTOR_BYTES, SEGMENT_HEADER_BYTES, Salt, SegmentHeader};
