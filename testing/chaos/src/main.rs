@@ -34,6 +34,8 @@ struct Cli {
 enum Command {
     /// Inject faults under load, in rounds that each start a new cluster.
     Run(RunArgs),
+    /// Inject the faults of one short round, while another program sends the load and judges the outcome.
+    Judged(JudgedArgs),
     /// Kill the leader with SIGKILL, and measure the time until the next acknowledged write.
     Failover(MeasureArgs),
     /// Move leadership, and measure the time until the next acknowledged write.
@@ -102,6 +104,18 @@ struct RunArgs {
     /// Continue after a round with problems.
     #[arg(long)]
     keep_going: bool,
+}
+
+#[derive(Args)]
+struct JudgedArgs {
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    /// Seed of the faults.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Absolute path of the judge, and its arguments. The module `round::judged` describes its input and output.
+    #[arg(last = true, required = true)]
+    judge: Vec<String>,
 }
 
 #[derive(Args)]
@@ -218,6 +232,14 @@ async fn run(args: RunArgs, carrier: Carrier) -> Result<bool, String> {
     Ok(bad_seeds.is_empty() && (!args.mutate || undetected.is_empty()))
 }
 
+async fn judged(args: JudgedArgs, carrier: Carrier) -> Result<bool, String> {
+    let problems = round::judged::run(args.cluster.config(carrier)?, args.seed, &args.judge).await?;
+    for problem in &problems {
+        print_line(problem);
+    }
+    Ok(problems.is_empty())
+}
+
 async fn measure(args: MeasureArgs, event: Event, carrier: Carrier) -> Result<bool, String> {
     let first = args.cluster.config(carrier)?;
     let mut configs = vec![first.clone()];
@@ -250,6 +272,7 @@ async fn until_interrupted(work: impl Future<Output = Result<bool, String>>) -> 
 fn start(cli: Cli) -> Result<bool, String> {
     let links = match &cli.command {
         Command::Run(args) => args.cluster.links,
+        Command::Judged(args) => args.cluster.links,
         Command::Failover(args) | Command::Move(args) | Command::Restart(args) | Command::Pause(args) => {
             args.cluster.links
         }
@@ -260,6 +283,7 @@ fn start(cli: Cli) -> Result<bool, String> {
     runtime.block_on(until_interrupted(async {
         match cli.command {
             Command::Run(args) => run(args, carrier).await,
+            Command::Judged(args) => judged(args, carrier).await,
             Command::Failover(args) => measure(args, Event::Failover, carrier).await,
             Command::Move(args) => measure(args, Event::Move, carrier).await,
             Command::Restart(args) => measure(args, Event::Restart, carrier).await,

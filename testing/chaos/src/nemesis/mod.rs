@@ -55,7 +55,7 @@ pub struct Compactor {
 pub struct Nemesis {
     cluster: Arc<Cluster>,
     timeline: Arc<Timeline>,
-    compactor: tokio::sync::Mutex<Compactor>,
+    compactor: Option<tokio::sync::Mutex<Compactor>>,
     /// The member that is being replaced. No other fault stops or starts its process.
     replacing: Mutex<Option<NodeIndex>>,
     /// Problems in carrying out the faults, which [`Nemesis::heal`] reports.
@@ -63,27 +63,27 @@ pub struct Nemesis {
 }
 
 impl Nemesis {
-    /// Creates the nemesis of a cluster.
-    pub fn new(cluster: Arc<Cluster>, timeline: Arc<Timeline>, compactor: Compactor) -> Nemesis {
+    /// Creates the nemesis of a cluster. Without a compactor, it skips compactions.
+    pub fn new(cluster: Arc<Cluster>, timeline: Arc<Timeline>, compactor: Option<Compactor>) -> Nemesis {
         Nemesis {
             cluster,
             timeline,
-            compactor: tokio::sync::Mutex::new(compactor),
+            compactor: compactor.map(tokio::sync::Mutex::new),
             replacing: Mutex::default(),
             problems: Mutex::default(),
         }
     }
 
-    /// Carries out a plan and waits until all faults have ended.
-    pub async fn run(&self, plan: &[Planned], seed: u64) {
+    /// Carries out a plan and waits until all faults have ended. Returns the faults that were injected.
+    pub async fn run(&self, plan: &[Planned], seed: u64) -> Vec<Fault> {
         let faults = plan.iter().copied().enumerate().map(|(index, planned)| {
             let rng = ChaCha8Rng::seed_from_u64(seed.wrapping_add(index as u64));
             async move {
                 tokio::time::sleep(planned.at).await;
-                self.carry_out(planned, rng).await;
+                self.carry_out(planned, rng).await.then_some(planned.fault)
             }
         });
-        futures_util::future::join_all(faults).await;
+        futures_util::future::join_all(faults).await.into_iter().flatten().collect()
     }
 
     /// Resumes paused members and restarts stopped ones. The network needs no healing, because link faults remove
@@ -101,7 +101,8 @@ impl Nemesis {
 
     /// Returns all calls of the compacting client.
     pub async fn take_operations(&self) -> Vec<h::Operation> {
-        std::mem::take(&mut self.compactor.lock().await.session.operations)
+        let Some(compactor) = &self.compactor else { return Vec::new() };
+        std::mem::take(&mut compactor.lock().await.session.operations)
     }
 
     fn problem(&self, text: String) {
@@ -133,7 +134,8 @@ impl Nemesis {
         }
     }
 
-    async fn carry_out(&self, planned: Planned, mut rng: ChaCha8Rng) {
+    /// Injects a fault and waits until it has ended. Returns false if it found no target, or was refused.
+    async fn carry_out(&self, planned: Planned, mut rng: ChaCha8Rng) -> bool {
         let Planned { lasts, fault, .. } = planned;
         match fault {
             Fault::Kill(selector) => {
@@ -141,6 +143,7 @@ impl Nemesis {
                 nodes.iter().for_each(|node| self.cluster.kill(*node));
                 tokio::time::sleep(lasts).await;
                 self.start_again(&nodes);
+                !nodes.is_empty()
             }
             Fault::Restart(selector) => {
                 let nodes = self.hit(fault, selector, &mut rng).await;
@@ -151,17 +154,19 @@ impl Nemesis {
                 }
                 tokio::time::sleep(lasts / 3).await;
                 self.start_again(&nodes);
+                !nodes.is_empty()
             }
             Fault::Pause(selector) => {
                 let nodes = self.hit(fault, selector, &mut rng).await;
                 nodes.iter().for_each(|node| self.cluster.pause(*node));
                 // Longer than other faults, because a short pause has no effect.
                 tokio::time::sleep(lasts.mul_f64(1.4)).await;
-                for node in nodes {
-                    if self.cluster.resume(node) {
-                        self.timeline.note(&format!("{} resumed", self.cluster.name(node)));
+                for node in &nodes {
+                    if self.cluster.resume(*node) {
+                        self.timeline.note(&format!("{} resumed", self.cluster.name(*node)));
                     }
                 }
+                !nodes.is_empty()
             }
             Fault::Isolate(selector) | Fault::Deaf(selector) | Fault::Mute(selector) => {
                 let hit = self.choose(selector, &mut rng).await;
@@ -173,30 +178,30 @@ impl Nemesis {
                     _ => between(&hit, &others),
                 };
                 self.disturb(&format!("{fault}: {}", self.names(&hit)), pairs, LinkFault::Blocked, lasts)
-                    .await;
+                    .await
             }
             Fault::Halves => {
                 let (left, right) = self.halves(0, &mut rng);
                 let text = format!("{fault}: {} | {}", self.names(&left), self.names(&right));
-                self.disturb(&text, between(&left, &right), LinkFault::Blocked, lasts).await;
+                self.disturb(&text, between(&left, &right), LinkFault::Blocked, lasts).await
             }
             Fault::Bridge => {
                 let (left, right) = self.halves(1, &mut rng);
                 let text = format!("{fault}: {} | {}", self.names(&left), self.names(&right));
-                self.disturb(&text, between(&left, &right), LinkFault::Blocked, lasts).await;
+                self.disturb(&text, between(&left, &right), LinkFault::Blocked, lasts).await
             }
             Fault::Slow { delay_ms, jitter_ms } => {
                 let ms = Duration::from_millis;
                 let link_fault = LinkFault::Delay { base: ms(delay_ms), jitter: ms(jitter_ms) };
-                self.disturb(&fault.to_string(), self.all_links(), link_fault, lasts).await;
+                self.disturb(&fault.to_string(), self.all_links(), link_fault, lasts).await
             }
             Fault::Lossy { percent } => {
                 let link_fault = LinkFault::Loss(f64::from(percent) / 100.0);
-                self.disturb(&fault.to_string(), self.all_links(), link_fault, lasts).await;
+                self.disturb(&fault.to_string(), self.all_links(), link_fault, lasts).await
             }
             Fault::Narrow { bytes_per_second } => {
                 let link_fault = LinkFault::Rate(bytes_per_second);
-                self.disturb(&fault.to_string(), self.all_links(), link_fault, lasts).await;
+                self.disturb(&fault.to_string(), self.all_links(), link_fault, lasts).await
             }
             Fault::FullDisk { killed } => self.fill_disk(killed, lasts).await,
             Fault::MoveLeader => self.move_leader(&mut rng).await,
@@ -230,12 +235,14 @@ impl Nemesis {
         pairs: Vec<(NodeIndex, NodeIndex)>,
         link_fault: LinkFault,
         lasts: Duration,
-    ) {
+    ) -> bool {
         self.timeline.note(text);
+        let has_links = !pairs.is_empty();
         let hold = self.cluster.network.links.impose(pairs, link_fault);
         tokio::time::sleep(lasts).await;
         drop(hold);
         self.timeline.note(&format!("ended: {text}"));
+        has_links
     }
 
     fn all_links(&self) -> Vec<(NodeIndex, NodeIndex)> {
@@ -252,8 +259,8 @@ impl Nemesis {
         (all, right)
     }
 
-    async fn fill_disk(&self, killed: bool, lasts: Duration) {
-        let Some((node, _)) = self.cluster.config().small_disk else { return };
+    async fn fill_disk(&self, killed: bool, lasts: Duration) -> bool {
+        let Some((node, _)) = self.cluster.config().small_disk else { return false };
         let filler = self.cluster.home(node).join("filler");
         self.cluster.disk_full(node, true);
         let bytes = fill(filler.clone()).await;
@@ -282,24 +289,28 @@ impl Nemesis {
         {
             self.problem(problem);
         }
+        true
     }
 
-    async fn move_leader(&self, rng: &mut ChaCha8Rng) {
+    async fn move_leader(&self, rng: &mut ChaCha8Rng) -> bool {
         let Some(leader) = self.cluster.leader().await else {
-            return self.timeline.note("MoveLeader: no leader");
+            self.timeline.note("MoveLeader: no leader");
+            return false;
         };
         let others: Vec<NodeIndex> = self.cluster.nodes().filter(|node| *node != leader).collect();
         let to = others[rng.random_range(0..others.len())];
         let id = self.cluster.id(to);
         let result = wire::move_leader(self.cluster.client_address(leader), id, MOVE_TIMEOUT).await;
+        let has_moved = result.is_ok();
         let outcome = result.map_or_else(|status| status.message().to_owned(), |()| "done".into());
         let (from, to) = (self.cluster.name(leader), self.cluster.name(to));
         self.timeline.note(&format!("MoveLeader: {from} to {to}: {outcome}"));
+        has_moved
     }
 
-    async fn replace(&self, how: Replacement, rng: &mut ChaCha8Rng) {
+    async fn replace(&self, how: Replacement, rng: &mut ChaCha8Rng) -> bool {
         let selector = if rng.random_bool(0.3) { Selector::Leader } else { Selector::Follower };
-        let Some(node) = self.choose(selector, rng).await.first().copied() else { return };
+        let Some(node) = self.choose(selector, rng).await.first().copied() else { return false };
         *self.replacing.lock().unwrap_or_else(PoisonError::into_inner) = Some(node);
         self.timeline.note(&format!("{how:?}: {}", self.cluster.name(node)));
         let note = |text: &str| self.timeline.note(text);
@@ -307,19 +318,21 @@ impl Nemesis {
             self.problem(problem);
         }
         *self.replacing.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        true
     }
 
     /// Compacts repeatedly, but never beyond the newest revision that the observer has received.
-    async fn compact(&self, lasts: Duration, rng: &mut ChaCha8Rng) {
+    async fn compact(&self, lasts: Duration, rng: &mut ChaCha8Rng) -> bool {
+        let Some(compactor) = &self.compactor else { return false };
         let ends = tokio::time::Instant::now() + lasts;
         while tokio::time::Instant::now() < ends {
-            self.compact_once(rng).await;
+            self.compact_once(&mut *compactor.lock().await, rng).await;
             tokio::time::sleep(COMPACT_PAUSE).await;
         }
+        true
     }
 
-    async fn compact_once(&self, rng: &mut ChaCha8Rng) {
-        let mut compactor = self.compactor.lock().await;
+    async fn compact_once(&self, compactor: &mut Compactor, rng: &mut ChaCha8Rng) {
         let (oldest, newest) = (compactor.newest + 1, (compactor.observed)());
         if oldest > newest {
             return;

@@ -95,6 +95,26 @@ pub struct Permits {
     pub small_disk: bool,
 }
 
+impl Fault {
+    /// Returns one word for the family of the fault, by which reports count faults.
+    pub fn family(self) -> &'static str {
+        match self {
+            Fault::Kill(Selector::All) => "kill-all",
+            Fault::Kill(_) => "kill",
+            Fault::Restart(_) => "restart",
+            Fault::Pause(_) => "pause",
+            Fault::Isolate(_) | Fault::Deaf(_) | Fault::Mute(_) | Fault::Halves | Fault::Bridge => {
+                "partition"
+            }
+            Fault::Slow { .. } | Fault::Lossy { .. } | Fault::Narrow { .. } => "bad-links",
+            Fault::FullDisk { .. } => "full-disk",
+            Fault::MoveLeader => "move-leader",
+            Fault::Replace { .. } => "replace",
+            Fault::Compact => "compact",
+        }
+    }
+}
+
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

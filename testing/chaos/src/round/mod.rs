@@ -2,6 +2,7 @@
 //! the clients' histories.
 
 mod calm;
+pub mod judged;
 mod mutation;
 mod settle;
 
@@ -147,14 +148,14 @@ impl Round<'_> {
         };
         let mut closer = load.session();
         closer.disable_stickiness();
-        let nemesis = Nemesis::new(self.cluster.clone(), self.timeline.clone(), compactor);
+        let nemesis = Nemesis::new(self.cluster.clone(), self.timeline.clone(), Some(compactor));
         tokio::time::sleep(RUN_UP).await;
         let attacked = self.clock.now();
         nemesis.run(plan, rng.random()).await;
 
         let mut problems = Vec::new();
         let healed = match nemesis.heal().await {
-            Ok(()) => self.all_ready().await,
+            Ok(()) => all_ready(&self.cluster).await,
             Err(problem) => Err(problem),
         };
         self.note(if healed.is_ok() { "healed: all members are ready" } else { "cannot be healed" });
@@ -187,12 +188,7 @@ impl Round<'_> {
             }
         }
         problems.extend(rested.err());
-        for node in self.cluster.nodes() {
-            for status in self.cluster.unwanted_ends(node) {
-                let (name, tail) = (self.cluster.name(node), self.cluster.log_tail(node));
-                problems.push(format!("{name} exited unexpectedly: {status}; last log lines:\n{tail}"));
-            }
-        }
+        problems.extend(unexpected_exits(&self.cluster));
         let recorded = recorded.unwrap_or_else(|problem| {
             problems.push(problem);
             Recorded::default()
@@ -220,13 +216,6 @@ impl Round<'_> {
         };
         let settings = Settings { cap: SHOWN_OF_A_RULE, lease, ..Settings::default() };
         (evidence(operations, recorded, found), settings, problems)
-    }
-
-    async fn all_ready(&self) -> Result<(), String> {
-        for node in self.cluster.nodes() {
-            self.cluster.ready(node, AGREE_TIMEOUT).await?;
-        }
-        Ok(())
     }
 
     fn apply_mutations(
@@ -283,6 +272,27 @@ impl Round<'_> {
         }
         Ok(Verdict { problems, counts, mutations, abandoned_leases, timeline, kept })
     }
+}
+
+/// Waits until every member answers a linearizable read.
+async fn all_ready(cluster: &Cluster) -> Result<(), String> {
+    for node in cluster.nodes() {
+        cluster.ready(node, AGREE_TIMEOUT).await?;
+    }
+    Ok(())
+}
+
+/// Returns a problem for each exit of a member that no fault has caused.
+fn unexpected_exits(cluster: &Cluster) -> Vec<String> {
+    let mut problems = Vec::new();
+    for node in cluster.nodes() {
+        for status in cluster.unwanted_ends(node) {
+            let name = cluster.name(node);
+            let tail = cluster.log_tail(node);
+            problems.push(format!("{name} exited unexpectedly: {status}; last log lines:\n{tail}"));
+        }
+    }
+    problems
 }
 
 /// Runs all checkers.
