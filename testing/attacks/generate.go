@@ -107,7 +107,7 @@ func (g generator) run(ctx context.Context, s scenario) (figures string, err err
 	if err != nil {
 		return "no member", err
 	}
-	defer os.RemoveAll(member.dir)
+	defer os.RemoveAll(member.Dir)
 	var seen outcome
 	peak, err := g.supervise(ctx, member, func(ctx context.Context) error { return g.attack(ctx, s, member, &seen) })
 	if err != nil {
@@ -124,7 +124,7 @@ func (g generator) run(ctx context.Context, s scenario) (figures string, err err
 			figures += fmt.Sprintf("; %d calls receive %d bytes", c.started.Load(), c.received.Load())
 		}
 		if err != nil {
-			err = fmt.Errorf("%w\n%s", err, member.logTail())
+			err = fmt.Errorf("%w\n%s", err, member.LogTail())
 		}
 	}
 	return figures, err
@@ -135,14 +135,14 @@ func (g generator) run(ctx context.Context, s scenario) (figures string, err err
 // Like a container, it kills the member above the memory limit; a cgroup would need privileges. The kernel records the
 // peak, so an excess between two samples is detected too.
 func (g generator) supervise(ctx context.Context, member *server, work func(context.Context) error) (peak int, err error) {
-	if err := member.spawn(); err != nil {
+	if err := member.Start(); err != nil {
 		return 0, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	var working sync.WaitGroup
 	defer working.Wait()
 	defer cancel()
-	defer member.stop()
+	defer member.Kill()
 	done := make(chan error, 1)
 	working.Go(func() {
 		// The helpers that connect clients panic if the member is gone.
@@ -151,7 +151,7 @@ func (g generator) supervise(ctx context.Context, member *server, work func(cont
 				done <- fmt.Errorf("%v", cause)
 			}
 		}()
-		err := member.await(ctx)
+		err := member.WaitUntilListening(ctx)
 		if err == nil {
 			err = work(ctx)
 		}
@@ -165,7 +165,7 @@ func (g generator) supervise(ctx context.Context, member *server, work func(cont
 		}
 		now := member.peak()
 		if now == 0 {
-			return peak, fmt.Errorf("the member exited; its log ends with:\n%s", member.logTail())
+			return peak, fmt.Errorf("the member exited; its log ends with:\n%s", member.LogTail())
 		}
 		if peak = max(peak, now); peak > g.memoryBytes {
 			return peak, errors.New("the member was killed above the memory limit")

@@ -3,6 +3,7 @@ module folkmoot/testing/attacks
 go 1.26.0
 
 require (
+	folkmoot/testing/harness v0.0.0
 	go.etcd.io/etcd/api/v3 v3.7.4
 	go.etcd.io/etcd/client/v3 v3.7.4
 	go.etcd.io/etcd/server/v3 v3.7.4
@@ -24,3 +25,5 @@ require (
 	golang.org/x/text v0.43.0 // indirect
 	google.golang.org/genproto/googleapis/rpc v0.0.0-20260803160001-6ac0973c030d // indirect
 )
+
+replace folkmoot/testing/harness => ../harness/go

@@ -14,13 +14,13 @@ package main
 import (
 	"context"
 	"fmt"
-	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"time"
+
+	"folkmoot/testing/harness"
 )
 
 // Maximum latency allowed for a well-behaved client's call.
@@ -58,7 +58,7 @@ func main() {
 	}
 	server, err := newServer(os.Args[1], memoryMax)
 	if err == nil {
-		err = server.run()
+		err = server.Run()
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -103,26 +103,24 @@ func main() {
 		}
 	}
 	// Check that the server survives a restart, which replays the requests that it accepted.
-	if err := server.restart(); err != nil {
+	if err := server.Run(); err != nil {
 		fmt.Println("the server does not start again:", err)
 		failed = true
 	}
-	server.stop()
+	server.Kill()
 	if failed {
-		fmt.Println("data and log:", server.dir)
+		fmt.Println("data and log:", server.Dir)
 		os.Exit(1)
 	}
-	os.RemoveAll(server.dir)
+	os.RemoveAll(server.Dir)
 }
 
+// A server is the member under attack.
 type server struct {
-	process  *exec.Cmd
-	program  string
-	args     []string
+	harness.Member
 	endpoint string
 	// Address for clients with TLS.
 	tlsEndpoint string
-	dir         string
 }
 
 // newServer prepares a server on free ports, with the settings that it would pick in a container of memoryBytes.
@@ -131,102 +129,50 @@ func newServer(program string, memoryBytes int, flags ...string) (*server, error
 	if err != nil {
 		return nil, err
 	}
-	free := freeAddresses(3)
-	client, secure, peer := free[0], free[1], free[2]
-	clientURL, peerURL := "http://"+client+",https://"+secure, "http://"+peer
 	certificate, key, err := writeCertificate(dir)
 	if err != nil {
 		return nil, err
 	}
-	args := []string{
-		"--data-dir", filepath.Join(dir, "member"),
-		"--listen-client-urls", clientURL, "--advertise-client-urls", clientURL,
-		"--listen-peer-urls", peerURL, "--initial-advertise-peer-urls", peerURL,
-		"--initial-cluster", "default=" + peerURL,
-		"--cert-file", certificate, "--key-file", key,
+	free, err := harness.FreeAddresses(3)
+	if err != nil {
+		return nil, err
+	}
+
+	s := &server{endpoint: free[0], tlsEndpoint: free[1]}
+	s.Member = harness.Member{
+		Kind:       harness.Etcd,
+		Path:       program,
+		Dir:        dir,
+		ClientURLs: []string{"http://" + s.endpoint, "https://" + s.tlsEndpoint},
+		PeerURL:    "http://" + free[2],
+		Flags:      append([]string{"--cert-file", certificate, "--key-file", key}, flags...),
 	}
 	if !strings.Contains(filepath.Base(program), "etcd") {
-		args = append([]string{"serve", fmt.Sprint("--max-memory-bytes=", memoryBytes/5*4), fmt.Sprint("--block-cache-bytes=", memoryBytes/16)}, args...)
+		s.Kind = harness.Folkmoot
+		memoryLimit := fmt.Sprint("--max-memory-bytes=", memoryBytes/5*4)
+		cacheSize := fmt.Sprint("--block-cache-bytes=", memoryBytes/16)
+		s.Flags = append(s.Flags, memoryLimit, cacheSize)
 	}
-	return &server{program: program, args: append(args, flags...), endpoint: client, tlsEndpoint: secure, dir: dir}, nil
-}
-
-// run starts the server and waits until it accepts connections.
-func (s *server) run() error {
-	if err := s.spawn(); err != nil {
-		return err
-	}
-	err := s.await(context.Background())
-	if err != nil {
-		s.stop()
-	}
-	return err
-}
-
-func (s *server) spawn() error {
-	log, err := os.OpenFile(filepath.Join(s.dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	defer log.Close()
-	s.process = exec.Command(s.program, s.args...)
-	s.process.Stdout, s.process.Stderr = log, log
-	return s.process.Start()
-}
-
-func (s *server) await(ctx context.Context) error {
-	for begun := time.Now(); time.Since(begun) < time.Minute && ctx.Err() == nil; {
-		if connection, err := net.Dial("tcp", s.endpoint); err == nil {
-			connection.Close()
-			return nil
-		}
-		time.Sleep(100 * time.Millisecond)
-	}
-	return fmt.Errorf("%s does not listen; its log ends with:\n%s", s.program, s.logTail())
-}
-
-func (s *server) logTail() []byte {
-	log, _ := os.ReadFile(filepath.Join(s.dir, "log"))
-	return log[max(0, len(log)-4000):]
-}
-
-func (s *server) restart() error {
-	s.process.Process.Kill()
-	s.process.Wait()
-	return s.run()
-}
-
-// freeAddresses returns distinct free addresses. Binding them all at once rules out duplicates.
-func freeAddresses(count int) (addresses []string) {
-	// On 127.0.0.1, another test could take a port while the server restarts.
-	host := net.IPv4(127, 1, byte(os.Getpid()>>8), byte(os.Getpid()))
-	for range count {
-		listener, err := net.Listen("tcp", host.String()+":0")
-		if err != nil {
-			panic(err)
-		}
-		defer listener.Close()
-		addresses = append(addresses, listener.Addr().String())
-	}
-	return addresses
+	return s, nil
 }
 
 // memory returns the peak memory of the process since the last call, in bytes; 0 if it has exited.
 func (s *server) memory() int {
-	// Writing 5 resets the peak; see proc(5).
-	defer os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", s.process.Process.Pid), []byte("5"), 0)
+	if pid, runs := s.Pid(); runs {
+		// Writing 5 resets the peak; see proc(5).
+		defer os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", pid), []byte("5"), 0)
+	}
 	return s.peak()
 }
 
 // peak is like memory, but does not reset the peak.
 func (s *server) peak() (bytes int) {
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", s.process.Process.Pid))
+	pid, runs := s.Pid()
+	if !runs {
+		return 0
+	}
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	_, peak, _ := strings.Cut(string(status), "VmHWM:")
 	fmt.Sscan(peak, &bytes)
 	return bytes << 10
-}
-
-func (s *server) stop() {
-	s.process.Process.Kill()
-	s.process.Wait()
 }

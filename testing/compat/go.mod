@@ -3,6 +3,7 @@ module folkmoot/testing/compat
 go 1.26.0
 
 require (
+	folkmoot/testing/harness v0.0.0
 	go.etcd.io/etcd/api/v3 v3.7.4
 	go.etcd.io/etcd/client/pkg/v3 v3.7.4
 	go.etcd.io/etcd/client/v3 v3.7.4
@@ -93,3 +94,5 @@ require (
 	sigs.k8s.io/structured-merge-diff/v6 v6.4.2 // indirect
 	sigs.k8s.io/yaml v1.6.0 // indirect
 )
+
+replace folkmoot/testing/harness => ../harness/go

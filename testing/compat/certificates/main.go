@@ -2,7 +2,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -14,10 +13,10 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"time"
 
+	"folkmoot/testing/harness"
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 )
 
@@ -145,42 +144,43 @@ func (s specimen) config() *tls.Config {
 }
 
 type member struct {
-	socket, cert, key string
-	stop              func()
+	harness.Member
+	cert, key string
 }
 
-// start returns once the member listens, or with its output if it exits.
+// start returns once the member listens, or with its log if it exits.
 func start(program string, s specimen, flags ...string) (*member, error) {
-	dir := must(os.MkdirTemp(folder, ""))
-	m := &member{socket: filepath.Join(dir, "client:0"), cert: file(s.cert), key: file(s.key)}
+	m := &member{cert: file(s.cert), key: file(s.key)}
+	m.Member = harness.Member{
+		Kind:       harness.Etcd,
+		Path:       program,
+		Dir:        must(os.MkdirTemp(folder, "")),
+		ClientURLs: []string{"unixs://client:0"},
+		PeerURL:    "http://127.0.0.1:0",
+		Flags:      append(flags, "--log-level=error", "--cert-file", m.cert, "--key-file", m.key),
+	}
 	if program == *folkmoot {
-		flags = append([]string{"serve", "--storage-engine=memory"}, flags...)
+		m.Kind = harness.Folkmoot
+		m.Flags = append(m.Flags, "--storage-engine=memory")
 	}
-	command := exec.Command(program, append(flags, "--data-dir=data", "--log-level=error", "--cert-file", m.cert, "--key-file", m.key,
-		"--listen-client-urls=unixs://client:0", "--advertise-client-urls=unixs://client:0", "--listen-peer-urls=http://127.0.0.1:0")...)
-	var output bytes.Buffer
-	command.Dir, command.Stderr = dir, &output
-	check(command.Start())
-	exited := make(chan struct{})
-	go func() { command.Wait(); close(exited) }()
-	m.stop = func() { command.Process.Kill(); <-exited; os.RemoveAll(dir) }
-	for deadline := time.Now().Add(hangTimeout); time.Now().Before(deadline); {
-		select {
-		case <-exited:
-			return nil, errors.New(output.String())
-		case <-time.After(5 * time.Millisecond):
-			if connection, err := net.Dial("unix", m.socket); err == nil {
-				return m, connection.Close()
-			}
-		}
+
+	// Only an exit of the member counts as a refusal of the specimen, not a failure to run the program.
+	check(m.Start())
+	if err := m.WaitUntilListening(context.Background()); err != nil {
+		m.stop()
+		return nil, err
 	}
-	m.stop()
-	return nil, os.ErrDeadlineExceeded
+	return m, nil
+}
+
+func (m *member) stop() {
+	m.Kill()
+	os.RemoveAll(m.Dir)
 }
 
 // get sends a request, because TLS 1.3 reports a refused client only after the handshake.
 func (m *member) get(s specimen) error {
-	connection := tls.Client(must(net.Dial("unix", m.socket)), s.config())
+	connection := tls.Client(must(m.Dial()), s.config())
 	defer connection.Close()
 	connection.SetDeadline(time.Now().Add(hangTimeout))
 	io.WriteString(connection, "GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n")

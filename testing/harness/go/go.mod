@@ -1,0 +1,3 @@
+module folkmoot/testing/harness
+
+go 1.26.0
