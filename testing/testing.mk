@@ -223,6 +223,22 @@ chaos: tools ## run three and five real members under faults (ROUNDS=20 each)
 		$(CHAOS) run --program folkmoot --binary $(FOLKMOOT) --members $(members) --rounds $(ROUNDS) \
 		--seed $(START) --mutate $(if $(CI),--links namespaces) &&) true
 
+.PHONY: robustness robustness-control robustness-judge
+ROBUSTNESS := $(abspath $(TARGET))/robustness
+ROBUSTNESS_FLAGS = -start $(START) -chaos $(abspath $(CHAOS)) -committed $(abspath $(TARGET))/release/folkmoot-committed
+RUNS ?= 200
+# Runs at a time. A run mostly waits for its faults to end.
+JOBS ?= 2
+robustness-judge:
+	CGO_ENABLED=0 go build -C testing/robustness -trimpath -o $(ROBUSTNESS) .
+
+robustness: tools robustness-judge ## run etcd's robustness checks under faults, on all engines (RUNS=200)
+	$(ROBUSTNESS) run $(ROBUSTNESS_FLAGS) -folkmoot $(abspath $(FOLKMOOT)) -runs $(RUNS) -jobs $(JOBS) $(ARGS)
+
+robustness-control: tools mutant-programs robustness-judge ## check that etcd's robustness checks detect known bugs
+	CGO_ENABLED=0 go test -C testing/robustness -trimpath -vet=off .
+	$(ROBUSTNESS) control $(ROBUSTNESS_FLAGS) -folkmoot $(abspath $(MUTANTS))/folkmoot
+
 # Sends requests of careless and hostile clients, and measures how long other clients wait. Requires Go. ARGS selects
 # attacks by name.
 attacks: build ## send requests of hostile clients, and measure how long other clients wait
