@@ -2,6 +2,7 @@
 
 import os
 import select
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -38,7 +39,7 @@ def test_a_paused_member_can_be_stopped(site):
     member = site.member().start()
     member.pause()
     assert "(stopped)" in Path(f"/proc/{member.process.pid}/status").read_text()
-    assert member.stop() == 0
+    assert member.stop() == -signal.SIGTERM
 
 
 def test_an_early_exit_is_reported_with_the_log(site):
