@@ -102,6 +102,16 @@ crash: tools
 	$(foreach engine,rocksdb btree memory,\
 		FOLKMOOT_STORAGE_ENGINE=$(engine) $(ORACLE) crash --seed $(START) --rounds $(CRASHES) --folkmoot $(FOLKMOOT) &&) true
 
+# Both need root, and neither is a part of the gate.
+.PHONY: power-cuts power-cuts-control
+CUTS ?= 500
+POWER_CUTS = scripts/setup e2fsprogs && testing/power_cuts/run.py $(FOLKMOOT) --start $(START) --jobs $(JOBS)
+power-cuts: setup-test build ## cut the power of real members on ext4 (CUTS=500), as root
+	$(POWER_CUTS) --cuts $(CUTS) --etcd "$$(scripts/setup which-etcd)" $(ARGS)
+
+power-cuts-control: build ## check that power cuts find the writes that --unsafe-no-fsync loses
+	$(POWER_CUTS) --control
+
 # `make test` tries a sample, without the history that writes 140 MB. `make slips SLIPS=` tries all.
 SLIPS ?= --one-in 10 --histories new restarted restored converted after_snapshot
 slips: tools ## remove, rename or roll back each entry of a data directory, and start the member
