@@ -4,20 +4,8 @@
 #
 # The last line says "N passed, N failed"; the exit status is non-zero if anything failed.
 set -u -o pipefail
-folkmoot=$(realpath "${1:?the path of the folkmoot binary}")
+source "$(dirname "$0")/../harness/shell/members.sh" "$@"
 export ETCDCTL_API=3
-
-work=$(mktemp -d)
-declare -A pids=() peer=() client=()
-background=()
-finish() {
-  # Hide the shell's messages about the killed processes.
-  exec 2>/dev/null
-  kill -9 "${background[@]}" "${pids[@]}"
-  wait
-  rm -rf "$work"
-}
-trap finish EXIT
 
 passed=0
 failed=0
@@ -33,44 +21,9 @@ bad() {
 expect() { if [ "$2" = "$3" ]; then ok "$1"; else bad "$1" "expected $(printf %q "$2") got $(printf %q "$3")"; fi; }
 # expect_match NAME REGEX GOT
 expect_match() { if grep -qE -- "$2" <<<"$3"; then ok "$1"; else bad "$1" "expected something like $2, got $(printf %q "$3")"; fi; }
-# wait_for COMMAND...: retries the command until it succeeds, for 30 s at most.
-wait_for() {
-  for _ in $(seq 300); do
-    "$@" >/dev/null 2>&1 && return 0
-    sleep 0.1
-  done
-  return 1
-}
-
-# free_ports COUNT: prints free ports below the ephemeral range, so that no outgoing connection can take a member's port
-# while the member restarts. Other tests use other ranges.
-free_ports() {
-  python3 - "$1" <<'PYTHON'
-import random, socket, sys
-found = set()
-while len(found) < int(sys.argv[1]):
-    port = random.randrange(30000, 31000)
-    try:
-        with socket.socket() as s:
-            s.bind(("127.0.0.1", port))
-    except OSError:
-        continue
-    found.add(port)
-print(*found)
-PYTHON
-}
 
 # start NAME INITIAL-CLUSTER new|existing
-start() {
-  "$folkmoot" serve --name "$1" --data-dir "$work/$1" \
-    --listen-client-urls "http://127.0.0.1:${client[$1]}" --advertise-client-urls "http://127.0.0.1:${client[$1]}" \
-    --listen-peer-urls "http://127.0.0.1:${peer[$1]}" --initial-advertise-peer-urls "http://127.0.0.1:${peer[$1]}" \
-    --initial-cluster "$2" --initial-cluster-state "$3" --election-timeout 2500 >>"$work/$1.log" 2>&1 &
-  pids[$1]=$!
-}
-endpoints() { local list='' name; for name in "$@"; do list+="${list:+,}127.0.0.1:${client[$name]}"; done; echo "$list"; }
-# etcdctl accepts endpoints from a flag or from the environment, but not from both.
-serves() { ETCDCTL_ENDPOINTS=$(endpoints "$1") etcdctl get nothing; }
+start() { start_member "$@" --election-timeout 2500; }
 # catch_up NAME...: waits until these members have applied all acknowledged changes.
 catch_up() { local name; for name in "$@"; do wait_for serves "$name"; done; }
 # id_of NAME: prints the hexadecimal id of a member.
@@ -84,18 +37,10 @@ leader() {
   return 1
 }
 
-read -r -a ports <<<"$(free_ports 8)"
-initial=''
-for name in a b c d; do
-  peer[$name]=${ports[0]}
-  client[$name]=${ports[1]}
-  ports=("${ports[@]:2}")
-done
-for name in a b c; do initial+="${initial:+,}$name=http://127.0.0.1:${peer[$name]}"; done
+choose_ports a b c d
+initial=$(initial_cluster a b c)
 for name in a b c; do start "$name" "$initial" new; done
-for name in a b c; do
-  wait_for serves "$name" || { cat "$work/$name.log" >&2; echo 'a member does not serve' >&2; exit 1; }
-done
+wait_until_serving a b c
 export ETCDCTL_ENDPOINTS
 ETCDCTL_ENDPOINTS=$(endpoints a b c)
 
@@ -126,10 +71,8 @@ for name in a b c; do [ "$name" = "$now" ] || third="$third $name"; done
 without_leader=$(endpoints $third)
 ETCDCTL_ENDPOINTS=$without_leader etcdctl lock l --ttl 20 >"$work/first" 2>&1 &
 first=$!
-background+=("$first")
 wait_for grep -q 'l/' "$work/first"
 ETCDCTL_ENDPOINTS=$without_leader etcdctl lock l --ttl 20 >"$work/second" 2>&1 &
-background+=($!)
 waits() { [ "$(ETCDCTL_ENDPOINTS=$without_leader etcdctl get l/ --prefix --keys-only | grep -c .)" = 2 ]; }
 wait_for waits
 { kill -9 "${pids[$now]}" && wait "${pids[$now]}"; } 2>/dev/null
