@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import math
 import random
 import threading
 from collections.abc import Sequence
@@ -115,13 +116,20 @@ class Ledger:
 
 
 class Writers:
-    """Threads that write without end, one for each entry of `members`."""
+    """One thread for each entry of `members`. They write until the ledger has `last_write` acknowledged writes."""
 
-    def __init__(self, ledger: Ledger, members: Sequence[Member], value_bytes_max: int, pause_seconds: float) -> None:
+    def __init__(
+        self,
+        ledger: Ledger,
+        members: Sequence[Member],
+        value_bytes_max: int,
+        pause_seconds: float = 0,
+        last_write: float = math.inf,
+    ) -> None:
         self._stopped = threading.Event()
 
         def write_until_stopped(member: Member) -> None:
-            while not self._stopped.is_set():
+            while not self._stopped.is_set() and ledger.acknowledged < last_write:
                 is_acknowledged = ledger.write(member, value_bytes_max)
                 self._stopped.wait(pause_seconds if is_acknowledged else _RETRY_SECONDS)
 

@@ -104,7 +104,7 @@ class Scenario(abc.ABC):
         self.cuts: list[Cut] = []
         """The cuts that have passed their checks."""
         self._aim = Aim(self.chance)
-        self._writers = Writers(self.ledger, [], 0, 0)
+        self._writers = Writers(self.ledger, members=[], value_bytes_max=0)
 
         flags = [f"--storage-engine={plan.engine}", *plan.phase.flags, *plan.flags]
         self.members = site.cluster(1 if plan.scope is Scope.ALONE else 3, flags=flags)
@@ -177,9 +177,9 @@ class Scenario(abc.ABC):
             disk.power_on()
         return cut
 
-    def start_writers(self, members: Sequence[Member], pause_seconds: float) -> None:
-        """Writes through `members` until the next cut."""
-        self._writers = Writers(self.ledger, members, self.phase.value_bytes_max, pause_seconds)
+    def write_in_background(self, members: Sequence[Member]) -> None:
+        """Writes slowly through `members` until the next cut."""
+        self._writers = Writers(self.ledger, members, self.phase.value_bytes_max, _BACKGROUND_PAUSE_SECONDS)
 
     @abc.abstractmethod
     def prepare(self) -> None:
@@ -266,15 +266,18 @@ class Writing(Serving):
         entrances = self.make_indispensable(victim)
         self.ledger.write_many(victim, _WRITES_BEFORE_PHASE, self.phase.value_bytes_max)
 
-        last_write = self.ledger.acknowledged + self.phase.writes
+        end_of_phase = self.ledger.acknowledged + self.phase.writes
+        # The control waits for no disk. Without this bound, a flush could turn its lost writes into a refused start.
+        last_write = end_of_phase + self.phase.writes
         self.disks[victim].hold_next()
-        self.start_writers(entrances * (_WRITERS // len(entrances)), pause_seconds=0)
+        writers = entrances * (_WRITERS // len(entrances))
+        self._writers = Writers(self.ledger, writers, self.phase.value_bytes_max, last_write=last_write)
         return Target(
             victim.process,
             self.disks[victim],
             self.phase.files,
             has_begun=lambda: True,
-            has_ended=lambda: self.ledger.acknowledged >= last_write,
+            has_ended=lambda: self.ledger.acknowledged >= end_of_phase,
         )
 
 
@@ -289,7 +292,7 @@ class Defragmenting(Serving):
         command = [self.site.folkmoot, "defrag", "--command-timeout=10m", "--endpoints"]
         log = self.site.folder / "defrag.log"
         self._clients = [self.site.spawn(*command, member.endpoint, log=log) for member in victims]
-        self.start_writers(entrances, _BACKGROUND_PAUSE_SECONDS)
+        self.write_in_background(entrances)
         return self.logged_target(victim)
 
     def processes(self, victims: Sequence[Member]) -> Iterable[subprocess.Popen[str]]:
@@ -314,7 +317,7 @@ class Returning(Serving):
 
         self.disks[victim].hold_next()
         victim.launch()
-        self.start_writers(others[:1], _BACKGROUND_PAUSE_SECONDS)
+        self.write_in_background(others[:1])
         return self.logged_target(victim)
 
     def owed_by_one(self) -> int:
