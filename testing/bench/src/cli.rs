@@ -45,18 +45,10 @@ pub enum Command {
         folkmoot-bench catch-up --folkmoot target/package/folkmoot\n  \
         folkmoot-bench catch-up --folkmoot target/package/folkmoot --etcd /usr/bin/etcd --gib 10")]
     CatchUp(CatchUpArgs),
-    /// Replace the certificate for clients every second under load, and count failed calls.
-    Certificates(CertificatesArgs),
-    /// Measure the latency of puts alone and during a flood of logins.
-    Logins(LoginsArgs),
-    /// Measure the latency of puts and the memory beside idle connections and stalled readers.
-    Connections(ConnectionsArgs),
     /// Send the requests of the API servers of a Kubernetes cluster.
     Kubernetes(KubernetesArgs),
     /// Fill a store, and measure gets, memory, a restart, and puts during a compaction.
     Large(LargeArgs),
-    /// Measure gets that are spread over all members, before and after adding two observers.
-    Observers(ClusterArgs),
 }
 
 /// Settings of the Kubernetes load.
@@ -334,68 +326,6 @@ pub struct CatchUpArgs {
     /// Add the new member as a learner, and promote it.
     #[arg(long)]
     pub learner: bool,
-}
-
-/// Settings of the certificate measurement.
-#[derive(Debug, Args)]
-pub struct CertificatesArgs {
-    /// The cluster.
-    #[command(flatten)]
-    pub cluster: ClusterArgs,
-    /// Length of the load.
-    #[arg(long, default_value = "60s", value_parser = parse_duration)]
-    pub duration: Duration,
-}
-
-/// Settings of the puts that are measured alone and during a flood.
-#[derive(Debug, Args)]
-pub struct SlowdownArgs {
-    /// Puts per second to the leader.
-    #[arg(long, default_value_t = 1000.0)]
-    pub rate: f64,
-    /// Length of each measured window.
-    #[arg(long, default_value = "3s", value_parser = parse_duration)]
-    pub duration: Duration,
-    /// Number of windows alone, and of windows during the flood; each figure is their median.
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
-    pub rounds: u32,
-}
-
-/// Settings of the login measurement.
-#[derive(Debug, Args)]
-pub struct LoginsArgs {
-    /// The cluster.
-    #[command(flatten)]
-    pub cluster: ClusterArgs,
-    /// The measured puts.
-    #[command(flatten)]
-    pub puts: SlowdownArgs,
-    /// Logins to start per second; half of them have a wrong password.
-    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    pub login_rate: u32,
-    /// Number of users that log in.
-    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..))]
-    pub users: u32,
-    /// Number of loopback addresses from which the logins come.
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u8).range(1..))]
-    pub addresses: u8,
-}
-
-/// Settings of the connection measurement.
-#[derive(Debug, Args)]
-pub struct ConnectionsArgs {
-    /// The cluster.
-    #[command(flatten)]
-    pub cluster: ClusterArgs,
-    /// The measured puts.
-    #[command(flatten)]
-    pub puts: SlowdownArgs,
-    /// Number of connections that send nothing after the HTTP/2 preface.
-    #[arg(long, default_value_t = 10_000)]
-    pub idle: usize,
-    /// Number of connections that start a list or a watch of 100 MB and never read it.
-    #[arg(long, default_value_t = 100)]
-    pub stalled: usize,
 }
 
 /// Parses a value size that fits into one put: 1 byte to 1 MiB.

@@ -15,7 +15,6 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 pub use member::{Member, Program, ServerError};
-pub use security::{PASSWORD, issue_certificate};
 
 /// Longest wait for a started member to serve a linearizable read.
 const START_MAX: Duration = Duration::from_secs(600);
@@ -160,8 +159,7 @@ impl Cluster {
         member.process.settings.joins = true;
         let learner = role == Role::Learner;
         let peer_urls = vec![member.process.settings.peer_url()];
-        let request =
-            pb::MemberAddRequest { peer_urls, is_learner: learner, is_observer: role == Role::Observer };
+        let request = pb::MemberAddRequest { peer_urls, is_learner: learner, ..Default::default() };
         let response: pb::MemberAddResponse =
             self.members[through].call("/etcdserverpb.Cluster/MemberAdd", &request).await?;
         let id = response.member.map_or(0, |member| member.id);
@@ -217,8 +215,6 @@ pub enum Role {
     Voter,
     /// Votes after its promotion.
     Learner,
-    /// Never votes.
-    Observer,
 }
 
 /// The leader of a cluster.

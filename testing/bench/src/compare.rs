@@ -226,7 +226,7 @@ impl Bench<'_> {
             }
             cluster.start().await?;
             let access =
-                if setup == Setup::Secure { cluster.enable_auth(&[]).await? } else { Access::default() };
+                if setup == Setup::Secure { cluster.enable_auth().await? } else { Access::default() };
             Ok::<_, ServerError>((cluster, access))
         };
         let (mut cluster, access) = match started.await {

@@ -60,12 +60,8 @@ async fn command(command: Command) -> Result<ExitCode, String> {
         Command::Compare(args) => compare::compare(&args).await.map_err(|error| error.to_string()),
         Command::Leases(args) => scenario::leases::leases(&args).await,
         Command::CatchUp(args) => scenario::catch_up::catch_up(&args).await,
-        Command::Certificates(args) => scenario::certificates::certificates(&args).await,
         Command::Kubernetes(args) => scenario::kubernetes::kubernetes(&args).await,
         Command::Large(args) => scenario::large::large(&args).await,
-        Command::Observers(args) => scenario::observers::observers(&args).await,
-        Command::Logins(args) => scenario::logins::logins(&args).await,
-        Command::Connections(args) => scenario::connections::connections(&args).await,
     }
 }
 

@@ -1,19 +1,14 @@
-//! Benchmark scenarios that each start their own cluster: many leases, adding a member, certificate rotation,
-//! connection and login floods, a Kubernetes cluster, a large store, and observers.
+//! Benchmark scenarios that each start their own cluster: many leases, adding a member, a Kubernetes cluster, and a
+//! large store. `scripts/dist` trains the compiler with them.
 //!
 //! Each scenario prints its results as a table, writes them as JSON on request, and checks Folkmoot's results against
 //! targets. A leader change invalidates the run. So does a failed call, except in scenarios that exist to count
 //! failures.
 
 pub mod catch_up;
-pub mod certificates;
-pub mod connections;
 pub mod kubernetes;
 pub mod large;
 pub mod leases;
-pub mod logins;
-pub mod observers;
-mod slowdown;
 
 use std::path::Path;
 use std::process::ExitCode;

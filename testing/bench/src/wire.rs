@@ -12,11 +12,10 @@ mod access;
 mod unary;
 
 pub use access::Access;
-pub use unary::{SilentConnection, UnaryChannel};
+pub use unary::UnaryChannel;
 
 use std::future::poll_fn;
 use std::io;
-use std::net::Ipv4Addr;
 use std::pin::Pin;
 use std::str::FromStr;
 use std::task::{Context, Poll};
@@ -28,7 +27,7 @@ use h2::{RecvStream, SendStream};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Request};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpStream;
 
 /// Size of the header of each gRPC message: a compression flag and a big-endian length.
 pub const FRAME_HEADER_BYTES: usize = 5;
@@ -140,7 +139,7 @@ impl Channel {
     /// Connects to `host:port`. The connection closes when the last clone and the last call are dropped.
     pub async fn connect(endpoint: &str) -> Result<Self, CallError> {
         let authority = Authority::from_str(endpoint).map_err(|error| failed(endpoint, &error))?;
-        let socket = dial(endpoint, None).await?;
+        let socket = dial(endpoint).await?;
         let (send, connection) = h2::client::Builder::new()
             .initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -279,15 +278,9 @@ impl Incoming {
     }
 }
 
-/// Opens a TCP connection to `host:port`. With a `source` address, the host must be an IPv4 address.
-pub async fn dial(endpoint: &str, source: Option<Ipv4Addr>) -> Result<TcpStream, CallError> {
-    let connect = async {
-        let Some(source) = source else { return TcpStream::connect(endpoint).await };
-        let socket = TcpSocket::new_v4()?;
-        socket.bind((source, 0).into())?;
-        socket.connect(endpoint.parse().map_err(io::Error::other)?).await
-    };
-    let socket = tokio::time::timeout(CONNECT_TIMEOUT, connect)
+/// Opens a TCP connection to `host:port`.
+pub async fn dial(endpoint: &str) -> Result<TcpStream, CallError> {
+    let socket = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(endpoint))
         .await
         .map_err(|_| failed(endpoint, &"connection timed out"))?
         .map_err(|error| failed(endpoint, &error))?;

@@ -1,7 +1,7 @@
 //! Sets up client TLS and user authentication on a benchmark cluster. The members communicate with each other without
 //! TLS.
 
-use folkmoot_harness::{Authority, Issued};
+use folkmoot_harness::Authority;
 use folkmoot_proto::{authpb, etcdserverpb as pb};
 
 use super::{Cluster, ServerError};
@@ -9,20 +9,15 @@ use crate::payload::{KEY_PREFIX, prefix_end};
 use crate::wire::Access;
 
 /// Password of all users.
-pub const PASSWORD: &str = "bench-password";
+const PASSWORD: &str = "bench-password";
 /// Name of the user and role that the load runs as. It is not root, because servers skip permission checks for root.
 const WRITER: &str = "writer";
 
-/// Issues the certificate and key that all members share, overwriting the previous files.
-pub fn issue_certificate(authority: &Authority) -> Issued {
-    authority.issue("server", &["127.0.0.1"])
-}
-
 impl Cluster {
-    /// Makes the members require TLS from clients after their next start. Returns the CA that signed their certificate.
-    pub fn require_tls(&mut self) -> Result<Authority, ServerError> {
+    /// Makes the members require TLS from clients after their next start.
+    pub fn require_tls(&mut self) -> Result<(), ServerError> {
         let authority = Authority::create(self.members[0].dir.path(), "authority");
-        let issued = issue_certificate(&authority);
+        let issued = authority.issue("server", &["127.0.0.1"]);
         let access = Access::trusting(&authority.certificate())
             .map_err(|error| ServerError(format!("cannot configure TLS: {error}")))?;
         for member in &mut self.members {
@@ -33,19 +28,17 @@ impl Cluster {
                 format!("--key-file={}", issued.key.display()),
             ]);
         }
-        Ok(authority)
+        Ok(())
     }
 
-    /// Adds these users without roles, and enables authentication. Also creates the user `WRITER`, which can read and
-    /// write the keys under `KEY_PREFIX`, and returns its credentials.
-    pub async fn enable_auth(&mut self, users: &[String]) -> Result<Access, ServerError> {
+    /// Enables authentication. Creates the user `WRITER`, which can read and write the keys under `KEY_PREFIX`, and
+    /// returns its credentials.
+    pub async fn enable_auth(&mut self) -> Result<Access, ServerError> {
         let member = &self.members[self.leader().await?.index];
-        for name in users.iter().map(String::as_str).chain(["root", WRITER]) {
+        for name in ["root", WRITER] {
             let user =
                 pb::AuthUserAddRequest { name: name.into(), password: PASSWORD.into(), ..Default::default() };
             member.call::<()>("/etcdserverpb.Auth/UserAdd", &user).await?;
-        }
-        for name in ["root", WRITER] {
             let role = pb::AuthRoleAddRequest { name: name.into() };
             member.call::<()>("/etcdserverpb.Auth/RoleAdd", &role).await?;
             let grant = pb::AuthUserGrantRoleRequest { user: name.into(), role: name.into() };

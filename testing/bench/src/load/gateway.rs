@@ -39,7 +39,7 @@ impl Client {
             "POST /v3/kv/{method} HTTP/1.1\r\nHost: {endpoint}\r\nContent-Type: application/json\r\n\
              Content-Length: {length}\r\n\r\n{body}"
         );
-        let socket = dial(endpoint, None).await?;
+        let socket = dial(endpoint).await?;
         Ok(Self { socket, key_at: request.len(), request, response: Vec::new(), expected })
     }
 

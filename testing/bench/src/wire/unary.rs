@@ -15,7 +15,6 @@
 
 mod format;
 mod pump;
-mod silent;
 
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
@@ -28,7 +27,6 @@ use self::format::{
     DATA, END_HEADERS, END_STREAM, FRAME_MAX, HEADERS, WINDOW_AT_FIRST, WINDOW_MAX, blocks, head, preface,
 };
 use self::pump::Pump;
-pub use self::silent::SilentConnection;
 use super::{Access, CallError, FRAME_HEADER_BYTES, message_bytes};
 
 /// A connection for calls of one method; clones share it. It closes when the last clone is dropped.
