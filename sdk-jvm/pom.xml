@@ -68,6 +68,14 @@
 
   <build>
     <directory>${output}</directory>
+    <!-- The tests compile the fixture for JUnit from its sources, so they need no package of it. -->
+    <testResources>
+      <testResource>
+        <directory>../fixtures</directory>
+        <includes><include>member.sh</include></includes>
+        <targetPath>io/folkmoot/testing</targetPath>
+      </testResource>
+    </testResources>
     <plugins>
       <!-- Kotlin is compiled first. It reads the Java sources, and Java then uses its classes. -->
       <plugin>
@@ -108,6 +116,19 @@
         <artifactId>maven-compiler-plugin</artifactId>
         <version>3.16.0</version>
         <configuration><compilerArgs><arg>-Xlint:all,-try,-finally</arg><arg>-Werror</arg></compilerArgs></configuration>
+        <executions>
+          <execution>
+            <id>default-testCompile</id>
+            <configuration>
+              <compileSourceRoots>
+                <root>${project.basedir}/src/test/java</root>
+                <root>${project.basedir}/../fixtures/jvm/src</root>
+              </compileSourceRoots>
+              <!-- The tests need only Store. The extension supports JUnit 5, with a call that JUnit 6 deprecates. -->
+              <testExcludes><exclude>**/FolkmootExtension.java</exclude></testExcludes>
+            </configuration>
+          </execution>
+        </executions>
       </plugin>
       <plugin>
         <artifactId>maven-resources-plugin</artifactId>

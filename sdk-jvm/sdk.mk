@@ -11,7 +11,7 @@ MAVEN := $(IN_MAVEN) mvn --batch-mode --no-transfer-progress -f sdk-jvm -Doutput
 JAVA := java $(JAVA_FLAGS) @$(JVM)/arguments
 
 # Compiles the SDKs for Java and Kotlin with their tests, and writes the class path as arguments for `java`.
-$(JVM)/arguments: sdk-jvm/pom.xml $(shell find sdk-jvm/src)
+$(JVM)/arguments: sdk-jvm/pom.xml $(shell find sdk-jvm/src fixtures/{jvm/src,member.sh})
 	@scripts/setup jvm
 	rm -rf $(JVM)
 	$(MAVEN) --quiet -DskipTests package dependency:build-classpath -Dmdep.outputFile=$(JVM)/dependencies
@@ -29,7 +29,7 @@ STARTER := $(abspath $(TARGET))/spring-boot-starter
 STARTER_JAR := $(STARTER)/folkmoot-spring-boot-starter-$(VERSION).jar
 STARTER_MAVEN := $(IN_MAVEN) mvn --batch-mode --no-transfer-progress -f sdk-jvm/spring-boot-starter -Doutput=$(STARTER)
 
-$(STARTER_JAR): $(JVM)/arguments $(shell find sdk-jvm/spring-boot-starter/{pom.xml,src} fixtures/{jvm/src,member.sh})
+$(STARTER_JAR): $(JVM)/arguments $(shell find sdk-jvm/spring-boot-starter/{pom.xml,src})
 	$(MAVEN) --quiet install:install-file -Dfile=$(JVM)/folkmoot-$(VERSION).jar
 	rm -rf $(STARTER)
 	$(STARTER_MAVEN) --quiet -DskipTests package
