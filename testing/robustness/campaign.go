@@ -56,6 +56,10 @@ func runCampaign(ctx context.Context, arguments []string) error {
 	if c.hasFailed() {
 		return fmt.Errorf("runs have failed seeds=%v", c.failedSeeds)
 	}
+	// The Kubernetes traffic sends few of these reads, so one run may have none that succeeds.
+	if err == nil && c.total.RevisionReads == 0 {
+		return errors.New("the check of serializable reads had no read at a revision to check")
+	}
 	return err
 }
 

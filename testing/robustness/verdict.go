@@ -100,7 +100,6 @@ func (r result) requireEvidence() error {
 		{"operations", r.Operations, writesMin},
 		{"persisted requests", r.Persisted, writesMin},
 		{"watch events", r.WatchEvents, writesMin},
-		{"reads at a revision", r.RevisionReads, 1},
 	}
 	for _, amount := range amounts {
 		if amount.count < amount.minimum {

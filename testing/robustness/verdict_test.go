@@ -32,14 +32,13 @@ func TestATimeoutOfPorcupineFails(t *testing.T) {
 
 func TestARunWithTooLittleToCheckFails(t *testing.T) {
 	removals := map[string]func(*result){
-		"faults":              func(r *result) { r.Faults = nil },
-		"operations":          func(r *result) { r.Operations = 1 },
-		"persisted requests":  func(r *result) { r.Persisted = 1 },
-		"watch events":        func(r *result) { r.WatchEvents = 0 },
-		"reads at a revision": func(r *result) { r.RevisionReads = 0 },
+		"faults":             func(r *result) { r.Faults = nil },
+		"operations":         func(r *result) { r.Operations = 1 },
+		"persisted requests": func(r *result) { r.Persisted = 1 },
+		"watch events":       func(r *result) { r.WatchEvents = 0 },
 	}
 	for name, remove := range removals {
-		run := result{Faults: []string{"kill"}, Operations: 900, Persisted: 300, WatchEvents: 900, RevisionReads: 9}
+		run := result{Faults: []string{"kill"}, Operations: 900, Persisted: 300, WatchEvents: 900}
 		remove(&run)
 		requireProblem(t, run.requireEvidence(), "too few "+name)
 	}
