@@ -21,7 +21,7 @@ type control struct {
 var controls = []control{
 	{"reads_do_not_wait_for_apply", regexp.MustCompile(`^linearization: Failure: illegal`)},
 	{"a_watch_that_catches_up_repeats_events", regexp.MustCompile(`^watch: Failure: broke (Unique|Ordered)`)},
-	// A client's history looks plausible with these two. Only the persisted requests show which events were due.
+	// Only the comparison with the persisted requests detects these two.
 	{"a_watch_of_the_future_gets_events", regexp.MustCompile(`^watch: Failure: broke (Resumable|Reliable)`)},
 	{"a_snapshot_makes_watches_skip_events", regexp.MustCompile(`^watch: Failure: broke (Resumable|Reliable)`)},
 }
