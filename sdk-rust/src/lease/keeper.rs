@@ -331,6 +331,8 @@ impl Stream {
                 entry.due = now + interval(&entry.deadline).min(interval_max);
                 entry.unanswered.push_back(now);
                 entry.waiting_since.get_or_insert(now);
+                // Each new leader starts another grace, so one fallback is not enough while this member is silent.
+                entry.repeated &= now >= self.hurry_until;
                 // Sending fails only if the connection has ended, and the reader task reports that separately.
                 let _ = connection.orders.send(pb::LeaseKeepAliveRequest { id: *lease });
             }
@@ -470,11 +472,12 @@ impl Stream {
                 }
             }
             ConnectionEvent::Down { status, is_login_refused } => {
-                if let Some(Fault::NotSent | Fault::Broken) = status.as_ref().map(status::fault) {
+                if let Some(fault @ (Fault::NotSent | Fault::Broken)) = status.as_ref().map(status::fault) {
                     self.connections.failed(index);
-                    if self.is_bound
-                        && self.connection.as_ref().is_some_and(|old| old.last_response.is_some())
-                    {
+                    // A keepalive binds its lease even if the response is lost with the connection.
+                    let has_responded =
+                        self.connection.as_ref().is_some_and(|old| old.last_response.is_some());
+                    if self.is_bound && (has_responded || matches!(fault, Fault::Broken)) {
                         self.hurry_until = BootInstant::now() + HURRY_FOR;
                     }
                 }

@@ -32,3 +32,44 @@ fn s_2b_a_connection_is_dead_after_a_third_of_the_ttl_without_a_response() {
     assert!(entry.finds_dead(Some(at(2)), at(6)), "an earlier response does not count");
     assert!(!entry.finds_dead(Some(at(4)), at(6)), "responses for other leases count");
 }
+
+/// Returns a bound stream with lease 7, whose connection has sent a keepalive at `now` and received nothing.
+fn silent_stream(client: &crate::Client, now: BootInstant) -> Stream {
+    let commands = mpsc::unbounded_channel().1;
+    let mut stream = Stream::new(client.connections().unwrap(), 0, true, commands);
+    stream.handle_command(Command::Add(Arc::new(LeaseDeadline::new(7, Duration::from_secs(36_000), now))));
+    stream.beat(now);
+    assert_eq!(stream.entries[&7].unanswered.len(), 1);
+    stream
+}
+
+#[tokio::test]
+async fn s_13_a_connection_that_breaks_before_its_first_response_causes_frequent_renewals() {
+    let builder = crate::Client::builder().endpoints(["unix://store"]).ignore_environment();
+    let client = builder.on_current_runtime().connect_lazy().unwrap();
+    let now = BootInstant::now();
+    let mut stream = silent_stream(&client, now);
+
+    let status = Status::from_error(Box::new(std::io::Error::from(std::io::ErrorKind::BrokenPipe)));
+    stream.handle_event(ConnectionEvent::Down { status: Some(status), is_login_refused: false });
+    assert!(stream.hurry_until >= now + HURRY_FOR);
+}
+
+#[tokio::test]
+async fn s_13_the_frequent_renewals_go_to_other_members_while_the_connection_is_silent() {
+    let builder = crate::Client::builder().endpoints(["unix://store"]).ignore_environment();
+    let client = builder.on_current_runtime().connect_lazy().unwrap();
+    let mut now = BootInstant::now();
+    let mut stream = silent_stream(&client, now);
+    stream.hurry_until = now + HURRY_FOR;
+    stream.entries.get_mut(&7).unwrap().due = now + HURRY_INTERVAL;
+
+    // Each fallback holds the deadline. None of them runs, because this test never yields.
+    let holders = |stream: &Stream| Arc::strong_count(&stream.entries[&7].deadline);
+    for _ in 0..3 {
+        let before = holders(&stream);
+        now = now + HURRY_INTERVAL;
+        stream.beat(now);
+        assert_eq!(holders(&stream), before + 1);
+    }
+}
