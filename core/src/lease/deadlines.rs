@@ -248,7 +248,7 @@ impl Deadlines {
     /// Returns whether the newest renewal of the lease in this term is another one than `renewal`.
     pub fn is_renewed_after(&self, id: LeaseId, renewal: NonZeroU64) -> bool {
         let newest = self.primary.as_ref().and_then(|primary| primary.by_id.get(&id)?.renewal);
-        newest.is_some_and(|newest| newest != renewal)
+        newest.is_some_and(|newest| newest != renewal) && !mutant!("a_late_report_ends_a_renewed_lease")
     }
 
     /// Returns the seconds until the lease expires, rounded towards zero as in etcd; 0 or negative if it has expired

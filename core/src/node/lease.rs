@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::lease_binding::Disconnects;
+use super::lease_binding::{Disconnects, Renewal};
 use super::lease_list::LeaseList;
 use super::lease_requests::{LeaseOperation, LeaseRequests, PendingRequest, Requester};
 use super::message::{LeaseReply, LeaseRequest, Message};
@@ -78,7 +78,7 @@ impl Node {
 
     fn wait_for_leadership(&mut self, requester: Requester, id: LeaseId, renew: bool) {
         if renew {
-            self.lessor.disconnects.keepalive_arrived(id);
+            self.lessor.disconnects.cancel_grace(id);
         }
         let waiter = if renew { Waiter::Renew(requester, id) } else { Waiter::TimeToLive(requester, id) };
         if mutant!("keepalives_need_no_quorum") {
@@ -134,6 +134,10 @@ impl Node {
         match self.lessor.deadlines.renew(self.now, self.machine.leases(), id) {
             RenewOutcome::Renewed { ttl, clear_checkpoint } => {
                 self.lessor.deadlines.identify_renewal(id, self.renewal_for(requester).id);
+                // A report may have started a grace while this keepalive waited for its quorum.
+                if !mutant!("a_keepalive_in_progress_withdraws_no_report") {
+                    self.lessor.disconnects.cancel_grace(id);
+                }
                 if !clear_checkpoint {
                     return self.reply_to(requester, ttl, ttl);
                 }
@@ -233,7 +237,7 @@ impl Node {
     /// Replies to a client of this member, unless the request was answered before.
     pub(super) fn reply_to_lease_request(&mut self, request: u64, ttl: i64, granted_ttl: i64) {
         let Some(pending) = self.lessor.requests.finish(request) else { return };
-        let PendingRequest { slot, id, operation, caller, .. } = pending;
+        let PendingRequest { slot, id, operation, caller, attempts, .. } = pending;
         // Keys may have been attached since the request was queued.
         if operation != LeaseOperation::Renew
             && let Err(error) = self.machine.permits(&caller, &call(id, operation))
@@ -243,7 +247,12 @@ impl Node {
         let revision = self.machine.store().revision();
         let reply = match operation {
             LeaseOperation::Renew => {
-                Reply::LeaseRenewed { ttl, revision, renewal: self.renewal_for(Requester::Local(request)) }
+                let mut renewal = self.renewal_for(Requester::Local(request));
+                // Another copy may still reach the leader, and would make this keepalive the newest again.
+                if attempts > 1 && !mutant!("a_repeated_keepalive_hides_a_later_one") {
+                    renewal.id = Renewal::NEVER_NEWEST;
+                }
+                Reply::LeaseRenewed { ttl, revision, renewal }
             }
             LeaseOperation::TimeToLive { keys } => {
                 let lease = self.machine.leases().get(id).filter(|_| keys);

@@ -18,6 +18,7 @@ use crate::auth::{Call, Caller};
 use crate::codec;
 use crate::command::{Entry, Kind};
 use crate::limits::{BOUND_LEASE_GRACE, DISCONNECTS_MAX, DISCONNECTS_WITHIN};
+use crate::mutant::mutant;
 use crate::raft::Role;
 use crate::types::{Instant64, LeaseId, LogIndex, Term};
 
@@ -35,6 +36,11 @@ pub struct Renewal {
     pub(super) id: NonZeroU64,
     /// A grant after this index is another lease with the same id.
     pub(super) applied: LogIndex,
+}
+
+impl Renewal {
+    /// An id that differs from that of every keepalive, because those are odd.
+    pub(super) const NEVER_NEWEST: NonZeroU64 = NonZeroU64::new(2).expect("is not zero");
 }
 
 /// Closed connection of a client of this member.
@@ -73,7 +79,10 @@ pub struct Disconnects {
 impl Disconnects {
     /// Dates back the closes that a pause may have delayed. Their clients may no longer renew often.
     pub fn ticked(&mut self, due: Instant64, now: Instant64) {
-        if now.since(due) > PAUSE_MIN {
+        if mutant!("a_pause_of_the_leader_uses_up_the_grace") {
+            self.graces.values_mut().for_each(|grace| grace.elapsed += now.since(due));
+        }
+        if now.since(due) > PAUSE_MIN && !mutant!("a_paused_member_reports_an_old_close") {
             let start = if self.pause.contains(&due) { self.pause.start } else { due };
             self.pause = start..now.after(CATCH_UP);
         }
@@ -82,8 +91,8 @@ impl Disconnects {
         }
     }
 
-    /// Cancels the grace of a lease, because a keepalive has arrived.
-    pub fn keepalive_arrived(&mut self, id: LeaseId) {
+    /// Cancels the grace of a lease, because a keepalive has arrived or succeeded.
+    pub fn cancel_grace(&mut self, id: LeaseId) {
         self.cancelled.extend(self.graces.remove(&id).map(|_| id));
     }
 
@@ -98,12 +107,15 @@ impl Disconnects {
     /// Returns whether a revocation of the lease is in the log and not applied. No keepalive may succeed meanwhile.
     pub fn is_revoking(&self, id: LeaseId, applied: LogIndex) -> bool {
         self.revocations.get(&id).is_some_and(|index| *index > applied)
+            && !mutant!("a_keepalive_succeeds_after_the_grace")
     }
 
     /// Discards the state of a leader.
     pub fn demote(&mut self) {
         self.arrivals.clear();
-        self.graces.clear();
+        if !mutant!("graces_outlive_the_leadership") {
+            self.graces.clear();
+        }
         self.revocations.clear();
     }
 }
@@ -147,10 +159,13 @@ impl Node {
         let (now, term) = (self.now, self.raft.term());
         let mut reports = std::mem::take(&mut self.lessor.disconnects.reports);
         reports.retain(|report| {
-            now.since(report.closed) < REPORT_VALID_FOR
-                && report.leases.iter().any(|(id, _)| self.machine.leases().contains(*id))
+            let is_recent = now.since(report.closed) < REPORT_VALID_FOR || mutant!("a_report_never_gets_old");
+            is_recent && report.leases.iter().any(|(id, _)| self.machine.leases().contains(*id))
         });
         for report in reports.iter_mut().filter(|report| report.sent_in != Some(term)) {
+            if mutant!("only_one_leader_gets_a_report") && report.sent_in.is_some() {
+                continue;
+            }
             report.sent_in = Some(term);
             let (caller, leases) = (report.caller.clone(), report.leases.clone());
             if leader == self.config.member_id {
@@ -174,7 +189,8 @@ impl Node {
         }
         let Disconnects { arrivals, graces, cancelled, .. } = &mut self.lessor.disconnects;
         push_bounded(arrivals, self.now);
-        if arrivals.len() > DISCONNECTS_MAX && self.now.since(arrivals[0]) < DISCONNECTS_WITHIN {
+        let are_many = arrivals.len() > DISCONNECTS_MAX && self.now.since(arrivals[0]) < DISCONNECTS_WITHIN;
+        if are_many && !mutant!("the_death_of_a_proxy_ends_leases") {
             return cancelled
                 .extend(std::mem::take(graces).into_keys().chain(leases.iter().map(|(id, _)| *id)));
         }
@@ -191,7 +207,7 @@ impl Node {
     /// Reports the cancelled graces to all members.
     pub(super) fn withdraw_reports(&mut self, out: &mut Vec<Output>) {
         let (term, leases) = (self.raft.term(), std::mem::take(&mut self.lessor.disconnects.cancelled));
-        if !leases.is_empty() {
+        if !leases.is_empty() && !mutant!("a_cancelled_report_is_not_withdrawn") {
             self.lessor.disconnects.withdraw(term, leases.clone());
             let message = Message::Withdraw { term, leases }.encode();
             let others = self.machine.members().iter().filter(|member| member.id != self.config.member_id);
@@ -230,11 +246,17 @@ impl Node {
         // A revocation names only the id, so it would also end a new lease that is ahead of it in the log.
         let Some(pending) = self.pending_grants() else { return };
         for (id, grace) in over {
-            let leases = self.machine.leases();
-            if leases.get(id).is_some_and(|lease| lease.grant_index <= grace.renewal.applied)
-                && !pending.contains(&id.get())
+            let Some(lease) = self.machine.leases().get(id) else { continue };
+            let is_granted_again = lease.grant_index > grace.renewal.applied
+                && !mutant!("a_report_ends_a_later_lease_with_its_id");
+            let is_being_granted = pending.contains(&id.get()) && !mutant!("a_report_ends_a_grant_in_flight");
+            let caller =
+                if mutant!("an_early_end_needs_no_permission") { Caller::Member } else { grace.caller };
+
+            if !is_granted_again
+                && !is_being_granted
                 && !self.lessor.deadlines.is_renewed_after(id, grace.renewal.id)
-                && let Ok(revoke) = self.in_agreed_format(codec::lease::revoke(id.get()).by(grace.caller))
+                && let Ok(revoke) = self.in_agreed_format(codec::lease::revoke(id.get()).by(caller))
                 && self.append(vec![self.proposals.own_entry(&revoke)])
             {
                 self.lessor.disconnects.revocations.insert(id, self.raft.last_index());
@@ -246,9 +268,9 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::Input;
     use crate::node::cluster_tests::SECOND;
     use crate::node::test_cluster::TestCluster;
+    use crate::node::{Input, Reply};
 
     /// Returns a cluster with the leases 1 to 20, granted 3 s ago, and its leader followed by the two followers.
     fn with_leases() -> (TestCluster, [usize; 3]) {
@@ -340,6 +362,49 @@ mod tests {
             }
             assert_eq!(ended_after(&mut cluster, 6000), 0, "millis={millis} case={case}");
         }
+    }
+
+    #[test]
+    fn s_13_a_report_that_overtakes_the_quorum_of_a_keepalive_is_withdrawn() {
+        let (mut cluster, [leader, follower, other]) = with_leases();
+        let (id, renewal) = cluster.renew(leader, 1);
+        close(&mut cluster, leader, vec![(id, renewal)]);
+
+        cluster.cut = vec![cluster.hosts[follower].id, cluster.hosts[other].id];
+        let slot = cluster.submit(leader, |slot| Input::LeaseRenew { slot, id, caller: Caller::Member });
+        cluster.pass(SECOND / 5);
+        assert!(cluster.reply(leader, slot).is_none());
+        cluster.cut.clear();
+        cluster.pass(SECOND / 2);
+        assert!(matches!(cluster.reply(leader, slot), Some(Ok(Reply::LeaseRenewed { ttl: 600, .. }))));
+
+        let target = cluster.hosts[follower].id;
+        cluster.submit(leader, |slot| Input::TransferLeader { slot, target });
+        assert_eq!(ended_after(&mut cluster, 3000), 0);
+    }
+
+    #[test]
+    fn s_13_a_late_copy_of_a_keepalive_does_not_hide_a_later_keepalive() {
+        let (mut cluster, [leader, follower, other]) = with_leases();
+        let id = LeaseId::from_wire(1).unwrap();
+        let slot = crate::node::Slot(u64::MAX);
+        let now = cluster.now;
+
+        // The first copy is delayed, so the follower repeats the request.
+        let node = cluster.hosts[follower].node.as_mut().unwrap();
+        node.step(now, Input::LeaseRenew { slot, id, caller: Caller::Member });
+        cluster.drain(follower);
+        let (_, message) = cluster.hosts[follower].outbox.pop().unwrap();
+        cluster.pass(SECOND);
+        let Some(&Ok(Reply::LeaseRenewed { renewal, .. })) = cluster.reply(follower, slot) else {
+            panic!("the second copy got no reply");
+        };
+
+        cluster.renew(other, 1);
+        let from = cluster.hosts[follower].id;
+        cluster.submit(leader, |_| Input::Peer { from, message });
+        close(&mut cluster, follower, vec![(id, renewal)]);
+        assert_eq!(ended_after(&mut cluster, 3000), 0);
     }
 
     #[test]

@@ -41,6 +41,8 @@ pub struct PendingRequest {
     pub operation: LeaseOperation,
     /// Client that made the request.
     pub caller: Caller,
+    /// Number of times that the request was sent to a leader, or processed by this member.
+    pub attempts: u32,
     since: Instant64,
     state: State,
 }
@@ -86,7 +88,8 @@ impl LeaseRequests {
         caller: Caller,
     ) {
         self.last += 1;
-        let pending = PendingRequest { slot, id, operation, caller, since: now, state: State::Queued };
+        let pending =
+            PendingRequest { slot, id, operation, caller, attempts: 0, since: now, state: State::Queued };
         self.pending.insert(self.last, pending);
         self.queued.push(self.last);
     }
@@ -103,6 +106,7 @@ impl LeaseRequests {
         for request in self.queued.drain(..) {
             if let Some(pending) = self.pending.get_mut(&request) {
                 pending.state = State::Processing;
+                pending.attempts += 1;
                 requests.push((request, pending.id, pending.operation));
             }
         }
@@ -115,6 +119,7 @@ impl LeaseRequests {
         for request in self.queued.drain(..) {
             if let Some(pending) = self.pending.get_mut(&request) {
                 pending.state = State::Sent(now);
+                pending.attempts += 1;
                 requests.push(LeaseRequest {
                     number: request,
                     renew: pending.operation == LeaseOperation::Renew,
