@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::Input;
 use super::cluster_tests::{SECOND, same_everywhere, settled};
 use super::test_cluster::TestCluster;
 use crate::limits;
@@ -95,6 +96,57 @@ fn a_snapshot_that_does_not_arrive_is_sent_again() {
     cluster.hosts[leader].snapshots_arrive = true;
     cluster.pass(3 * SECOND);
     assert_eq!(cluster.hosts[behind].installed, 1);
+    same_everywhere(&cluster);
+}
+
+/// Lets one member tick, and returns its messages to another instead of delivering them.
+fn intercept(cluster: &mut TestCluster, from: usize, to: usize) -> Vec<Input> {
+    cluster.now = cluster.now.after(SECOND / 10);
+    deliver(cluster, from, vec![Input::Tick]);
+    cluster.drain(from);
+
+    let receiver = cluster.hosts[to].id;
+    let sender = &mut cluster.hosts[from];
+    let messages = sender.outbox.drain(..).filter(|(to, _)| *to == receiver);
+    messages.map(|(_, message)| Input::Peer { from: sender.id, message }).collect()
+}
+
+/// Passes inputs to a member, which processes them in its next drain.
+fn deliver(cluster: &mut TestCluster, to: usize, inputs: Vec<Input>) {
+    let node = cluster.hosts[to].node.as_mut().unwrap();
+    inputs.into_iter().for_each(|input| node.step(cluster.now, input));
+}
+
+#[test]
+pub(super) fn a_snapshot_that_was_dropped_while_its_message_waited_for_a_sync_is_not_sent() {
+    let (mut cluster, leader, behind) = one_behind(50);
+    let next = (leader + 2) % 3;
+    cluster.hosts[leader].snapshots_arrive = false;
+    cluster.start(behind);
+    cluster.pass(SECOND);
+    assert_eq!(cluster.hosts[leader].copies.len(), 1);
+
+    // The leader is paused before it reads a response that causes the next transfer.
+    let heartbeat = intercept(&mut cluster, leader, behind);
+    deliver(&mut cluster, behind, heartbeat);
+    let response = intercept(&mut cluster, behind, leader);
+    let paused = cluster.hosts[leader].node.take();
+    cluster.pass(15 * SECOND);
+    assert_eq!(cluster.leader(), Some(next));
+
+    // It reads the response together with a later term, so the message waits until that term is synced.
+    cluster.hosts[leader].node = paused;
+    cluster.stuck = vec![cluster.hosts[leader].id];
+    let later_term = intercept(&mut cluster, next, leader);
+    deliver(&mut cluster, leader, response);
+    deliver(&mut cluster, leader, later_term);
+    cluster.run();
+    assert!(cluster.hosts[leader].copies.is_empty(), "an idle copy is dropped");
+
+    // The test cluster panics if a member sends a copy that does not exist.
+    cluster.stuck.clear();
+    cluster.sync(leader);
+    cluster.pass(SECOND);
     same_everywhere(&cluster);
 }
 

@@ -133,7 +133,8 @@ impl Node {
             let id = SnapshotId(id);
             // Raft may still emit snapshot messages after this member has lost leadership, because they waited for a
             // log sync. The engine copy may have been deleted by then.
-            if !undisputed || !self.snapshots.copies.contains(&id) {
+            let exists = self.snapshots.copies.contains(&id) || mutant!("a_dropped_snapshot_is_sent");
+            if !undisputed || !exists {
                 self.snapshot_sent(to, false);
                 continue;
             }
