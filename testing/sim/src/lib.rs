@@ -14,11 +14,13 @@
 //! - [`ledger`], Raft invariants, checked between members.
 //! - [`permissions`], users and their permissions, checked with a model.
 //! - [`sharing`], semaphores and read-write locks, whose clients run the SDK's rule, [`admission`].
+//! - [`bound_leases`], leases that end early because their connection has closed.
 //! - [`run`], one seed from start to verdict.
 
 #[path = "../../../sdk-rust/src/recipes/admission.rs"]
 mod admission;
 pub mod batch;
+mod bound_leases;
 mod client;
 mod disk;
 pub mod faults;

@@ -21,13 +21,13 @@ pub struct Mutant {
 }
 
 macro_rules! mutants {
-    ($($name:literal: $bug:literal;)*) => {
-        /// All mutants of the core.
-        pub const MUTANTS: &[Mutant] = &[$(Mutant { name: $name, bug: $bug },)*];
+    ($($name:tt: $bug:literal;)*) => {
+        &[$(Mutant { name: $name, bug: $bug },)*]
     };
 }
 
-mutants! {
+/// The mutants of the core, except those of bound leases.
+const GENERAL: &[Mutant] = mutants! {
     "a_write_is_acknowledged_before_the_sync": "a write is acknowledged before its log entry is synced (etcd #14370, NATS JetStream)";
     "the_commit_of_a_change_is_not_logged": "a restarted member requests votes from members that were removed (found by seed 25488)";
     "a_removed_member_stops_before_its_removal_is_durable": "of two members, the removed one stops before the other has durably logged the removal";
@@ -83,35 +83,79 @@ mutants! {
     "a_revoked_permission_stays_in_the_merged_ranges": "a revoked permission still counts, until the member restarts (etcd #14571 family)";
     "nested_transactions_need_no_permission": "operations in nested transactions need no permission (etcd GHSA-rfx7)";
     "auth_changes_do_not_move_the_applied_index": "after a crash, changes of users and permissions are applied twice on one member (etcd #11651)";
-}
+    "a_dropped_snapshot_is_sent": "a deposed leader sends a snapshot that it has deleted (found by seed 351954)";
+};
+
+/// The mutants of the core that need [`Profile::Bound`].
+const OF_BOUND_LEASES: &[Mutant] = mutants! {
+    "a_late_report_ends_a_renewed_lease": "the report of a close ends a lease that was renewed at another member (found by an attack)";
+    "a_repeated_keepalive_hides_a_later_one": "a late copy of a connection's last keepalive counts as the newest, so its report ends a renewed lease";
+    "a_cancelled_report_is_not_withdrawn": "the next leader starts a grace that a keepalive has cancelled (found by an attack)";
+    "a_keepalive_in_progress_withdraws_no_report": "a report that arrives while a keepalive waits for its quorum goes to the next leader too";
+    "a_report_never_gets_old": "a member reports a close to a new leader after the client has stopped its frequent renewals";
+    "a_paused_member_reports_an_old_close": "a close counts from the end of the member's pause (found by an attack)";
+    "graces_outlive_the_leadership": "a member that leads again continues the graces of its earlier term";
+    "a_pause_of_the_leader_uses_up_the_grace": "a grace ends while the keepalives wait in the sockets of a paused leader";
+    "a_keepalive_succeeds_after_the_grace": "a keepalive succeeds although the revocation of its lease is in the log";
+    "a_report_ends_a_later_lease_with_its_id": "a report ends a lease that was granted after the connection's last keepalive (found by an attack)";
+    "a_report_ends_a_grant_in_flight": "the revocation after a grace follows a new grant of the id in the log";
+    "an_early_end_needs_no_permission": "a close deletes a key that the client may not delete (found by an attack)";
+    "the_death_of_a_proxy_ends_leases": "many connections that close together end their leases";
+    "only_one_leader_gets_a_report": "the lease of a dead client keeps its TTL after a transfer of leadership";
+};
 
 /// Mutants of the simulated lock clients. Every build contains them.
-const CLIENT_MUTANTS: &[Mutant] = &[
-    Mutant {
-        name: IGNORED_LIMITS,
-        bug: "a semaphore counts against its own limit, although an earlier client has a smaller one",
-    },
-    Mutant {
-        name: OVERTAKING_READER,
-        bug: "a reader joins the readers that hold the lock, although a writer waits",
-    },
-];
+const OF_LOCK_CLIENTS: &[Mutant] = mutants! {
+    IGNORED_LIMITS: "a semaphore counts against its own limit, although an earlier client has a smaller one";
+    OVERTAKING_READER: "a reader joins the readers that hold the lock, although a writer waits";
+};
 pub(crate) const IGNORED_LIMITS: &str = "a_semaphore_ignores_the_limits_of_others";
 pub(crate) const OVERTAKING_READER: &str = "a_reader_overtakes_a_waiting_writer";
+
+/// Mutants of the model of the SDK's keepalive stream. Every build contains them.
+const OF_THE_KEEPER: &[Mutant] = mutants! {
+    NO_HURRY: "a client renews at its usual pace after its connection broke";
+    HURRY_NEEDS_A_RESPONSE: "a client renews at its usual pace if its connection broke before the first response";
+    LATE_FALLBACK: "a client that reconnects to a silent member waits a sixth of the TTL (found by an attack)";
+    FALLBACK_TO_ONE: "a client that reconnects to a silent member tries only one other (found by an attack)";
+};
+pub(crate) const NO_HURRY: &str = "a_client_does_not_hurry";
+pub(crate) const HURRY_NEEDS_A_RESPONSE: &str = "a_client_hurries_only_after_a_response";
+pub(crate) const LATE_FALLBACK: &str = "the_fallback_misses_the_grace";
+pub(crate) const FALLBACK_TO_ONE: &str = "the_fallback_goes_to_one_member";
+
+fn of_the_core() -> impl Iterator<Item = &'static Mutant> {
+    GENERAL.iter().chain(OF_BOUND_LEASES)
+}
+
+fn of_clients() -> impl Iterator<Item = &'static Mutant> {
+    OF_LOCK_CLIENTS.iter().chain(OF_THE_KEEPER)
+}
+
+/// Returns whether a mutant has this name, in this build or in the one with mutants.
+pub fn exists(name: &str) -> bool {
+    of_the_core().chain(of_clients()).any(|mutant| mutant.name == name)
+}
 
 /// The active mutant of the clients.
 pub(crate) static CLIENT_MUTANT: RwLock<Option<&str>> = RwLock::new(None);
 
+/// Returns whether this mutant of the clients is active.
+pub(crate) fn is_chosen(name: &str) -> bool {
+    *CLIENT_MUTANT.read() == Some(name)
+}
+
 /// Activates a mutant of the core or of the clients for this process. Returns whether this build contains it.
 pub fn choose(name: Option<&str>) -> bool {
-    let of_clients = CLIENT_MUTANTS.iter().map(|mutant| mutant.name).find(|known| Some(*known) == name);
+    let of_clients = of_clients().map(|mutant| mutant.name).find(|known| Some(*known) == name);
     *CLIENT_MUTANT.write() = of_clients;
     mutant::choose(name) || of_clients.is_some()
 }
 
 /// Mutants that almost no seed detects. Tests in the core crate cover them, so the simulator runs them only if they are
 /// named on the command line.
-const LEFT_TO_THE_CORE: [&str; 5] = [
+const LEFT_TO_THE_CORE: [&str; 6] = [
+    "a_dropped_snapshot_is_sent",
     "an_impossible_snapshot_is_requested",
     "mismatches_of_different_times_count_together",
     "a_late_duplicate_is_rejected",
@@ -143,7 +187,7 @@ pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn F
     };
     print(&format!("{:<40} {:>6}  {:<20} bug", "mutant", "seeds", "found by"));
     let mut survivors = 0;
-    for known in MUTANTS.iter().chain(CLIENT_MUTANTS).filter(wanted) {
+    for known in of_the_core().chain(of_clients()).filter(wanted) {
         if !choose(Some(known.name)) {
             print("this build contains no known bugs, build it with `make mutant-programs`");
             return false;
@@ -159,6 +203,9 @@ pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn F
             | "a_follower_has_only_one_turn"
             | "reads_stall_after_a_failover" => &[Profile::Failover],
             IGNORED_LIMITS | OVERTAKING_READER => &[Profile::Locks],
+            name if OF_BOUND_LEASES.iter().chain(OF_THE_KEEPER).any(|bound| bound.name == name) => {
+                &[Profile::Bound]
+            }
             name if ABOUT_USERS.contains(&name) => &[Profile::Users],
             _ => &PROFILES,
         };
@@ -258,8 +305,8 @@ mod tests {
             &Path::new(&std::env::var("CARGO_MANIFEST_DIR").unwrap()).join("../../core/src"),
             &mut in_core,
         );
-        let listed: BTreeSet<String> = MUTANTS.iter().map(|mutant| mutant.name.to_owned()).collect();
+        let listed: BTreeSet<String> = of_the_core().map(|mutant| mutant.name.to_owned()).collect();
         assert_eq!(listed, in_core);
-        assert_eq!(listed.len(), MUTANTS.len());
+        assert_eq!(listed.len(), of_the_core().count());
     }
 }

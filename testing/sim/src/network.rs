@@ -101,6 +101,12 @@ impl Network {
         self.faults.values().any(|fault| matches!(fault, NetFault::Groups(_) | NetFault::Cut(_)))
     }
 
+    /// Whether a link still carries messages that a fault has delayed.
+    pub fn is_congested(&self, now: Nanos) -> bool {
+        let (_, latency_max) = self.latency;
+        self.links.values().any(|link| link.last_arrival > now + latency_max + MS)
+    }
+
     /// Drops the messages held back on all links of `host`, because its connections broke.
     pub fn forget_held(&mut self, host: HostIndex) {
         for ((from, to), link) in &mut self.links {

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use folkmoot_core::limits;
 use folkmoot_core::node::NodeConfig;
 
-use crate::faults::{Episode, FaultKind, draw_episodes};
+use crate::bound_leases::HURRY_FOR;
+use crate::faults::{Class, Episode, FaultKind, draw_episodes};
 use crate::random::Random;
 use crate::time::{MS, Nanos, SEC, US};
 
@@ -42,13 +43,16 @@ pub enum Profile {
     Failover,
     /// Many leases, and true and false evidence that a member is down, under the faults of [`Self::Default`].
     Evidence,
+    /// Clients with bound leases, whose connections break and who die, under pauses, elections and slow links. Every
+    /// fourth seed has authentication, and another fourth has many clients behind a proxy that dies.
+    Bound,
     /// No faults: measures speed, and shows that the checkers report nothing on a healthy cluster.
     Calm,
 }
 
 impl Profile {
     /// All names, as [`Self::parse`] accepts them.
-    pub const NAMES: [&'static str; 15] = [
+    pub const NAMES: [&'static str; 16] = [
         "default",
         "quick",
         "hostile",
@@ -63,6 +67,7 @@ impl Profile {
         "locks",
         "failover",
         "evidence",
+        "bound",
         "calm",
     ];
 
@@ -83,6 +88,7 @@ impl Profile {
             "locks" => Self::Locks,
             "failover" => Self::Failover,
             "evidence" => Self::Evidence,
+            "bound" => Self::Bound,
             "calm" => Self::Calm,
             _ => return None,
         })
@@ -105,6 +111,7 @@ impl Profile {
             Self::Locks => "locks",
             Self::Failover => "failover",
             Self::Evidence => "evidence",
+            Self::Bound => "bound",
             Self::Calm => "calm",
         }
     }
@@ -195,6 +202,8 @@ pub struct Plan {
     /// Number of clients with restricted permissions, including the administrator who changes the permissions. If it is
     /// not 0, authentication is enabled, and all other clients act as the user `root`.
     pub user_clients: usize,
+    /// Number of clients with bound leases.
+    pub bound_clients: usize,
     /// Maximum padding added to a value, in bytes.
     pub value_bytes: u64,
     /// Number of keys that all clients write.
@@ -269,6 +278,7 @@ impl Plan {
             } else {
                 0
             },
+            bound_clients: 0,
             value_bytes: match (small, large) {
                 (true, _) => 16,
                 (_, false) => 400,
@@ -317,15 +327,77 @@ impl Plan {
             plan.enabled.extend(kinds);
             plan.episodes.iter_mut().step_by(2).for_each(|episode| episode.kind = *random.pick(&kinds));
         }
+        if profile == Profile::Bound {
+            plan.bind_leases(&mut random);
+        }
         plan.episodes.retain(|episode| !overrides.without.contains(&episode.kind));
         if let Some(end) = overrides.end {
             plan.fault_time = plan.fault_time.min(end);
         }
         plan
     }
-}
 
-impl Plan {
+    /// Adapts the clients and the faults to [`Profile::Bound`].
+    fn bind_leases(&mut self, random: &mut Random) {
+        self.kv_clients = 1;
+        self.think_time = 100 * MS;
+        self.watch_clients = 1;
+        self.lease_clients = 0;
+        self.lock_clients = 0;
+        // More clients would often exceed the limit on simultaneous closes, which keeps all leases.
+        self.bound_clients = 4;
+        self.evidence = random.one_in(2);
+        self.ends_are_noticed |= self.evidence;
+
+        let mut frequent = vec![FaultKind::MoveLeader, FaultKind::MoveLeader];
+        let mut gap = 2 * SEC;
+        if random.one_in(3) {
+            // Some rules apply only while the cluster is calm, and while few connections close.
+            self.episodes.clear();
+            self.bound_clients = 2;
+            gap = 3 * SEC;
+        } else {
+            frequent.push(FaultKind::Pause);
+            if self.enabled.iter().any(|kind| kind.class() == Class::Network) {
+                frequent.push(FaultKind::SlowFollower);
+            }
+        }
+        match self.seed % 4 {
+            2 => {
+                self.bound_clients = 14;
+                frequent.push(FaultKind::ProxyDown);
+            }
+            3 => self.user_clients = 1,
+            _ => {}
+        }
+        // A grace lasts only a second, so the usual faults would rarely hit one.
+        let mut at = 2 * SEC;
+        while at < self.fault_time {
+            let kind = *random.pick(&frequent);
+            let mut episode = Episode::new(random, kind, self.episodes.len(), at);
+            if kind == FaultKind::Pause && random.one_in(4) {
+                // This member reads a close only after the frequent renewals of its client.
+                episode.lasts = random.between(HURRY_FOR, 3 * HURRY_FOR);
+            }
+            self.episodes.push(episode);
+            at += random.wait(gap);
+        }
+        self.episodes.sort_by_key(|episode| episode.at);
+        self.enabled.extend(frequent);
+    }
+
+    /// Returns the number of clients of each kind, in the order in which they are numbered.
+    pub fn clients(&self) -> [usize; 6] {
+        [
+            self.kv_clients,
+            self.lease_clients,
+            self.lock_clients,
+            self.watch_clients,
+            self.user_clients,
+            self.bound_clients,
+        ]
+    }
+
     /// Applies the plan to the configuration of a member.
     pub fn tune(&self, config: &mut NodeConfig) {
         config.value_cache_bytes = self.value_cache_bytes;
@@ -353,6 +425,8 @@ fn draw_enabled(random: &mut Random, profile: Profile) -> BTreeSet<FaultKind> {
                 | FaultKind::KillLeader
                 | FaultKind::BrokenLink
                 | FaultKind::BrokenLinks
+                | FaultKind::ProxyDown
+                | FaultKind::SlowFollower
         )
     });
     match profile {
@@ -387,6 +461,22 @@ fn draw_enabled(random: &mut Random, profile: Profile) -> BTreeSet<FaultKind> {
             kinds.extend(rest.into_iter().filter(|_| random.one_in(4)));
         }
         Profile::Failover => kinds = vec![FaultKind::KillLeader, FaultKind::BrokenLink],
+        Profile::Bound => {
+            use FaultKind::{
+                ClientCut, Delay, Drift, IsolateLeader, Kill, Loss, MoveLeader, OneWay, Partition, Pause,
+                PowerCut, Reorder, SlowLink, Sluggish, StuckSync,
+            };
+            kinds = vec![MoveLeader];
+            kinds.extend(
+                [Drift, Kill, Pause, PowerCut, Sluggish, StuckSync].into_iter().filter(|_| random.one_in(2)),
+            );
+            // A live client must keep its lease only if the network has no fault. The transport never repeats a
+            // message, and the identity of a keepalive relies on that.
+            if random.one_in(2) {
+                let network = [ClientCut, Delay, IsolateLeader, Loss, OneWay, Partition, Reorder, SlowLink];
+                kinds.extend(network.into_iter().filter(|_| random.one_in(2)));
+            }
+        }
         Profile::Hostile => {}
         Profile::Leases => {
             use FaultKind::{

@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use folkmoot_checkers::history::Change;
+use folkmoot_checkers::history::{Change, History};
 use folkmoot_checkers::{Counts as CheckedCounts, LeaseSettings, LivePeriod, Settings};
 use parking_lot::Mutex;
 
@@ -98,6 +98,22 @@ pub fn run_seed(seed: u64, profile: Profile, overrides: &Overrides, with_lines: 
     }
 }
 
+/// Runs a seed, and returns its history with the settings for the checkers. The tests of the checkers use it.
+///
+/// # Errors
+/// The violation, if the seed fails.
+pub fn history_of(seed: u64, profile: Profile) -> Result<(History, Settings), Finding> {
+    let mut world = World::new(Plan::new(seed, profile, &Overrides::default()), Trace::default());
+    world.run();
+    check_histories(&mut world);
+
+    let settings = settings(&world);
+    match world.finding {
+        Some(finding) => Err(finding),
+        None => Ok((world.history, settings)),
+    }
+}
+
 thread_local! {
     static PANIC_LOCATION: Mutex<String> = const { Mutex::new(String::new()) };
 }
@@ -116,31 +132,16 @@ fn last_panic_location() -> String {
 
 /// Checks the clients' histories. This runs at the end, once they are complete.
 fn check_histories(world: &mut World) {
+    if world.finding.is_none() {
+        let result = world.bound.check(&world.history.operations, world.now, &mut world.sometimes);
+        world.check("bound leases", result);
+        world.history.operations.extend(world.bound.closes_as_operations());
+    }
     if world.finding.is_some() {
         return;
     }
     world.history.truth = Some(truth(world));
-    let healed = match world.phase {
-        // Administrators may have restarted members after the faults had ended.
-        Phase::Done => world.healed_since.max(world.last_crash),
-        _ => world.now,
-    };
-    let clock_error_ppm = match world.plan.enabled.contains(&FaultKind::Jump) {
-        // Over the lifetime of a short lease, a clock jump has the same effect as a clock that runs up to 50% fast.
-        true => 500_000,
-        false => 41_000,
-    };
-    let settings = Settings {
-        cap: 3,
-        other_compactions: false,
-        lease: LeaseSettings {
-            clock_error_ppm,
-            live: vec![LivePeriod { from: healed + 5 * SEC, to: world.now.max(healed + 5 * SEC) }],
-            slack: LEASE_SLACK,
-            linger: Some(60 * SEC),
-        },
-    };
-    let report = folkmoot_checkers::check(&world.history, &settings);
+    let report = folkmoot_checkers::check(&world.history, &settings(world));
     if let Some(violation) = report.violations().first() {
         let rule = format!("{:?}", violation.rule);
         world.fail("history", format!("{rule}: {} ({} violations)", violation.text, report.total()));
@@ -162,6 +163,30 @@ fn check_histories(world: &mut World) {
     if world.plan.user_clients > 0 && world.finding.is_none() {
         let result = check_permissions(world);
         world.check("permissions", result);
+    }
+}
+
+/// Returns the facts about a finished run that the checkers of its history need.
+fn settings(world: &World) -> Settings {
+    let healed = match world.phase {
+        // Administrators may have restarted members after the faults had ended.
+        Phase::Done => world.healed_since.max(world.last_crash),
+        _ => world.now,
+    };
+    let clock_error_ppm = match world.plan.enabled.contains(&FaultKind::Jump) {
+        // Over the lifetime of a short lease, a clock jump has the same effect as a clock that runs up to 50% fast.
+        true => 500_000,
+        false => 41_000,
+    };
+    Settings {
+        cap: 3,
+        other_compactions: false,
+        lease: LeaseSettings {
+            clock_error_ppm,
+            live: vec![LivePeriod { from: healed + 5 * SEC, to: world.now.max(healed + 5 * SEC) }],
+            slack: LEASE_SLACK,
+            linger: Some(60 * SEC),
+        },
     }
 }
 

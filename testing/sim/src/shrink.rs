@@ -49,8 +49,7 @@ pub fn shrink(seed: u64, profile: Profile, overrides: Overrides, print: &dyn Fn(
         .map(|episode| episode.kind.name())
         .collect();
     print(&format!("remaining faults: {}", left.join(", ")));
-    let clients =
-        plan.kv_clients + plan.lease_clients + plan.lock_clients + plan.watch_clients + plan.user_clients;
+    let clients: usize = plan.clients().iter().sum();
     for client in (0..clients).rev() {
         work.attempt(|overrides| overrides.idle.insert(client));
     }

@@ -87,6 +87,14 @@ situations! {
     LeaseExpiredAfterLeaderChange = "a lease expired under another leader than the one that granted it";
     LeaseRevoked = "a lease was revoked by its client";
     LeaseGone = "a keepalive was sent for an expired lease";
+    LeaseGrantedAgain = "the id of a bound lease was granted again";
+    BoundLeaseEnded = "the bound lease of a dead client ended in time";
+    BoundLeaseEndedAfterElection = "a new leader ended the bound lease of a dead client in time";
+    BoundLeaseSaved = "a live client kept its bound lease after a close";
+    BoundLeaseSavedInElection = "a live client kept its bound lease after a close and an election";
+    BoundLeaseDenied = "a bound lease stayed because its dead client may not delete a key";
+    CloseDuringPause = "a bound connection closed while its member was paused";
+    ManyCloses = "a bound lease stayed because many connections closed together";
     LockTaken = "a lock was acquired";
     LockWaited = "a lock was acquired after waiting in the queue";
     SemaphoreShared = "a semaphore admitted a client behind another";
@@ -151,6 +159,18 @@ const ABOUT_PODS: [Situation; 3] =
 const ABOUT_SHARING: [Situation; 2] = [Situation::SemaphoreShared, Situation::ReadLockShared];
 /// Situations that almost every seed of [`Profile::Failover`] hits.
 const ABOUT_FAILOVER: [Situation; 2] = [Situation::FailedOver, Situation::FalseEvidence];
+/// Situations that occur only under [`Profile::Bound`], and often there.
+const ABOUT_BINDING: [Situation; 7] = [
+    Situation::LeaseGrantedAgain,
+    Situation::BoundLeaseEnded,
+    Situation::BoundLeaseSaved,
+    Situation::BoundLeaseSavedInElection,
+    Situation::BoundLeaseDenied,
+    Situation::CloseDuringPause,
+    Situation::ManyCloses,
+];
+/// Number of [`Profile::Bound`] seeds that is enough to hit each situation in `ABOUT_BINDING` many times.
+const SEEDS_THAT_BIND: u64 = 50;
 /// Number of [`Profile::Failover`] seeds that is enough to hit each situation in `ABOUT_FAILOVER` many times.
 const SEEDS_THAT_FAIL_OVER: u64 = 10;
 /// Number of [`Profile::Locks`] seeds that is enough to hit each situation in `ABOUT_SHARING` many times.
@@ -166,10 +186,12 @@ impl Situation {
     /// Whether 200 seeds of [`Profile::Default`] may miss it.
     fn is_rare(self) -> bool {
         matches!(self, Self::SnapshotSuperseded | Self::SnapshotNoSpace | Self::RemovalChecked)
+            || self == Self::BoundLeaseEndedAfterElection
             || ABOUT_USERS.contains(&self)
             || ABOUT_PODS.contains(&self)
             || ABOUT_FAILOVER.contains(&self)
             || ABOUT_SHARING.contains(&self)
+            || ABOUT_BINDING.contains(&self)
     }
 }
 
@@ -203,6 +225,7 @@ impl Sometimes {
             Profile::Auto => seeds >= SEEDS_THAT_REPLACE && ABOUT_PODS.contains(situation),
             Profile::Locks => seeds >= SEEDS_THAT_SHARE && ABOUT_SHARING.contains(situation),
             Profile::Failover => seeds >= SEEDS_THAT_FAIL_OVER && ABOUT_FAILOVER.contains(situation),
+            Profile::Bound => seeds >= SEEDS_THAT_BIND && ABOUT_BINDING.contains(situation),
             Profile::Operators => seeds >= OPERATORS_THAT_REMOVE && *situation == Situation::RemovalChecked,
             _ => false,
         })

@@ -1,8 +1,10 @@
 //! Simulated clients.
 //!
-//! A client is a state machine with at most one call (for watch clients: one stream) at a time. It sees only what a
-//! client sees over the network.
+//! A client is a state machine with at most one call (for watch clients: one stream) at a time. Only a client
+//! with a bound lease has several. A client sees only what it would see over the network.
 
+mod bound;
+mod keeper;
 mod kv;
 mod lease;
 mod lock;
@@ -12,10 +14,11 @@ pub mod wire;
 
 use folkmoot_core::watch::WatchFrame;
 
+pub use bound::BoundClient;
 pub use kv::KvClient;
 pub use lease::LeaseClient;
 pub use lock::LockClient;
-pub use user::UserClient;
+pub use user::{BOUND_USER, UserClient};
 pub use watch::WatchClient;
 
 use crate::network::HostIndex;
@@ -38,16 +41,15 @@ pub enum Client {
     Watch(WatchClient),
     /// A user with restricted permissions, or the administrator who changes them.
     User(UserClient),
+    /// Holds bound leases.
+    Bound(BoundClient),
 }
 
 impl World {
     /// Creates the clients of the plan and schedules their first steps.
     pub fn create_clients(&mut self) {
-        let plan = &self.plan;
-        let kinds =
-            [plan.kv_clients, plan.lease_clients, plan.lock_clients, plan.watch_clients, plan.user_clients];
         let mut number = 0;
-        for (kind, count) in kinds.into_iter().enumerate() {
+        for (kind, count) in self.plan.clients().into_iter().enumerate() {
             for position in 0..count {
                 let random = Random::new(self.plan.seed, "client", number);
                 let client = match kind {
@@ -55,7 +57,8 @@ impl World {
                     1 => Client::Lease(LeaseClient::new(random, number)),
                     2 => Client::Lock(LockClient::new(random, number)),
                     3 => Client::Watch(WatchClient::new(random)),
-                    _ => Client::User(UserClient::new(random, position)),
+                    4 => Client::User(UserClient::new(random, position, &self.plan)),
+                    _ => Client::Bound(BoundClient::new(random, number)),
                 };
                 let at = self.clients.len();
                 self.clients.push(Some(client));
@@ -98,6 +101,7 @@ impl World {
             Client::Lock(client) => client.step(at, world),
             Client::Watch(client) => client.step(at, world),
             Client::User(client) => client.step(at, world),
+            Client::Bound(client) => client.step(at, world),
         });
     }
 
@@ -109,7 +113,27 @@ impl World {
             Client::Lock(client) => client.receive(at, result, world),
             Client::Watch(_) => unreachable!("watch clients make no calls; call={call}"),
             Client::User(client) => client.receive(at, result, world),
+            Client::Bound(client) => client.receive(at, call, &result, world),
         });
+    }
+
+    /// Closes the connections of all clients with bound leases. They reach no member until this fault ends.
+    pub fn proxy_dies(&mut self, fault: usize) {
+        for at in 0..self.clients.len() {
+            self.with_client(at, |client, world| {
+                if let Client::Bound(client) = client {
+                    client.proxy_closes(world);
+                    let cuts = (0..world.hosts.len()).map(|host| (at, host));
+                    world.faults.client_cuts.entry(fault).or_default().extend(cuts);
+                }
+            });
+        }
+    }
+
+    /// Whether the plan has users, and no member has enabled authentication yet.
+    pub fn awaits_authentication(&self) -> bool {
+        let mut running = self.hosts.iter().filter_map(|host| host.running.as_ref());
+        self.plan.user_clients > 0 && !running.any(|running| running.node.auth().is_enabled())
     }
 
     /// Delivers a frame to a watch client.
@@ -143,7 +167,7 @@ impl World {
                 Client::Watch(client) => client.is_caught_up(at, world),
                 Client::Lease(client) => client.is_quiet(),
                 Client::Lock(client) => client.is_quiet(),
-                Client::Kv(_) | Client::User(_) => Ok(()),
+                Client::Kv(_) | Client::User(_) | Client::Bound(_) => Ok(()),
             })
             .unwrap_or(Ok(()))?;
         }

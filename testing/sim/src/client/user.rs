@@ -11,14 +11,18 @@ use folkmoot_core::error::Error;
 use folkmoot_proto::{authpb, etcdserverpb as pb};
 
 use super::CALL_TIMEOUT;
+use crate::bound_leases::OWN_KEYS;
 use crate::network::HostIndex;
 use crate::permissions::KEYS;
+use crate::plan::Plan;
 use crate::random::Random;
 use crate::sometimes::Situation;
 use crate::time::{MS, SEC};
 use crate::world::{Admin, CallResult, World};
 
-const USERS: [&str; 3] = ["ann", "bob", "eve"];
+/// The user of the clients with bound leases. It has the role `writer`.
+pub const BOUND_USER: &str = "bob";
+const USERS: [&str; 3] = ["ann", BOUND_USER, "eve"];
 const ROLES: [&str; 3] = ["reader", "writer", "clerk"];
 /// The ranges that permissions are granted on, as `(key, range_end)`. The list is short so that a random revocation
 /// often matches a granted permission. Some ranges overlap or are adjacent.
@@ -42,9 +46,9 @@ enum Part {
 
 impl UserClient {
     /// Creates the administrator if `position` is 0, and a regular user otherwise.
-    pub fn new(random: Random, position: usize) -> Self {
+    pub fn new(random: Random, position: usize, plan: &Plan) -> Self {
         let part = match position {
-            0 => Part::Administrator { first: first_commands() },
+            0 => Part::Administrator { first: first_commands(plan) },
             _ => Part::User { login: None, body: Bytes::new() },
         };
         Self { random, member: None, part }
@@ -59,6 +63,8 @@ impl UserClient {
         let command = match &mut self.part {
             Part::Administrator { first } => match first.last() {
                 Some(command) => command.clone(),
+                // The checker of bound leases relies on fixed permissions.
+                None if world.plan.bound_clients > 0 => return,
                 None => change(&mut self.random),
             },
             Part::User { login, body } => {
@@ -127,11 +133,20 @@ fn add_role(name: &str) -> Command {
     codec::auth::encode(Kind::RoleAdd, &pb::AuthRoleAddRequest { name: name.into() })
 }
 
-fn first_commands() -> Vec<Command> {
+fn first_commands(plan: &Plan) -> Vec<Command> {
     let mut commands = vec![add_user("root"), grant("root", "root")];
     commands.extend(USERS.map(add_user));
     commands.extend(ROLES.map(add_role));
     commands.extend(USERS.iter().zip(ROLES).map(|(user, role)| grant(user, role)));
+    if plan.bound_clients > 0 {
+        let perm = authpb::Permission {
+            perm_type: permission_type::READ_WRITE,
+            key: Bytes::from_static(OWN_KEYS.as_bytes()),
+            range_end: Bytes::from_static(b"\0"),
+        };
+        let request = pb::AuthRoleGrantPermissionRequest { name: "writer".into(), perm: Some(perm) };
+        commands.push(codec::auth::encode(Kind::RoleGrantPermission, &request));
+    }
     commands.push(codec::auth::encode(Kind::AuthEnable, &pb::AuthEnableRequest {}));
     commands.reverse();
     commands

@@ -28,6 +28,7 @@ impl World {
             format!("FAULT #{} {} for {} s", episode.number, episode.kind.name(), seconds(episode.lasts))
         });
         self.inject(at, episode.kind, &mut random, episode.lasts);
+        self.sample();
         self.queue.push(self.now + episode.lasts, SimEvent::End(at));
     }
 
@@ -60,6 +61,13 @@ impl World {
                 let (from, to) = (self.one(random), random.below(count as u64) as usize);
                 let more = random.spread(20 * MS, 3 * SEC);
                 self.network.begin(at, NetFault::SlowLink(from, to, more));
+            }
+            FaultKind::SlowFollower => {
+                let Some(leader) = self.leader() else { return };
+                let follower = (leader + random.between(1, count as u64 - 1) as usize) % count;
+                // The follower repeats its lease requests after 500 ms.
+                let more = random.between(600 * MS, 1500 * MS);
+                self.network.begin(at, NetFault::SlowLink(follower, leader, more));
             }
             FaultKind::Partition => {
                 let mut places: Vec<HostIndex> = (0..count).collect();
@@ -102,6 +110,7 @@ impl World {
             FaultKind::BrokenLink => self.break_links(at, false, random, lasts),
             FaultKind::BrokenLinks => self.break_links(at, true, random, lasts),
             FaultKind::KillLeader => self.plan_kill(at, random, lasts),
+            FaultKind::ProxyDown => self.proxy_dies(at),
             FaultKind::Garbage => self.deliver_garbage(random),
             FaultKind::ClientCut => {
                 let victim = self.one(random);
@@ -153,6 +162,7 @@ impl World {
                 // Events that fall due during a pause are postponed to its end, so the pause must not outlast the fault
                 // phase.
                 let until = (self.now + lasts).min(self.plan.fault_time);
+                self.record_pause(victim, until);
                 let host = &mut self.hosts[victim];
                 host.paused_until = host.paused_until.max(until);
             }

@@ -108,6 +108,8 @@ kinds! {
     KillLeader: Process, "kill-leader";
     BrokenLink: Network, "broken-link";
     BrokenLinks: Network, "broken-links";
+    ProxyDown: Network, "proxy-down";
+    SlowFollower: Network, "slow-follower";
 }
 
 /// One planned fault.
@@ -123,6 +125,13 @@ pub struct Episode {
     pub lasts: Nanos,
     /// Seed for this episode's own random stream.
     pub seed: u64,
+}
+
+impl Episode {
+    /// Creates an episode with a random duration.
+    pub fn new(random: &mut Random, kind: FaultKind, number: usize, at: Nanos) -> Self {
+        Self { number, kind, at, lasts: duration(random, kind), seed: random.number() }
+    }
 }
 
 /// The faults in force, by the index of their episode in the plan.

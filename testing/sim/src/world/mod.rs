@@ -3,6 +3,7 @@
 //! A run is built from a [`Plan`]. After the faults the cluster has a bounded time to converge. Checkers run at every
 //! step, and the first violation ends the run.
 
+mod binding;
 mod disks;
 mod failover;
 mod host;
@@ -22,11 +23,13 @@ use folkmoot_core::limits;
 use folkmoot_core::types::{ClusterId, LogIndex, MemberId, Term};
 use folkmoot_core::watch::WatchFrame;
 
+pub use binding::Fin;
 pub use host::{Host, Stop, member};
 pub use hub::{HubInput, Stream};
 pub use serve::{ADMINISTRATOR, ANNOUNCER, Admin, CallResult, PendingCall};
 pub use snapshots::SnapshotTransfer;
 
+use crate::bound_leases::BoundLeases;
 use crate::client::Client;
 use crate::faults::ActiveFaults;
 use crate::ledger::Ledger;
@@ -102,6 +105,10 @@ pub enum SimEvent {
     TimesOut(u64),
     /// A client takes its next step.
     Client(usize),
+    /// The FIN of a bound connection arrives at its member.
+    Fin(Box<Fin>),
+    /// The condition of the cluster is recorded for the checker of bound leases.
+    Sample,
     /// A fault begins.
     Begin(usize),
     /// A fault takes its next step.
@@ -188,6 +195,8 @@ pub struct World {
     pub trace: Trace,
     pub history: History,
     pub sharing: Sharing,
+    pub bound: BoundLeases,
+    renewals: binding::Renewals,
     pub calls: BTreeMap<u64, PendingCall>,
     pub transfers: BTreeMap<u64, SnapshotTransfer>,
     pub streams: BTreeMap<u64, Stream>,
@@ -239,6 +248,8 @@ impl World {
             trace,
             history: History::default(),
             sharing: Sharing::default(),
+            bound: BoundLeases::default(),
+            renewals: BTreeMap::new(),
             calls: BTreeMap::new(),
             transfers: BTreeMap::new(),
             streams: BTreeMap::new(),
@@ -271,6 +282,9 @@ impl World {
             }
         }
         world.queue.push(world.plan.fault_time, SimEvent::Heal);
+        if world.plan.bound_clients > 0 {
+            world.sample_regularly();
+        }
         world
     }
 
@@ -316,6 +330,8 @@ impl World {
             SimEvent::Answered(call, result) => self.answered(call, *result),
             SimEvent::TimesOut(call) => self.times_out(call),
             SimEvent::Client(client) => self.client_steps(client),
+            SimEvent::Fin(fin) => self.fin_arrives(&fin),
+            SimEvent::Sample => self.sample_regularly(),
             SimEvent::Begin(at) => self.fault_begins(at),
             SimEvent::Step(at) => self.fault_goes_on(at),
             SimEvent::End(at) => self.fault_ends(at),

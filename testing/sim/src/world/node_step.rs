@@ -303,6 +303,7 @@ impl World {
                 let complete = self.ledger.leader_is_complete(status.term, &running.written);
                 self.check("leader completeness", complete);
                 self.met(Situation::LeaderElected);
+                self.bound.elections.push(self.now);
                 if let Some(before) = self.last_leader.replace(at) {
                     let before = &self.hosts[before];
                     let stuck = before.running.as_ref().is_some_and(|running| running.log_busy.is_some());
@@ -371,6 +372,9 @@ impl World {
         let state = (running.node.applied_index(), running.node.chain_hash().1);
         if running.previous.state != state {
             running.previous.state = state;
+            if self.plan.bound_clients > 0 {
+                self.bound.applied(self.now, state.0, running.node.leases());
+            }
             let corrupted = &mut self.hosts[at].corrupted;
             if !*corrupted {
                 let result = self.ledger.state_hash(state.0, state.1);

@@ -194,6 +194,9 @@ impl World {
         let CallBody::Operation(index) = call.body else {
             return self.result(slot.0, CallResult::AdminOk(Box::new(reply)));
         };
+        if let node::Reply::LeaseRenewed { ttl: 1.., renewal, .. } = reply {
+            self.renewals.insert(slot.0, (renewal, self.history.operations[index].invoked..self.now));
+        }
         match wire::reply(reply) {
             Err(error) => self.result(slot.0, CallResult::Error(error)),
             Ok(Some(reply)) => {
