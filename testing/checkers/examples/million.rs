@@ -4,7 +4,7 @@
 
 #![allow(clippy::print_stdout)] // Prints its result.
 
-#[path = "../tests/checkers/simulation/store.rs"]
+#[path = "../tests/checkers/store.rs"]
 #[allow(dead_code)]
 mod store;
 

@@ -2,12 +2,12 @@
 
 #![allow(clippy::print_stdout)] // Prints counts with `--nocapture`.
 
-use crate::simulation::{self, store::Keys};
+use crate::small_history::{self, Bug, past_reads};
+use crate::store::Keys;
 use folkmoot_checkers::history::*;
-use folkmoot_checkers::{Rule, check};
+use folkmoot_checkers::{Rule, Settings, check};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use simulation::{Bug, Config};
 
 /// A search over all orderings of the operations that are consistent with real time.
 struct Search<'a> {
@@ -70,30 +70,6 @@ impl Search<'_> {
     }
 }
 
-fn past_reads(request: &Request, body: &mut ReplyBody, states: &[Keys]) {
-    let read = |range: &RangeRequest| {
-        let index = usize::try_from(range.revision - 1).ok()?;
-        Some(states.get(index)?.read(range))
-    };
-    match (request, body) {
-        (Request::Range(range), ReplyBody::Range(result)) if range.revision > 0 => {
-            // A read at a future revision has no correct reply.
-            *result = read(range).unwrap_or(RangeReply { count: -1, ..RangeReply::default() });
-        }
-        (Request::Txn(txn), ReplyBody::Txn(reply)) => {
-            let branch = if reply.succeeded { &txn.success } else { &txn.failure };
-            for (op, response) in branch.iter().zip(&mut reply.responses) {
-                if let (OpRequest::Range(range), OpReply::Range(result)) = (op, response)
-                    && range.revision > 0
-                {
-                    *result = read(range).unwrap_or(RangeReply { count: -1, ..RangeReply::default() });
-                }
-            }
-        }
-        _ => {}
-    }
-}
-
 fn perturb(history: &mut History, rng: &mut ChaCha8Rng) {
     let count = history.operations.len();
     let (a, b) = (rng.random_range(0..count), rng.random_range(0..count));
@@ -139,29 +115,12 @@ fn the_witness_agrees_with_a_search_over_all_orders() {
     let (mut legal, mut illegal, mut missed) = (0, 0, 0);
     for seed in 0..12_000 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let config = Config {
-            bug: [Bug::None, Bug::StaleRead, Bug::LostWrite, Bug::None][seed as usize % 4],
-            operations: rng.random_range(2..8),
-            clients: 3,
-            lockers: 0,
-            watches: 0,
-            keys: 2,
-            lost: 25,
-            leases: false,
-            compactions: false,
-            truth: false,
-            ..Config::new(seed)
-        };
-        let mut history = simulation::run(&config);
-        for operation in &mut history.operations {
-            if matches!(operation.outcome, Outcome::Refused(_)) {
-                operation.outcome = Outcome::Refused(Refusal::Other("refused".into()));
-            }
-        }
+        let bug = [None, Some(Bug::StaleRead), Some(Bug::LostWrite), None][seed as usize % 4];
+        let mut history = small_history::generate(&mut rng, bug);
         for _ in 0..rng.random_range(0..3) {
             perturb(&mut history, &mut rng);
         }
-        let report = check(&history, &config.settings());
+        let report = check(&history, &Settings::default());
         if report.has(Rule::Recording) {
             continue;
         }

@@ -1,11 +1,10 @@
-//! Tests the checkers with correct histories, with injected faults, and against a brute-force search.
+//! Tests the checkers with handwritten faults, and against a brute-force search. `testing/sim/tests/checkers.rs` tests
+//! them with the long histories of simulated clusters.
 
 mod brute_force;
 mod hand;
-mod honest;
-mod mutants;
-mod mutations;
 mod planted;
 mod planted_leases;
 mod planted_watches;
-mod simulation;
+mod small_history;
+mod store;

@@ -1,39 +1,61 @@
-//! Tests that corrupting any relevant detail of a correct history makes the checkers report a violation.
+//! Tests the checkers with the histories of simulated clusters. A correct history must pass, also without ground truth.
+//! After a corruption of any relevant detail, the checkers must report the rule that it breaks.
 
 #![allow(clippy::print_stdout)] // Prints counts with `--nocapture`.
 
-use crate::simulation::{self, Config};
 use bytes::Bytes;
-use folkmoot_checkers::check;
+use folkmoot_checkers::Rule::{self, *};
 use folkmoot_checkers::history::*;
+use folkmoot_checkers::{Counts, Settings, check};
+use folkmoot_sim::plan::Profile;
+use folkmoot_sim::run::history_of;
+use folkmoot_sim::time::SEC;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+
+/// Number of simulated clusters for each test.
+const SEEDS: u64 = 24;
+/// Each mutation must be possible in at least this many of their histories.
+const MUTATED_MIN: usize = 6;
 
 /// Changes one detail of a history. Returns `None` if the history does not contain such a detail.
 type Mutation = fn(&mut History, &mut ChaCha8Rng) -> Option<()>;
 
-const MUTATIONS: [(&str, Mutation); 21] = [
-    ("value in an answer", value_in_reply),
-    ("key left out of an answer", key_left_out),
-    ("count", count),
-    ("revision of a write", write_revision),
-    ("stale revision of a read", stale_read),
-    ("future revision in a reply", future),
-    ("change left out", change_left_out),
-    ("change repeated", change_repeated),
-    ("changes swapped", changes_swapped),
-    ("last write forgotten", last_forgotten),
-    ("part of a change forgotten", change_torn),
-    ("condition's outcome", succeeded),
-    ("applied write marked as refused", refused),
-    ("writes against real time", against_time),
-    ("event left out", event_left_out),
-    ("event repeated", event_repeated),
-    ("events swapped", events_swapped),
-    ("event's value", event_value),
-    ("event's previous key", event_prev),
-    ("progress ahead", progress_ahead),
-    ("lease expired early", lease_gone),
+/// A mutation with its name, and the rules of which the checkers must report at least one.
+type Fault = (&'static str, Mutation, &'static [Rule]);
+
+/// Faults that the observations of clients usually reveal, even without ground truth.
+const VISIBLE_FAULTS: &[Fault] = &[
+    ("value in an answer", value_in_reply, &[WrongReply]),
+    ("key left out of an answer", key_left_out, &[WrongReply]),
+    ("count", count, &[WrongReply]),
+    ("revision of a write", write_revision, &[RevisionClaimedTwice, LostWrite, TornChange]),
+    ("stale revision of a read", stale_read, &[StaleRevision]),
+    ("condition's outcome", succeeded, &[WrongReply, Recording]),
+    ("applied write marked as refused", refused, &[RefusedTookEffect]),
+    ("writes against real time", against_time, &[StaleRevision]),
+    ("current read refused as compacted", false_compaction, &[WrongRefusal]),
+    ("event left out", event_left_out, &[WatchGap, WatchTorn, WatchProgress]),
+    ("event repeated", event_repeated, &[WatchDuplicate, WatchOrder]),
+    ("events swapped", events_swapped, &[WatchOrder]),
+    ("event's value", event_value, &[WatchWrongEvent]),
+    ("event's previous key", event_prev, &[WatchPrevKv]),
+    ("lease expired early", lease_gone, &[LeaseEarly]),
+    ("lease renewed after its end", renewed_after_end, &[LeaseAfterEnd]),
+    ("lock held with another token", lock_token, &[LockExclusion]),
+    ("old fencing token accepted", fence_token, &[FenceOrder]),
+];
+
+/// Faults in the ground truth, or in relation to it.
+const HIDDEN_FAULTS: &[Fault] = &[
+    ("future revision in a reply", future, &[FutureRevision, LostWrite]),
+    ("reply before the effect", early_reply, &[OutsideInterval]),
+    ("change left out", change_left_out, &[RevisionSequence]),
+    ("change repeated", change_repeated, &[RevisionSequence]),
+    ("changes swapped", changes_swapped, &[RevisionSequence]),
+    ("last write forgotten", last_forgotten, &[LostWrite]),
+    ("part of a change forgotten", change_torn, &[TornChange, UnexplainedChange]),
+    ("progress ahead", progress_ahead, &[WatchProgress]),
 ];
 
 fn pick<T>(mut items: Vec<T>, rng: &mut ChaCha8Rng) -> Option<T> {
@@ -143,7 +165,25 @@ fn changes_swapped(history: &mut History, rng: &mut ChaCha8Rng) -> Option<()> {
 }
 
 fn last_forgotten(history: &mut History, _: &mut ChaCha8Rng) -> Option<()> {
-    history.truth.as_mut()?.pop().map(|_| ())
+    let replies = writes(history).into_iter().filter_map(|number| history.operations[number].reply());
+    let last = replies.map(|reply| reply.revision).max()?;
+    history.truth.as_mut()?.retain(|change| change.revision < last);
+    Some(())
+}
+
+fn early_reply(history: &mut History, rng: &mut ChaCha8Rng) -> Option<()> {
+    let number = pick(writes(history), rng)?;
+    let operation = &mut history.operations[number];
+    operation.completed = Some(operation.invoked + 1);
+    Some(())
+}
+
+fn false_compaction(history: &mut History, rng: &mut ChaCha8Rng) -> Option<()> {
+    let is_current = |request: &Request| matches!(request, Request::Range(range) if range.revision == 0);
+    let reads = history.operations.iter_mut().filter(|operation| is_current(&operation.request));
+    let read: &mut Operation = pick(reads.collect(), rng)?;
+    read.outcome = Outcome::Refused(Refusal::Compacted);
+    Some(())
 }
 
 fn change_torn(history: &mut History, rng: &mut ChaCha8Rng) -> Option<()> {
@@ -269,7 +309,8 @@ fn lease_gone(history: &mut History, rng: &mut ChaCha8Rng) -> Option<()> {
         .iter()
         .filter_map(|operation| match operation.reply()?.body {
             ReplyBody::LeaseGrant { id, ttl } if !revoked.contains(&id) => {
-                Some((id, operation.completed?, operation.invoked + ttl as Nanos * 1000 * simulation::MS))
+                // The checkers may have to allow for a clock that runs twice as fast.
+                Some((id, operation.completed?, operation.invoked + ttl as Nanos * SEC / 2))
             }
             _ => None,
         })
@@ -292,27 +333,98 @@ fn lease_gone(history: &mut History, rng: &mut ChaCha8Rng) -> Option<()> {
     Some(())
 }
 
+fn renewed_after_end(history: &mut History, rng: &mut ChaCha8Rng) -> Option<()> {
+    let is_revocation = |operation: &&Operation| {
+        matches!(operation.reply(), Some(Reply { body: ReplyBody::LeaseRevoke, .. }))
+    };
+    let revocation = pick(history.operations.iter().filter(is_revocation).collect(), rng)?;
+    let Request::LeaseRevoke { id } = revocation.request else { return None };
+    let revoked = revocation.completed?;
+    let reply = Reply { revision: revocation.reply()?.revision, body: ReplyBody::LeaseKeepAlive { ttl: 2 } };
+
+    let renewal = Operation {
+        invoked: revoked + 1,
+        completed: Some(revoked + 2),
+        request: Request::LeaseKeepAlive { id },
+        outcome: Outcome::Ok(reply),
+        ..revocation.clone()
+    };
+    history.operations.push(renewal);
+    Some(())
+}
+
+fn lock_token(history: &mut History, rng: &mut ChaCha8Rng) -> Option<()> {
+    pick::<&mut LockHold>(history.holds.iter_mut().collect(), rng)?.token -= 1;
+    Some(())
+}
+
+fn fence_token(history: &mut History, rng: &mut ChaCha8Rng) -> Option<()> {
+    let accepted = pick(history.fence_uses.iter().filter(|used| used.accepted).collect(), rng)?;
+    let stale = FenceUse { token: accepted.token - 1, ..accepted.clone() };
+    history.fence_uses.push(stale);
+    Some(())
+}
+
+fn correct_histories() -> impl Iterator<Item = (u64, History, Settings)> {
+    (0..SEEDS).map(|seed| {
+        let (history, settings) =
+            history_of(seed, Profile::Quick).unwrap_or_else(|finding| panic!("seed {seed}: {finding:?}"));
+        (seed, history, settings)
+    })
+}
+
+#[test]
+fn a_correct_history_passes_without_ground_truth() {
+    let mut counts = Counts::default();
+    for (seed, mut history, settings) in correct_histories() {
+        history.truth = None;
+        // Watches reveal most changes. Without them, the checkers must derive the effects of unknown outcomes.
+        for watches in [history.watches.len(), 1, 0] {
+            history.watches.truncate(watches);
+            let report = check(&history, &settings);
+            assert!(report.is_ok(), "seed {seed} with {watches} watches\n{report}");
+            counts.add(&report.counts);
+        }
+    }
+    println!("{counts:?}");
+    assert!(counts.unknown_took_effect > 0 && counts.lease_ends > 0 && counts.holds > 0);
+    assert!(counts.doubtful_revisions * 5 < counts.revisions);
+}
+
 #[test]
 fn every_mutation_of_a_correct_history_is_reported() {
-    let mut made = [0; MUTATIONS.len()];
-    for seed in 0..40 {
-        let config = Config { operations: 250, ..Config::new(seed) };
-        let honest = simulation::run(&config);
+    let faults: Vec<&Fault> = VISIBLE_FAULTS.iter().chain(HIDDEN_FAULTS).collect();
+    let mut mutated = vec![0; faults.len()];
+    let mut found_without_truth = vec![0; faults.len()];
+    let mut failures = Vec::new();
+
+    for (seed, correct, settings) in correct_histories() {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        for (index, (name, mutation)) in MUTATIONS.iter().enumerate() {
-            for _ in 0..3 {
-                let mut history = honest.clone();
-                if mutation(&mut history, &mut rng).is_none() {
-                    continue;
-                }
-                let report = check(&history, &config.settings());
-                assert!(history == honest || !report.is_ok(), "seed {seed}: not reported: {name}");
-                made[index] += 1;
+        for (index, (name, mutation, rules)) in faults.iter().enumerate() {
+            let mut history = correct.clone();
+            if mutation(&mut history, &mut rng).is_none() || history == correct {
+                continue;
+            }
+            mutated[index] += 1;
+            let report = check(&history, &settings);
+            if !rules.iter().any(|rule| report.has(*rule)) {
+                failures.push(format!("seed {seed}: {name} is not reported as one of {rules:?}: {report}"));
+            }
+            if index < VISIBLE_FAULTS.len() {
+                history.truth = None;
+                found_without_truth[index] += usize::from(!check(&history, &settings).is_ok());
             }
         }
     }
-    for (made, (name, _)) in made.iter().zip(&MUTATIONS) {
-        println!("{name}: {made}");
-        assert!(*made > 30, "{name}: only {made}");
+
+    for (index, (name, ..)) in faults.iter().enumerate() {
+        let counts =
+            format!("{name}: mutated={} without_truth={}", mutated[index], found_without_truth[index]);
+        println!("{counts}");
+        let is_often_missed = index < VISIBLE_FAULTS.len() && found_without_truth[index] * 2 < mutated[index];
+        if mutated[index] < MUTATED_MIN || is_often_missed {
+            failures.push(counts);
+        }
     }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
