@@ -8,6 +8,7 @@ SHELL := /bin/bash
 MAKEFLAGS += --no-print-directory
 
 export PATH := $(HOME)/.cargo/bin:$(PATH)
+export RUSTC_WRAPPER ?= $(abspath scripts/rustc-wrapper)
 
 CARGO ?= cargo
 PYTHON ?= python3
