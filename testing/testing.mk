@@ -1,7 +1,7 @@
 # Rules for the tests and the tools in this folder. The Makefile at the root includes this file.
 
 .PHONY: tools programs client-tools clients unit deadlines doctests actors conformance cancels parity oracle oracle-dose crash engines compat \
-	slips certificates software tour sim sim-dose mutant-programs mutants chaos attacks attacks-generated attacks-dose fuzz bench \
+	slips certificates software tour sim sim-dose mutant-programs mutants chaos chaos-on-etcd attacks attacks-generated attacks-dose fuzz bench \
 	discovery discovery-soak discovery-bench operations operations-soak go-recipes recipes recipes-soak stm-bench
 
 ##@ Tests (testing/README.md explains them)
@@ -209,6 +209,7 @@ sim: tools ## simulate clusters under faults (WORLDS=1000 for more)
 	$(SIM) --seeds $$(($(WORLDS) / 4)) $(SIM_FLAGS) --profile locks
 	$(SIM) --seeds $$(($(WORLDS) / 10)) $(SIM_FLAGS) --profile failover
 	$(SIM) --seeds $$(($(WORLDS) / 5)) $(SIM_FLAGS) --profile evidence
+	$(SIM) --seeds $$(($(WORLDS) / 2)) $(SIM_FLAGS) --profile bound
 
 sim-dose: setup
 	$(CARGO) build --release --locked $(ALL) --bin folkmoot-sim
@@ -235,6 +236,10 @@ chaos: tools ## run three and five real members under faults (ROUNDS=20 each)
 	$(foreach members,$(SIZES),\
 		$(CHAOS) run --program folkmoot --binary $(FOLKMOOT) --members $(members) --rounds $(ROUNDS) \
 		--seed $(START) --mutate $(if $(CI),--links namespaces) &&) true
+
+chaos-on-etcd: setup-test tools ## check that the chaos test passes on etcd, and finds planted faults there
+	ETCD="$$(scripts/setup which-etcd packaged)" $(CARGO) test --release --locked $(ALL) --test against_etcd -- \
+		--ignored --test-threads 1
 
 .PHONY: robustness robustness-control robustness-judge
 ROBUSTNESS := $(abspath $(TARGET))/robustness
@@ -278,7 +283,7 @@ BENCH_OUT ?= docs
 BENCH_BUILD ?= dist
 BUILD_NAME_run := binary of `make run`, which is less optimised than the release binary
 BUILD_NAME_dist = release binary $(if $(filter no,$(PGO)),without,with) profile-guided optimisation
-bench: setup-test tools python-optimised ## compare Folkmoot with etcd, ZooKeeper and Redis, and write docs/performance.md
+bench: setup-test tools python-optimised ### compare Folkmoot with etcd, ZooKeeper and Redis, and write docs/performance.md
 	scripts/setup zookeeper
 	CGO_ENABLED=0 go build -C testing/bench/etcd-benchmark -trimpath -o $(BENCH_DIR)/etcd-benchmark \
 		go.etcd.io/etcd/v3/tools/benchmark
