@@ -17,6 +17,7 @@ nav:
       - Five-minute tour: tour.md
       - The console: console.md
       - Comparison with other stores: comparison.md
+      - Can you trust it?: trust.md
       - Your language:
           - All languages: languages.md
           - Rust: ../sdk-rust/README.md
