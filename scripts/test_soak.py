@@ -20,7 +20,7 @@ soak:
 passes:
 \ttest "$(SIZE) $(CI) $(ARGS)" = "full 1 "
 fails:
-\tfalse
+\tmkdir -p core/proptest-regressions && touch core/proptest-regressions/tree.txt && false
 edits:
 \techo >> Makefile
 hangs:
@@ -74,6 +74,16 @@ class InRepository(unittest.TestCase):
     def test_variables_of_the_caller_do_not_shrink_a_part(self):
         result = self.call("make", "soak", "SIZE=small", "ARGS=--seed 7 passes")
         self.assertEqual(result.returncode, 0, result.stdout)
+
+        result = self.call("env", "SIZE=small", "scripts/soak", "passes")
+        self.assertEqual(result.returncode, 0, result.stdout)
+
+    def test_a_result_of_a_changed_command_is_not_recorded(self):
+        self.record.write_text(self.record.read_text().replace("make fails", "make passes"))
+        result = self.call("scripts/soak", "fails")
+
+        self.assertIn("fails: NOT RECORDED", result.stdout)
+        self.assertEqual(self.recorded("fails").last_green, "never")
 
     def test_a_result_of_a_changed_tree_is_not_recorded(self):
         # The first part changes the tree, and the second starts on the changed one.

@@ -10,7 +10,8 @@ import pytest
 from harness import FOLKMOOT, ROOT, until
 from deployment import Kubernetes, isolated, release, run, tool
 
-pytestmark = [pytest.mark.soak, pytest.mark.skipif(os.geteuid() != 0, reason="containers need root")]
+IS_SKIPPED = os.geteuid() != 0 and not os.environ.get("CI")
+pytestmark = [pytest.mark.soak, pytest.mark.skipif(IS_SKIPPED, reason="containers need root")]
 
 
 @pytest.fixture(scope="module", autouse=True)
