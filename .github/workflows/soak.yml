@@ -50,12 +50,16 @@ jobs:
           path: ~/.cache/folkmoot
           key: ci-${{ runner.arch }}-${{ steps.rust.outputs.version }}-${{ hashFiles('Cargo.lock') }}
           restore-keys: ci-${{ runner.arch }}-${{ steps.rust.outputs.version }}-
-      # Loop devices, namespaces and containers need root.
+      # Loop devices, namespaces and containers need root. A failed test keeps its evidence in TMPDIR, whose name is short
+      # because it also holds sockets.
       - run: |
+          mkdir -m 1777 /tmp/soak
           sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" "CARGO_TARGET_DIR=$HOME/.cache/folkmoot/target" \
-            make soak ARGS="$PART"
+            TMPDIR=/tmp/soak make soak ARGS="$PART"
       - if: always()
         run: grep -F -e '| part |' -e '|---' -e "| \`$PART\` |" testing/soak.md >> "$GITHUB_STEP_SUMMARY"
       - if: failure()
+        run: sudo tar --create --sparse --zstd --file evidence.tar.zst /tmp/soak ~/.cache/folkmoot/target/soak
+      - if: failure()
         uses: actions/upload-artifact@v4
-        with: { name: "soak-${{ matrix.part }}", path: ~/.cache/folkmoot/target/soak }
+        with: { name: "soak-${{ matrix.part }}", path: evidence.tar.zst }
