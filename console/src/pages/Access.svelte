@@ -178,4 +178,14 @@
     margin-right: calc(-1 * var(--s2));
     padding: 0 var(--s1);
   }
+  /* The actions stick to the right edge here, and would cover the end of a long permission with its button. */
+  @media (max-width: 860px) {
+    td.wrap {
+      min-width: 0;
+    }
+    .grant .clip {
+      white-space: normal;
+      overflow-wrap: anywhere;
+    }
+  }
 </style>
