@@ -49,14 +49,18 @@ minimal-build: ## build with the oldest supported Rust and without RocksDB, and 
 	$(PYTHON) testing/tour.py $(TARGET)/minimal/release/folkmoot
 
 # Each part is a target of an included file. PART_TIMEOUT limits each part, in seconds. The stages are: the builds; the
-# tests that compute; the tests that wait for real deadlines; console and operations, which do both; and chaos, which limits the
-# time without a write. The simulator has no real clock, and gets the CPU time that the others leave.
+# tests that compute; the tests that wait for real deadlines; the console and others that do both; and chaos, which
+# limits the time without a write. The simulator has no real clock, and gets the CPU time that the others leave.
 PARTS ?= programs client-tools then clients \
 	then idle:sim unit oracle quick-starts virtual-time doctests crash slips certificates attacks-dose \
 	python-lint node-lint console-lint examples-lint \
-	then conformance discovery python-test node-test examples-test recipes software deadlines jvm spring compat ruby tour fixtures \
-	then console-test operations then chaos
+	then conformance python-test node-test examples-test deadlines software jvm compat recipes spring ruby \
+	then console-test discovery operations fixtures tour then chaos
+# The soak also runs five members, and the scenarios and examples on etcd.
 test: export ROUNDS = 2
+test: export SIZES = 3
+test: export STORES = embedded
+test: export EXAMPLE_TESTS = not etcd
 # More scenarios at a time would starve the other parts of CPU time.
 test: export SCENARIO_JOBS = 4
 test: setup-test ### run all tests

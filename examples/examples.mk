@@ -33,8 +33,9 @@ setup-redis:
 
 example-flash-sale: setup-redis
 
+# EXAMPLE_TESTS selects tests by name, as an expression of pytest.
 examples-test: examples-dev setup-redis
-	$(IN_EXAMPLES) python -m pytest -q
+	$(IN_EXAMPLES) python -m pytest -q -k '$(EXAMPLE_TESTS)'
 
 # Runs one of them and prints its steps: `make example-gateway`, `make example-config-watch ARGS='--store etcd'`,
 # `make example-leader-election ARGS='--endpoints 127.0.0.1:2379'`.

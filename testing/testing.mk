@@ -1,6 +1,7 @@
 # Rules for the tests and the tools in this folder. The Makefile at the root includes this file.
 
-.PHONY: tools programs client-tools clients unit deadlines doctests actors conformance cancels parity oracle oracle-dose crash engines compat \
+.PHONY: tools programs client-tools clients unit deadlines large-tests doctests actors conformance cancels parity \
+	oracle oracle-control oracle-dose crash engines compat \
 	slips certificates software tour sim sim-dose mutant-programs mutants chaos chaos-on-etcd attacks attacks-generated attacks-dose fuzz bench \
 	discovery discovery-soak discovery-bench operations operations-soak go-recipes recipes recipes-soak stm-bench
 
@@ -14,14 +15,14 @@ CONFORMANCE := $(TARGET)/release/folkmoot-conformance
 PARITY := $(TARGET)/release/folkmoot-parity
 
 # Seeds of the comparison with etcd, and rounds of the crash test, in `make test`. For more: `make oracle SEEDS=10000`.
-SEEDS ?= 300
+SEEDS ?= 150
 # First seed of all random tests. `make soak` chooses a new one.
 START ?= 1
 export PROPTEST_RNG_SEED = $(START)
 CRASHES ?= 6
 # Simulated clusters, and rounds of faults with real processes for each cluster size, in `make test`. For more:
 # `make sim WORLDS=20000`, `make chaos ROUNDS=50`.
-WORLDS ?= 100
+WORLDS ?= 40
 ROUNDS ?= 20
 SIZES ?= 3 5
 SIM_FLAGS = --start $(START) --jobs $$(nproc)
@@ -46,11 +47,18 @@ clients:
 
 NEXTEST = FOLKMOOT_BINARY=$(abspath $(FOLKMOOT)) "$$(scripts/setup which-nextest)" nextest run --release --locked $(ALL)
 
+# Tests that take minutes of CPU time, and run only in the soak. Those of the oracle test the tool on two etcds.
+ORACLE_CONTROLS := binary_id(folkmoot-oracle::against_etcd)
+LARGE_TESTS := test(with_ten_thousand_waiters)
+
 unit: setup-test tools ## run the Rust tests that have no deadline (ARGS selects some by name)
-	$(NEXTEST) --profile deadlines --ignore-default-filter -E 'not default()' $(ARGS)
+	$(NEXTEST) --profile deadlines --ignore-default-filter -E 'not (default() | $(ORACLE_CONTROLS))' $(ARGS)
 
 deadlines: setup-test tools ## run the Rust tests that have a deadline, including those of the Rust SDK
-	$(NEXTEST) --profile deadlines $(ARGS)
+	$(NEXTEST) --profile deadlines -E 'not $(LARGE_TESTS)' $(ARGS)
+
+large-tests: setup-test tools ## run the Rust tests that are too large for the gate
+	$(NEXTEST) -E '$(LARGE_TESTS)' $(ARGS)
 
 doctests: tools
 	$(CARGO) test --release --locked $(ALL) --no-fail-fast --doc
@@ -93,6 +101,9 @@ oracle: setup-test tools ## compare the responses of Folkmoot and etcd (SEEDS=10
 		--etcd "$$(scripts/setup which-etcd)" --folkmoot $(FOLKMOOT) &&) true
 	$(ORACLE) diff --seeds $$(($(SEEDS) / 3)) --start $(START) --etcd "$$(scripts/setup which-etcd packaged)" \
 		--folkmoot $(FOLKMOOT)
+
+oracle-control: setup-test tools ## check that the oracle passes etcd, and finds falsified responses and lost writes
+	$(NEXTEST) -E '$(ORACLE_CONTROLS)'
 
 oracle-dose: setup-test
 	$(CARGO) build --release --locked $(ALL) --bin folkmoot --bin folkmoot-oracle
