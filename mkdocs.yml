@@ -96,6 +96,8 @@ nav:
       - Testing:
           - Test tools: ../testing/README.md
           - The soak: ../testing/soak.md
+          - Robustness checks of etcd: ../testing/robustness/README.md
+          - Power cuts: ../testing/power_cuts/README.md
           - Conformance of the SDKs: ../testing/conformance/README.md
           - Third-party software: ../testing/compat/README.md
           - Mutants: mutants.md
