@@ -63,7 +63,7 @@ test: export STORES = embedded
 test: export EXAMPLE_TESTS = not etcd
 # More scenarios at a time would starve the other parts of CPU time.
 test: export SCENARIO_JOBS = 4
-test: setup-test ### run all tests
+test: setup-test ### run the gate: a short dose of most tests
 	CLIENTS_READY=1 scripts/parts --lanes 4 --logs $(TARGET)/parts $(addprefix --timeout ,$(PART_TIMEOUT)) $(PARTS)
 
 # testing/soak.md defines the parts, and records their results.
