@@ -29,7 +29,7 @@ mod full_disk_tests;
 mod os;
 mod text;
 
-pub use data_dir::{CreateOptions, DataDir, DirIdentity, Origin};
+pub use data_dir::{CreateOptions, DataDir, DirIdentity, Marker, Origin};
 pub use disk_space::{BallastFile, DiskSpace};
 pub use engine::{Database, EngineKind, EngineOptions, EngineSlot};
 pub use error::StorageError;

@@ -11,7 +11,7 @@ use folkmoot_core::error::Fatal;
 use folkmoot_core::mvcc::Rows;
 use folkmoot_core::node::force_new_cluster;
 use folkmoot_peer::{DialError, PeerTls};
-use folkmoot_storage::{CheckedStore, DirIdentity};
+use folkmoot_storage::{CheckedStore, DirIdentity, Marker};
 
 use crate::config::Config;
 use crate::member::{StartError, peer};
@@ -33,7 +33,7 @@ pub fn plan(
     if !config.force_new_cluster {
         return Ok(None);
     }
-    if is_new || store.dir().was_forced() {
+    if is_new || store.dir().has_marker(Marker::Forced) {
         tracing::warn!(
             "ignored --force-new-cluster, because the member is new or its previous start had the flag, too: \
              remove it; to use it again, first start the member once without it"

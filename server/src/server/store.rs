@@ -10,7 +10,7 @@ use folkmoot_core::limits;
 use folkmoot_core::node::{Bootstrap, bootstrap};
 use folkmoot_peer::{ClusterInfo, PeerMember};
 use folkmoot_storage::{
-    CheckedStore, CreateOptions, DataDir, Database, DirIdentity, EngineOptions, EngineSlot, Origin,
+    CheckedStore, CreateOptions, DataDir, Database, DirIdentity, EngineOptions, EngineSlot, Marker, Origin,
     StorageError, Store, StoreOptions, machine, store,
 };
 
@@ -127,7 +127,7 @@ pub fn open(
         super::force::write(&*engine, &rows)?;
     }
     // After a crash before this line the flag acts again, on a member that is still alone.
-    dir.set_forced(config.force_new_cluster)?;
+    dir.set_marker(Marker::Forced, config.force_new_cluster)?;
     tracing::info!(
         "member-id" = %identity.member_id,
         "cluster-id" = %identity.cluster_id,

@@ -45,18 +45,43 @@ async fn members_whose_disks_fill_together_keep_serving_reads_and_deletes() {
     }
 }
 
-#[tokio::test]
-async fn a_disk_that_is_full_for_a_moment_needs_no_operator() {
-    let Some(disk) = SmallDisk::mount(DISK_BYTES) else { return };
-    let server = TestServer::start_with(|config| config.data_dir = disk.path().join("member"));
-    let mut kv = server.kv().await;
-    let others = disk.fill("others", 64 << 20);
-    while kv.put(put_request("a", "1")).await.is_ok() {
+/// Waits until the member's own alarm is active, or until it is not.
+async fn until_alarm(server: &TestServer, is_active: bool) {
+    let mut maintenance = server.maintenance().await;
+    let list = pb::AlarmRequest::default();
+    while maintenance.alarm(list).await.unwrap().into_inner().alarms.is_empty() == is_active {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    std::fs::remove_file(others).unwrap();
-    while kv.put(put_request("a", "2")).await.is_err() {
-        tokio::time::sleep(Duration::from_millis(10)).await;
+}
+
+#[tokio::test]
+async fn a_disk_that_is_full_for_a_moment_needs_no_operator_whenever_the_member_restarts() {
+    #[derive(Clone, Copy, PartialEq)]
+    enum Restart {
+        Never,
+        WhileFull,
+        AroundTheCleanup,
+    }
+
+    let Some(disk) = SmallDisk::mount(DISK_BYTES) else { return };
+    let mut server = TestServer::start_with(|config| config.data_dir = disk.path().join("member"));
+    for restart in [Restart::Never, Restart::WhileFull, Restart::AroundTheCleanup] {
+        let others = disk.fill("others", 64 << 20);
+        until_alarm(&server, true).await;
+        server.kv().await.put(put_request("a", "1")).await.unwrap_err();
+
+        match restart {
+            Restart::Never => {}
+            Restart::WhileFull => server.restart().await,
+            Restart::AroundTheCleanup => server.stop().await,
+        }
+        std::fs::remove_file(others).unwrap();
+        if restart == Restart::AroundTheCleanup {
+            server.start_again();
+        }
+
+        until_alarm(&server, false).await;
+        put(&mut server.kv().await, "a", "2").await;
     }
 }
 

@@ -1,14 +1,15 @@
 //! The data directory of one member: its lock, its identity, and its current engine.
 //!
 //! ```text
-//! LOCK             locked while a process uses the directory
-//! member/meta      format, cluster, member and disk id (`incarnation`); completed last when the member is created
-//! member/boot      generation: number of the last start
-//! member/forced    exists if the last start had `--force-new-cluster`
-//! member/wal/      the write-ahead log, or a link to its directory
-//! member/log-mark  a position that the log has reached
-//! member/db/       the engine, until `engine` names another directory
-//! member/tmp/      temporary files and arriving snapshots; removed at every start
+//! LOCK               locked while a process uses the directory
+//! member/meta        format, cluster, member and disk id (`incarnation`); completed last when the member is created
+//! member/boot        generation: number of the last start
+//! member/forced      exists if the last start had `--force-new-cluster`
+//! member/disk-alarm  exists while the `NOSPACE` alarm is raised for a nearly full disk
+//! member/wal/        the write-ahead log, or a link to its directory
+//! member/log-mark    a position that the log has reached
+//! member/db/         the engine, until `engine` names another directory
+//! member/tmp/        temporary files and arriving snapshots; removed at every start
 //! ```
 //!
 //! The files are below `member/` because scripts for etcd copy and remove that folder. Before format 4 they were
@@ -16,10 +17,10 @@
 
 mod create;
 mod engines;
-mod forced;
 mod layout;
 mod links;
 mod lock;
+mod markers;
 mod meta;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -41,6 +42,7 @@ use crate::text::{self, Fields};
 pub use create::{CreateOptions, Origin};
 use engines::EngineNumber;
 use lock::Lock;
+pub use markers::Marker;
 use meta::Meta;
 
 const LOCK: &str = "LOCK";
