@@ -421,10 +421,21 @@ impl Stream {
         self.connection = Some(Connection { number, index, orders, reader, last_response: None });
     }
 
+    /// Returns the longest pause before the next connection.
+    ///
+    /// A member without a leader rejects the stream at once. While the grace of a bound lease may be running, the
+    /// stream must still reach the first member that has a leader again within [`HURRY_INTERVAL`].
+    fn reconnect_pause_max(&self, now: BootInstant) -> Duration {
+        if now >= self.hurry_until {
+            return BACKOFF_MAX;
+        }
+        HURRY_INTERVAL.div_f64(self.connections.member_count() as f64)
+    }
+
     fn down(&mut self) {
         let now = BootInstant::now();
         self.avoid = self.connection.take().map(|connection| connection.index);
-        self.connect_at = now + self.backoff.next();
+        self.connect_at = now + self.backoff.next().min(self.reconnect_pause_max(now));
         for entry in self.entries.values_mut() {
             entry.unanswered.clear();
             if entry.repeated {

@@ -73,3 +73,21 @@ async fn s_13_the_frequent_renewals_go_to_other_members_while_the_connection_is_
         assert_eq!(holders(&stream), before + 1);
     }
 }
+
+#[tokio::test]
+async fn s_13_rejections_during_an_election_do_not_slow_down_the_frequent_renewals() {
+    for member_count in 1..=5 {
+        let endpoints = (0..member_count).map(|number| format!("unix://member-{number}"));
+        let builder = crate::Client::builder().endpoints(endpoints).ignore_environment();
+        let client = builder.on_current_runtime().connect_lazy().unwrap();
+        let mut stream = silent_stream(&client, BootInstant::now());
+        stream.hurry_until = BootInstant::now() + Duration::from_secs(3600);
+
+        for _ in 0..50 {
+            let status = Status::unavailable("etcdserver: no leader");
+            stream.handle_event(ConnectionEvent::Down { status: Some(status), is_login_refused: false });
+            let pause = stream.connect_at.since(BootInstant::now());
+            assert!(pause * member_count <= HURRY_INTERVAL, "members={member_count} pause={pause:?}");
+        }
+    }
+}

@@ -41,6 +41,8 @@ pub struct Keeper {
     connection: Option<Connection>,
     /// The member of the last connection.
     member: HostIndex,
+    /// Number of members at the last connection.
+    member_count: u64,
     connect_at: Nanos,
     backoff: Nanos,
     /// Time of the next keepalive.
@@ -63,6 +65,7 @@ impl Keeper {
             deadline: now + ttl,
             connection: None,
             member,
+            member_count: 1,
             connect_at: now,
             backoff: BACKOFF_FIRST,
             due: now,
@@ -139,6 +142,7 @@ impl Keeper {
 
     fn connect(&mut self, world: &World) {
         self.member = (self.member + 1) % world.hosts.len();
+        self.member_count = world.hosts.len() as u64;
         let epoch = world.hosts[self.member].epoch;
         self.connection = Some(Connection {
             member: self.member,
@@ -228,7 +232,8 @@ impl Keeper {
 
     fn down(&mut self, random: &mut Random, now: Nanos) {
         self.connection = None;
-        self.connect_at = now + random.below(self.backoff);
+        let pause_max = if now < self.hurry_until { HURRY_INTERVAL / self.member_count } else { BACKOFF_MAX };
+        self.connect_at = now + random.below(self.backoff).min(pause_max);
         self.backoff = BACKOFF_MAX.min(2 * self.backoff);
         if std::mem::take(&mut self.repeated) {
             self.waiting_since = None;
