@@ -177,9 +177,10 @@ const PROFILES: [Profile; 5] =
 /// Number of seeds to run with one profile before the next profile is tried.
 const SEEDS_AT_ONCE: u64 = 4;
 
-/// Runs up to about `budget` seeds against each mutant, until one fails. If none does, runs the seed saved for the
-/// mutant in `testing/sim/seeds`, if there is one. Reports a table through `print`; returns true if every mutant was
-/// found.
+/// Runs up to about `budget` seeds against each mutant, until one fails. Reports a table through `print`; returns true
+/// if every mutant was found.
+///
+/// A seed that is kept for the mutant in `testing/sim/seeds` replaces the search, unless `names` selects the mutant.
 pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn Fn(&str)) -> bool {
     let wanted = |mutant: &&Mutant| match names.is_empty() {
         true => !LEFT_TO_THE_CORE.contains(&mutant.name),
@@ -193,7 +194,7 @@ pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn F
             return false;
         }
         let mut seeds = 0;
-        let mut killer = None;
+        let mut killer = if names.is_empty() { killed_by_a_kept_seed(known.name) } else { None };
         let profiles: &[Profile] = match known.name {
             "an_old_database_resets_the_log" => &[Profile::Volumes],
             "applying_does_not_wait_for_the_engine" => &[Profile::Pieces],
@@ -231,8 +232,9 @@ pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn F
                     choose(None);
                     let sound = run_seed(seed, profile, &Overrides::default(), false).finding.is_none();
                     choose(Some(known.name));
-                    if sound && killer.is_none() {
+                    if sound {
                         killer = verdict.finding.map(|finding| (finding, seed, profile));
+                        break;
                     }
                 }
                 if killer.is_some() {
@@ -240,7 +242,6 @@ pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn F
                 }
             }
         }
-        let killer = killer.or_else(|| killed_by_a_kept_seed(known.name));
         choose(None);
         match killer {
             Some((finding, seed, profile)) => {
