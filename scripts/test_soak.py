@@ -25,6 +25,10 @@ edits:
 \techo >> Makefile
 hangs:
 \ttrap 'touch target/cleaned; exit' TERM; sleep 600 & wait
+rare:
+\ttest $(START) != 7 -o -e target/mended
+waits:
+\ttrap 'touch target/cleaned; exit' TERM; sleep 600 & echo > target/started; wait
 """
 
 
@@ -42,7 +46,8 @@ class InRepository(unittest.TestCase):
             shutil.copy(SCRIPTS / script, self.root / "scripts")
 
         self.record = self.root / "testing/soak.md"
-        self.record.write_text("".join(part(name).row() + "\n" for name in ["fails", "passes", "edits"]))
+        names = ["fails", "passes", "edits", "rare", "waits"]
+        self.record.write_text("".join(part(name).row() + "\n" for name in names))
         (self.root / "Makefile").write_text(MAKEFILE)
         (self.root / ".gitignore").write_text("target\n")
 
@@ -70,6 +75,32 @@ class InRepository(unittest.TestCase):
     def test_a_later_run_reports_a_part_that_still_fails(self):
         self.call("scripts/soak", "fails")
         self.assertIn("fails: not run now, and its latest run failed", self.call("scripts/soak", "passes").stdout)
+
+    def test_only_the_seed_that_failed_ends_a_failure(self):
+        self.call("scripts/soak", "--seed", "7", "rare")
+        self.assertEqual(self.call("scripts/soak", "rare").returncode, 1)
+        self.assertIn("NOT RECORDED, because seed 7", self.call("scripts/soak", "--seed", "8", "rare").stdout)
+        self.assertEqual(self.recorded("rare").failing_seed(), 7)
+
+        (self.root / "target/mended").touch()
+        self.call("scripts/soak", "rare")
+        self.assertFalse(self.recorded("rare").is_failing())
+
+    def test_a_terminated_soak_stops_its_part(self):
+        started = self.root / "target/started"
+        started.parent.mkdir()
+        os.mkfifo(started)
+        with subprocess.Popen(["scripts/soak", "waits"], cwd=self.root, stdout=subprocess.DEVNULL) as soak:
+            started.read_text()
+            soak.terminate()
+
+        self.assertEqual(soak.returncode, 1)
+        self.assertTrue((self.root / "target/cleaned").exists())
+        self.assertEqual(self.recorded("waits"), part("waits"))
+
+    def test_options_of_make_do_not_hide_a_failure(self):
+        for variable in "MAKEFLAGS", "GNUMAKEFLAGS":
+            self.assertEqual(self.call("env", f"{variable}=-i", "scripts/soak", "fails").returncode, 1, variable)
 
     def test_variables_of_the_caller_do_not_shrink_a_part(self):
         result = self.call("make", "soak", "SIZE=small", "ARGS=--seed 7 passes")

@@ -56,8 +56,11 @@ jobs:
           mkdir -m 1777 /tmp/soak
           sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" "CARGO_TARGET_DIR=$HOME/.cache/folkmoot/target" \
             TMPDIR=/tmp/soak make soak ARGS="$PART"
+      # An unchanged row is the result of an earlier run.
       - if: always()
-        run: grep -F -e '| part |' -e '|---' -e "| \`$PART\` |" testing/soak.md >> "$GITHUB_STEP_SUMMARY"
+        run: |
+          if git diff --quiet testing/soak.md; then echo "no result was recorded" >&2; exit 1; fi
+          grep -F -e '| part |' -e '|---' -e "| \`$PART\` |" testing/soak.md >> "$GITHUB_STEP_SUMMARY"
       - if: failure()
         run: sudo tar --create --sparse --zstd --file evidence.tar.zst /tmp/soak ~/.cache/folkmoot/target/soak
       - if: failure()
