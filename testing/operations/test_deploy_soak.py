@@ -3,6 +3,7 @@
 import functools
 import json
 import os
+import platform
 import shutil
 import time
 
@@ -10,6 +11,7 @@ import pytest
 from harness import FOLKMOOT, ROOT, until
 from deployment import Kubernetes, isolated, release, run, tool
 
+BOOKWORM_GLIBC = (2, 36)
 IS_SKIPPED = os.geteuid() != 0 and not os.environ.get("CI")
 pytestmark = [pytest.mark.soak, pytest.mark.skipif(IS_SKIPPED, reason="containers need root")]
 
@@ -81,7 +83,10 @@ def test_compose_starts_three_members_that_keep_their_data(machine, image):
 
 def test_the_deb_runs_under_systemd_and_never_restarts_a_member_or_deletes_its_data(machine, tmp_path):
     system = tmp_path / "debian"
-    run("mmdebstrap", "--variant=essential", "--include=systemd,libstdc++6", "bookworm", system)
+    # The binary needs the C library of this machine, or a newer one.
+    glibc = tuple(map(int, platform.libc_ver()[1].split(".")))
+    suite = "bookworm" if glibc <= BOOKWORM_GLIBC else "trixie"
+    run("mmdebstrap", "--variant=essential", "--include=systemd,libstdc++6", suite, system)
     next(release(system, "deb").glob("*.deb")).rename(system / "folkmoot.deb")
     # systemd needs this capability for the mounts of the unit's sandbox.
     flags = "--detach --name=debian --network=host --systemd=always --cap-add=SYS_ADMIN --rootfs".split()
