@@ -7,7 +7,8 @@ use folkmoot_core::limits::{CLUSTER_ROWS_MAX, SNAPSHOT_COPIES_MAX};
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::v3electionpb::{CampaignRequest, election_client::ElectionClient};
 use folkmoot_proto::v3lockpb::{LockRequest, lock_client::LockClient};
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt as _, TryStreamExt as _};
 use pb::auth_client::AuthClient;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
@@ -31,28 +32,38 @@ fn peak_bytes(process: &Process) -> usize {
     peak.trim().strip_suffix(" kB").unwrap().parse::<usize>().unwrap() << 10
 }
 
-/// Makes `count` calls on a new connection and waits for the headers of each response, but reads no data. Fails if the
-/// member closes the connection.
+/// The calls of a connection whose responses are never read. Dropping it cancels them.
+struct Unread {
+    _responses: Vec<h2::RecvStream>,
+    _waiting: FuturesUnordered<h2::client::ResponseFuture>,
+}
+
+/// Makes `count` calls on a new connection and waits for the headers of [`CALLS`] responses, but reads no data. The
+/// member starts no further large response until one of those is read. Fails if it closes the connection.
 async fn call_without_reading(
     address: &str,
     path: &str,
     request: &[u8],
     count: usize,
-) -> Result<Vec<h2::RecvStream>, h2::Error> {
+) -> Result<Unread, h2::Error> {
     let stream = tokio::net::TcpStream::connect(address).await.unwrap();
     let (client, connection) = h2::client::handshake(stream).await?;
     tokio::spawn(connection);
     let message = [&[0][..], &(request.len() as u32).to_be_bytes(), request].concat();
-    let call = async || {
+
+    let mut waiting = FuturesUnordered::new();
+    for _ in 0..count {
         let call = http::Request::post(format!("http://{address}{path}"))
             .header("content-type", "application/grpc")
             .header("te", "trailers");
         let (response, mut send) =
             client.clone().ready().await?.send_request(call.body(()).unwrap(), false)?;
         send.send_data(message.clone().into(), true)?;
-        Ok(response.await?.into_body())
-    };
-    try_join_all((0..count).map(|_| call())).await
+        waiting.push(response);
+    }
+
+    let responses = waiting.by_ref().take(CALLS).map_ok(http::Response::into_body).try_collect().await?;
+    Ok(Unread { _responses: responses, _waiting: waiting })
 }
 
 #[tokio::test]
@@ -154,7 +165,8 @@ async fn responses_with_many_keys_are_built_a_few_at_a_time() {
     let mut process = Process::start_with(dir.path(), &[(MEMORY_BYTES_MAX, LIMIT_BYTES.to_string())]);
     let (mut kv, address) = (process.kv().await, process.address().unwrap());
     let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
-    LeaseClient::new(channel).lease_grant(pb::LeaseGrantRequest { id: 1, ttl: 3600 }).await.unwrap();
+    let mut lease = LeaseClient::new(channel);
+    lease.lease_grant(pb::LeaseGrantRequest { id: 1, ttl: 3600 }).await.unwrap();
     for first in (0..150_000).step_by(125) {
         let put =
             |number| Op::RequestPut(pb::PutRequest { lease: 1, ..put_request(&format!("k{number}"), "") });
@@ -172,6 +184,8 @@ async fn responses_with_many_keys_are_built_a_few_at_a_time() {
         let path = format!("/etcdserverpb.{method}");
         let _unread =
             join_all((0..connections).map(|_| call_without_reading(&address, &path, &request, calls))).await;
+        // This call queues behind those that still wait for their response.
+        lease.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 1, keys: false }).await.unwrap();
         assert!(peak_bytes(&process) < 2 * LIMIT_BYTES, "{method}: {} MiB", peak_bytes(&process) >> 20);
     }
     kv.put(put_request("others", "go on")).await.unwrap();
