@@ -174,7 +174,12 @@ fn a_snapshot_request_ends_when_the_leader_refuses_it() {
 
 /// Returns the leader of a two-voter cluster whose log ends with the first entry of its term.
 fn leader() -> RaftDriver {
-    let mut driver = driver(&[1, 2]);
+    leader_of(&[1, 2])
+}
+
+/// Like [`leader`], for two or three voters.
+fn leader_of(voters: &[u64]) -> RaftDriver {
+    let mut driver = driver(voters);
     while driver.role() != Role::Candidate {
         driver.tick();
     }
@@ -265,6 +270,29 @@ fn an_unfit_member_ignores_a_leadership_transfer() {
             .peer_message(PEER, timeout_now.clone().into(), Readiness { to_lead: is_fit, ..READINESS })
             .unwrap();
         assert_eq!(driver.role() == Role::Candidate, is_fit);
+    }
+}
+
+#[test]
+fn a_transfer_is_the_cause_of_the_new_term_whichever_member_reports_it_first() {
+    const TRANSFER: &str = "requested transfer";
+    let bystander = MemberId(3);
+    let cases = [
+        (PEER, MessageType::MsgHeartbeat, TRANSFER),
+        (bystander, MessageType::MsgAppendResponse, TRANSFER),
+        (bystander, MessageType::MsgHeartbeatResponse, TRANSFER),
+        (bystander, MessageType::MsgHeartbeat, "message from the leader"),
+    ];
+    for (from, kind, cause) in cases {
+        let mut driver = leader_of(&[1, 2, 3]);
+        while driver.take_role_change().is_some() {}
+        driver.transfer_leader(PEER, TRANSFER);
+
+        let later = Message { from: from.0, term: driver.term().0 + 1, ..message(kind) };
+        driver.peer_message(from, later.encode_to_vec().into(), READINESS).unwrap();
+
+        let change = driver.take_role_change().expect("the leader has stepped down");
+        assert_eq!((change.after.role, change.cause), (Role::Follower, cause), "{kind:?} from {from}");
     }
 }
 

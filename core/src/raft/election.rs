@@ -147,10 +147,8 @@ impl RaftDriver {
     /// Passes a checked message of another member to `raft`.
     pub(super) fn step(&mut self, message: Message) {
         let from = MemberId(message.from);
-        let cause = match self.transferring_to() == Some(from) {
-            true => self.roles.transfer_cause,
-            false => cause_of(&message),
-        };
+        let cause =
+            if self.results_from_transfer(&message) { self.roles.transfer_cause } else { cause_of(&message) };
         if mutant!("voters_trust_the_evidence_of_a_candidate")
             && message.msg_type == MessageType::MsgRequestPreVote
             && let Some(leader) = self.leader()
@@ -160,6 +158,15 @@ impl RaftDriver {
         // `step` fails for a message from a removed member, which can be ignored.
         let _ = self.raw.step(message);
         self.note_role(cause, Some(from));
+    }
+
+    /// Returns whether a change that `message` makes results from this member's leadership transfer. A member that has
+    /// voted for the successor can report the new term before the successor does.
+    fn results_from_transfer(&self, message: &Message) -> bool {
+        let Some(successor) = self.transferring_to() else { return false };
+        let is_response =
+            matches!(message.msg_type, MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse);
+        MemberId(message.from) == successor || is_response
     }
 
     /// Records a change of role, term or leader. Must follow each call to `raft` that can cause one.
