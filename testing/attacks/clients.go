@@ -35,11 +35,8 @@ type clients struct {
 }
 
 // prepare encodes the requests in advance, so that the attack takes little CPU time from the member.
-func (g group) prepare(s *server, token string) *clients {
-	c := &clients{group: g, endpoint: s.endpoint}
-	if g.tls {
-		c.endpoint = s.tlsEndpoint
-	}
+func (g group) prepare(endpoint, token string) *clients {
+	c := &clients{group: g, endpoint: endpoint}
 	add := func(name, value string) { c.fields = append(c.fields, hpack.HeaderField{Name: name, Value: value}) }
 	for i := range g.headers {
 		add(fmt.Sprint("x", i), "")

@@ -120,8 +120,8 @@ func (g generator) run(ctx context.Context, s scenario) (figures string, err err
 	figures = fmt.Sprintf("memory %d MiB, %d MiB at the restart; others wait at most %v and write %d keys",
 		peak>>20, peakAgain>>20, seen.wait.Round(time.Millisecond), len(seen.written))
 	if g.verbose {
-		for _, c := range seen.clients {
-			figures += fmt.Sprintf("; %d calls receive %d bytes", c.started.Load(), c.received.Load())
+		for _, group := range seen.traffic {
+			figures += fmt.Sprintf("; %d calls receive %d bytes", group.Calls, group.ReceivedBytes)
 		}
 		if err != nil {
 			err = fmt.Errorf("%w\n%s", err, member.LogTail())
@@ -177,7 +177,7 @@ func (g generator) supervise(ctx context.Context, member *server, work func(cont
 // outcome holds the observations of an attack, even if it fails.
 type outcome struct {
 	phase   string
-	clients []*clients
+	traffic []groupTraffic
 	// The worst latency of the other clients.
 	wait time.Duration
 	// The keys of their acknowledged writes. Each value equals its key.
@@ -204,9 +204,19 @@ func (g generator) attack(ctx context.Context, s scenario, member *server, seen 
 	// Unlike the first client, this one has a login if it needs one.
 	owner := connectUntil(ctx, member.endpoint)
 	defer owner.Close()
-	for _, group := range s.groups {
-		seen.clients = append(seen.clients, group.prepare(member, tokens[group.user]))
+	stagger := g.length / 15
+	hostile, err := prepareAttackers(ctx, attackOrder{
+		Seed:        s.seed,
+		MemoryBytes: g.memoryBytes,
+		Endpoint:    member.endpoint,
+		TLSEndpoint: member.tlsEndpoint,
+		Tokens:      tokens,
+		Stagger:     stagger,
+	})
+	if err != nil {
+		return err
 	}
+	defer hostile.kill()
 
 	seen.phase = "under attack"
 	// The quota bounds the disk space of an attack. A member that has reached it rightly rejects writes.
@@ -222,13 +232,13 @@ func (g generator) attack(ctx context.Context, s scenario, member *server, seen 
 	others.repeat(member.endpoint, "/livez on a new connection", func(ctx context.Context, _ *clientv3.Client) error {
 		return probe(ctx, "http://"+member.endpoint+"/livez")
 	})
+	if err := hostile.start(); err != nil {
+		return err
+	}
+	// The attack has its full length after the last group has started.
+	pause(ctx, time.Duration(len(s.groups))*stagger)
 	attacking, leave := context.WithCancel(ctx)
 	var running sync.WaitGroup
-	for _, c := range seen.clients {
-		// Lets the watches of one group start before the writes of the next.
-		pause(ctx, g.length/15)
-		running.Go(func() { c.run(attacking) })
-	}
 	if s.state.deletedLater {
 		running.Go(func() {
 			pause(attacking, g.length/2)
@@ -238,6 +248,9 @@ func (g generator) attack(ctx context.Context, s scenario, member *server, seen 
 	pause(ctx, g.length)
 	leave()
 	running.Wait()
+	if seen.traffic, err = hostile.stop(); err != nil {
+		return err
+	}
 	// Cleaning up after the attackers must not delay the others either.
 	pause(ctx, g.length/15)
 	var slowest string

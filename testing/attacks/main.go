@@ -49,6 +49,13 @@ func main() {
 	if os.Args[1] == "generate" {
 		os.Exit(generate(os.Args[2:]))
 	}
+	if os.Args[1] == attackersCommand {
+		if err := runAttackers(); err != nil {
+			fmt.Fprintln(os.Stderr, "attackers:", err)
+			os.Exit(1)
+		}
+		return
+	}
 	chosen := os.Args[2:]
 	for _, name := range chosen {
 		if !slices.ContainsFunc(attacks, func(a attack) bool { return a.name == name }) {

@@ -20,6 +20,7 @@ const callsMax = 20_000
 
 // A scenario is a generated attack. It depends only on its seed and on the memory limit.
 type scenario struct {
+	seed   uint64
 	engine string
 	// Whether authentication is enabled.
 	users  bool
@@ -130,7 +131,7 @@ func pick[T any](random *rand.Rand, choices ...T) T {
 func newScenario(seed uint64, memoryBytes int) scenario {
 	random := rand.New(rand.NewPCG(seed, 0))
 	// The memory engine is left out: its data must fit into the memory.
-	s := scenario{engine: pick(random, "rocksdb", "rocksdb", "rocksdb", "btree"), users: random.IntN(4) == 0}
+	s := scenario{seed: seed, engine: pick(random, "rocksdb", "rocksdb", "rocksdb", "btree"), users: random.IntN(4) == 0}
 	s.state = state{
 		keyBytes:   pick(random, 10, 10, 100, 4000),
 		valueBytes: pick(random, 10, 2000, 100_000, 1_000_000, 1_000_000),
