@@ -4,7 +4,8 @@
 //! limits the bytes read each time the connection's task is polled; then the task yields to the others.
 //!
 //! Even so, polling a thousand such connections in turn would take seconds. After an expensive poll, a connection
-//! therefore joins a fair queue, which releases only one connection per scheduler round.
+//! therefore joins a fair queue, which releases only one connection per scheduler round. The cost of a poll is known
+//! only afterwards, so a round that has had several expensive polls sends its remaining connections to the queue unpolled.
 //!
 //! A [`Supervisor`] keeps the tasks of a connection from allocating faster than the memory is checked.
 
@@ -22,6 +23,8 @@ use crate::limits::{FairQueue, IS_RECLAIMING, MemoryMonitor, Usage};
 const POLL_BYTES_MAX: usize = 16 << 10;
 /// A poll that takes at least this long counts as expensive, however few bytes it read.
 const POLL_TIME_MAX: Duration = Duration::from_micros(500);
+/// Number of expensive polls after which the other connections of a scheduler round must wait for a turn.
+const EXPENSIVE_POLLS_MAX: usize = 8;
 /// Time for which the runtimes leave a due check to the memory thread.
 const CHECK_GRACE: Duration = Duration::from_millis(3);
 
@@ -30,6 +33,8 @@ thread_local! {
     static CHECKED_UNTIL: Cell<Instant> = Cell::new(Instant::now());
     /// Queue of this runtime's connections that are new, or whose last poll was expensive.
     static EXPENSIVE: Arc<FairQueue> = FairQueue::for_threads(1, usize::MAX);
+    /// Number of expensive polls since the last turn. Each is followed by a turn, which begins in a later round.
+    static EXPENSIVE_POLLS: Cell<usize> = const { Cell::new(0) };
 }
 
 /// Waits for the scheduler round in which a connection may make an expensive poll.
@@ -37,6 +42,14 @@ pub async fn wait_for_turn(usage: &Usage) {
     let mut turn = EXPENSIVE.with(|queue| queue.enter_for(usage)).expect("only the connections bound it");
     turn.started().await;
     tokio::task::yield_now().await;
+    EXPENSIVE_POLLS.set(0);
+}
+
+/// Returns whether every connection needs a turn now, whatever its last poll has cost.
+fn all_need_turns() -> bool {
+    // Otherwise all ready connections would allocate before the closing ones get to run.
+    let is_reclaiming = IS_RECLAIMING.load(Ordering::Relaxed);
+    is_reclaiming || EXPENSIVE_POLLS.get() >= EXPENSIVE_POLLS_MAX
 }
 
 /// Runs the tasks of one connection. A task is polled only after a recent check of the memory, because the memory thread
@@ -99,14 +112,16 @@ impl PollBudget {
         let mut has_turn = false;
         loop {
             let until_expensive = poll_fn(|cx| {
-                // Otherwise all ready connections would allocate before the closing ones get to run.
-                if !std::mem::take(&mut has_turn) && IS_RECLAIMING.load(Ordering::Relaxed) {
+                if !std::mem::take(&mut has_turn) && all_need_turns() {
                     return Poll::Ready(None);
                 }
                 self.0.store(0, Ordering::Relaxed);
                 let start = Instant::now();
                 match task.as_mut().poll(cx) {
-                    Poll::Pending if self.is_spent() || start.elapsed() >= POLL_TIME_MAX => Poll::Ready(None),
+                    Poll::Pending if self.is_spent() || start.elapsed() >= POLL_TIME_MAX => {
+                        EXPENSIVE_POLLS.set(EXPENSIVE_POLLS.get() + 1);
+                        Poll::Ready(None)
+                    }
                     polled => polled.map(Some),
                 }
             });
@@ -193,6 +208,34 @@ mod tests {
         });
         let other = async { others_ran.store(true, Ordering::Relaxed) };
         tokio::join!(biased; read, other);
+    }
+
+    #[tokio::test]
+    async fn a_connection_overtakes_a_flood_that_becomes_ready_at_once() {
+        const FLOOD: usize = 1000;
+        let connection = |address: [u8; 4]| Usage::new(Some((address, 1).into()));
+        let flood_polls = Arc::new(AtomicUsize::new(0));
+        for _ in 0..FLOOD {
+            let usage = connection([10, 0, 0, 1]);
+            let flood_polls = Arc::clone(&flood_polls);
+            tokio::spawn(async move {
+                let budget = PollBudget::default();
+                let read_much = poll_fn(|_| {
+                    flood_polls.fetch_add(1, Ordering::Relaxed);
+                    budget.spend(POLL_BYTES_MAX);
+                    Poll::<()>::Pending
+                });
+                budget.each_poll(&usage, read_much).await;
+            });
+        }
+
+        let other = tokio::spawn(async move {
+            let count = async { flood_polls.load(Ordering::Relaxed) };
+            PollBudget::default().each_poll(&connection([10, 0, 0, 2]), count).await
+        });
+
+        let polls_ahead = other.await.unwrap();
+        assert!(polls_ahead <= 2 * EXPENSIVE_POLLS_MAX, "{polls_ahead}");
     }
 
     #[test]
