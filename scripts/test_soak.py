@@ -27,6 +27,8 @@ hangs:
 \ttrap 'touch target/cleaned; exit' TERM; sleep 600 & wait
 rare:
 \ttest $(START) != 7 -o -e target/mended
+overlaps:
+\t! scripts/soak --seed 7 rare
 waits:
 \ttrap 'touch target/cleaned; exit' TERM; sleep 600 & echo > target/started; wait
 """
@@ -46,19 +48,22 @@ class InRepository(unittest.TestCase):
             shutil.copy(SCRIPTS / script, self.root / "scripts")
 
         self.record = self.root / "testing/soak.md"
-        names = ["fails", "passes", "edits", "rare", "waits"]
+        names = ["fails", "passes", "edits", "rare", "overlaps", "waits"]
         self.record.write_text("".join(part(name).row() + "\n" for name in names))
         (self.root / "Makefile").write_text(MAKEFILE)
         (self.root / ".gitignore").write_text("target\n")
 
         self.call("git", "init")
         self.call("git", "add", ".")
-        self.call("git", "-c", "user.name=test", "-c", "user.email=test@example.com", "commit", "-m", "first")
+        self.commit_all()
         self.commit = self.call("git", "rev-parse", "--short=8", "HEAD").stdout.strip()
 
     def call(self, *command):
         variables = {"PATH": os.environ["PATH"]}
         return subprocess.run(command, cwd=self.root, env=variables, capture_output=True, text=True, check=False)
+
+    def commit_all(self):
+        self.call("git", "-c", "user.name=test", "-c", "user.email=test@example.com", "commit", "-am", "change")
 
     def recorded(self, name):
         return SOAK["parse"](self.record.read_text())[name]
@@ -76,15 +81,23 @@ class InRepository(unittest.TestCase):
         self.call("scripts/soak", "fails")
         self.assertIn("fails: not run now, and its latest run failed", self.call("scripts/soak", "passes").stdout)
 
-    def test_only_the_seed_that_failed_ends_a_failure(self):
+    def test_only_the_seed_that_failed_ends_a_failure_and_only_on_another_commit(self):
         self.call("scripts/soak", "--seed", "7", "rare")
         self.assertEqual(self.call("scripts/soak", "rare").returncode, 1)
         self.assertIn("NOT RECORDED, because seed 7", self.call("scripts/soak", "--seed", "8", "rare").stdout)
         self.assertEqual(self.recorded("rare").failing_seed(), 7)
 
         (self.root / "target/mended").touch()
+        self.assertIn("NOT RECORDED, because it has failed on this commit", self.call("scripts/soak", "rare").stdout)
+        self.assertTrue(self.recorded("rare").is_failing())
+
+        self.commit_all()
         self.call("scripts/soak", "rare")
         self.assertFalse(self.recorded("rare").is_failing())
+
+    def test_a_pass_does_not_erase_a_failure_of_an_overlapping_run(self):
+        self.call("scripts/soak", "--seed", "8", "overlaps", "rare")
+        self.assertEqual(self.recorded("rare").failing_seed(), 7)
 
     def test_a_terminated_soak_stops_its_part(self):
         started = self.root / "target/started"
@@ -125,11 +138,12 @@ class InRepository(unittest.TestCase):
         self.assertEqual(self.recorded("passes"), part("passes"))
 
     def test_a_malformed_row_is_refused(self):
-        self.record.write_text("| `passes` | `make passes` | ten | never | never |\n")
-        result = self.call("scripts/soak")
+        for row in "| `passes` | `make passes` | ten |", "|`passes` | `make passes` | 10 |":
+            self.record.write_text(f"{row} never | never |\n")
+            result = self.call("scripts/soak")
 
-        self.assertEqual(result.returncode, 1)
-        self.assertIn("testing/soak.md:1", result.stderr)
+            self.assertEqual(result.returncode, 1)
+            self.assertIn("testing/soak.md:1", result.stderr)
 
     def test_a_part_that_hangs_cleans_up_and_fails(self):
         result = self.call("scripts/parts", "--timeout", "3", "hangs")
