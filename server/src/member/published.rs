@@ -26,6 +26,7 @@ pub struct Published {
     leader_since: RwLock<Instant>,
     growths: AtomicU64,
     disk_low: AtomicBool,
+    has_disk_alarm: AtomicBool,
     memory_low: AtomicBool,
     /// The status at the last change of its lists or of its cluster version.
     lists: RwLock<Status>,
@@ -79,6 +80,7 @@ impl Published {
             growths: AtomicU64::new(0),
             memory_low: AtomicBool::new(false),
             disk_low: AtomicBool::new(false),
+            has_disk_alarm: AtomicBool::new(false),
             lists: RwLock::new(status.clone()),
             engine_total_bytes: AtomicU64::new(0),
             engine_live_bytes: AtomicU64::new(0),
@@ -241,6 +243,16 @@ impl Published {
     /// Sets [`Self::memory_low`].
     pub fn set_memory_low(&self, low: bool) {
         self.memory_low.store(low, Ordering::Relaxed);
+    }
+
+    /// Returns whether this member has raised its `NOSPACE` alarm for a low disk, and has not cleared it yet.
+    pub fn has_disk_alarm(&self) -> bool {
+        self.has_disk_alarm.load(Ordering::Relaxed)
+    }
+
+    /// Sets [`Self::has_disk_alarm`], and returns its previous value.
+    pub fn swap_disk_alarm(&self, has_alarm: bool) -> bool {
+        self.has_disk_alarm.swap(has_alarm, Ordering::Relaxed)
     }
 
     /// Sets whether the disk is low on space; see [`Self::disk_low`].

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use folkmoot_core::auth::Caller;
-use folkmoot_core::cluster::{Alarm, AlarmKind};
-use folkmoot_core::codec;
-use folkmoot_storage::{BallastFile, DiskSpace, Marker};
+use folkmoot_storage::{BallastFile, DiskSpace};
 
-use super::quota::{check_state_memory, raise_space_alarm};
+use super::quota::check_state_memory;
+use super::space_alarm::{
+    clear_alarms_of_removed_members, clear_disk_alarm, load_disk_alarm, raise_space_alarm,
+};
 use crate::member::NodeHandle;
 
 /// Longest interval between checks. Writes cause further checks, so that no burst uses up the reserve in between.
@@ -25,24 +25,12 @@ pub async fn settle_disk(node: &NodeHandle) {
     }
 }
 
-/// Records for the next start whether this member must clear its alarm once the disk has space.
-async fn record_disk_alarm(node: &NodeHandle, is_ours: bool) {
-    let node = node.clone();
-    let write = move || node.data_dir().set_marker(Marker::DiskAlarm, is_ours);
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
-        tracing::warn!(%error, "cannot record the cause of the NOSPACE alarm; after a restart, disarm it by hand");
-    }
-}
-
 /// Checks the free disk space, and the memory left for keys; never returns.
 pub async fn watch_the_disk(node: NodeHandle) {
     let mut ticker = tokio::time::interval(CHECK_INTERVAL);
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut file = BallastFile::new(node.data_dir().temp_path("room"));
-    let alarm = Alarm { member: node.member_id(), kind: AlarmKind::NoSpace };
-    // Whether low disk space is the only reason for the alarm. If so, the alarm is cleared automatically once space is
-    // available again, so a brief shortage needs no operator. The member may restart meanwhile.
-    let mut is_ours = node.data_dir().has_marker(Marker::DiskAlarm);
+    load_disk_alarm(&node);
     let mut is_to_flush = false;
     loop {
         let backlog = node.storage().backlog();
@@ -51,6 +39,7 @@ pub async fn watch_the_disk(node: NodeHandle) {
             () = backlog.grown() => {}
         }
         check_state_memory(&node);
+        clear_alarms_of_removed_members(&node).await;
         let backlog_bytes = backlog.size_bytes();
         let rewrite_bytes = || node.engine().current().rewrite_bytes();
         let before = rewrite_bytes();
@@ -79,15 +68,12 @@ pub async fn watch_the_disk(node: NodeHandle) {
         if !space.is_low() {
             let size_bytes = node.status().engine_total_bytes();
             let is_within_quota = node.settings().quota_bytes.is_none_or(|quota| size_bytes < quota);
-            if is_ours && is_within_quota && space.free_bytes > space.reserved_bytes() / 8 * 9 {
-                is_ours = node.propose(&Caller::Member, codec::cluster::deactivate(alarm)).await.is_err();
-                record_disk_alarm(&node, is_ours).await;
+            if is_within_quota && space.free_bytes > space.reserved_bytes() / 8 * 9 {
+                clear_disk_alarm(&node).await;
             }
             continue;
         }
         if !was_low {
-            is_ours |= !node.status().alarms().contains(&alarm);
-            record_disk_alarm(&node, is_ours).await;
             tracing::warn!(
                 "free-bytes" = space.free_bytes,
                 "kept-for-defrag-bytes" = rewrite_bytes,

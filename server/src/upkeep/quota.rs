@@ -6,13 +6,10 @@
 
 use std::time::Duration;
 
-use folkmoot_core::auth::Caller;
-use folkmoot_core::cluster::{Alarm, AlarmKind};
-use folkmoot_core::codec;
 use folkmoot_core::error::Error;
 
+use super::space_alarm::raise_space_alarm;
 use crate::member::NodeHandle;
-use crate::wire::CallError;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Estimated memory of a lease with one key.
@@ -71,23 +68,4 @@ pub async fn watch_the_quota(node: NodeHandle) {
             last_checked = growths;
         }
     }
-}
-
-/// Raises this member's `NOSPACE` alarm unless it is already active.
-///
-/// # Errors
-/// Fails if the proposal fails, for example because there is no leader.
-pub async fn raise_space_alarm(node: &NodeHandle) -> Result<(), CallError> {
-    let alarm = Alarm { member: node.member_id(), kind: AlarmKind::NoSpace };
-    if node.status().alarms().contains(&alarm) {
-        return Ok(());
-    }
-    node.propose(&Caller::Member, codec::cluster::activate(alarm)).await?;
-    tracing::warn!(
-        "db-size-bytes" = node.status().engine_total_bytes(),
-        "disk-low" = node.status().disk_low(),
-        "database has reached --quota-backend-bytes or the disk is nearly full, all members reject writes; \
-         free some space, then disarm the NOSPACE alarm"
-    );
-    Ok(())
 }

@@ -86,6 +86,35 @@ async fn a_disk_that_is_full_for_a_moment_needs_no_operator_whenever_the_member_
 }
 
 #[tokio::test]
+async fn a_disk_alarm_that_follows_a_disarmed_alarm_clears_itself() {
+    const ACTIVATE: i32 = 1;
+    const DEACTIVATE: i32 = 2;
+    const NO_SPACE: i32 = 1;
+
+    let Some(disk) = SmallDisk::mount(DISK_BYTES) else { return };
+    let server = TestServer::start_with(|config| config.data_dir = disk.path().join("member"));
+    let member_id = server.server.as_ref().unwrap().member_id();
+    let request = |action| pb::AlarmRequest { action, member_id, alarm: NO_SPACE };
+    let mut maintenance = server.maintenance().await;
+    maintenance.alarm(request(ACTIVATE)).await.unwrap();
+
+    // A member with a low disk checks the space before the key, so the error shows that it has detected the shortage.
+    let others = disk.fill("others", 64 << 20);
+    let mut kv = server.kv().await;
+    while kv.put(put_request("", "1")).await.unwrap_err().code() != Code::ResourceExhausted {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    maintenance.alarm(request(DEACTIVATE)).await.unwrap();
+    // This request races with the periodic check to raise the alarm again.
+    kv.put(put_request("a", "1")).await.unwrap_err();
+    until_alarm(&server, true).await;
+
+    std::fs::remove_file(others).unwrap();
+    until_alarm(&server, false).await;
+    put(&mut kv, "a", "2").await;
+}
+
+#[tokio::test]
 async fn a_full_disk_stops_only_puts_and_they_resume_without_a_restart() {
     let Some(disk) = SmallDisk::mount(DISK_BYTES) else { return };
     let mut server = TestServer::start_with(|config| config.data_dir = disk.path().join("member"));

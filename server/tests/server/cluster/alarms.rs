@@ -55,6 +55,28 @@ async fn a_member_over_its_quota_stops_writes_cluster_wide_even_without_clients(
 }
 
 #[tokio::test]
+async fn a_space_alarm_ends_with_its_member_and_other_alarms_stay() {
+    let mut cluster = Cluster::start(3);
+    let leader = cluster.leader().await;
+    let full = cluster.follower().await;
+    let full_id = cluster.id(full);
+    let staying_id = cluster.id(leader);
+    for member_id in [full_id, staying_id] {
+        let raise = pb::AlarmRequest { action: 1, member_id, alarm: 1 };
+        cluster.maintenance(leader).await.alarm(raise).await.unwrap();
+    }
+
+    cluster.lose(full).await;
+    cluster.remove(leader, full_id).await.unwrap();
+
+    let left = eventually("the end of one alarm", async || {
+        let left = alarms(&cluster, leader).await;
+        (left.len() < 2).then_some(left)
+    });
+    assert_eq!(left.await, [pb::AlarmMember { member_id: staying_id, alarm: 1 }]);
+}
+
+#[tokio::test]
 async fn an_alarm_is_kept_over_restarts_and_changes_of_the_leader() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader().await;
