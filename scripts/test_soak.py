@@ -81,7 +81,7 @@ class InRepository(unittest.TestCase):
         self.call("scripts/soak", "fails")
         self.assertIn("fails: not run now, and its latest run failed", self.call("scripts/soak", "passes").stdout)
 
-    def test_only_the_seed_that_failed_ends_a_failure_and_only_on_another_commit(self):
+    def test_only_the_seed_that_failed_ends_a_failure_and_only_on_a_later_commit(self):
         self.call("scripts/soak", "--seed", "7", "rare")
         self.assertEqual(self.call("scripts/soak", "rare").returncode, 1)
         self.assertIn("NOT RECORDED, because seed 7", self.call("scripts/soak", "--seed", "8", "rare").stdout)
@@ -94,6 +94,16 @@ class InRepository(unittest.TestCase):
         self.commit_all()
         self.call("scripts/soak", "rare")
         self.assertFalse(self.recorded("rare").is_failing())
+
+    def test_a_pass_on_an_older_commit_does_not_end_a_failure(self):
+        (self.root / ".gitignore").write_text("target\nother\n")
+        self.commit_all()
+        self.call("scripts/soak", "--seed", "7", "rare")
+
+        self.call("git", "checkout", "HEAD~1")
+        (self.root / "target/mended").touch()
+        self.assertIn("rare: passed", self.call("scripts/soak", "rare").stdout)
+        self.assertTrue(self.recorded("rare").is_failing())
 
     def test_a_pass_does_not_erase_a_failure_of_an_overlapping_run(self):
         self.call("scripts/soak", "--seed", "8", "overlaps", "rare")
