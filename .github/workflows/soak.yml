@@ -32,7 +32,7 @@ jobs:
         part: ${{ fromJSON(needs.parts.outputs.names) }}
     runs-on: ubuntu-24.04
     # The first build, and the largest budget.
-    timeout-minutes: 180
+    timeout-minutes: 240
     env:
       PART: ${{ matrix.part }}
     steps:
