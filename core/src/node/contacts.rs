@@ -122,6 +122,13 @@ impl Contacts {
         !matches!(self.reach(id, now), Reach::Away(_))
     }
 
+    /// Whether a member has answered this leader during the last `time`.
+    pub fn has_responded_within(&self, id: MemberId, time: Duration, now: Instant64) -> bool {
+        let responded =
+            self.by_id.get(&id).filter(|contact| !contact.lost).and_then(|contact| contact.responded);
+        responded.is_some_and(|responded| now.since(responded) <= time)
+    }
+
     /// Whether a member has answered this leader after `moment`.
     pub fn has_responded_after(&self, id: MemberId, moment: Instant64) -> bool {
         self.by_id.get(&id).is_some_and(|contact| !contact.lost && contact.responded > Some(moment))

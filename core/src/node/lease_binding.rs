@@ -28,6 +28,8 @@ const REPORT_VALID_FOR: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// Time in which a member that was paused reads what has waited in its sockets.
 const CATCH_UP: Duration = Duration::from_secs(1);
+/// Heartbeats after which a voter without a response counts as silent. One would fail with every late response.
+const SILENT_AFTER_HEARTBEATS: u32 = 2;
 
 /// Identifies an acknowledged keepalive without clocks, whose comparison would depend on the delays between members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -223,6 +225,19 @@ impl Node {
         Some(grants.flat_map(|(_, grant)| codec::lease::decode_grant(grant.body)).map(|(id, _)| id).collect())
     }
 
+    /// Returns whether a quorum has responded to the latest heartbeats of this leader.
+    fn quorum_responds(&self) -> bool {
+        let heartbeat = self.config.tick * self.config.heartbeat_ticks as u32;
+        let silence_max = heartbeat * SILENT_AFTER_HEARTBEATS;
+
+        let voters = || self.machine.members().iter().filter(|member| !member.learner);
+        let responding = voters().filter(|voter| {
+            voter.id == self.config.member_id
+                || self.contacts.has_responded_within(voter.id, silence_max, self.now)
+        });
+        responding.count() > voters().count() / 2
+    }
+
     /// Advances the graces, and revokes the leases whose grace is over. Called once per tick.
     pub(super) fn advance_graces(&mut self) {
         for (id, index) in std::mem::take(&mut self.lessor.disconnects.revocations) {
@@ -235,6 +250,12 @@ impl Node {
         if !self.may_expire() || self.lessor.stalled {
             return;
         }
+        // The keepalives that other members receive do not reach a leader without a quorum. Its revocation would wait
+        // in the log, and be committed when the quorum returns.
+        if !self.quorum_responds() && !mutant!("a_grace_ends_without_a_quorum") {
+            return;
+        }
+
         let graces = &mut self.lessor.disconnects.graces;
         let over: BTreeMap<_, _>;
         (over, *graces) =
@@ -266,7 +287,7 @@ impl Node {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::node::cluster_tests::SECOND;
     use crate::node::test_cluster::TestCluster;
@@ -456,6 +477,38 @@ mod tests {
         cluster.now = cluster.now.after(3 * SECOND);
         assert_eq!(ended_after(&mut cluster, 600), 0);
         assert_eq!(ended_after(&mut cluster, 1000), 1);
+    }
+
+    #[test]
+    pub fn s_13_a_leader_without_a_quorum_does_not_use_up_the_grace() {
+        for cut_after in [0, 150, 300, 450] {
+            for cut_for in (100..=3000).step_by(100) {
+                let (mut cluster, [leader, follower, other]) = with_leases();
+                disconnect(&mut cluster, leader, 1);
+                cluster.pass(Duration::from_millis(cut_after));
+
+                // The followers are also cut off from each other, so the same member can lead again.
+                cluster.cut = vec![cluster.hosts[follower].id, cluster.hosts[other].id];
+                cluster.pass(Duration::from_millis(cut_for));
+                cluster.cut.clear();
+
+                // The client renews as S-13 requires, but cannot reach the old leader.
+                let id = LeaseId::from_wire(1).unwrap();
+                for _ in 0..12 {
+                    cluster.submit(follower, |slot| Input::LeaseRenew { slot, id, caller: Caller::Member });
+                    cluster.pass(SECOND / 2);
+                }
+                assert_eq!(ended_after(&mut cluster, 3000), 0, "cut_after={cut_after} cut_for={cut_for}");
+            }
+        }
+    }
+
+    #[test]
+    fn s_13_a_silent_minority_does_not_delay_the_end() {
+        let (mut cluster, [leader, follower, _]) = with_leases();
+        cluster.cut = vec![cluster.hosts[follower].id];
+        disconnect(&mut cluster, leader, 1);
+        assert_eq!(ended_after(&mut cluster, 1400), 1);
     }
 
     #[test]

@@ -82,6 +82,7 @@ fn a_removal_is_durable_on_the_last_voter_before_the_peer_stops() {
 #[ignore = "puts a bug into the whole process"]
 fn each_test_fails_with_the_bug() {
     use super::integrity::tests::mismatches_at_different_indexes_do_not_form_a_quorum as mismatches;
+    use super::lease_binding::tests::s_13_a_leader_without_a_quorum_does_not_use_up_the_grace as grace;
     use super::repair_tests::a_repair_requests_no_snapshot_that_the_next_leader_cannot_commit as request;
     use super::repair_tests::a_self_reported_corrupt_member_is_repaired_by_a_restarted_leader as repair;
     use super::snapshot_tests::a_snapshot_that_was_dropped_while_its_message_waited_for_a_sync_is_not_sent as dropped;
@@ -92,6 +93,7 @@ fn each_test_fails_with_the_bug() {
         ("a_dropped_snapshot_is_sent", dropped),
         ("an_impossible_snapshot_is_requested", request),
         ("mismatches_of_different_times_count_together", mismatches),
+        ("a_grace_ends_without_a_quorum", grace),
         ("a_late_duplicate_is_rejected", a_late_duplicate_of_an_applied_command_is_not_refused),
     ] {
         crate::mutant::choose(Some(bug));

@@ -96,6 +96,7 @@ const OF_BOUND_LEASES: &[Mutant] = mutants! {
     "a_paused_member_reports_an_old_close": "a close counts from the end of the member's pause (found by an attack)";
     "graces_outlive_the_leadership": "a member that leads again continues the graces of its earlier term";
     "a_pause_of_the_leader_uses_up_the_grace": "a grace ends while the keepalives wait in the sockets of a paused leader";
+    "a_grace_ends_without_a_quorum": "a leader without a quorum appends a revocation, and commits it when the quorum returns";
     "a_keepalive_succeeds_after_the_grace": "a keepalive succeeds although the revocation of its lease is in the log";
     "a_report_ends_a_later_lease_with_its_id": "a report ends a lease that was granted after the connection's last keepalive (found by an attack)";
     "a_report_ends_a_grant_in_flight": "the revocation after a grace follows a new grant of the id in the log";
@@ -154,7 +155,8 @@ pub fn choose(name: Option<&str>) -> bool {
 
 /// Mutants that almost no seed detects. Tests in the core crate cover them, so the simulator runs them only if they are
 /// named on the command line.
-const LEFT_TO_THE_CORE: [&str; 6] = [
+const LEFT_TO_THE_CORE: [&str; 7] = [
+    "a_grace_ends_without_a_quorum",
     "a_dropped_snapshot_is_sent",
     "an_impossible_snapshot_is_requested",
     "mismatches_of_different_times_count_together",
