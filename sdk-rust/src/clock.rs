@@ -6,6 +6,16 @@
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
+/// Returns the time of the wall clock, in milliseconds since 1970. Only schedules and records use it.
+pub(crate) fn now_ms() -> i64 {
+    #[cfg(all(test, feature = "virtual-time"))]
+    if let Some(elapsed) = crate::virtual_time::store::elapsed() {
+        const START_MS: i64 = 1_800_000_000_000;
+        return START_MS + elapsed.as_millis() as i64;
+    }
+    jiff::Timestamp::now().as_millisecond()
+}
+
 /// A point in time on the boot-time clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct BootInstant(Duration);

@@ -17,6 +17,7 @@ use super::queue::HeldLock;
 use super::schedule::Schedule;
 use super::waiter::Waiter;
 use crate::client::Client;
+use crate::clock::now_ms;
 use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Get, Is, KeyValue, Put, Txn};
@@ -118,10 +119,6 @@ fn last_key(name: &str) -> String {
 
 fn runner_key(name: &str) -> String {
     format!("{name}/runner")
-}
-
-fn now_ms() -> i64 {
-    jiff::Timestamp::now().as_millisecond()
 }
 
 /// A claimed tick.

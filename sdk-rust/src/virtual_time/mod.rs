@@ -2,6 +2,7 @@
 
 #![allow(clippy::print_stderr)]
 
+mod model;
 pub(crate) mod store;
 
 use std::cell::Cell;
@@ -14,6 +15,7 @@ use crate::recipes::registry::{Health, Instance, RegistrationEvent};
 use crate::{AcquireOptions, Client, ErrorKind};
 
 const SECOND: Duration = Duration::from_secs(1);
+const TEST_MAX: Duration = Duration::from_secs(2 * 60 * 60);
 const FAULTS: [Fault; 3] = [Fault::Crash, Fault::Stall, Fault::Partition];
 
 #[derive(Clone, Copy, Debug)]
@@ -35,14 +37,17 @@ impl Case {
     }
 }
 
-fn run(request_timeout: Duration, test: impl AsyncFnOnce(Client)) {
+fn connect(request_timeout: Duration) -> Client {
+    let builder = Client::builder().endpoints(["unix://store"]).request_timeout(request_timeout);
+    builder.ignore_environment().on_current_runtime().connect_lazy().unwrap()
+}
+
+fn run<T>(request_timeout: Duration, test: impl AsyncFnOnce(Client) -> T) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.unwrap().block_on(async {
         store::start();
-        let builder = Client::builder().endpoints(["unix://store"]).request_timeout(request_timeout);
-        let client = builder.ignore_environment().on_current_runtime().connect_lazy().unwrap();
-        timeout(1000 * SECOND, test(client)).await.expect("the test hangs");
-    });
+        timeout(TEST_MAX, test(connect(request_timeout))).await.expect("the test hangs")
+    })
 }
 
 /// Runs a test with outages from a third of the TTL to eight times the TTL.

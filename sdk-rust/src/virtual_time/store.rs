@@ -1,24 +1,26 @@
-//! A model of a store with one member, behind sockets in memory. It serves only the requests that recipes send.
+//! A store with one member, behind sockets in memory, and its faults.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use folkmoot_proto::etcdserverpb as pb;
-use folkmoot_proto::etcdserverpb::compare::TargetUnion;
 use folkmoot_proto::etcdserverpb::request_op::Request;
-use folkmoot_proto::etcdserverpb::response_op::Response;
 use folkmoot_proto::etcdserverpb::watch_request::RequestUnion;
-use folkmoot_proto::mvccpb::{Event, KeyValue};
 use prost::Message;
 use tokio::io::DuplexStream;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-/// Interval at which leases expire, watches are notified and stalled requests resume.
-pub const TICK: Duration = Duration::from_millis(50);
+use super::model::{Model, Status};
+
+/// Interval at which leases expire.
+pub const TICK: Duration = Duration::from_millis(100);
+const OK: Status = ("0", "");
+/// Length of the flag and the size that precede each gRPC message.
+const FRAME_HEAD: usize = 5;
 
 thread_local! {
     static STORE: RefCell<Option<Store>> = const { RefCell::new(None) };
@@ -32,47 +34,69 @@ pub enum Fault {
     Stall,
     /// Requests wait, and leases expire.
     Partition,
+    /// Requests are applied, but get no response. At the end, all connections break.
+    LostResponses,
+    /// Puts and new leases are refused.
+    Full,
 }
 
-pub struct Store {
+struct Store {
     start: Instant,
     fault: Option<Fault>,
     connections: JoinSet<()>,
-    revision: i64,
-    last_lease: i64,
-    /// The TTL in seconds and the last renewal.
-    pub leases: BTreeMap<i64, (i64, Instant)>,
-    pub keys: BTreeMap<Bytes, KeyValue>,
-    pub deleted: Vec<KeyValue>,
-    /// The method of each call, in order.
-    pub calls: Vec<String>,
+    /// Wakes all calls after a new revision, and at the end of a fault.
+    changes: watch::Sender<()>,
+    model: Model,
 }
 
 /// Replaces the store of this thread.
 pub fn start() {
-    let (connections, leases, keys, deleted, calls) = Default::default();
-    let start = Instant::now();
     STORE.set(Some(Store {
-        start,
+        start: Instant::now(),
         fault: None,
-        connections,
-        revision: 1,
-        last_lease: 0,
-        leases,
-        keys,
-        deleted,
-        calls,
+        connections: JoinSet::new(),
+        changes: watch::Sender::new(()),
+        model: Model::default(),
     }));
     tokio::spawn(async {
         loop {
             sleep(TICK).await;
-            with(Store::expire);
+            expire_leases();
         }
     });
 }
 
-pub fn with<T>(work: impl FnOnce(&mut Store) -> T) -> T {
+fn with_store<T>(work: impl FnOnce(&mut Store) -> T) -> T {
     STORE.with_borrow_mut(|store| work(store.as_mut().expect("the store is started")))
+}
+
+/// Reads or changes the content of the store.
+pub fn with<T>(work: impl FnOnce(&mut Model) -> T) -> T {
+    with_store(|store| {
+        let revision = store.model.revision();
+        let result = work(&mut store.model);
+        if store.model.revision() != revision {
+            store.changes.send_replace(());
+        }
+        result
+    })
+}
+
+fn fault() -> Option<Fault> {
+    with_store(|store| store.fault)
+}
+
+fn expire_leases() {
+    let has_no_leader = matches!(fault(), Some(Fault::Crash | Fault::Stall));
+    with(|model| {
+        for (id, (ttl, renewed)) in model.leases.clone() {
+            if has_no_leader {
+                model.leases.insert(id, (ttl, Instant::now()));
+            } else if renewed.elapsed().as_secs() as i64 >= ttl {
+                model.revoke(id).unwrap();
+            }
+        }
+    });
 }
 
 /// Returns the virtual time, if this thread has a store.
@@ -83,7 +107,7 @@ pub fn elapsed() -> Option<Duration> {
 /// Connects, if this thread has a store.
 pub fn connect() -> Option<io::Result<DuplexStream>> {
     elapsed()?;
-    Some(with(|store| {
+    Some(with_store(|store| {
         if store.fault == Some(Fault::Crash) {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
@@ -101,15 +125,23 @@ pub fn connect() -> Option<io::Result<DuplexStream>> {
 
 /// Starts a fault at once. The future ends it after `length`.
 pub fn outage(fault: Fault, length: Duration) -> impl Future<Output = ()> {
-    with(|store| {
+    with_store(|store| {
         store.fault = Some(fault);
+        store.model.is_full = fault == Fault::Full;
         if fault == Fault::Crash {
             store.connections.abort_all();
         }
     });
     async move {
         sleep(length).await;
-        with(|store| store.fault = None);
+        with_store(|store| {
+            if fault == Fault::LostResponses {
+                store.connections.abort_all();
+            }
+            store.fault = None;
+            store.model.is_full = false;
+            store.changes.send_replace(());
+        });
     }
 }
 
@@ -120,174 +152,124 @@ fn frame(message: &impl Message) -> Bytes {
     frame.into()
 }
 
+fn next_message(input: &mut BytesMut) -> Option<Bytes> {
+    let end = FRAME_HEAD + input.get(1..FRAME_HEAD)?.get_u32() as usize;
+    (end <= input.len()).then(|| input.split_to(end).freeze().slice(FRAME_HEAD..))
+}
+
 async fn serve(
     request: http::Request<h2::RecvStream>,
     mut respond: h2::server::SendResponse<Bytes>,
 ) -> Option<()> {
     let (head, mut body) = request.into_parts();
     let method = head.uri.path().rsplit('/').next()?;
-    with(|store| store.calls.push(method.into()));
+    with(|model| model.calls.push(method.into()));
+
     let response = http::Response::builder().header("content-type", "application/grpc").body(()).ok()?;
     let mut output = respond.send_response(response, false).ok()?;
-    let (mut input, mut watches) = (BytesMut::new(), Vec::new());
+    let mut send = |data| match fault() {
+        Some(Fault::LostResponses) => Some(()),
+        _ => output.send_data(data, false).ok(),
+    };
+
+    let mut changes = with_store(|store| store.changes.subscribe());
+    let mut input = BytesMut::new();
+    let mut watches = Vec::new();
     let (status, message) = 'call: loop {
-        if let Ok(data) = tokio::time::timeout(TICK, body.data()).await {
-            let data = data?.ok()?;
-            body.flow_control().release_capacity(data.len()).ok()?;
-            input.put(data);
+        tokio::select! {
+            biased;
+            data = body.data() => {
+                let data = data?.ok()?;
+                body.flow_control().release_capacity(data.len()).ok()?;
+                input.put(data);
+            }
+            _ = changes.changed(), if !watches.is_empty() => {}
         }
-        while with(|store| store.fault.is_some()) {
-            sleep(TICK).await;
+        while matches!(fault(), Some(Fault::Stall | Fault::Partition)) {
+            changes.changed().await.ok()?;
         }
-        while let Some(end) = input.get(1..5).map(|mut length| length.get_u32() as usize + 5)
-            && end <= input.len()
-        {
-            let request = input.split_to(end).freeze().slice(5..);
-            let Some(response) = with(|store| store.answer(method, request, &mut watches)) else {
-                break 'call ("5", "etcdserver: requested lease not found");
-            };
-            output.send_data(response, false).ok()?;
+
+        while let Some(request) = next_message(&mut input) {
+            match with(|model| answer(model, method, request, &mut watches)) {
+                Ok(response) => send(response)?,
+                Err(status) => break 'call status,
+            }
             if !matches!(method, "Watch" | "LeaseKeepAlive") {
-                break 'call ("0", "");
+                break 'call OK;
             }
         }
-        for response in watches.iter_mut().filter_map(|watch| with(|store| store.next_deletion(watch))) {
-            output.send_data(frame(&response), false).ok()?;
+        for watch in &mut watches {
+            let events = with(|model| model.events_for(watch));
+            if !events.is_empty() {
+                let header = with(|model| model.header());
+                send(frame(&pb::WatchResponse {
+                    header,
+                    watch_id: watch.watch_id,
+                    events,
+                    ..Default::default()
+                }))?;
+            }
         }
     };
+
+    if fault() == Some(Fault::LostResponses) {
+        return std::future::pending().await;
+    }
     let trailers = [("grpc-status", status), ("grpc-message", message)];
     let trailers = trailers.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
     output.send_trailers(trailers.into_iter().collect()).ok()
 }
 
-impl Store {
-    fn header(&self) -> Option<pb::ResponseHeader> {
-        Some(pb::ResponseHeader { cluster_id: 1, member_id: 1, revision: self.revision, raft_term: 1 })
-    }
-
-    fn expire(&mut self) {
-        for (id, (ttl, renewed)) in self.leases.clone() {
-            if matches!(self.fault, Some(Fault::Crash | Fault::Stall)) {
-                self.leases.insert(id, (ttl, Instant::now()));
-            } else if renewed.elapsed().as_secs() as i64 >= ttl {
-                self.revoke(id);
-            }
+fn answer(
+    model: &mut Model,
+    method: &str,
+    request: Bytes,
+    watches: &mut Vec<pb::WatchCreateRequest>,
+) -> Result<Bytes, Status> {
+    let header = model.header();
+    let alone = |request| pb::TxnRequest {
+        success: vec![pb::RequestOp { request: Some(request) }],
+        ..Default::default()
+    };
+    Ok(match method {
+        "Range" => frame(&model.range(&Message::decode(request).unwrap())),
+        "Txn" => frame(&model.commit(Message::decode(request).unwrap())?),
+        "Put" => {
+            let response = model.commit(alone(Request::RequestPut(Message::decode(request).unwrap())))?;
+            frame(&pb::PutResponse { header: response.header, prev_kv: None })
         }
-    }
-
-    fn revoke(&mut self, id: i64) -> Option<()> {
-        self.leases.remove(&id)?;
-        self.delete(|kv| kv.lease == id);
-        Some(())
-    }
-
-    fn delete(&mut self, selects: impl Fn(&KeyValue) -> bool) {
-        self.revision += 1;
-        let selected = self.keys.values().filter(|kv| selects(kv));
-        self.deleted.extend(selected.map(|kv| KeyValue { mod_revision: self.revision, ..kv.clone() }));
-        self.keys.retain(|_, kv| !selects(kv));
-    }
-
-    fn next_deletion(&self, watch: &mut pb::WatchCreateRequest) -> Option<pb::WatchResponse> {
-        let kv =
-            self.deleted.iter().find(|kv| kv.key == watch.key && kv.mod_revision >= watch.start_revision)?;
-        watch.start_revision = kv.mod_revision + 1;
-        let events = vec![Event { r#type: 1, kv: Some(kv.clone()), prev_kv: None }];
-        Some(pb::WatchResponse {
-            header: self.header(),
-            watch_id: watch.watch_id,
-            events,
-            ..Default::default()
-        })
-    }
-
-    /// Returns `None` if the request names a lease that does not exist.
-    fn answer(
-        &mut self,
-        method: &str,
-        request: Bytes,
-        watches: &mut Vec<pb::WatchCreateRequest>,
-    ) -> Option<Bytes> {
-        let header = self.header();
-        Some(match method {
-            "Range" => frame(&self.range(&Message::decode(request).unwrap())),
-            "Txn" => frame(&self.txn(Message::decode(request).unwrap())?),
-            "LeaseGrant" => {
-                let ttl = pb::LeaseGrantRequest::decode(request).unwrap().ttl;
-                self.last_lease += 1;
-                self.leases.insert(self.last_lease, (ttl, Instant::now()));
-                frame(&pb::LeaseGrantResponse { header, id: self.last_lease, ttl, ..Default::default() })
-            }
-            "LeaseRevoke" => {
-                self.revoke(pb::LeaseRevokeRequest::decode(request).unwrap().id)?;
-                frame(&pb::LeaseRevokeResponse { header })
-            }
-            "LeaseKeepAlive" => {
-                let id = pb::LeaseKeepAliveRequest::decode(request).unwrap().id;
-                self.leases.entry(id).and_modify(|(_, renewed)| *renewed = Instant::now());
-                frame(&pb::LeaseKeepAliveResponse {
-                    header,
-                    id,
-                    ttl: self.leases.get(&id).map_or(0, |(ttl, _)| *ttl),
-                })
-            }
-            "Watch" => {
-                let RequestUnion::CreateRequest(watch) =
-                    pb::WatchRequest::decode(request).unwrap().request_union?
-                else {
-                    return Some(Bytes::new());
-                };
+        "DeleteRange" => {
+            let response =
+                model.commit(alone(Request::RequestDeleteRange(Message::decode(request).unwrap())))?;
+            frame(&pb::DeleteRangeResponse { header: response.header, ..Default::default() })
+        }
+        "LeaseGrant" => {
+            let ttl = pb::LeaseGrantRequest::decode(request).unwrap().ttl;
+            frame(&pb::LeaseGrantResponse { header, id: model.grant(ttl)?, ttl, ..Default::default() })
+        }
+        "LeaseRevoke" => {
+            model.revoke(pb::LeaseRevokeRequest::decode(request).unwrap().id)?;
+            frame(&pb::LeaseRevokeResponse { header })
+        }
+        "LeaseKeepAlive" => {
+            let id = pb::LeaseKeepAliveRequest::decode(request).unwrap().id;
+            model.leases.entry(id).and_modify(|(_, renewed)| *renewed = Instant::now());
+            let ttl = model.leases.get(&id).map_or(0, |(ttl, _)| *ttl);
+            frame(&pb::LeaseKeepAliveResponse { header, id, ttl })
+        }
+        "Watch" => match pb::WatchRequest::decode(request).unwrap().request_union.unwrap() {
+            RequestUnion::CreateRequest(watch) => {
                 let watch_id = watch.watch_id;
                 watches.push(watch);
                 frame(&pb::WatchResponse { header, watch_id, created: true, ..Default::default() })
             }
-            // Probes need only a header, which is the first field of all responses.
-            _ => frame(&pb::LeaseRevokeResponse { header }),
-        })
-    }
-
-    fn range(&self, range: &pb::RangeRequest) -> pb::RangeResponse {
-        let selects = |kv: &&KeyValue| {
-            (kv.key == range.key || (&range.key..&range.range_end).contains(&&kv.key))
-                && (range.max_create_revision == 0 || kv.create_revision <= range.max_create_revision)
-        };
-        let mut kvs: Vec<_> = self.keys.values().filter(selects).cloned().collect();
-        let sign = if range.sort_order() == pb::range_request::SortOrder::Descend { -1 } else { 1 };
-        kvs.sort_by_key(|kv| sign * kv.create_revision);
-        pb::RangeResponse { header: self.header(), count: kvs.len() as i64, kvs, more: false }
-    }
-
-    fn txn(&mut self, txn: pb::TxnRequest) -> Option<pb::TxnResponse> {
-        let succeeded = txn.compare.iter().all(|compare| {
-            let kv = self.keys.get(&compare.key).cloned().unwrap_or_default();
-            let facts = [
-                TargetUnion::CreateRevision(kv.create_revision),
-                TargetUnion::ModRevision(kv.mod_revision),
-                TargetUnion::Lease(kv.lease),
-            ];
-            facts.map(Some).contains(&compare.target_union)
-        });
-        let mut responses = Vec::new();
-        for op in if succeeded { txn.success } else { txn.failure } {
-            let response = match op.request.unwrap() {
-                Request::RequestRange(range) => Response::ResponseRange(self.range(&range)),
-                Request::RequestPut(pb::PutRequest { key, value, lease, .. }) => {
-                    self.leases.get(&lease)?;
-                    self.revision += 1;
-                    let new =
-                        KeyValue { key: key.clone(), create_revision: self.revision, ..Default::default() };
-                    let kv = self.keys.entry(key).or_insert(new);
-                    (kv.value, kv.lease, kv.mod_revision) = (value, lease, self.revision);
-                    Response::ResponsePut(Default::default())
-                }
-                Request::RequestDeleteRange(delete) => {
-                    self.delete(|kv| kv.key == delete.key);
-                    Response::ResponseDeleteRange(Default::default())
-                }
-                Request::RequestTxn(txn) => Response::ResponseTxn(self.txn(txn)?),
-            };
-            responses.push(pb::ResponseOp { response: Some(response) });
-        }
-        Some(pb::TxnResponse { header: self.header(), succeeded, responses })
-    }
+            RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }) => {
+                watches.retain(|watch| watch.watch_id != watch_id);
+                frame(&pb::WatchResponse { header, watch_id, canceled: true, ..Default::default() })
+            }
+            RequestUnion::ProgressRequest(_) => Bytes::new(),
+        },
+        // Probes need only a header, which is the first field of all responses.
+        _ => frame(&pb::LeaseRevokeResponse { header }),
+    })
 }
