@@ -6,6 +6,7 @@ pub(crate) mod barrier;
 pub(crate) mod claim;
 #[cfg(feature = "config")]
 pub mod config;
+pub(crate) mod cron;
 pub mod election;
 pub(crate) mod fence;
 pub(crate) mod group;

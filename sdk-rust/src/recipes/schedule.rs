@@ -3,10 +3,10 @@
 use std::fmt;
 
 use croner::Cron;
-use croner::parser::{CronParser, FixedTimeRule, Year};
 use jiff::tz::TimeZone;
 use jiff::{Span, SpanRelativeTo, Timestamp, ZonedDateTime};
 
+use super::cron;
 use crate::error::{Error, Result};
 
 const INTERVAL_MIN_MS: i64 = 10;
@@ -15,7 +15,8 @@ const INTERVAL_MIN_MS: i64 = 10;
 pub(super) enum Schedule {
     /// The multiples of this many milliseconds, so that all replicas compute the same ticks.
     Interval(i64),
-    Cron(Box<Cron>, TimeZone),
+    /// `text` is the expression as its author wrote it, in upper case.
+    Cron { text: String, cron: Box<Cron>, zone: TimeZone },
 }
 
 impl Schedule {
@@ -40,14 +41,9 @@ impl Schedule {
             let millis = i64::try_from(length.as_millis()).ok().filter(|millis| *millis >= INTERVAL_MIN_MS);
             Self::Interval(millis.ok_or_else(|| invalid("interval must be at least 10 ms"))?)
         } else {
-            let parser = CronParser::builder().year(Year::Disallowed).sloppy_ranges(true);
-            let cron =
-                parser.fixed_time_rule(FixedTimeRule::NoWildcard).build().parse(&text).map_err(|error| {
-                    invalid(&format!(
-                        "schedule is neither an interval such as 30s nor a cron expression ({error})"
-                    ))
-                })?;
-            Self::Cron(Box::new(cron), zone)
+            let text = text.to_ascii_uppercase();
+            let cron = cron::parse(&text).map_err(|why| invalid(&why))?;
+            Self::Cron { text, cron: Box::new(cron), zone }
         };
         schedule.after(now).map(|_| schedule.clone()).ok_or_else(|| invalid("schedule never fires"))
     }
@@ -56,7 +52,7 @@ impl Schedule {
     pub fn after(&self, time: i64) -> Option<i64> {
         match self {
             Self::Interval(length) => (time.div_euclid(*length) + 1).checked_mul(*length),
-            Self::Cron(cron, zone) => {
+            Self::Cron { cron, zone, .. } => {
                 cron.find_next_occurrence(&second(time, zone)?, false).ok().map(|at| millis(&at))
             }
         }
@@ -66,11 +62,26 @@ impl Schedule {
     pub fn until(&self, time: i64) -> Option<i64> {
         match self {
             Self::Interval(length) => time.div_euclid(*length).checked_mul(*length),
-            Self::Cron(cron, zone) => {
+            Self::Cron { cron, zone, .. } => {
                 cron.find_previous_occurrence(&second(time, zone)?, true).ok().map(|at| millis(&at))
             }
         }
     }
+}
+
+/// Returns the ticks of a schedule after `after_ms`, in milliseconds since 1970. Needs no store.
+///
+/// `schedule` and `time_zone` are those of [`Client::every_with`](crate::Client::every_with).
+///
+/// # Errors
+/// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the schedule is invalid or never fires.
+pub fn ticks_after(
+    schedule: &str,
+    time_zone: Option<&str>,
+    after_ms: i64,
+) -> Result<impl Iterator<Item = i64> + use<>> {
+    let schedule = Schedule::parse(schedule, time_zone, after_ms)?;
+    Ok(std::iter::successors(schedule.after(after_ms), move |tick| schedule.after(*tick)))
 }
 
 fn second(time: i64, zone: &TimeZone) -> Option<ZonedDateTime> {
@@ -87,7 +98,7 @@ impl fmt::Display for Schedule {
         match self {
             Self::Interval(millis) if millis % 1000 == 0 => write!(f, "{}s", millis / 1000),
             Self::Interval(millis) => write!(f, "{millis}ms"),
-            Self::Cron(cron, zone) => write!(f, "{} {}", cron.as_str(), zone.iana_name().unwrap_or("UTC")),
+            Self::Cron { text, zone, .. } => write!(f, "{text} {}", zone.iana_name().unwrap_or("UTC")),
         }
     }
 }
@@ -99,8 +110,8 @@ mod tests {
     use super::*;
 
     fn in_berlin(text: &str) -> Schedule {
-        let Ok(Schedule::Cron(cron, _)) = Schedule::parse(text, None, 0) else { panic!("{text}") };
-        Schedule::Cron(cron, TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap())
+        let Ok(Schedule::Cron { text, cron, .. }) = Schedule::parse(text, None, 0) else { panic!("{text}") };
+        Schedule::Cron { text, cron, zone: TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap() }
     }
 
     fn at(time: &str) -> i64 {
@@ -119,10 +130,26 @@ mod tests {
     }
 
     #[test]
+    fn j_9_the_number_of_fields_selects_the_dialect() {
+        // The first of January 2026 is a Thursday.
+        for (text, days) in [
+            ("0 0 0 1-7 * MON", ["01-05", "02-02", "03-02"]),
+            ("0 0 1-2 * MON", ["01-02", "01-05", "01-12"]),
+            ("0 0 */2 * MON", ["01-05", "01-19", "02-09"]),
+            ("0 0 * * */3", ["01-03", "01-04", "01-07"]),
+            ("0 0 0 * * */3", ["01-04", "01-05", "01-08"]),
+            ("0 0 0 ? * FRIL", ["01-30", "02-27", "03-27"]),
+        ] {
+            let ticks: Vec<_> = ticks_after(text, None, at("01-01T00:00")).unwrap().take(3).collect();
+            assert_eq!(ticks, days.map(|day| at(&format!("{day}T00:00"))), "{text}");
+        }
+    }
+
+    #[test]
     fn equal_schedules_have_one_text_and_invalid_ones_none() {
         let text = |text| Schedule::parse(text, None, 0).map(|schedule| schedule.to_string()).ok();
         for (given, expected) in
-            [("1h 30m", "5400s"), ("1d", "86400s"), ("0.25s", "250ms"), (" 0  3 * * mon", "0 3 * * 1 UTC")]
+            [("1h 30m", "5400s"), ("1d", "86400s"), ("0.25s", "250ms"), (" 0  3 * * mon", "0 3 * * MON UTC")]
         {
             assert_eq!(text(given).as_deref(), Some(expected));
         }
