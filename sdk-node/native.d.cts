@@ -35,6 +35,7 @@ export declare class Balancer {
 
 export declare class Claims {
   claim(cancel?: number | undefined | null): Promise<Held>
+  drain(): Promise<undefined>
   leave(): Promise<undefined>
 }
 
@@ -77,6 +78,8 @@ export declare class Client {
   config(namespace: string): Config
   job(name: string, schedule: string, options: JobIn): Claims
   shards(name: string, partitions: number, ttlMs?: number | undefined | null): Claims
+  consumer(name: string, options: ReceiveIn): Claims
+  candidate(name: string, options: AcquireIn): Claims
   stm(): Stm
   lastRun(name: string, cancel?: number | undefined | null): Promise<JobRun | undefined | null>
   view(prefix: Buffer, cancel?: number | undefined | null): Promise<View>
@@ -86,10 +89,10 @@ export declare class Client {
   waitBarrier(name: string, timeout?: number | undefined | null, cancel?: number | undefined | null): Promise<undefined>
   enterBarrier(name: string, count: number, options: AcquireIn, cancel?: number | undefined | null): Promise<Held>
   enqueue(name: string, value: Buffer, cancel?: number | undefined | null): Promise<undefined>
-  receive(name: string, options: AcquireIn, cancel?: number | undefined | null): Promise<Held>
+  receive(name: string, options: ReceiveIn, cancel?: number | undefined | null): Promise<Held>
   registry(namespace: string, zone: string): Registry
   lock(name: string, mode: string, limit: number, options: AcquireIn, caller: number, cancel?: number | undefined | null): Promise<Held>
-  campaign(name: string, options: AcquireIn, cancel?: number | undefined | null): Promise<Held>
+  tryLock(name: string, options: AcquireIn, cancel?: number | undefined | null): Promise<Held>
   configs(cancel?: number | undefined | null): Promise<Array<string>>
   locks(prefix: string, cancel?: number | undefined | null): Promise<Array<LockStatus>>
   history(key: Buffer, limit: number, cancel?: number | undefined | null): Promise<Array<KeyVersion>>
@@ -145,7 +148,8 @@ export declare class Held {
   finish(error?: string | undefined | null, cancel?: number | undefined | null): Promise<undefined>
   info(): ClaimInfo
   proclaim(value: Buffer, cancel?: number | undefined | null): Promise<undefined>
-  shouldRetry(): boolean
+  workEnded(): void
+  shouldRetry(failure: string): boolean
   handOver(): void
   /** Calls the function once with the error after a loss, but not after a release. */
   onLost(callback: (arg: string) => void): void
@@ -256,7 +260,7 @@ export declare class Stm {
 export declare class View {
   get(key: Buffer): KeyValue | null
   snapshot(): ViewSnapshot
-  waitFor(revision: bigint, cancel?: number | undefined | null): Promise<undefined>
+  waitFor(revision: bigint, timeoutMs?: number | undefined | null, cancel?: number | undefined | null): Promise<undefined>
   stop(): void
 }
 
@@ -373,6 +377,8 @@ export interface ConnectIn {
   connectTimeoutMs?: number
   requestTimeoutMs?: number
   autoSyncMs?: number
+  /** `none`, `registrations` or `all`. */
+  bindLeases?: string
 }
 
 export interface Contender {
@@ -482,6 +488,8 @@ export interface JobIn {
   missed: string
   repeat: boolean
   ttlMs?: number
+  timeLimitMs?: number
+  graceMs?: number
 }
 
 export interface JobRun {
@@ -648,6 +656,13 @@ export interface ReaderStatus {
   release: number
   state: 'current' | 'lagging' | 'rejected' | 'gone'
   reason: string
+}
+
+export interface ReceiveIn {
+  ttlMs?: number
+  timeoutMs?: number
+  retryDelayMs?: number
+  maxAttempts?: number
 }
 
 export interface RegisterIn {

@@ -6,7 +6,7 @@ use napi_derive::napi;
 
 use super::call::{buffer, bytes, call, fail, maybe_millis, signed};
 use super::kv::{
-    DeleteIn, DeleteOut, GetIn, GetOut, Header, PutIn, PutOut, TxnIn, TxnOut, WatchBatch, WatchIn,
+    DeleteIn, DeleteOut, GetIn, GetOut, Header, PutIn, PutOut, TxnIn, TxnOut, WatchBatch, WatchIn, unknown,
 };
 use super::session::{Leader, LeaderStream, Session, leader};
 use super::stream::stream;
@@ -33,6 +33,8 @@ pub struct ConnectIn {
     pub connect_timeout_ms: Option<f64>,
     pub request_timeout_ms: Option<f64>,
     pub auto_sync_ms: Option<f64>,
+    /// `none`, `registrations` or `all`.
+    pub bind_leases: Option<String>,
 }
 
 stream!(WatchStream(WatchStream) -> WatchBatch, WatchBatch::from);
@@ -64,6 +66,13 @@ impl Client {
             connect_timeout: maybe_millis(options.connect_timeout_ms)?,
             request_timeout: maybe_millis(options.request_timeout_ms)?,
             auto_sync: maybe_millis(options.auto_sync_ms)?,
+            bind_leases: match options.bind_leases.as_deref() {
+                None => None,
+                Some("none") => Some(bridge::BindLeases::None),
+                Some("registrations") => Some(bridge::BindLeases::Registrations),
+                Some("all") => Some(bridge::BindLeases::All),
+                Some(other) => return Err(unknown("choice of bound leases", other)),
+            },
         };
         Ok(Self(bridge::Client::create(options).map_err(fail)?))
     }

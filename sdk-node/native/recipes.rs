@@ -16,6 +16,27 @@ pub struct JobIn {
     pub missed: String,
     pub repeat: bool,
     pub ttl_ms: Option<f64>,
+    pub time_limit_ms: Option<f64>,
+    pub grace_ms: Option<f64>,
+}
+
+#[napi(object)]
+pub struct ReceiveIn {
+    pub ttl_ms: Option<f64>,
+    pub timeout_ms: Option<f64>,
+    pub retry_delay_ms: Option<f64>,
+    pub max_attempts: Option<u32>,
+}
+
+impl ReceiveIn {
+    fn convert(self) -> Result<bridge::ReceiveOptions> {
+        Ok(bridge::ReceiveOptions {
+            ttl: maybe_millis(self.ttl_ms)?,
+            timeout: maybe_millis(self.timeout_ms)?,
+            retry_delay: maybe_millis(self.retry_delay_ms)?,
+            max_attempts: self.max_attempts,
+        })
+    }
 }
 
 #[napi(object, object_from_js = false)]
@@ -48,20 +69,37 @@ impl From<bridge::JobRun> for JobRun {
 impl Client {
     #[napi]
     pub fn job(&self, name: String, schedule: String, options: JobIn) -> Result<Claims> {
-        let JobIn { time_zone, missed, repeat, ttl_ms } = options;
+        let JobIn { time_zone, missed, repeat, ttl_ms, time_limit_ms, grace_ms } = options;
         let missed = match missed.as_str() {
             "latest" => bridge::MissedTicks::Latest,
             "all" => bridge::MissedTicks::All,
             "skip" => bridge::MissedTicks::Skip,
             other => return Err(unknown("policy for missed ticks", other)),
         };
-        let options = bridge::JobOptions { time_zone, missed, repeat, ttl: maybe_millis(ttl_ms)? };
+        let options = bridge::JobOptions {
+            time_zone,
+            missed,
+            repeat,
+            ttl: maybe_millis(ttl_ms)?,
+            time_limit: maybe_millis(time_limit_ms)?,
+            grace: maybe_millis(grace_ms)?,
+        };
         Ok(Claims(self.0.job(name, schedule, options).map_err(fail)?))
     }
 
     #[napi]
     pub fn shards(&self, name: String, partitions: u32, ttl_ms: Option<f64>) -> Result<Claims> {
         Ok(Claims(self.0.shards(name, partitions, maybe_millis(ttl_ms)?).map_err(fail)?))
+    }
+
+    #[napi]
+    pub fn consumer(&self, name: String, options: ReceiveIn) -> Result<Claims> {
+        Ok(Claims(self.0.consumer(name, options.convert()?).map_err(fail)?))
+    }
+
+    #[napi]
+    pub fn candidate(&self, name: String, options: AcquireIn) -> Result<Claims> {
+        Ok(Claims(self.0.candidate(name, options.convert()?).map_err(fail)?))
     }
 
     #[napi]
@@ -172,7 +210,7 @@ impl Client {
         &self,
         env: &'e Env,
         name: String,
-        options: AcquireIn,
+        options: ReceiveIn,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Held>> {
         let (client, options) = (self.0.clone(), options.convert()?);
@@ -196,6 +234,12 @@ impl Claims {
     pub fn claim<'e>(&self, env: &'e Env, cancel: Option<u32>) -> Result<PromiseRaw<'e, Held>> {
         let claims = self.0.clone();
         call(env, cancel, async move { claims.claim().await }, Held::with_own_session)
+    }
+
+    #[napi]
+    pub fn drain<'e>(&self, env: &'e Env) -> Result<PromiseRaw<'e, ()>> {
+        let claims = self.0.clone();
+        call(env, None, async move { claims.drain().await }, |()| ())
     }
 
     #[napi]
@@ -236,10 +280,12 @@ impl View {
         &self,
         env: &'e Env,
         revision: BigInt,
+        timeout_ms: Option<f64>,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, ()>> {
         let (view, revision) = (self.0.clone(), signed(&revision)?);
-        call(env, cancel, async move { view.wait_for(revision).await }, |()| ())
+        let timeout = maybe_millis(timeout_ms)?;
+        call(env, cancel, async move { view.wait_for(revision, timeout).await }, |()| ())
     }
 
     #[napi]

@@ -188,7 +188,7 @@ impl Client {
     }
 
     #[napi]
-    pub fn campaign<'e>(
+    pub fn try_lock<'e>(
         &self,
         env: &'e Env,
         name: String,
@@ -196,7 +196,7 @@ impl Client {
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Held>> {
         let (client, options) = (self.0.clone(), options.convert()?);
-        call(env, cancel, async move { client.campaign(name, options).await }, Held::with_own_session)
+        call(env, cancel, async move { client.try_lock(name, options).await }, Held::with_own_session)
     }
 }
 
@@ -297,8 +297,13 @@ impl Held {
     }
 
     #[napi]
-    pub fn should_retry(&self) -> bool {
-        self.0.should_retry()
+    pub fn work_ended(&self) {
+        self.0.work_ended();
+    }
+
+    #[napi]
+    pub fn should_retry(&self, failure: String) -> bool {
+        self.0.should_retry(&failure)
     }
 
     #[napi]

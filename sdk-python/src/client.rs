@@ -29,6 +29,29 @@ fn acquire_options((value, ttl, timeout): AcquireTuple) -> PyResult<bridge::Acqu
     Ok(bridge::AcquireOptions { value: value.into(), ttl: durations(ttl)?, timeout: durations(timeout)? })
 }
 
+/// TTL, timeout, first delay and most attempts.
+type ReceiveTuple = (Option<f64>, Option<f64>, Option<f64>, Option<u32>);
+
+fn receive_options(
+    (ttl, timeout, retry_delay, max_attempts): ReceiveTuple,
+) -> PyResult<bridge::ReceiveOptions> {
+    Ok(bridge::ReceiveOptions {
+        ttl: durations(ttl)?,
+        timeout: durations(timeout)?,
+        retry_delay: durations(retry_delay)?,
+        max_attempts,
+    })
+}
+
+fn bound_leases(name: String) -> PyResult<bridge::BindLeases> {
+    use bridge::BindLeases as Bind;
+    named(
+        "bind_leases",
+        &name,
+        &[("none", Bind::None), ("registrations", Bind::Registrations), ("all", Bind::All)],
+    )
+}
+
 fn lock_mode((mode, limit): (String, u32)) -> PyResult<bridge::LockMode> {
     use bridge::LockMode::{Exclusive, Read, Semaphore, Write};
     let modes = [("lock", Exclusive), ("read", Read), ("write", Write), ("semaphore", Semaphore { limit })];
@@ -68,7 +91,7 @@ calls! { Client {
         options: AcquireTuple => acquire_options(options)?,
         caller: i64
     );
-    campaign(name: String, options: AcquireTuple => acquire_options(options)?);
+    try_lock(name: String, options: AcquireTuple => acquire_options(options)?);
     last_run(name: String);
     view(prefix: &[u8] => bytes(prefix));
     increment(key: &[u8] => bytes(key), by: i64);
@@ -77,7 +100,7 @@ calls! { Client {
     wait_barrier(name: String, timeout: Option<f64> => durations(timeout)?);
     enter_barrier(name: String, count: u32, options: AcquireTuple => acquire_options(options)?);
     enqueue(name: String, value: &[u8] => bytes(value));
-    receive(name: String, options: AcquireTuple => acquire_options(options)?);
+    receive(name: String, options: ReceiveTuple => receive_options(options)?);
     configs();
     locks(prefix: String);
     history(key: Vec<u8> => key.into(), limit: u32);
@@ -112,6 +135,7 @@ calls! { Client {
         connect_timeout: Option<f64>,
         request_timeout: Option<f64>,
         auto_sync: Option<f64>,
+        bind_leases: Option<String>,
     ) -> PyResult<Self> {
         let tls = tls.map(|tls| {
             let (ca_file, ca_pem, cert_file, cert_pem, key_file, key_pem, server_name, skip_verify) = tls;
@@ -135,6 +159,7 @@ calls! { Client {
             connect_timeout: durations(connect_timeout)?,
             request_timeout: durations(request_timeout)?,
             auto_sync: durations(auto_sync)?,
+            bind_leases: bind_leases.map(bound_leases).transpose()?,
         };
         Ok(Self(bridge::Client::create(options).raise(py)?))
     }
@@ -234,15 +259,32 @@ calls! { Client {
         missed: &str,
         repeat: bool,
         ttl: Option<f64>,
+        time_limit: Option<f64>,
+        grace: Option<f64>,
     ) -> PyResult<Claims> {
         use bridge::MissedTicks::{All, Latest, Skip};
         let missed = named("missed", missed, &[("latest", Latest), ("all", All), ("skip", Skip)])?;
-        let options = bridge::JobOptions { time_zone, missed, repeat, ttl: durations(ttl)? };
+        let options = bridge::JobOptions {
+            time_zone,
+            missed,
+            repeat,
+            ttl: durations(ttl)?,
+            time_limit: durations(time_limit)?,
+            grace: durations(grace)?,
+        };
         Ok(self.0.job(name, schedule, options).raise(py)?.into())
     }
 
     fn shards(&self, py: Python<'_>, name: String, partitions: u32, ttl: Option<f64>) -> PyResult<Claims> {
         Ok(self.0.shards(name, partitions, durations(ttl)?).raise(py)?.into())
+    }
+
+    fn consumer(&self, py: Python<'_>, name: String, options: ReceiveTuple) -> PyResult<Claims> {
+        Ok(self.0.consumer(name, receive_options(options)?).raise(py)?.into())
+    }
+
+    fn candidate(&self, py: Python<'_>, name: String, options: AcquireTuple) -> PyResult<Claims> {
+        Ok(self.0.candidate(name, acquire_options(options)?).raise(py)?.into())
     }
 
     fn stm(&self, py: Python<'_>) -> PyResult<Stm> {

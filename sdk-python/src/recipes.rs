@@ -99,8 +99,12 @@ calls! { Held {
         start(py, async move { held.proclaim(value).await })
     }
 
-    fn should_retry(&self) -> bool {
-        self.0.should_retry()
+    fn work_ended(&self) {
+        self.0.work_ended();
+    }
+
+    fn should_retry(&self, failure: String) -> bool {
+        self.0.should_retry(&failure)
     }
 
     fn hand_over(&self) {
@@ -132,6 +136,7 @@ calls! { Election {
 
 calls! { Claims {
     claim();
+    drain();
 } and {
     fn leave(&self, py: Python<'_>) -> PyResult<Pending> {
         start(py, self.0.leave())
@@ -139,7 +144,7 @@ calls! { Claims {
 } }
 
 calls! { View {
-    wait_for(revision: i64);
+    wait_for(revision: i64, timeout: Option<f64> => durations(timeout)?);
 } and {
     fn get(&self, py: Python<'_>, key: &[u8]) -> PyResult<Py<PyAny>> {
         self.0.get(bytes(key)).raise(py)?.to_py(py)

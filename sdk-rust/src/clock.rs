@@ -47,6 +47,11 @@ impl BootInstant {
         Self(Duration::from_nanos(nanos))
     }
 
+    /// Returns the nanoseconds since the boot.
+    pub fn as_nanos(self) -> u64 {
+        self.0.as_nanos() as u64
+    }
+
     /// Returns the time since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)

@@ -58,6 +58,7 @@ mod maintenance;
 mod namespace;
 #[cfg(unix)]
 mod os;
+mod outage;
 pub mod recipes;
 mod runtime;
 mod selection;
@@ -84,12 +85,16 @@ pub use kv::{
 pub use lease::{Lease, LeaseTtl};
 pub use maintenance::{Alarm, AlarmKind, HashKv, MemberStatus};
 pub use recipes::acquire::AcquireOptions;
+pub use recipes::catalog::RecipeKind;
 pub use recipes::election::{Election, Leader, LeaderEvent, Leadership, Observer, Tenure};
 pub use recipes::fence::{FencedTxn, FencingToken};
-pub use recipes::job::{JobOptions, JobRun, MissedTicks, RunState, Tick};
+pub use recipes::job::{JobOptions, JobRun, JobStatus, MissedTicks, RunState, Tick};
 pub use recipes::locks::LockStatus;
-pub use recipes::message_queue::Message;
+pub use recipes::message_queue::{
+    ConsumedMessage, Message, MessageState, MessageStatus, QueueStatus, ReceiveOptions,
+};
 pub use recipes::mutex::{Contender, Guard, Mutex};
+pub use recipes::schedule::ticks_after;
 pub use recipes::shards::Partition;
 pub use recipes::stm::Stm;
 pub use recipes::view::{View, ViewSnapshot};
@@ -99,7 +104,8 @@ pub use transport::tls::Tls;
 pub use watch::{WatchBatch, WatchBuilder, Watcher, WhenFull};
 #[doc(hidden)]
 pub use {
-    environment::host, recipes::claim::Claim, recipes::claim::ClaimInfo, recipes::group::Claims,
+    environment::host, recipes::catalog::CATALOG_PREFIX, recipes::claim::Claim, recipes::claim::ClaimInfo,
+    recipes::claims::Claims, recipes::lead::Candidate, recipes::lead::LeaderRun,
     recipes::queue::WITHDRAWAL_MAX, recipes::shared_lock::LockMode, transport::endpoint::dial,
     view::PrefixView, view::ViewEvent,
 };

@@ -59,6 +59,8 @@ pub struct ConnectOptions {
     pub request_timeout: Option<Duration>,
     /// Interval at which the member list is updated from the cluster; `None` turns that off.
     pub auto_sync: Option<Duration>,
+    /// The leases that end about a second after this process dies.
+    pub bind_leases: Option<sdk::BindLeases>,
 }
 
 /// Omits the private key.
@@ -186,6 +188,9 @@ impl Client {
                 }
                 builder = builder.auto_sync(interval);
             }
+            if let Some(leases) = options.bind_leases {
+                builder = builder.bind_leases(leases);
+            }
             let holders = ArcSwap::from_pointee(OwnedByProcess::new(Holders::default()));
             let life =
                 Arc::new(Lifecycle { pid: std::process::id(), stopped: AtomicBool::new(false), holders });
@@ -248,12 +253,12 @@ impl Client {
         ffi_future(holders.load_full().get()?.acquire(&full_name, mode, caller, lock)).await
     }
 
-    /// Waits for a leadership that has a session of its own. See [`Held::should_retry`] for the loop around it.
+    /// Acquires a lock that has a session of its own, or fails with `WOULD_BLOCK`.
     ///
     /// # Cancel safety
     /// As for [`Client::lock`].
-    pub async fn campaign(&self, name: String, options: sdk::AcquireOptions) -> Result<Held, BridgeError> {
-        ffi_future(async { Ok(Held::new(Resource::Leadership(self.sdk()?.campaign(&name, options).await?))) })
+    pub async fn try_lock(&self, name: String, options: sdk::AcquireOptions) -> Result<Held, BridgeError> {
+        ffi_future(async { Ok(Held::new(Resource::Lock(self.sdk()?.try_lock_with(&name, options).await?))) })
             .await
     }
 

@@ -126,6 +126,9 @@ struct State {
     resource: RwLock<Option<Resource>>,
     token: sdk::FencingToken,
     info: Option<sdk::ClaimInfo>,
+    leader_run: Option<sdk::LeaderRun>,
+    /// See [`Held::work_ended`].
+    working: Lock<Option<watch::Receiver<()>>>,
     noun: &'static str,
     error_kind: ErrorKind,
     status: watch::Sender<Status>,
@@ -184,9 +187,16 @@ impl Held {
             Resource::Lock(_) => ("lock", ErrorKind::NotHeld),
             Resource::Leadership(_) => ("leadership", ErrorKind::NotLeader),
         };
+        let claim = if let Resource::Claim(claim) = &resource { Some(claim) } else { None };
         Self(Arc::new(OwnedByProcess::new(State {
             token: each!(&resource, one => one.token()),
-            info: if let Resource::Claim(claim) = &resource { Some(claim.info().clone()) } else { None },
+            info: claim.map(|claim| claim.info().clone()),
+            working: Lock::new(claim.and_then(|claim| claim.working())),
+            leader_run: if let Resource::Leadership(won) = &resource {
+                Some(sdk::LeaderRun::of(won))
+            } else {
+                None
+            },
             resource: RwLock::new(Some(resource)),
             noun,
             error_kind,
@@ -280,6 +290,14 @@ impl Held {
         Ok(self.0.get()?.info.clone().unwrap_or_default())
     }
 
+    /// Reports that the work of a loop has ended. The next work waits for this call, and for the end of the claim. The
+    /// work itself may end its claim earlier, for example by an acknowledgement.
+    pub fn work_ended(&self) {
+        if let Ok(state) = self.0.get() {
+            state.working.lock().take();
+        }
+    }
+
     /// Ends a claim after its work, instead of a release: records a tick, releases a partition, acknowledges a message,
     /// or waits until all have left a double barrier. `error` is the failure of the work.
     ///
@@ -351,10 +369,11 @@ impl Held {
         })
     }
 
-    /// Decides for a retry loop, after a scope has failed: true if the resource was lost.
-    pub fn should_retry(&self) -> bool {
-        let lost = self.0.get().ok().filter(|state| state.was_lost.load(Ordering::Relaxed));
-        lost.inspect(|state| tracing::warn!("{}", state.error("lost, acquiring it again").message)).is_some()
+    /// Decides whether to campaign again after the scope of a leadership has failed and ended, and logs that (E-8).
+    /// `failure` is the error with its stack.
+    pub fn should_retry(&self, failure: &str) -> bool {
+        let Ok(State { leader_run: Some(run), was_lost, .. }) = self.0.get() else { return false };
+        run.should_retry(was_lost.load(Ordering::Relaxed), failure)
     }
 
     /// Keeps the lock or leadership until the session ends, without this handle and without a warning.

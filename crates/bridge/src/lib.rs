@@ -93,11 +93,12 @@ pub use folkmoot_client::recipes::registry::{
 pub use folkmoot_client::session::SessionOptions;
 pub use folkmoot_client::watch::WatchOptions;
 pub use folkmoot_client::{
-    Access, AcquireOptions, Activity, Alarm, AlarmKind, ClaimInfo, ClientActivity, Compare, Contender,
-    Delete, DeleteResponse, Event, EventKind, FencingToken, Get, GetResponse, HashKv, Header, Is, JobOptions,
-    JobRun, KeyValue, KeyVersion, Keys, Leader, LeaderEvent, Lease, LeaseTtl, LockMode, LockStatus,
-    LostReason, Member, MemberStatus, MissedTicks, Op, OpResponse, Permission, PrefixActivity, Put,
-    PutResponse, RunState, SessionState, SortBy, Txn, TxnResponse, ViewSnapshot, WatchBatch,
+    Access, AcquireOptions, Activity, Alarm, AlarmKind, BindLeases, ClaimInfo, ClientActivity, Compare,
+    Contender, Delete, DeleteResponse, Event, EventKind, FencingToken, Get, GetResponse, HashKv, Header, Is,
+    JobOptions, JobRun, KeyValue, KeyVersion, Keys, Leader, LeaderEvent, Lease, LeaseTtl, LockMode,
+    LockStatus, LostReason, Member, MemberStatus, MissedTicks, Op, OpResponse, Permission, PrefixActivity,
+    Put, PutResponse, ReceiveOptions, RunState, SessionState, SortBy, Txn, TxnResponse, ViewSnapshot,
+    WatchBatch,
 };
 pub use held::Held;
 pub use log::{Log, LogLevel, LogRecord, log_to};

@@ -1,19 +1,20 @@
 //! Jobs, shards, views, STM, barriers and queues. The Rust client documents each call.
 //!
-//! Jobs and shards share one loop in each language: [`Claims::claim`], the work, [`Held::finish`]; and at the end, after
-//! all work has stopped, [`Claims::leave`].
+//! Jobs, shards and consumers share one loop in each language: [`Claims::claim`], the work, [`Held::work_ended`] and
+//! [`Held::finish`]. To stop, it calls [`Claims::drain`], cancels the remaining work, waits for it, and calls
+//! [`Claims::leave`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use folkmoot_client as sdk;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, MutexGuard, watch};
 
 use crate::client::Client;
 use crate::error::BridgeError;
 use crate::ffi_guard::{OwnedByProcess, Result, detached, ffi_call, ffi_future};
-use crate::held::Held;
+use crate::held::{Held, Resource};
 
 impl Client {
     /// Checks the schedule, and returns the ticks that this replica will claim.
@@ -23,7 +24,9 @@ impl Client {
         schedule: String,
         options: sdk::JobOptions,
     ) -> Result<Claims, BridgeError> {
-        ffi_call(|| Ok(Claims::new(self.sdk()?.job(&name, &schedule, options)?)))
+        ffi_call(|| {
+            Ok(Claims::new(Source::Work(self.sdk()?.job(&name, &schedule, options, Duration::ZERO)?)))
+        })
     }
 
     /// Returns the partitions that this member will own.
@@ -33,7 +36,17 @@ impl Client {
         partitions: u32,
         ttl: Option<Duration>,
     ) -> Result<Claims, BridgeError> {
-        ffi_call(|| Ok(Claims::new(self.sdk()?.partitions(&name, partitions, ttl)?)))
+        ffi_call(|| Ok(Claims::new(Source::Work(self.sdk()?.partitions(&name, partitions, ttl)?))))
+    }
+
+    /// Returns the messages that this consumer will receive.
+    pub fn consumer(&self, name: String, options: sdk::ReceiveOptions) -> Result<Claims, BridgeError> {
+        ffi_call(|| Ok(Claims::new(Source::Work(self.sdk()?.consumer(&name, options)?))))
+    }
+
+    /// Returns the leaderships that this process will win. [`Held::should_retry`] decides whether to claim the next.
+    pub fn candidate(&self, name: String, options: sdk::AcquireOptions) -> Result<Claims, BridgeError> {
+        ffi_call(|| Ok(Claims::new(Source::Election(self.sdk()?.candidate(&name, options)))))
     }
 
     /// Returns the newest run of a job.
@@ -87,53 +100,86 @@ impl Client {
     }
 
     /// Waits for a message. [`Held::finish`] acknowledges it.
-    pub async fn receive(&self, name: String, options: sdk::AcquireOptions) -> Result<Held, BridgeError> {
+    pub async fn receive(&self, name: String, options: sdk::ReceiveOptions) -> Result<Held, BridgeError> {
         ffi_future(async { Ok(self.sdk()?.claim_message(&name, options).await?.into()) }).await
     }
 }
 
 #[derive(Debug)]
-struct Membership {
-    claims: Mutex<sdk::Claims>,
-    has_left: watch::Sender<bool>,
+enum Source {
+    Work(sdk::Claims),
+    Election(sdk::Candidate),
 }
 
-/// The ticks of a job, or the partitions of a member.
+impl Source {
+    async fn claim(&mut self) -> Result<Held> {
+        Ok(match self {
+            Self::Work(claims) => claims.claim().await?.into(),
+            Self::Election(candidate) => Held::new(Resource::Leadership(candidate.campaign().await?)),
+        })
+    }
+}
+
+#[derive(Debug)]
+struct Membership {
+    source: Mutex<Source>,
+    is_stopping: watch::Sender<bool>,
+}
+
+impl Membership {
+    /// Ends the pending claim, which holds the lock, and all further ones.
+    async fn stop(&self) -> MutexGuard<'_, Source> {
+        self.is_stopping.send_replace(true);
+        self.source.lock().await
+    }
+}
+
+/// The ticks, partitions, messages or leaderships of one long-running recipe.
 #[derive(Clone, Debug)]
 pub struct Claims(Arc<OwnedByProcess<Membership>>);
 
 impl Claims {
-    fn new(claims: sdk::Claims) -> Self {
-        Self(Arc::new(OwnedByProcess::new(Membership {
-            claims: claims.into(),
-            has_left: watch::Sender::new(false),
-        })))
+    fn new(source: Source) -> Self {
+        let membership = Membership { source: source.into(), is_stopping: watch::Sender::new(false) };
+        Self(Arc::new(OwnedByProcess::new(membership)))
     }
 
-    /// Waits for the next tick or partition, also through outages. Partitions move only while a call is pending.
+    /// Waits until further work may start, also through outages. Partitions move only while a call is pending.
     pub async fn claim(&self) -> Result<Held, BridgeError> {
-        let Membership { claims, has_left } = self.0.get()?;
-        let mut has_left = has_left.subscribe();
+        let Membership { source, is_stopping } = self.0.get()?;
+        let mut is_stopping = is_stopping.subscribe();
         ffi_future(async {
             tokio::select! {
                 biased;
-                _ = has_left.wait_for(|has_left| *has_left) => Err(BridgeError::closed("the group")),
-                claim = async { claims.lock().await.claim().await } => Ok(claim?.into()),
+                _ = is_stopping.wait_for(|is_stopping| *is_stopping) => Err(BridgeError::closed("the recipe")),
+                held = async { source.lock().await.claim().await } => held,
             }
         })
         .await
     }
 
-    /// Leaves the group, which ends all claims.
+    /// Stops claiming, and waits until the running work has ended or its grace has passed.
+    pub async fn drain(&self) -> Result<(), BridgeError> {
+        let membership = self.0.get()?;
+        ffi_future(async {
+            if let Source::Work(claims) = &mut *membership.stop().await {
+                claims.drain().await;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Leaves the job or group, which ends all claims.
     ///
     /// # Cancel safety
     /// As for [`Held::release`].
     pub fn leave(&self) -> impl Future<Output = Result<(), BridgeError>> + Send + use<> {
         let membership = self.0.clone();
         detached(async move {
-            let Membership { claims, has_left } = membership.get()?;
-            has_left.send_replace(true);
-            claims.lock().await.leave().await;
+            if let Source::Work(claims) = &mut *membership.get()?.stop().await {
+                claims.leave().await;
+            }
             Ok(())
         })
     }
@@ -154,9 +200,10 @@ impl View {
         Ok(self.0.get()?.snapshot()?)
     }
 
-    /// Waits until the view has reached `revision`.
-    pub async fn wait_for(&self, revision: i64) -> Result<(), BridgeError> {
-        ffi_future(async { Ok(self.0.get()?.wait_for(revision).await?) }).await
+    /// Waits until the view has reached `revision`, for at most `timeout`.
+    pub async fn wait_for(&self, revision: i64, timeout: Option<Duration>) -> Result<(), BridgeError> {
+        let timeout = timeout.unwrap_or(Duration::MAX);
+        ffi_future(async { Ok(self.0.get()?.wait_for_within(revision, timeout).await?) }).await
     }
 
     /// Ends the watch. Later calls fail with `CLOSED`.

@@ -34,6 +34,7 @@ struct ConnectOptions {
     connect_timeout: Option<Duration>,
     request_timeout: Option<Duration>,
     auto_sync: Option<Duration>,
+    bind_leases: Option<bridge::BindLeases>,
 }
 
 #[uniffi::export]
@@ -148,8 +149,8 @@ impl NativeClient {
         start_call!(call, self.0 => lock(name, options, caller));
     }
 
-    pub fn campaign(&self, call: i64, name: String, options: bridge::AcquireOptions) {
-        start_call!(call, self.0 => campaign(name, options));
+    pub fn try_lock(&self, call: i64, name: String, options: bridge::AcquireOptions) {
+        start_call!(call, self.0 => try_lock(name, options));
     }
 
     pub fn configs(&self, call: i64) {

@@ -22,6 +22,14 @@ impl NativeClient {
         Ok(NativeClaims(self.0.shards(name, partitions, ttl)?))
     }
 
+    pub fn consumer(&self, name: String, options: bridge::ReceiveOptions) -> Result<NativeClaims> {
+        Ok(NativeClaims(self.0.consumer(name, options)?))
+    }
+
+    pub fn candidate(&self, name: String, options: AcquireOptions) -> Result<NativeClaims> {
+        Ok(NativeClaims(self.0.candidate(name, options)?))
+    }
+
     pub fn last_run(&self, call: i64, name: String) {
         start_call!(call, self.0 => last_run(name));
     }
@@ -59,12 +67,12 @@ impl NativeClient {
         start_call!(call, self.0 => enqueue(name, value));
     }
 
-    pub fn receive(&self, call: i64, name: String, options: AcquireOptions) {
+    pub fn receive(&self, call: i64, name: String, options: bridge::ReceiveOptions) {
         start_call!(call, self.0 => receive(name, options));
     }
 }
 
-/// The ticks of a job, or the partitions of a group, that this replica claims.
+/// The ticks, partitions, messages or leaderships that this replica claims.
 #[derive(uniffi::Object)]
 pub struct NativeClaims(bridge::Claims);
 
@@ -72,6 +80,10 @@ pub struct NativeClaims(bridge::Claims);
 impl NativeClaims {
     pub fn claim(&self, call: i64) {
         start_call!(call, self.0 => claim());
+    }
+
+    pub fn drain(&self, call: i64) {
+        start_call!(call, self.0 => drain());
     }
 
     pub fn leave(&self, call: i64) {
@@ -99,8 +111,8 @@ impl NativeView {
         Ok(self.0.snapshot()?)
     }
 
-    pub fn wait_for(&self, call: i64, revision: i64) {
-        start_call!(call, self.0 => wait_for(revision));
+    pub fn wait_for(&self, call: i64, revision: i64, timeout: Option<Duration>) {
+        start_call!(call, self.0 => wait_for(revision, timeout));
     }
 
     pub fn stop(&self) {

@@ -154,8 +154,12 @@ impl NativeHeld {
         Ok(self.0.detach()?)
     }
 
-    pub fn should_retry(&self) -> bool {
-        self.0.should_retry()
+    pub fn work_ended(&self) {
+        self.0.work_ended();
+    }
+
+    pub fn should_retry(&self, failure: String) -> bool {
+        self.0.should_retry(&failure)
     }
 
     /// For a leadership only.

@@ -104,6 +104,20 @@ impl Client {
         self.commit_as(txn, Safety::Idempotent).await
     }
 
+    /// Reads several ranges at one revision.
+    pub(crate) async fn get_together<const N: usize>(&self, gets: [Get; N]) -> Result<[GetResponse; N]> {
+        let TxnResponse { header, responses, .. } =
+            self.commit(gets.into_iter().fold(Txn::new(), Txn::and_then)).await?;
+        let ranges = responses.into_iter().filter_map(|response| match response {
+            OpResponse::Get(range) => Some(GetResponse { header, ..range }),
+            _ => None,
+        });
+        ranges
+            .collect::<Vec<_>>()
+            .try_into()
+            .map_err(|_| crate::Error::internal("response to a read is missing"))
+    }
+
     async fn commit_as(&self, txn: Txn, safety: Safety) -> Result<TxnResponse> {
         let call = CallOptions::new(safety, txn.consistency());
         let response = self.connections()?.unary_kv(call, Method::Txn, &txn.wire(self.keys())).await?;

@@ -1,4 +1,4 @@
-//! Locks and leaderships that need no session from the caller (M-13, E-8).
+//! Locks that need no session from the caller (M-13), and the wait that they share with other recipes.
 //!
 //! Each acquisition has a private session, which ends with it. So a loss leaves no dead session behind, and a forked
 //! child inherits none.
@@ -7,24 +7,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::election::{Leadership, Tenure};
 use super::fence::FencingToken;
 use super::keys::check_name;
 use super::mutex::{Guard, owner_or_default};
-use super::queue::{self, HeldLock, WITHDRAWAL_MAX, WaiterOptions};
-use super::retry::is_outage;
+use super::queue::{self, WITHDRAWAL_MAX, WaiterOptions};
 use super::shared_lock::LockMode;
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
+use crate::outage::is_outage;
 use crate::runtime;
-use crate::session::{Session, SessionOptions};
+use crate::session::{Session, SessionBuilder, SessionOptions};
 
 /// Options of [`Client::lock_with`] and [`Client::lead_with`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct AcquireOptions {
-    /// The description of a lock's owner (`host:pid` if empty), or the value that a leader publishes.
+    /// The description of a lock's owner, or the value that a leader publishes; `host:pid` if empty.
     pub value: Bytes,
     /// How long the lock or leadership survives without contact with the store; 15 s by default, at least 5 s.
     pub ttl: Option<Duration>,
@@ -56,8 +55,37 @@ impl Client {
     /// As [`Client::lock_with`], in any mode.
     #[doc(hidden)]
     pub async fn lock_as(&self, name: &str, mode: LockMode, options: AcquireOptions) -> Result<Guard> {
-        let options = AcquireOptions { value: owner_or_default(options.value), ..options };
-        self.acquire(name, mode, options, "lock not acquired").await.map(Guard)
+        let waiter = &WaiterOptions { value: owner_or_default(options.value), ..WaiterOptions::default() };
+        let attempt =
+            |session| async move { queue::acquire_as(&session, name, mode, true, waiter.clone()).await };
+        let open = self.session_with_ttl(options.ttl);
+        in_private_session(open, name, options.timeout, "lock not acquired", attempt).await.map(Guard)
+    }
+
+    /// Acquires the lock with this name if it has no holder and no waiter. Does not wait through outages.
+    ///
+    /// # Errors
+    /// As for [`Mutex::try_lock`](crate::Mutex::try_lock).
+    ///
+    /// # Cancel safety
+    /// As for [`Client::lock`].
+    pub async fn try_lock(&self, name: &str) -> Result<Guard> {
+        self.try_lock_with(name, AcquireOptions::default()).await
+    }
+
+    /// As [`Client::try_lock`], with options. The timeout limits the wait for the store.
+    pub async fn try_lock_with(&self, name: &str, options: AcquireOptions) -> Result<Guard> {
+        check_name(name)?;
+        let attempt = async {
+            let session = self.session_with_ttl(options.ttl).private().open_or_revoke().await?;
+            let guard = session.mutex(name).owner(owner_or_default(options.value)).try_lock().await;
+            if guard.is_err() {
+                close_in_time(session).await;
+            }
+            guard
+        };
+        runtime::within(&self.connections()?.handle, in_time(options.timeout, "lock not acquired", attempt))
+            .await
     }
 
     /// Runs `work` under [`Client::lock`], and unlocks. If the lock is lost, `work` is dropped.
@@ -72,89 +100,56 @@ impl Client {
         self.lock(name).await?.run(work).await
     }
 
-    /// Runs `work` as the leader of the election with this name, resigns, and returns its result.
-    ///
-    /// If the leadership is lost before the resignation, `work` is dropped, and runs again after the next election that
-    /// this process wins.
-    ///
-    /// # Errors
-    /// As for [`Client::lock`].
-    ///
-    /// # Cancel safety
-    /// As for [`Election::run`](crate::Election::run).
-    pub async fn lead<F: Future>(&self, name: &str, work: impl FnMut(Tenure) -> F) -> Result<F::Output> {
-        self.lead_with(name, AcquireOptions::default(), work).await
+    pub(super) fn session_with_ttl(&self, ttl: Option<Duration>) -> SessionBuilder {
+        self.session().options(SessionOptions { ttl, allow_short_ttl: false })
     }
+}
 
-    /// As [`Client::lead`], with options. The timeout applies to each campaign.
-    pub async fn lead_with<F: Future>(
-        &self,
-        name: &str,
-        options: AcquireOptions,
-        mut work: impl FnMut(Tenure) -> F,
-    ) -> Result<F::Output> {
+/// Runs `attempt` in a private session, and again in a new one after each loss or outage, for at most `timeout`.
+pub(super) async fn in_private_session<T, F: Future<Output = Result<T>>>(
+    open: SessionBuilder,
+    name: &str,
+    timeout: Option<Duration>,
+    failure: &str,
+    attempt: impl Fn(Session) -> F,
+) -> Result<T> {
+    check_name(name)?;
+    let handle = open.client().connections()?.handle.clone();
+
+    let mut last_session = None;
+    let mut backoff = Backoff::default();
+    let attempts = async {
         loop {
-            match self.campaign(name, options.clone()).await?.run(&mut work).await {
-                Err(error) if is_loss(&error) => tracing::warn!(name, "leadership lost, campaigning again"),
+            let result = match open.clone().private().open_or_revoke().await {
+                Ok(session) => Box::pin(attempt(last_session.insert(session).clone())).await,
+                Err(error) => Err(error),
+            };
+            match result {
+                Err(error) if is_loss(&error) || is_outage(&error) => {
+                    tracing::warn!(%error, name, "wait was interrupted, will retry");
+                }
                 result => return result,
             }
+            backoff.wait().await;
         }
-    }
+    };
 
-    /// Runs one campaign of [`Client::lead`], for language bindings.
-    #[doc(hidden)]
-    pub async fn campaign(&self, name: &str, options: AcquireOptions) -> Result<Leadership> {
-        self.acquire(name, LockMode::Exclusive, options, "election not won").await.map(Leadership::new)
+    let result = runtime::within(&handle, in_time(timeout, failure, attempts)).await;
+    if let (Err(_), Some(session)) = (&result, last_session) {
+        runtime::within(&handle, close_in_time(session)).await;
     }
+    result
+}
 
-    async fn acquire(
-        &self,
-        name: &str,
-        mode: LockMode,
-        options: AcquireOptions,
-        failure: &str,
-    ) -> Result<HeldLock> {
-        let waiter = &WaiterOptions { value: options.value.clone(), ..WaiterOptions::default() };
-        let attempt =
-            |session| async move { queue::acquire_as(&session, name, mode, true, waiter.clone()).await };
-        self.in_private_session(name, &options, failure, attempt).await
-    }
+/// Ends a session, and waits briefly for the store. If the revocation fails, the lease expires.
+async fn close_in_time(session: Session) {
+    let _ = tokio::time::timeout(WITHDRAWAL_MAX, tokio::spawn(session.close())).await;
+}
 
-    /// Runs `attempt` in a private session, and again in a new one after each loss or outage.
-    pub(super) async fn in_private_session<T, F: Future<Output = Result<T>>>(
-        &self,
-        name: &str,
-        options: &AcquireOptions,
-        failure: &str,
-        attempt: impl Fn(Session) -> F,
-    ) -> Result<T> {
-        check_name(name)?;
-        let handle = self.connections()?.handle.clone();
-        let open =
-            self.session().options(SessionOptions { ttl: options.ttl, allow_short_ttl: false }).private();
-        let (mut last_session, mut backoff) = (None, Backoff::default());
-        let attempts = async {
-            loop {
-                let result = match open.clone().open_or_revoke().await {
-                    Ok(session) => attempt(last_session.insert(session).clone()).await,
-                    Err(error) => Err(error),
-                };
-                match result {
-                    Err(error) if is_loss(&error) || is_outage(&error) => {
-                        tracing::warn!(%error, name, "wait was interrupted, will retry");
-                    }
-                    result => return result,
-                }
-                backoff.wait().await;
-            }
-        };
-        let result = runtime::within(&handle, in_time(options.timeout, failure, attempts)).await;
-        if let (Err(_), Some(session)) = (&result, last_session) {
-            // If the revocation fails, the lease expires.
-            let close = async { tokio::time::timeout(WITHDRAWAL_MAX, tokio::spawn(session.close())).await };
-            let _ = runtime::within(&handle, close).await;
-        }
-        result
+/// Logs the error that ends a long-running recipe, which often runs as a task that no caller awaits.
+pub(super) fn log_end(name: &str, error: &Error) {
+    if !matches!(error.kind(), ErrorKind::Closed | ErrorKind::InvalidArgument) {
+        tracing::error!(%error, name, "recipe has ended, fix the cause and start it again");
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
-use super::acquire::{AcquireOptions, in_time};
+use super::acquire::{AcquireOptions, in_private_session, in_time};
 use super::claim::{Claim, ClaimInfo, Kind};
 use super::fence::FencingToken;
 use super::group::disagreement;
@@ -81,7 +81,7 @@ impl Client {
         self.double_barrier_with(name, count, AcquireOptions::default(), work).await
     }
 
-    /// As [`Client::double_barrier`], with a TTL and a timeout for the entry.
+    /// As [`Client::double_barrier`], with a TTL, and a timeout for each of the two waits.
     pub async fn double_barrier_with<F: Future>(
         &self,
         name: &str,
@@ -104,12 +104,13 @@ impl Client {
         if count == 0 {
             return Err(Error::invalid("count must be at least 1 count=0"));
         }
+        let timeout = options.timeout;
         // A loss causes no further attempt: the others may have counted this participant, and gone on.
         let entered = |session: Session| async move {
             let cleanup = Cleanup(Some((session.clone(), name.to_owned())));
             Ok(match session.unless_lost(enter(&session, name, count)).await {
                 Ok((own, opened)) => {
-                    Ok(Claim::new(own, Kind::Participant { opened, cleanup }, ClaimInfo::default()))
+                    Ok(Claim::new(own, Kind::Participant { opened, cleanup, timeout }, ClaimInfo::default()))
                 }
                 Err(error) => {
                     cleanup.run().await;
@@ -117,7 +118,8 @@ impl Client {
                 }
             })
         };
-        self.in_private_session(name, &options, "barrier not complete", entered).await?
+        in_private_session(self.session_with_ttl(options.ttl), name, timeout, "barrier not complete", entered)
+            .await?
     }
 }
 

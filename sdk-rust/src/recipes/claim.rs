@@ -3,18 +3,23 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tokio::sync::watch;
 
+use super::acquire::in_time;
+use super::barrier;
 use super::fence::{FencedTxn, FencingToken};
+use super::job::Run;
+use super::message_queue::Delivery;
 use super::queue::HeldLock;
 use super::waiter::Waiter;
-use super::{barrier, job, message_queue};
 use crate::error::{Error, ErrorKind, Result};
 use crate::runtime;
 use crate::session::Session;
 
 /// Pause before the work of a partition starts again.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
+const ERROR_CHARS_MAX: usize = 1000;
 
 /// The subject of a [`Claim`]. Fields of other kinds of claim are zero or empty.
 #[doc(hidden)]
@@ -33,16 +38,16 @@ pub struct ClaimInfo {
 
 #[derive(Debug)]
 pub(super) enum Kind {
-    Tick(job::Record),
+    Tick(Run),
     /// The channel closes when the partition must move.
     Partition(watch::Receiver<()>),
-    Message {
-        item: Bytes,
-    },
+    Message(Delivery),
     /// `opened` is the revision at which all participants were present.
     Participant {
         opened: i64,
         cleanup: barrier::Cleanup,
+        /// Longest wait for the others to leave.
+        timeout: Option<Duration>,
     },
 }
 
@@ -53,12 +58,19 @@ pub struct Claim {
     pub(super) held: HeldLock,
     kind: Kind,
     info: ClaimInfo,
+    /// Dropping it shows [`Claims`](super::claims::Claims) that the work has ended.
+    pub(super) working: Option<watch::Receiver<()>>,
 }
 
 #[doc(hidden)]
 impl Claim {
     pub(super) fn new(waiter: Waiter, kind: Kind, info: ClaimInfo) -> Self {
-        Self { held: HeldLock::without_gate(waiter), kind, info }
+        Self { held: HeldLock::without_gate(waiter), kind, info, working: None }
+    }
+
+    /// Lets the work count as running until the result is dropped, also after the work has ended its own claim.
+    pub fn working(&self) -> Option<watch::Receiver<()>> {
+        self.working.clone()
     }
 
     /// Returns the subject.
@@ -71,7 +83,7 @@ impl Claim {
         match self.kind {
             Kind::Tick(_) => "tick",
             Kind::Partition(_) => "partition",
-            Kind::Message { .. } => "message",
+            Kind::Message(_) => "message",
             Kind::Participant { .. } => "place in the barrier",
         }
     }
@@ -91,11 +103,12 @@ impl Claim {
         FencedTxn::new(self.held.waiter(), ErrorKind::NotHeld)
     }
 
-    /// Fails if the session is over, or the partition must move. Sends no request.
+    /// Fails if the session is over, the partition must move, or the run has reached its time limit. Sends no request.
     pub fn check(&self) -> Result<()> {
         self.session().check()?;
         match &self.kind {
             Kind::Partition(assigned) if assigned.has_changed().is_err() => Err(moved(self.info.index)),
+            Kind::Tick(run) => run.check(),
             _ => Ok(()),
         }
     }
@@ -107,21 +120,25 @@ impl Claim {
 
     /// As [`Claim::lost`], but the future does not borrow the claim.
     pub fn watch_lost(&self) -> impl Future<Output = Error> + Send + use<> {
-        let (waiter, index) = (self.held.waiter().clone(), self.info.index);
-        let assigned = if let Kind::Partition(assigned) = &self.kind { Some(assigned.clone()) } else { None };
-        async move {
+        let waiter = self.held.waiter().clone();
+        let index = self.info.index;
+        match &self.kind {
             // The group already watches the keys of all partitions.
-            let Some(mut assigned) = assigned else { return waiter.lost().await };
-            tokio::select! {
-                biased;
-                why = waiter.session.lost() => why,
-                _ = assigned.changed() => moved(index),
+            Kind::Partition(assigned) => {
+                let mut assigned = assigned.clone();
+                let must_move = async move { assigned.changed().map(|_| moved(index)).await };
+                first_of(async move { waiter.session.lost().await }, must_move).boxed()
             }
+            Kind::Tick(run) => first_of(run.time_is_up(), async move { waiter.lost().await }).boxed(),
+            _ => async move { waiter.lost().await }.boxed(),
         }
     }
 
     /// Releases the claim without a result. Returns whether it was still held.
     pub async fn release(self) -> Result<bool> {
+        if let Kind::Message(delivery) = self.kind {
+            return delivery.give_back(self.held, None).await;
+        }
         let was_held = self.held.release().await;
         if let Kind::Participant { cleanup, .. } = self.kind {
             cleanup.run().await;
@@ -131,8 +148,8 @@ impl Claim {
 
     /// Ends the claim after its work, which has failed if there is an `error`.
     ///
-    /// Records a tick, releases a partition, acknowledges a message, or waits until all have left a barrier. Failures of
-    /// the first two are only logged, because their loops go on.
+    /// Records a tick, releases a partition, acknowledges a message or gives it back, or waits until all have left a
+    /// barrier. Failures of the first two are only logged, because their loops go on.
     ///
     /// # Cancel safety
     /// A record or an acknowledgement starts with this call, and continues if the future is dropped.
@@ -150,7 +167,7 @@ impl Claim {
 
     async fn end(self, error: Option<String>, mut cancelled: watch::Receiver<()>) -> Result<()> {
         match self.kind {
-            Kind::Tick(record) => job::record_end(self.held, record, error).await,
+            Kind::Tick(run) => run.end(self.held, error).await,
             Kind::Partition(_) => {
                 if let (Some(error), Ok(())) = (error, self.check()) {
                     let (name, index) = (&self.held.waiter().name, self.info.index);
@@ -160,11 +177,12 @@ impl Claim {
                 let released = self.release().await;
                 tracing::debug!(?released, "partition released");
             }
-            Kind::Message { item } => message_queue::acknowledge(self.held, item).await?,
-            Kind::Participant { opened, cleanup } => {
+            Kind::Message(delivery) if error.is_some() => drop(delivery.give_back(self.held, error).await?),
+            Kind::Message(delivery) => delivery.acknowledge(self.held).await?,
+            Kind::Participant { opened, cleanup, timeout } => {
                 let waiter = self.held.into_waiter();
                 let left = tokio::select! {
-                    left = barrier::leave(&waiter, opened) => left,
+                    left = in_time(timeout, "other participants have not left", barrier::leave(&waiter, opened)) => left,
                     _ = cancelled.changed() => Ok(()),
                 };
                 cleanup.run().await;
@@ -175,17 +193,29 @@ impl Claim {
     }
 
     /// Runs `work`, and finishes with its result. A loss drops `work`.
-    pub(super) async fn run<E: std::fmt::Display>(
-        self,
-        work: impl Future<Output = Result<(), E>>,
-    ) -> Result<()> {
+    pub(super) async fn run<E: std::fmt::Display>(self, work: impl Future<Output = Result<(), E>>) {
         let error = tokio::select! {
             biased;
             why = self.lost() => Some(why.to_string()),
             done = work => done.err().map(|error| error.to_string()),
         };
-        self.finish(error).await
+        // The claim ends with its session at the latest, and the loop goes on.
+        let _ = self.finish(error).await;
     }
+}
+
+/// Waits for one of two reasons to stop.
+async fn first_of(preferred: impl Future<Output = Error>, other: impl Future<Output = Error>) -> Error {
+    tokio::select! {
+        biased;
+        why = preferred => why,
+        why = other => why,
+    }
+}
+
+/// Cuts the error of a work to the length that the store keeps.
+pub(super) fn shortened(error: &str) -> String {
+    error.chars().take(ERROR_CHARS_MAX).collect()
 }
 
 fn moved(index: u32) -> Error {

@@ -25,9 +25,10 @@ use bytes::Bytes;
 use futures_util::Stream;
 
 use super::fence::{FencedTxn, FencingToken};
-use super::keys;
+use super::mutex::owner_or_default;
 use super::queue::{self, HeldLock, WaiterOptions};
 use super::waiter::Waiter;
+use super::{catalog, keys};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
@@ -116,7 +117,7 @@ impl Client {
 }
 
 impl Election {
-    /// Campaigns with this value, and waits until this process is the leader. There is no timeout.
+    /// Campaigns with this value (`host:pid` if empty), and waits until this process is the leader. There is no timeout.
     ///
     /// # Errors
     /// - [`SessionLost`](crate::ErrorKind::SessionLost) or [`Closed`](crate::ErrorKind::Closed): the session has
@@ -127,10 +128,11 @@ impl Election {
     /// # Cancel safety
     /// Dropping the future withdraws the candidacy in the background. If the candidate has just won, it resigns.
     pub async fn campaign(&self, value: impl AsRef<[u8]>) -> Result<Leadership> {
-        let options =
-            WaiterOptions { value: Bytes::copy_from_slice(value.as_ref()), ..WaiterOptions::default() };
-        let lock = queue::acquire(&self.session, &self.name, options).await;
-        lock.map(Leadership::new).map_err(not_leader)
+        let value = owner_or_default(Bytes::copy_from_slice(value.as_ref()));
+        let options = WaiterOptions { value, ..WaiterOptions::default() };
+        let lock = queue::acquire(&self.session, &self.name, options).await.map_err(not_leader)?;
+        catalog::record_leader(lock.waiter()).await.map_err(not_leader)?;
+        Ok(Leadership::new(lock))
     }
 
     /// Campaigns, runs `work` as the leader, and resigns.
@@ -250,6 +252,16 @@ impl Leadership {
     /// Returns the fencing token, which is greater than those of all earlier leaders.
     pub fn token(&self) -> FencingToken {
         self.lock.waiter().token()
+    }
+
+    /// Returns the session that holds the leadership.
+    #[doc(hidden)]
+    pub fn session(&self) -> &Session {
+        &self.lock.waiter().session
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.lock.waiter().name
     }
 
     /// Returns the key of the leader in the store.

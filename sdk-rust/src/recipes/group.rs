@@ -9,17 +9,20 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 
 use super::acquire::is_loss;
+use super::catalog::{self, RecipeKind};
 use super::claim::Claim;
+use super::claims::{Source, Working};
 use super::job::{self, Job};
-use super::keys::{check_name, key_of, prefix};
-use super::retry::{commit_with_retry, is_outage};
+use super::keys::{key_of, prefix};
+use super::retry::commit_with_retry;
 use super::shards::Shards;
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Get, Is, KeyValue, Keys, Put, Txn};
+use crate::outage::is_outage;
 use crate::runtime;
-use crate::session::{Session, SessionOptions};
+use crate::session::Session;
 use crate::view::PrefixView;
 
 /// Longest wait after a claim. A compaction can hide a key that made the claim fail and is gone again.
@@ -96,58 +99,56 @@ pub(super) enum Recipe {
     Shards(Shards),
 }
 
-/// The ticks of a job or the partitions of a member, one after the other, for language bindings.
-#[doc(hidden)]
+/// A replica of a job or a member of a group, which joins again after each loss of its session.
 #[derive(Debug)]
-pub struct Claims {
-    client: Client,
-    name: String,
+pub(super) struct Membership {
     ttl: Option<Duration>,
     recipe: Recipe,
     group: Option<Group>,
 }
 
-#[doc(hidden)]
-impl Claims {
-    pub(super) fn new(client: &Client, name: &str, ttl: Option<Duration>, recipe: Recipe) -> Result<Self> {
-        check_name(name)?;
-        Ok(Self { client: client.clone(), name: name.to_owned(), ttl, recipe, group: None })
+impl Membership {
+    pub fn source(recipe: Recipe, ttl: Option<Duration>) -> Source {
+        Source::Group(Box::new(Self { ttl, recipe, group: None }))
     }
 
-    /// Waits for the next claim, also through outages and losses. Partitions move only while a call is pending.
-    ///
-    /// # Cancel safety
-    /// The future may be dropped and the method called again; nothing is lost.
-    pub async fn claim(&mut self) -> Result<Claim> {
+    /// Waits for the next claim, also through outages and losses.
+    pub async fn claim(&mut self, client: &Client, name: &str, working: &Working) -> Result<Claim> {
+        if matches!(self.recipe, Recipe::Job(_)) {
+            working.all_ended().await;
+        }
         let mut backoff = Backoff::default();
         loop {
-            let error = match runtime::within(&self.client.connections()?.handle, self.claim_once()).await {
+            let attempt = self.claim_once(client, name, working);
+            let error = match runtime::within(&client.connections()?.handle, attempt).await {
                 Ok(claim) => return Ok(claim),
                 Err(error) => error,
             };
             // A full store must not cost the claims that are held.
             if error.kind() != ErrorKind::ResourceExhausted {
                 self.reset();
-                if !is_loss(&error) && !is_outage(&error) {
-                    return Err(error);
-                }
             }
-            tracing::warn!(%error, name = self.name, "wait for a tick or partition was interrupted, will retry");
+            if !is_loss(&error) && !is_outage(&error) {
+                return Err(error);
+            }
+            tracing::warn!(%error, name, "wait for a tick or partition was interrupted, will retry");
             backoff.wait().await;
         }
     }
 
-    async fn claim_once(&mut self) -> Result<Claim> {
+    async fn claim_once(&mut self, client: &Client, name: &str, working: &Working) -> Result<Claim> {
         let group = match &mut self.group {
             Some(group) => group,
             absent => {
-                let options = SessionOptions { ttl: self.ttl, ..SessionOptions::default() };
-                let session = self.client.session().options(options).open_or_revoke().await?;
-                let (value, agreed) = match &self.recipe {
-                    Recipe::Job(job) => (job.schedule.to_string(), None),
-                    Recipe::Shards(shards) => (shards.count.to_string(), Some("number of partitions")),
+                let session = client.session_with_ttl(self.ttl).open_or_revoke().await?;
+                let (kind, value, agreed) = match &self.recipe {
+                    Recipe::Job(job) => (RecipeKind::Job, job.schedule.to_string(), None),
+                    Recipe::Shards(shards) => {
+                        (RecipeKind::Shards, shards.count.to_string(), Some("number of partitions"))
+                    }
                 };
-                absent.insert(Group::join(session, &self.name, &value, agreed).await?)
+                catalog::record(&session, name, kind).await;
+                absent.insert(Group::join(session, name, &value, agreed).await?)
             }
         };
         let session = group.session.clone();
@@ -155,7 +156,7 @@ impl Claims {
             .unless_lost(async {
                 match &mut self.recipe {
                     Recipe::Job(job) => job.claim(group).await,
-                    Recipe::Shards(shards) => shards.claim(group).await,
+                    Recipe::Shards(shards) => shards.claim(group, working).await,
                 }
             })
             .await
@@ -177,7 +178,7 @@ impl Claims {
             let recorded = async { tokio::time::timeout(RECORD_WAIT, job::until_released(&mut group)).await };
             let _ = runtime::within(&handle, recorded).await;
             let closed = group.session.close().await;
-            tracing::debug!(?closed, name = self.name, "left the group");
+            tracing::debug!(?closed, name = group.name, "left the group");
         }
     }
 }

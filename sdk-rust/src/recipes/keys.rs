@@ -15,12 +15,6 @@ pub(crate) fn key_of(name: &str, lease: i64) -> Bytes {
     format!("{name}/{lease:x}").into()
 }
 
-/// Returns whether `key` has the queue key format `<name>/<lease in hex>`, which other etcd clients also use.
-pub(crate) fn is_queue_key(name: &str, key: &[u8]) -> bool {
-    let lease = key.strip_prefix(prefix(name).as_bytes());
-    lease.is_some_and(|lease| !lease.is_empty() && lease.iter().all(u8::is_ascii_hexdigit))
-}
-
 /// Builds a request that reads the first key in the queue.
 pub(crate) fn first(name: &str) -> Get {
     Get::prefix(prefix(name)).sort(SortBy::Create, Order::Ascending).limit(1)
@@ -42,8 +36,6 @@ mod tests {
     fn queue_keys_have_the_same_format_as_in_etcd_clients() {
         assert_eq!(key_of("my/lock", 0x2040_a202_0154_e105), "my/lock/2040a2020154e105");
         assert_eq!(key_of("my/lock", 0xab), "my/lock/ab");
-        assert!(is_queue_key("my/lock", &key_of("my/lock", 0xab)));
-        assert!(!is_queue_key("my/lock", b"my/lock/cursor") && !is_queue_key("my/lock", b"my/lock/ab/1"));
     }
 
     #[test]

@@ -1,12 +1,13 @@
 //! Finds the holders of all recipes in a store, by the names of their keys. The key of a contender or of a replica ends
 //! with its own lease, also that of another etcd client.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::admission::{admits, limit_of};
+use super::catalog::{self, RecipeKind};
 use super::keys;
 use super::mutex::Contender;
 use crate::client::Client;
@@ -18,7 +19,7 @@ const CONCURRENT_READS: usize = 16;
 /// Most earlier waiters whose departure is looked up, and most versions of each.
 const LOOKUPS_MAX: u32 = 16;
 
-/// One holder of a lock or of another recipe. The store does not distinguish a lock from an election.
+/// One holder of a lock or of another recipe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct LockStatus {
@@ -31,7 +32,9 @@ pub struct LockStatus {
     pub since_ms: Option<i64>,
     /// The contenders that wait, in the order of the queue. For a job: the idle replicas, with their schedule as owner.
     pub waiters: Vec<Contender>,
-    /// `lock` (also for an election), `read`, `write`, `semaphore`, `job`, `partition`, `message` or `barrier`.
+    /// `lock`, `election`, `read`, `write`, `semaphore`, `job`, `partition`, `message` or `barrier`. An election of
+    /// another etcd client is a `lock`. With `blocked`, the waiters wait for a key that is no contender: the holder
+    /// has lease 0, and the name of that key as its owner.
     pub kind: String,
 }
 
@@ -85,6 +88,25 @@ fn admitted(name: &str, queue: &[Contender]) -> Vec<LockStatus> {
     holders.iter().map(describe).collect()
 }
 
+/// Reports a queue whose first contender waits for one of the `others`, the keys that are no contenders.
+fn blocked(name: &str, queue: &[Contender], others: &[Contender]) -> Option<LockStatus> {
+    let first = queue.first()?;
+    let ahead = &others[..others.partition_point(|other| other.revision < first.revision)];
+    let oldest = ahead.first().filter(|_| !is_admitted(name, first, ahead))?;
+    // Only the name of the key is shown, because its value may be a secret.
+    let holder = Contender { key: Bytes::new(), owner: oldest.key.clone(), lease: 0, revision: 0 };
+    Some(status("blocked", name, Some(holder), queue))
+}
+
+/// The result of reading the names of keys.
+#[derive(Default)]
+struct Scan {
+    /// The folders that may contain contenders, replicas or claims of messages.
+    folders: BTreeSet<String>,
+    /// The keys of the records of elections, by name. They may lie in any namespace.
+    elections: HashMap<String, Bytes>,
+}
+
 impl Client {
     /// Returns each holder of a lock, election, semaphore, job, partition, message or double barrier whose name begins
     /// with `prefix`. Reads the names of all keys with it.
@@ -98,7 +120,7 @@ impl Client {
     /// As [`Client::locks`], for the first `limit` holders with keys in `ranges`.
     #[doc(hidden)]
     pub async fn locks_in(&self, ranges: Vec<Keys>, limit: usize) -> Result<Vec<LockStatus>> {
-        let folders = self.recipe_folders(ranges).await?;
+        let Scan { folders, elections } = self.scan(ranges).await?;
         let mut reads =
             stream::iter(folders).map(|folder| self.holders_in(folder)).buffered(CONCURRENT_READS);
         let mut locks = Vec::new();
@@ -110,34 +132,51 @@ impl Client {
         }
         drop(reads);
         locks.truncate(limit);
-        let dated =
-            |lock: LockStatus| async move { LockStatus { since_ms: self.held_since(&lock).await, ..lock } };
-        Ok(stream::iter(locks).map(dated).buffered(CONCURRENT_READS).collect().await)
+        let complete = |lock| self.complete(lock, &elections);
+        Ok(stream::iter(locks).map(complete).buffered(CONCURRENT_READS).collect().await)
     }
 
-    /// Returns the folders that may contain contenders, replicas or claims of messages.
-    async fn recipe_folders(&self, mut ranges: Vec<Keys>) -> Result<BTreeSet<String>> {
+    /// Adds the start of a holder, and recognises an election by its record.
+    async fn complete(&self, mut lock: LockStatus, elections: &HashMap<String, Bytes>) -> LockStatus {
+        lock.since_ms = self.held_since(&lock).await;
+        if lock.holder.key == keys::key_of(&lock.name, lock.holder.lease) {
+            let record = elections.get(&lock.name).cloned();
+            let record = record.unwrap_or_else(|| RecipeKind::Election.key(&lock.name).into());
+            // Without the right to read the record, an election remains a lock.
+            let found = self.leased_keys(Get::new(record)).await.unwrap_or_default();
+            if found.iter().any(|record| record.lease == lock.holder.lease) {
+                lock.kind = "election".to_owned();
+            }
+        }
+        lock
+    }
+
+    async fn scan(&self, mut ranges: Vec<Keys>) -> Result<Scan> {
         // Newer stores omit the leases from a list of keys. Without the right to list leases, each name is a candidate.
         let leases = self.leases().await.ok().map(HashSet::<i64>::from_iter);
         let is_alive = |lease: i64| leases.as_ref().is_none_or(|leases| leases.contains(&lease));
-        let (mut folders, mut with_claims) = (BTreeSet::new(), HashSet::new());
+        let mut scan = Scan::default();
+        let mut with_claims = HashSet::new();
         while let Some(mut keys) = ranges.pop() {
             let page = self.get(Get::new(keys.clone()).keys_only().limit(PAGE_KEYS)).await?;
             for kv in &page.kvs {
                 let Some((folder, _)) = split(&kv.key) else { continue };
                 if lease_in(&kv.key).is_some_and(|lease| kv.lease == lease || is_alive(lease)) {
-                    folders.insert(lock_of(folder).0.to_owned());
+                    scan.folders.insert(lock_of(folder).0.to_owned());
+                }
+                if let Some((name, RecipeKind::Election)) = catalog::parse(&kv.key) {
+                    scan.elections.insert(name, Bytes::copy_from_slice(&kv.key));
                 }
                 // The claims of a queue sort before its items.
                 with_claims.extend(folder.strip_suffix("/claims").map(str::to_owned));
                 let queue = folder.strip_suffix("/items").and_then(|name| with_claims.take(name));
-                folders.extend(queue.map(|name| format!("{name}/claims")));
+                scan.folders.extend(queue.map(|name| format!("{name}/claims")));
             }
             let Some(last) = page.kvs.last().filter(|_| page.more) else { continue };
             keys.key = [&last.key[..], b"\0"].concat().into();
             ranges.push(keys);
         }
-        Ok(folders)
+        Ok(scan)
     }
 
     /// Reads keys, and returns those with a lease, oldest first.
@@ -148,9 +187,10 @@ impl Client {
     }
 
     async fn holders_in(&self, folder: String) -> Result<Vec<LockStatus>> {
-        let leased = self.leased_keys(Get::prefix(keys::prefix(&folder))).await?;
-        let (mut queue, claims): (Vec<_>, Vec<_>) =
-            leased.into_iter().partition(|one| lease_in(&one.key) == Some(one.lease));
+        let mut kvs = self.get(Get::prefix(keys::prefix(&folder))).await?.kvs;
+        kvs.sort_by_key(|kv| kv.create_revision);
+        let (mut queue, others): (Vec<_>, Vec<_>) =
+            kvs.into_iter().map(Contender::from).partition(|one| lease_in(&one.key) == Some(one.lease));
         let value =
             queue.first().map(|one| String::from_utf8_lossy(&one.owner).into_owned()).unwrap_or_default();
         Ok(match folder.rsplit_once('/') {
@@ -168,9 +208,13 @@ impl Client {
                 }
             }
             Some((name, "claims")) if queue.is_empty() => {
-                claims.into_iter().map(|one| status("message", name, Some(one), &[])).collect()
+                let claims = others.into_iter().filter(|one| one.lease != 0);
+                claims.map(|one| status("message", name, Some(one), &[])).collect()
             }
-            _ => admitted(&folder, &queue),
+            _ => match blocked(&folder, &queue, &others) {
+                Some(blocked) => vec![blocked],
+                None => admitted(&folder, &queue),
+            },
         })
     }
 

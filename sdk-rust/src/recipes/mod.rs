@@ -3,7 +3,9 @@
 pub(crate) mod acquire;
 pub(crate) mod admission;
 pub(crate) mod barrier;
+pub(crate) mod catalog;
 pub(crate) mod claim;
+pub(crate) mod claims;
 #[cfg(feature = "config")]
 pub mod config;
 pub(crate) mod cron;
@@ -12,6 +14,7 @@ pub(crate) mod fence;
 pub(crate) mod group;
 pub(crate) mod job;
 pub(crate) mod keys;
+pub(crate) mod lead;
 pub(crate) mod locks;
 pub(crate) mod message_queue;
 pub mod mutex;

@@ -30,7 +30,7 @@ use super::fence::{FencedTxn, FencingToken};
 pub use super::queue::WaiterOptions as MutexOptions;
 use super::queue::{self, HeldLock};
 use super::shared_lock::LockMode;
-use super::waiter::Waiter;
+use super::waiter::{Waiter, blocked_by};
 use super::{keys, orphan_cleanup, retry};
 use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
@@ -133,6 +133,7 @@ impl Mutex {
     ///
     /// # Errors
     /// [`WouldBlock`](crate::ErrorKind::WouldBlock) if the lock is taken;
+    /// [`Conflict`](crate::ErrorKind::Conflict) if a key without a lease blocks it;
     /// [`SessionLost`](crate::ErrorKind::SessionLost) or [`Closed`](crate::ErrorKind::Closed) if the session has
     /// ended.
     ///
@@ -187,7 +188,10 @@ impl Mutex {
                     // A delayed attempt may still arrive after the lock is freed, and create a key that blocks it.
                     orphan_cleanup::start(&session, &name, read_revision);
                 }
-                return Ok(None);
+                return match read(1) {
+                    Some(first) if first.lease == 0 => Err(blocked_by(&first.key)),
+                    _ => Ok(None),
+                };
             };
             let mut waiter = Waiter {
                 session,

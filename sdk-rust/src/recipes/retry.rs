@@ -5,16 +5,12 @@ use bytes::Bytes;
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Get, GetResponse, Txn, TxnResponse};
+use crate::outage::is_outage;
 use crate::session::{LostReason, Session};
 
 /// Returns whether the error is temporary, so that a retry makes sense while the session lives.
 pub(super) fn is_transient(error: &Error) -> bool {
     error.is_retryable() || error.kind() == ErrorKind::Ambiguous || error.kind() == ErrorKind::Cancelled
-}
-
-/// Returns whether a call failed because the store is unavailable or was replaced, so that a new session may succeed.
-pub(super) fn is_outage(error: &Error) -> bool {
-    (is_transient(error) && error.kind() != ErrorKind::Conflict) || error.kind() == ErrorKind::ClusterReset
 }
 
 /// Repeats a read until the store is available.

@@ -8,12 +8,12 @@ use std::convert::Infallible;
 use std::fmt::Display;
 use std::time::Duration;
 
-use futures_util::{TryStreamExt as _, stream};
 use tokio::sync::watch;
 
 use super::claim::{Claim, ClaimInfo, Kind};
+use super::claims::{Claims, Working};
 use super::fence::{FencedTxn, FencingToken};
-use super::group::{Claims, Group, Recipe};
+use super::group::{Group, Membership, Recipe};
 use super::waiter::Waiter;
 use crate::client::Client;
 use crate::environment;
@@ -74,22 +74,40 @@ impl Shards {
         self.undelivered.clear();
     }
 
-    pub async fn claim(&mut self, group: &mut Group) -> Result<Claim> {
+    pub async fn claim(&mut self, group: &mut Group, working: &Working) -> Result<Claim> {
         loop {
-            // Dropping a claim that must move already releases it.
-            while let Some(claim) = self.undelivered.pop() {
-                if claim.check().is_ok() {
-                    return Ok(claim);
-                }
+            if let Some(claim) = self.deliver(working) {
+                return Ok(claim);
             }
             group.catch_up()?;
             let txn = self.rebalance(group)?;
-            match (self.undelivered.is_empty(), txn.success.is_empty()) {
-                (false, _) => {}
-                (true, false) => group.try_claim(txn).await?,
-                (true, true) => drop(group.view.next().await?),
+            if let Some(claim) = self.deliver(working) {
+                return Ok(claim);
+            }
+            if !txn.success.is_empty() {
+                group.try_claim(txn).await?;
+                continue;
+            }
+
+            let held_back = self.undelivered.iter().map(|claim| claim.info().index).collect();
+            tokio::select! {
+                event = group.view.next() => drop(event?),
+                () = working.any_ended(held_back) => {}
             }
         }
+    }
+
+    /// Returns a new claim, unless the work of a lost claim on the same partition still runs.
+    fn deliver(&mut self, working: &Working) -> Option<Claim> {
+        let may_go = |claim: &Claim| claim.check().is_err() || !working.contains(claim.info().index);
+        while let Some(position) = self.undelivered.iter().rposition(may_go) {
+            // Dropping a claim that must move already releases it.
+            let claim = self.undelivered.swap_remove(position);
+            if claim.check().is_ok() {
+                return Some(claim);
+            }
+        }
+        None
     }
 
     /// Starts and stops work to match the view. Returns a transaction that claims free partitions.
@@ -153,15 +171,10 @@ impl Client {
         ttl: Option<Duration>,
         mut work: impl FnMut(Partition) -> F,
     ) -> Result<Infallible> {
-        let next = |mut claims: Claims| async move { Ok(Some((claims.claim().await?, claims))) };
-        let run = |claim: Claim| {
-            let work = work(Partition { index: claim.info().index, waiter: claim.held.waiter().clone() });
-            claim.run(work)
+        let start = |claim: &Claim| {
+            work(Partition { index: claim.info().index, waiter: claim.held.waiter().clone() })
         };
-        stream::try_unfold(self.partitions(name, partitions, ttl)?, next)
-            .try_for_each_concurrent(None, run)
-            .await?;
-        Err(Error::closed("the group"))
+        self.partitions(name, partitions, ttl)?.serve(std::future::pending(), start).await
     }
 
     /// Returns the partitions of [`Client::shards`], for language bindings.
@@ -172,12 +185,8 @@ impl Client {
                 "partitions must be between 1 and {PARTITIONS_MAX} partitions={count}"
             )));
         }
-        Claims::new(
-            self,
-            name,
-            ttl,
-            Recipe::Shards(Shards { count, owned: BTreeMap::new(), undelivered: Vec::new() }),
-        )
+        let shards = Shards { count, owned: BTreeMap::new(), undelivered: Vec::new() };
+        Claims::new(self, name, Membership::source(Recipe::Shards(shards), ttl), Duration::ZERO)
     }
 }
 

@@ -1,10 +1,12 @@
 //! A copy of a prefix in memory, which a background task keeps current.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
 
+use super::acquire::in_time;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::kv::{KeyValue, Keys};
@@ -112,6 +114,12 @@ impl View {
         let mut changes = self.state.subscribe();
         drop(changes.wait_for(|state| state.end.is_some() || !before.contains(&state.revision)).await);
         self.read().map(drop)
+    }
+
+    /// As [`View::wait_for`], but fails with [`DeadlineExceeded`](crate::ErrorKind::DeadlineExceeded) after `timeout`.
+    pub async fn wait_for_within(&self, revision: i64, timeout: Duration) -> Result<()> {
+        let wait = in_time(Some(timeout), "revision not reached", self.wait_for(revision));
+        runtime::within(&runtime::private()?, wait).await
     }
 
     /// Ends the watch, and frees the keys.

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::admission::{admits, limit_of};
 use super::fence::FencingToken;
-use super::keys::{is_queue_key, prefix};
+use super::keys::prefix;
 use super::orphan_cleanup;
 use super::retry::{commit_with_retry, is_transient, or_lost, read_key};
 use crate::backoff::Backoff;
@@ -191,10 +191,8 @@ impl Waiter {
                     continue;
                 }
                 (Position::First, _) => return session.check(),
-                // This is an unrelated key with no lease. It never expires, so it would block the queue forever.
-                (Position::Behind { key, lease: 0 }, _) if !is_queue_key(&self.name, &key) => {
-                    return Err(blocked_by(&key));
-                }
+                // A key without a lease never expires, so it would block the queue forever.
+                (Position::Behind { key, lease: 0 }, _) => return Err(blocked_by(&key)),
                 (Position::Behind { key, lease }, _) => {
                     predecessor_lease = Some(lease);
                     key
@@ -223,7 +221,7 @@ impl Waiter {
         loop {
             let response = commit_with_retry(&self.session, &read).await?;
             let ahead = &response.get(0).ok_or_else(|| self.missing_key())?.kvs;
-            if let Some(kv) = ahead.iter().find(|kv| kv.lease == 0 && !is_queue_key(&self.name, &kv.key)) {
+            if let Some(kv) = ahead.iter().find(|kv| kv.lease == 0) {
                 return Err(blocked_by(&kv.key));
             }
             let mut limits: HashMap<_, _> =
@@ -294,7 +292,7 @@ impl Waiter {
     }
 }
 
-fn blocked_by(key: &Bytes) -> Error {
+pub(super) fn blocked_by(key: &Bytes) -> Error {
     let text = "a key without a lease blocks the queue, delete it or choose another name";
     Error::new(ErrorKind::Conflict, format!("{text} key={:?}", String::from_utf8_lossy(key)))
 }

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::clock::BootInstant;
 use crate::error::{Error, ErrorKind, Result};
-use crate::runtime;
+use crate::{outage, runtime};
 
 /// Reason why a session was lost.
 #[non_exhaustive]
@@ -131,6 +131,7 @@ impl LeaseDeadline {
 
     /// Records that the keepalive stream has ended.
     pub fn stream_down(&self, now: BootInstant) {
+        outage::record();
         self.times.lock().down_since.get_or_insert(now);
     }
 
@@ -143,6 +144,9 @@ impl LeaseDeadline {
         drop(times);
         if over {
             return self.lose(LostReason::Expired);
+        }
+        if quiet && !self.state.borrow().is_final() {
+            outage::record();
         }
         let state = if quiet { SessionState::Suspended } else { SessionState::Active };
         self.state.send_if_modified(|current| {
@@ -158,6 +162,7 @@ impl LeaseDeadline {
         if self.state.borrow().is_final() {
             return;
         }
+        outage::record();
         let error = Error::new(
             ErrorKind::SessionLost,
             format!("the session is lost: {} lease={:x}", reason.text(), self.lease),

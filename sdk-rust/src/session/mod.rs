@@ -45,6 +45,7 @@ const BIND_MAX: Duration = Duration::from_secs(2);
 /// A bound lease ends about a second after its process dies (S-13). With etcd, behind a proxy or NAT, and after the
 /// failure of a machine, the TTL applies (S-14).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum BindLeases {
     /// Every lease lasts for its TTL.
     None,
@@ -92,6 +93,10 @@ impl Client {
 }
 
 impl SessionBuilder {
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
     /// Replaces all options.
     #[doc(hidden)]
     pub fn options(mut self, options: SessionOptions) -> Self {

@@ -30,6 +30,7 @@ use super::unary_channel::{self, Method, TimedOut};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
 use crate::lease::keeper::Keeper;
+use crate::outage::RequestTimer;
 use crate::runtime;
 use crate::watch::hub::Hub;
 
@@ -58,6 +59,8 @@ pub(crate) struct Connections {
     pub(super) token: TokenStore,
     pub seen: RevisionTracker,
     pub hub: Hub,
+    /// Records in the catalog of recipes that this client need not write again.
+    pub catalogued: Mutex<BTreeSet<bytes::Bytes>>,
     keeper: OnceLock<Keeper>,
     /// Number of write attempts whose response was lost. These writes may still be applied, even after later requests.
     lost_responses: AtomicU64,
@@ -96,6 +99,7 @@ impl Connections {
             token: TokenStore::default(),
             seen: RevisionTracker::default(),
             hub: Hub::default(),
+            catalogued: Mutex::default(),
             keeper: OnceLock::new(),
             lost_responses: AtomicU64::new(0),
             closed: AtomicBool::new(false),
@@ -357,7 +361,8 @@ impl Connections {
                 }
             }
         };
-        runtime::within(&self.handle, self.attempts(call, ChannelKind::General, send)).await
+        let timer = RequestTimer::start();
+        timer.finish(runtime::within(&self.handle, self.attempts(call, ChannelKind::General, send)).await)
     }
 
     /// Like [`Self::unary`], but for KV requests, which use [`Link::kv_channel`].
@@ -376,8 +381,9 @@ impl Connections {
             let message = message.clone();
             async move { link.kv_channel.call(method, message, &token, attempt_timeout).await }
         };
+        let timer = RequestTimer::start();
         let response = runtime::within(&self.handle, self.attempts(call, ChannelKind::Kv, send)).await;
-        response.map_err(|error| self.name_rights(error, || request.rights()))
+        timer.finish(response).map_err(|error| self.name_rights(error, || request.rights()))
     }
 
     /// Converts a status. A TLS port closes a plain connection without a reason, so the message adds that cause.

@@ -3,7 +3,9 @@
 #![allow(clippy::print_stderr)]
 
 mod model;
+mod outages;
 pub(crate) mod store;
+mod work;
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -162,6 +164,7 @@ fn e_8_one_candidate_works_at_a_time_and_all_finish_despite_an_outage() {
             let _alone = working.try_lock().expect("no other leader works");
             starts.set(starts.get() + 1);
             sleep(2 * case.ttl).await;
+            Ok::<_, crate::Error>(())
         };
         let lead = || client.lead_with("e", case.options(), &work);
         let (first, second, ()) = tokio::join!(lead(), lead(), async {

@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use folkmoot_proto::etcdserverpb as pb;
@@ -34,6 +35,8 @@ pub struct Model {
     pub is_full: bool,
     /// The method of each call, in order.
     pub calls: Vec<String>,
+    /// Replaces the record of [`crate::outage`], which all tests of the process would share.
+    pub last_outage: AtomicU64,
 }
 
 fn is_in(key: &Bytes, start: &Bytes, end: &Bytes) -> bool {

@@ -83,7 +83,7 @@ on_each! {
         guard.unlock().await.unwrap();
         let before = proxy.requests();
         let leadership = session.election("e").campaign("v").await.unwrap();
-        assert_eq!(proxy.requests() - before, 1);
+        assert_eq!(proxy.requests() - before, 2, "a leader also records its election (M-15)");
         leadership.resign().await.unwrap();
     }
 

@@ -236,6 +236,7 @@ end
     RustBuffer.check_lower_OptionalDuration(v.connect_timeout)
     RustBuffer.check_lower_OptionalDuration(v.request_timeout)
     RustBuffer.check_lower_OptionalDuration(v.auto_sync)
+    RustBuffer.check_lower_OptionalTypeBindLeases(v.bind_leases)
   end
 
   def self.alloc_from_TypeConnectOptions(v)
@@ -716,6 +717,27 @@ end
   def consume_into_OptionalTypeTlsOptions
     consumeWithStream do |stream|
       return ::FolkmootCalls::RustBufferStreamMixin.read_OptionalTypeTlsOptions(stream)
+    end
+  end
+
+  # The Optional<T> type for TypeBindLeases.
+
+  def self.check_lower_OptionalTypeBindLeases(v)
+    if !v.nil?
+      RustBuffer.check_lower_TypeBindLeases(v)
+    end
+  end
+
+  def self.alloc_from_OptionalTypeBindLeases(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootCalls::RustBufferBuilderMixin.write_OptionalTypeBindLeases(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  def consume_into_OptionalTypeBindLeases
+    consumeWithStream do |stream|
+      return ::FolkmootCalls::RustBufferStreamMixin.read_OptionalTypeBindLeases(stream)
     end
   end
 
@@ -1856,6 +1878,29 @@ end
   end
   # External type bridge: allocates locally, delegates write through the
   # bridge that routes reserve through this shared library's allocator.
+  def self.alloc_from_TypeReceiveOptions(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeReceiveOptions(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  # External type bridge: frees locally, delegates read to external stream.
+  def consume_into_TypeReceiveOptions
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeReceiveOptions(stream)
+    end
+  end
+
+  # External type bridge: check_lower only validates the Ruby value; it never
+  # allocs, reserves, or frees a RustBuffer. Delegating to the defining crate
+  # is safe and does not break the local-allocator invariant of the bridges
+  # above.
+  def self.check_lower_TypeReceiveOptions(v)
+    ::FolkmootRecords::RustBuffer.check_lower_TypeReceiveOptions(v)
+  end
+  # External type bridge: allocates locally, delegates write through the
+  # bridge that routes reserve through this shared library's allocator.
   def self.alloc_from_TypeRegisterOptions(v)
     RustBuffer.allocWithBuilder do |builder|
       ::FolkmootRecords::RustBufferBuilderMixin.write_TypeRegisterOptions(builder, v)
@@ -2083,6 +2128,29 @@ end
   # above.
   def self.check_lower_TypeAccess(v)
     ::FolkmootRecords::RustBuffer.check_lower_TypeAccess(v)
+  end
+  # External type bridge: allocates locally, delegates write through the
+  # bridge that routes reserve through this shared library's allocator.
+  def self.alloc_from_TypeBindLeases(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeBindLeases(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  # External type bridge: frees locally, delegates read to external stream.
+  def consume_into_TypeBindLeases
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeBindLeases(stream)
+    end
+  end
+
+  # External type bridge: check_lower only validates the Ruby value; it never
+  # allocs, reserves, or frees a RustBuffer. Delegating to the defining crate
+  # is safe and does not break the local-allocator invariant of the bridges
+  # above.
+  def self.check_lower_TypeBindLeases(v)
+    ::FolkmootRecords::RustBuffer.check_lower_TypeBindLeases(v)
   end
   # External type bridge: allocates locally, delegates write through the
   # bridge that routes reserve through this shared library's allocator.
@@ -2506,7 +2574,8 @@ module RustBufferStreamMixin
       namespace: ::FolkmootRecords::RustBufferStreamMixin.read_TypeBytes(stream),
       connect_timeout: ::FolkmootCalls::RustBufferStreamMixin.read_OptionalDuration(stream),
       request_timeout: ::FolkmootCalls::RustBufferStreamMixin.read_OptionalDuration(stream),
-      auto_sync: ::FolkmootCalls::RustBufferStreamMixin.read_OptionalDuration(stream)
+      auto_sync: ::FolkmootCalls::RustBufferStreamMixin.read_OptionalDuration(stream),
+      bind_leases: ::FolkmootCalls::RustBufferStreamMixin.read_OptionalTypeBindLeases(stream)
     )
   end
 
@@ -2931,6 +3000,20 @@ module RustBufferStreamMixin
       return ::FolkmootCalls::RustBufferStreamMixin.read_TypeTlsOptions(stream)
     else
       raise InternalError, 'Unexpected flag byte for OptionalTypeTlsOptions'
+    end
+  end
+
+  # The Optional<T> type for TypeBindLeases.
+
+  def self.read_OptionalTypeBindLeases(stream)
+    flag = stream.unpack_from 1, 'c'
+
+    if flag == 0
+      return nil
+    elsif flag == 1
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeBindLeases(stream)
+    else
+      raise InternalError, 'Unexpected flag byte for OptionalTypeBindLeases'
     end
   end
 
@@ -3479,6 +3562,7 @@ module RustBufferBuilderMixin
     ::FolkmootCalls::RustBufferBuilderMixin.write_OptionalDuration(builder, v.connect_timeout)
     ::FolkmootCalls::RustBufferBuilderMixin.write_OptionalDuration(builder, v.request_timeout)
     ::FolkmootCalls::RustBufferBuilderMixin.write_OptionalDuration(builder, v.auto_sync)
+    ::FolkmootCalls::RustBufferBuilderMixin.write_OptionalTypeBindLeases(builder, v.bind_leases)
   end
 
   # The Record type Document.
@@ -3814,6 +3898,17 @@ module RustBufferBuilderMixin
     else
       builder.pack_into(1, 'c', 1)
       ::FolkmootCalls::RustBufferBuilderMixin.write_TypeTlsOptions(builder, v)
+    end
+  end
+
+  # The Optional<T> type for TypeBindLeases.
+
+  def self.write_OptionalTypeBindLeases(builder, v)
+    if v.nil?
+      builder.pack_into(1, 'c', 0)
+    else
+      builder.pack_into(1, 'c', 1)
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeBindLeases(builder, v)
     end
   end
 
@@ -4459,10 +4554,6 @@ module UniFFILib
     [:uint64, RustCallStatus.by_ref],
     :uint64
 
-  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_campaign,
-    [:uint64, :int64, RustBuffer.by_value, RustBuffer.by_value, RustCallStatus.by_ref],
-    :void
-
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_cluster_id,
     [:uint64, RustCallStatus.by_ref],
     :uint64
@@ -4563,6 +4654,10 @@ module UniFFILib
     [:uint64, :int64, RustBuffer.by_value, RustBuffer.by_value, RustCallStatus.by_ref],
     :void
 
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_try_lock,
+    [:uint64, :int64, RustBuffer.by_value, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_verify,
     [:uint64, :int64, RustCallStatus.by_ref],
     :void
@@ -4570,6 +4665,14 @@ module UniFFILib
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_watch,
     [:uint64, :int64, RustBuffer.by_value, RustBuffer.by_value, RustCallStatus.by_ref],
     :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_candidate,
+    [:uint64, RustBuffer.by_value, RustBuffer.by_value, RustCallStatus.by_ref],
+    :uint64
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_consumer,
+    [:uint64, RustBuffer.by_value, RustBuffer.by_value, RustCallStatus.by_ref],
+    :uint64
 
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_enqueue,
     [:uint64, :int64, RustBuffer.by_value, RustBuffer.by_value, RustCallStatus.by_ref],
@@ -4747,6 +4850,10 @@ module UniFFILib
     [:uint64, :int64, RustCallStatus.by_ref],
     :void
 
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclaims_drain,
+    [:uint64, :int64, RustCallStatus.by_ref],
+    :void
+
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeclaims_leave,
     [:uint64, :int64, RustCallStatus.by_ref],
     :void
@@ -4796,7 +4903,7 @@ module UniFFILib
     :void
 
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeview_wait_for,
-    [:uint64, :int64, :int64, RustCallStatus.by_ref],
+    [:uint64, :int64, :int64, RustBuffer.by_value, RustCallStatus.by_ref],
     :void
 
   attach_function :uniffi_folkmoot_ffi_fn_clone_nativebalancer,
@@ -4976,12 +5083,16 @@ module UniFFILib
     :void
 
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeheld_should_retry,
-    [:uint64, RustCallStatus.by_ref],
+    [:uint64, RustBuffer.by_value, RustCallStatus.by_ref],
     :int8
 
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeheld_token,
     [:uint64, RustCallStatus.by_ref],
     RustBuffer.by_value
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeheld_work_ended,
+    [:uint64, RustCallStatus.by_ref],
+    :void
 
   attach_function :uniffi_folkmoot_ffi_fn_clone_nativemutex,
     [:uint64, RustCallStatus.by_ref],
@@ -5459,10 +5570,6 @@ module UniFFILib
     [],
     :uint16
 
-  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_campaign,
-    [],
-    :uint16
-
   attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_cluster_id,
     [],
     :uint16
@@ -5563,11 +5670,23 @@ module UniFFILib
     [],
     :uint16
 
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_try_lock,
+    [],
+    :uint16
+
   attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_verify,
     [],
     :uint16
 
   attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_watch,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_candidate,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_consumer,
     [],
     :uint16
 
@@ -5712,6 +5831,10 @@ module UniFFILib
     :uint16
 
   attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclaims_claim,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclaims_drain,
     [],
     :uint16
 
@@ -5876,6 +5999,10 @@ module UniFFILib
     :uint16
 
   attach_function :uniffi_folkmoot_ffi_checksum_method_nativeheld_token,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeheld_work_ended,
     [],
     :uint16
 
@@ -17261,9 +17388,9 @@ end
 
   # Record type ConnectOptions
 class ConnectOptions
-  attr_reader :endpoints, :user, :password, :tls, :namespace, :connect_timeout, :request_timeout, :auto_sync
+  attr_reader :endpoints, :user, :password, :tls, :namespace, :connect_timeout, :request_timeout, :auto_sync, :bind_leases
 
-  def initialize(endpoints:, user:, password:, tls:, namespace:, connect_timeout:, request_timeout:, auto_sync:)
+  def initialize(endpoints:, user:, password:, tls:, namespace:, connect_timeout:, request_timeout:, auto_sync:, bind_leases:)
     @endpoints = endpoints
     @user = user
     @password = password
@@ -17272,6 +17399,7 @@ class ConnectOptions
     @connect_timeout = connect_timeout
     @request_timeout = request_timeout
     @auto_sync = auto_sync
+    @bind_leases = bind_leases
   end
 
   def ==(other)
@@ -17297,6 +17425,9 @@ class ConnectOptions
       return false
     end
     if @auto_sync != other.auto_sync
+      return false
+    end
+    if @bind_leases != other.bind_leases
       return false
     end
 
@@ -17852,17 +17983,6 @@ end
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_auth,uniffi_clone_handle(),)
     return NativeAuth.uniffi_lift(result)
   end
-  def campaign(call, name, options)
-        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
-
-        name = ::FolkmootCalls::uniffi_utf8(name)
-
-        options = options
-        RustBuffer.check_lower_TypeAcquireOptions(options)
-
-    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_campaign,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(name),RustBuffer.alloc_from_TypeAcquireOptions(options))
-  end
-
   def cluster_id()
     result =
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_cluster_id,uniffi_clone_handle(),)
@@ -18070,6 +18190,17 @@ end
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_top,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(endpoint),RustBuffer.alloc_from_Duration(duration))
   end
 
+  def try_lock(call, name, options)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        name = ::FolkmootCalls::uniffi_utf8(name)
+
+        options = options
+        RustBuffer.check_lower_TypeAcquireOptions(options)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_try_lock,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(name),RustBuffer.alloc_from_TypeAcquireOptions(options))
+  end
+
   def verify(call)
         call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
 
@@ -18087,6 +18218,24 @@ end
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_watch,uniffi_clone_handle(),call,RustBuffer.alloc_from_TypeKeys(keys),RustBuffer.alloc_from_TypeWatchOptions(options))
   end
 
+  def candidate(name, options)
+        name = ::FolkmootCalls::uniffi_utf8(name)
+
+        options = options
+        RustBuffer.check_lower_TypeAcquireOptions(options)
+    result =
+    ::FolkmootCalls.rust_call_with_error(::FolkmootCalls::RustBufferStreamMixin.method(:read_TypeCallError),:uniffi_folkmoot_ffi_fn_method_nativeclient_candidate,uniffi_clone_handle(),RustBuffer.alloc_from_string(name),RustBuffer.alloc_from_TypeAcquireOptions(options))
+    return NativeClaims.uniffi_lift(result)
+  end
+  def consumer(name, options)
+        name = ::FolkmootCalls::uniffi_utf8(name)
+
+        options = options
+        RustBuffer.check_lower_TypeReceiveOptions(options)
+    result =
+    ::FolkmootCalls.rust_call_with_error(::FolkmootCalls::RustBufferStreamMixin.method(:read_TypeCallError),:uniffi_folkmoot_ffi_fn_method_nativeclient_consumer,uniffi_clone_handle(),RustBuffer.alloc_from_string(name),RustBuffer.alloc_from_TypeReceiveOptions(options))
+    return NativeClaims.uniffi_lift(result)
+  end
   def enqueue(call, name, value)
         call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
 
@@ -18168,9 +18317,9 @@ end
         name = ::FolkmootCalls::uniffi_utf8(name)
 
         options = options
-        RustBuffer.check_lower_TypeAcquireOptions(options)
+        RustBuffer.check_lower_TypeReceiveOptions(options)
 
-    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_receive,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(name),RustBuffer.alloc_from_TypeAcquireOptions(options))
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_receive,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(name),RustBuffer.alloc_from_TypeReceiveOptions(options))
   end
 
   def release_barrier(call, name)
@@ -18577,6 +18726,12 @@ end
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclaims_claim,uniffi_clone_handle(),call)
   end
 
+  def drain(call)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclaims_drain,uniffi_clone_handle(),call)
+  end
+
   def leave(call)
         call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
 
@@ -18727,12 +18882,15 @@ end
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeview_stop,uniffi_clone_handle(),)
   end
 
-  def wait_for(call, revision)
+  def wait_for(call, revision, timeout)
         call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
 
         revision = ::FolkmootCalls::uniffi_in_range(revision, "i64", -2**63, 2**63)
 
-    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeview_wait_for,uniffi_clone_handle(),call,revision)
+        timeout = (timeout ? timeout : nil)
+        RustBuffer.check_lower_OptionalDuration(timeout)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeview_wait_for,uniffi_clone_handle(),call,revision,RustBuffer.alloc_from_OptionalDuration(timeout))
   end
 
 end
@@ -19283,15 +19441,21 @@ end
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeheld_release,uniffi_clone_handle(),call)
   end
 
-  def should_retry()
+  def should_retry(failure)
+        failure = ::FolkmootCalls::uniffi_utf8(failure)
+
     result =
-    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeheld_should_retry,uniffi_clone_handle(),)
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeheld_should_retry,uniffi_clone_handle(),RustBuffer.alloc_from_string(failure))
     return 1 == result
   end
   def token()
     result =
     ::FolkmootCalls.rust_call_with_error(::FolkmootCalls::RustBufferStreamMixin.method(:read_TypeCallError),:uniffi_folkmoot_ffi_fn_method_nativeheld_token,uniffi_clone_handle(),)
     return result.consume_into_TypeFencingToken
+  end
+  def work_ended()
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeheld_work_ended,uniffi_clone_handle(),)
   end
 
 end

@@ -626,6 +626,8 @@ end
     RustBuffer.check_lower_TypeMissedTicks(v.missed)
 
     RustBuffer.check_lower_OptionalDuration(v.ttl)
+    RustBuffer.check_lower_OptionalDuration(v.time_limit)
+    RustBuffer.check_lower_OptionalDuration(v.grace)
   end
 
   def self.alloc_from_TypeJobOptions(v)
@@ -995,6 +997,28 @@ end
     end
   end
 
+  # The Record type ReceiveOptions.
+
+  def self.check_lower_TypeReceiveOptions(v)
+    RustBuffer.check_lower_OptionalDuration(v.ttl)
+    RustBuffer.check_lower_OptionalDuration(v.timeout)
+    RustBuffer.check_lower_OptionalDuration(v.retry_delay)
+    RustBuffer.check_lower_Optionalu32(v.max_attempts)
+  end
+
+  def self.alloc_from_TypeReceiveOptions(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeReceiveOptions(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeReceiveOptions
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeReceiveOptions(stream)
+    end
+  end
+
   # The Record type RegisterOptions.
 
   def self.check_lower_TypeRegisterOptions(v)
@@ -1235,6 +1259,24 @@ end
   def consume_into_TypeAlarmKind
     consumeWithStream do |stream|
       return ::FolkmootRecords::RustBufferStreamMixin.read_TypeAlarmKind(stream)
+    end
+  end
+
+  # The Enum type BindLeases.
+
+  def self.check_lower_TypeBindLeases(v)
+  end
+
+  def self.alloc_from_TypeBindLeases(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeBindLeases(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeBindLeases
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeBindLeases(stream)
     end
   end
 
@@ -1710,6 +1752,27 @@ end
   def consume_into_TypeSource
     consumeWithStream do |stream|
       return ::FolkmootRecords::RustBufferStreamMixin.read_TypeSource(stream)
+    end
+  end
+
+  # The Optional<T> type for u32.
+
+  def self.check_lower_Optionalu32(v)
+    if !v.nil?
+
+    end
+  end
+
+  def self.alloc_from_Optionalu32(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_Optionalu32(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  def consume_into_Optionalu32
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_Optionalu32(stream)
     end
   end
 
@@ -2503,7 +2566,9 @@ module RustBufferStreamMixin
       time_zone: ::FolkmootRecords::RustBufferStreamMixin.read_Optionalstring(stream),
       missed: ::FolkmootRecords::RustBufferStreamMixin.read_TypeMissedTicks(stream),
       repeat: ::FolkmootRecords::RustBufferStreamMixin.read_bool(stream),
-      ttl: ::FolkmootRecords::RustBufferStreamMixin.read_OptionalDuration(stream)
+      ttl: ::FolkmootRecords::RustBufferStreamMixin.read_OptionalDuration(stream),
+      time_limit: ::FolkmootRecords::RustBufferStreamMixin.read_OptionalDuration(stream),
+      grace: ::FolkmootRecords::RustBufferStreamMixin.read_OptionalDuration(stream)
     )
   end
 
@@ -2705,6 +2770,17 @@ module RustBufferStreamMixin
     )
   end
 
+  # The Record type ReceiveOptions.
+
+  def self.read_TypeReceiveOptions(stream)
+    ReceiveOptions.new(
+      ttl: ::FolkmootRecords::RustBufferStreamMixin.read_OptionalDuration(stream),
+      timeout: ::FolkmootRecords::RustBufferStreamMixin.read_OptionalDuration(stream),
+      retry_delay: ::FolkmootRecords::RustBufferStreamMixin.read_OptionalDuration(stream),
+      max_attempts: ::FolkmootRecords::RustBufferStreamMixin.read_Optionalu32(stream)
+    )
+  end
+
   # The Record type RegisterOptions.
 
   def self.read_TypeRegisterOptions(stream)
@@ -2841,6 +2917,24 @@ module RustBufferStreamMixin
     end
 
     raise InternalError, 'Unexpected variant tag for TypeAlarmKind'
+  end
+
+  # The Enum type BindLeases.
+
+  def self.read_TypeBindLeases(stream)
+    variant = stream.unpack_from 4, 'l>'
+
+    if variant == 1
+      return BindLeases::NONE
+    end
+    if variant == 2
+      return BindLeases::REGISTRATIONS
+    end
+    if variant == 3
+      return BindLeases::ALL
+    end
+
+    raise InternalError, 'Unexpected variant tag for TypeBindLeases'
   end
 
   # The Enum type EventKind.
@@ -3300,6 +3394,20 @@ module RustBufferStreamMixin
     end
 
     raise InternalError, 'Unexpected variant tag for TypeSource'
+  end
+
+  # The Optional<T> type for u32.
+
+  def self.read_Optionalu32(stream)
+    flag = stream.unpack_from 1, 'c'
+
+    if flag == 0
+      return nil
+    elsif flag == 1
+      return ::FolkmootRecords::RustBufferStreamMixin.read_u32(stream)
+    else
+      raise InternalError, 'Unexpected flag byte for Optionalu32'
+    end
   end
 
   # The Optional<T> type for i64.
@@ -3964,6 +4072,8 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_TypeMissedTicks(builder, v.missed)
     ::FolkmootRecords::RustBufferBuilderMixin.write_bool(builder, v.repeat)
     ::FolkmootRecords::RustBufferBuilderMixin.write_OptionalDuration(builder, v.ttl)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_OptionalDuration(builder, v.time_limit)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_OptionalDuration(builder, v.grace)
   end
 
   # The Record type JobRun.
@@ -4130,6 +4240,15 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.reason)
   end
 
+  # The Record type ReceiveOptions.
+
+  def self.write_TypeReceiveOptions(builder, v)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_OptionalDuration(builder, v.ttl)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_OptionalDuration(builder, v.timeout)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_OptionalDuration(builder, v.retry_delay)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_Optionalu32(builder, v.max_attempts)
+  end
+
   # The Record type RegisterOptions.
 
   def self.write_TypeRegisterOptions(builder, v)
@@ -4237,6 +4356,20 @@ module RustBufferBuilderMixin
     end
     if v == AlarmKind::CORRUPT
       builder.pack_into(4, 'l>', 2)
+    end
+ end
+
+  # The Enum type BindLeases.
+
+  def self.write_TypeBindLeases(builder, v)
+    if v == BindLeases::NONE
+      builder.pack_into(4, 'l>', 1)
+    end
+    if v == BindLeases::REGISTRATIONS
+      builder.pack_into(4, 'l>', 2)
+    end
+    if v == BindLeases::ALL
+      builder.pack_into(4, 'l>', 3)
     end
  end
 
@@ -4596,6 +4729,17 @@ module RustBufferBuilderMixin
       builder.pack_into(4, 'l>', 2)
     end
  end
+
+  # The Optional<T> type for u32.
+
+  def self.write_Optionalu32(builder, v)
+    if v.nil?
+      builder.pack_into(1, 'c', 0)
+    else
+      builder.pack_into(1, 'c', 1)
+      ::FolkmootRecords::RustBufferBuilderMixin.write_u32(builder, v)
+    end
+  end
 
   # The Optional<T> type for i64.
 
@@ -6708,6 +6852,13 @@ class LockMode
 
 end
 
+class BindLeases
+  NONE = 0
+  REGISTRATIONS = 1
+  ALL = 2
+
+end
+
 class LostReason
   EXPIRED = 0
   LEASE_GONE = 1
@@ -7987,13 +8138,15 @@ end
 
   # Record type JobOptions
 class JobOptions
-  attr_reader :time_zone, :missed, :repeat, :ttl
+  attr_reader :time_zone, :missed, :repeat, :ttl, :time_limit, :grace
 
-  def initialize(time_zone:, missed:, repeat:, ttl:)
+  def initialize(time_zone:, missed:, repeat:, ttl:, time_limit:, grace:)
     @time_zone = time_zone
     @missed = missed
     @repeat = repeat
     @ttl = ttl
+    @time_limit = time_limit
+    @grace = grace
   end
 
   def ==(other)
@@ -8007,6 +8160,12 @@ class JobOptions
       return false
     end
     if @ttl != other.ttl
+      return false
+    end
+    if @time_limit != other.time_limit
+      return false
+    end
+    if @grace != other.grace
       return false
     end
 
@@ -8083,6 +8242,36 @@ class LockStatus
       return false
     end
     if @kind != other.kind
+      return false
+    end
+
+    true
+  end
+
+end
+
+  # Record type ReceiveOptions
+class ReceiveOptions
+  attr_reader :ttl, :timeout, :retry_delay, :max_attempts
+
+  def initialize(ttl:, timeout:, retry_delay:, max_attempts:)
+    @ttl = ttl
+    @timeout = timeout
+    @retry_delay = retry_delay
+    @max_attempts = max_attempts
+  end
+
+  def ==(other)
+    if @ttl != other.ttl
+      return false
+    end
+    if @timeout != other.timeout
+      return false
+    end
+    if @retry_delay != other.retry_delay
+      return false
+    end
+    if @max_attempts != other.max_attempts
       return false
     end
 

@@ -15,7 +15,8 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, EventKind, Get, Is, KeyValue, Put, Txn};
 use crate::lease::keeper;
-use crate::recipes::retry::{is_outage, or_lost};
+use crate::outage::is_outage;
+use crate::recipes::retry::or_lost;
 use crate::session::{BindLeases, Session};
 
 /// The background task that keeps an instance registered.

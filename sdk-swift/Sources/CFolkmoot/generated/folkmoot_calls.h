@@ -413,11 +413,6 @@ void uniffi_folkmoot_ffi_fn_method_nativeclient_status(uint64_t ptr, int64_t cal
 uint64_t uniffi_folkmoot_ffi_fn_method_nativeclient_auth(uint64_t ptr, RustCallStatus *_Nonnull out_status
 );
 #endif
-#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_CAMPAIGN
-#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_CAMPAIGN
-void uniffi_folkmoot_ffi_fn_method_nativeclient_campaign(uint64_t ptr, int64_t call, RustBuffer name, RustBuffer options, RustCallStatus *_Nonnull out_status
-);
-#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_CLUSTER_ID
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_CLUSTER_ID
 uint64_t uniffi_folkmoot_ffi_fn_method_nativeclient_cluster_id(uint64_t ptr, RustCallStatus *_Nonnull out_status
@@ -543,6 +538,11 @@ void uniffi_folkmoot_ffi_fn_method_nativeclient_stop(uint64_t ptr, RustCallStatu
 void uniffi_folkmoot_ffi_fn_method_nativeclient_top(uint64_t ptr, int64_t call, RustBuffer endpoint, RustBuffer duration, RustCallStatus *_Nonnull out_status
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_TRY_LOCK
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_TRY_LOCK
+void uniffi_folkmoot_ffi_fn_method_nativeclient_try_lock(uint64_t ptr, int64_t call, RustBuffer name, RustBuffer options, RustCallStatus *_Nonnull out_status
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_VERIFY
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_VERIFY
 void uniffi_folkmoot_ffi_fn_method_nativeclient_verify(uint64_t ptr, int64_t call, RustCallStatus *_Nonnull out_status
@@ -551,6 +551,16 @@ void uniffi_folkmoot_ffi_fn_method_nativeclient_verify(uint64_t ptr, int64_t cal
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_WATCH
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_WATCH
 void uniffi_folkmoot_ffi_fn_method_nativeclient_watch(uint64_t ptr, int64_t call, RustBuffer keys, RustBuffer options, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_CANDIDATE
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_CANDIDATE
+uint64_t uniffi_folkmoot_ffi_fn_method_nativeclient_candidate(uint64_t ptr, RustBuffer name, RustBuffer options, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_CONSUMER
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_CONSUMER
+uint64_t uniffi_folkmoot_ffi_fn_method_nativeclient_consumer(uint64_t ptr, RustBuffer name, RustBuffer options, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_ENQUEUE
@@ -773,6 +783,11 @@ void uniffi_folkmoot_ffi_fn_free_nativeclaims(uint64_t handle, RustCallStatus *_
 void uniffi_folkmoot_ffi_fn_method_nativeclaims_claim(uint64_t ptr, int64_t call, RustCallStatus *_Nonnull out_status
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLAIMS_DRAIN
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLAIMS_DRAIN
+void uniffi_folkmoot_ffi_fn_method_nativeclaims_drain(uint64_t ptr, int64_t call, RustCallStatus *_Nonnull out_status
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLAIMS_LEAVE
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLAIMS_LEAVE
 void uniffi_folkmoot_ffi_fn_method_nativeclaims_leave(uint64_t ptr, int64_t call, RustCallStatus *_Nonnull out_status
@@ -835,7 +850,7 @@ void uniffi_folkmoot_ffi_fn_method_nativeview_stop(uint64_t ptr, RustCallStatus 
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEVIEW_WAIT_FOR
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEVIEW_WAIT_FOR
-void uniffi_folkmoot_ffi_fn_method_nativeview_wait_for(uint64_t ptr, int64_t call, int64_t revision, RustCallStatus *_Nonnull out_status
+void uniffi_folkmoot_ffi_fn_method_nativeview_wait_for(uint64_t ptr, int64_t call, int64_t revision, RustBuffer timeout, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_CLONE_NATIVEBALANCER
@@ -1060,12 +1075,17 @@ void uniffi_folkmoot_ffi_fn_method_nativeheld_release(uint64_t ptr, int64_t call
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEHELD_SHOULD_RETRY
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEHELD_SHOULD_RETRY
-int8_t uniffi_folkmoot_ffi_fn_method_nativeheld_should_retry(uint64_t ptr, RustCallStatus *_Nonnull out_status
+int8_t uniffi_folkmoot_ffi_fn_method_nativeheld_should_retry(uint64_t ptr, RustBuffer failure, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEHELD_TOKEN
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEHELD_TOKEN
 RustBuffer uniffi_folkmoot_ffi_fn_method_nativeheld_token(uint64_t ptr, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEHELD_WORK_ENDED
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEHELD_WORK_ENDED
+void uniffi_folkmoot_ffi_fn_method_nativeheld_work_ended(uint64_t ptr, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_CLONE_NATIVEMUTEX
@@ -1701,12 +1721,6 @@ uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_auth(void
 
 );
 #endif
-#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_CAMPAIGN
-#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_CAMPAIGN
-uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_campaign(void
-
-);
-#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_CLUSTER_ID
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_CLUSTER_ID
 uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_cluster_id(void
@@ -1857,6 +1871,12 @@ uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_top(void
 
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_TRY_LOCK
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_TRY_LOCK
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_try_lock(void
+
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_VERIFY
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_VERIFY
 uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_verify(void
@@ -1866,6 +1886,18 @@ uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_verify(void
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_WATCH
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_WATCH
 uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_watch(void
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_CANDIDATE
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_CANDIDATE
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_candidate(void
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_CONSUMER
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_CONSUMER
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_consumer(void
 
 );
 #endif
@@ -2082,6 +2114,12 @@ uint16_t uniffi_folkmoot_ffi_checksum_method_nativeconfigreader_watch(void
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLAIMS_CLAIM
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLAIMS_CLAIM
 uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclaims_claim(void
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLAIMS_DRAIN
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLAIMS_DRAIN
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclaims_drain(void
 
 );
 #endif
@@ -2328,6 +2366,12 @@ uint16_t uniffi_folkmoot_ffi_checksum_method_nativeheld_should_retry(void
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEHELD_TOKEN
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEHELD_TOKEN
 uint16_t uniffi_folkmoot_ffi_checksum_method_nativeheld_token(void
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEHELD_WORK_ENDED
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEHELD_WORK_ENDED
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeheld_work_ended(void
 
 );
 #endif

@@ -1238,17 +1238,19 @@ public func FfiConverterTypeNativeBalancer_lift(_ handle: UInt64) throws -> Nati
 }
 
 /**
- * The ticks of a job, or the partitions of a group, that this replica claims.
+ * The ticks, partitions, messages or leaderships that this replica claims.
  */
 public protocol NativeClaimsProtocol: AnyObject, Sendable {
 
     func claim(call: Int64)
 
+    func drain(call: Int64)
+
     func leave(call: Int64)
 
 }
 /**
- * The ticks of a job, or the partitions of a group, that this replica claims.
+ * The ticks, partitions, messages or leaderships that this replica claims.
  */
 open class NativeClaims: NativeClaimsProtocol, @unchecked Sendable {
     fileprivate let handle: UInt64
@@ -1303,6 +1305,15 @@ open class NativeClaims: NativeClaimsProtocol, @unchecked Sendable {
 open func claim(call: Int64)  {try! rustCall() {
         uniffiCallStatus in
     uniffi_folkmoot_ffi_fn_method_nativeclaims_claim(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),uniffiCallStatus
+    )
+}
+}
+
+open func drain(call: Int64)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclaims_drain(
             self.uniffiCloneHandle(),
         FfiConverterInt64.lower(call),uniffiCallStatus
     )
@@ -1387,8 +1398,6 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
 
     func auth()  -> NativeAuth
 
-    func campaign(call: Int64, name: String, options: AcquireOptions)
-
     func clusterId()  -> UInt64
 
     func commit(call: Int64, txn: Txn)
@@ -1442,9 +1451,15 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
 
     func top(call: Int64, endpoint: String, duration: TimeInterval)
 
+    func tryLock(call: Int64, name: String, options: AcquireOptions)
+
     func verify(call: Int64)
 
     func watch(call: Int64, keys: Keys, options: WatchOptions)
+
+    func candidate(name: String, options: AcquireOptions) throws  -> NativeClaims
+
+    func consumer(name: String, options: ReceiveOptions) throws  -> NativeClaims
 
     func enqueue(call: Int64, name: String, value: Bytes)
 
@@ -1463,7 +1478,7 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
 
     func lockAs(call: Int64, name: String, mode: LockMode, options: AcquireOptions, caller: Int64)
 
-    func receive(call: Int64, name: String, options: AcquireOptions)
+    func receive(call: Int64, name: String, options: ReceiveOptions)
 
     func releaseBarrier(call: Int64, name: String)
 
@@ -1664,17 +1679,6 @@ open func auth() -> NativeAuth  {
             self.uniffiCloneHandle(),uniffiCallStatus
     )
 })
-}
-
-open func campaign(call: Int64, name: String, options: AcquireOptions)  {try! rustCall() {
-        uniffiCallStatus in
-    uniffi_folkmoot_ffi_fn_method_nativeclient_campaign(
-            self.uniffiCloneHandle(),
-        FfiConverterInt64.lower(call),
-        FfiConverterString.lower(name),
-        FfiConverterTypeAcquireOptions_lower(options),uniffiCallStatus
-    )
-}
 }
 
 open func clusterId() -> UInt64  {
@@ -1932,6 +1936,17 @@ open func top(call: Int64, endpoint: String, duration: TimeInterval)  {try! rust
 }
 }
 
+open func tryLock(call: Int64, name: String, options: AcquireOptions)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_try_lock(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterString.lower(name),
+        FfiConverterTypeAcquireOptions_lower(options),uniffiCallStatus
+    )
+}
+}
+
 open func verify(call: Int64)  {try! rustCall() {
         uniffiCallStatus in
     uniffi_folkmoot_ffi_fn_method_nativeclient_verify(
@@ -1950,6 +1965,28 @@ open func watch(call: Int64, keys: Keys, options: WatchOptions)  {try! rustCall(
         FfiConverterTypeWatchOptions_lower(options),uniffiCallStatus
     )
 }
+}
+
+open func candidate(name: String, options: AcquireOptions)throws  -> NativeClaims  {
+    return try  FfiConverterTypeNativeClaims_lift(try rustCallWithError(FfiConverterTypeCallError_lift) {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_candidate(
+            self.uniffiCloneHandle(),
+        FfiConverterString.lower(name),
+        FfiConverterTypeAcquireOptions_lower(options),uniffiCallStatus
+    )
+})
+}
+
+open func consumer(name: String, options: ReceiveOptions)throws  -> NativeClaims  {
+    return try  FfiConverterTypeNativeClaims_lift(try rustCallWithError(FfiConverterTypeCallError_lift) {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_consumer(
+            self.uniffiCloneHandle(),
+        FfiConverterString.lower(name),
+        FfiConverterTypeReceiveOptions_lower(options),uniffiCallStatus
+    )
+})
 }
 
 open func enqueue(call: Int64, name: String, value: Bytes)  {try! rustCall() {
@@ -2034,13 +2071,13 @@ open func lockAs(call: Int64, name: String, mode: LockMode, options: AcquireOpti
 }
 }
 
-open func receive(call: Int64, name: String, options: AcquireOptions)  {try! rustCall() {
+open func receive(call: Int64, name: String, options: ReceiveOptions)  {try! rustCall() {
         uniffiCallStatus in
     uniffi_folkmoot_ffi_fn_method_nativeclient_receive(
             self.uniffiCloneHandle(),
         FfiConverterInt64.lower(call),
         FfiConverterString.lower(name),
-        FfiConverterTypeAcquireOptions_lower(options),uniffiCallStatus
+        FfiConverterTypeReceiveOptions_lower(options),uniffiCallStatus
     )
 }
 }
@@ -2705,9 +2742,11 @@ public protocol NativeHeldProtocol: AnyObject, Sendable {
      */
     func release(call: Int64)
 
-    func shouldRetry()  -> Bool
+    func shouldRetry(failure: String)  -> Bool
 
     func token() throws  -> FencingToken
+
+    func workEnded()
 
 }
 /**
@@ -2857,11 +2896,12 @@ open func release(call: Int64)  {try! rustCall() {
 }
 }
 
-open func shouldRetry() -> Bool  {
+open func shouldRetry(failure: String) -> Bool  {
     return try!  FfiConverterBool.lift(try! rustCall() {
         uniffiCallStatus in
     uniffi_folkmoot_ffi_fn_method_nativeheld_should_retry(
-            self.uniffiCloneHandle(),uniffiCallStatus
+            self.uniffiCloneHandle(),
+        FfiConverterString.lower(failure),uniffiCallStatus
     )
 })
 }
@@ -2873,6 +2913,14 @@ open func token()throws  -> FencingToken  {
             self.uniffiCloneHandle(),uniffiCallStatus
     )
 })
+}
+
+open func workEnded()  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeheld_work_ended(
+            self.uniffiCloneHandle(),uniffiCallStatus
+    )
+}
 }
 
 }
@@ -4004,7 +4052,7 @@ public protocol NativeViewProtocol: AnyObject, Sendable {
 
     func stop()
 
-    func waitFor(call: Int64, revision: Int64)
+    func waitFor(call: Int64, revision: Int64, timeout: TimeInterval?)
 
 }
 open class NativeView: NativeViewProtocol, @unchecked Sendable {
@@ -4084,12 +4132,13 @@ open func stop()  {try! rustCall() {
 }
 }
 
-open func waitFor(call: Int64, revision: Int64)  {try! rustCall() {
+open func waitFor(call: Int64, revision: Int64, timeout: TimeInterval?)  {try! rustCall() {
         uniffiCallStatus in
     uniffi_folkmoot_ffi_fn_method_nativeview_wait_for(
             self.uniffiCloneHandle(),
         FfiConverterInt64.lower(call),
-        FfiConverterInt64.lower(revision),uniffiCallStatus
+        FfiConverterInt64.lower(revision),
+        FfiConverterOptionDuration.lower(timeout),uniffiCallStatus
     )
 }
 }
@@ -4359,10 +4408,11 @@ public struct ConnectOptions: Equatable, Hashable {
     public var connectTimeout: TimeInterval?
     public var requestTimeout: TimeInterval?
     public var autoSync: TimeInterval?
+    public var bindLeases: BindLeases?
 
     // Default memberwise initializers are never public by default, so we
     // declare one manually.
-    public init(endpoints: [String]?, user: String?, password: String?, tls: TlsOptions?, namespace: Bytes, connectTimeout: TimeInterval?, requestTimeout: TimeInterval?, autoSync: TimeInterval?) {
+    public init(endpoints: [String]?, user: String?, password: String?, tls: TlsOptions?, namespace: Bytes, connectTimeout: TimeInterval?, requestTimeout: TimeInterval?, autoSync: TimeInterval?, bindLeases: BindLeases?) {
         self.endpoints = endpoints
         self.user = user
         self.password = password
@@ -4371,6 +4421,7 @@ public struct ConnectOptions: Equatable, Hashable {
         self.connectTimeout = connectTimeout
         self.requestTimeout = requestTimeout
         self.autoSync = autoSync
+        self.bindLeases = bindLeases
     }
 
 }
@@ -4393,7 +4444,8 @@ public struct FfiConverterTypeConnectOptions: FfiConverterRustBuffer {
                 namespace: FfiConverterTypeBytes.read(from: &buf),
                 connectTimeout: FfiConverterOptionDuration.read(from: &buf),
                 requestTimeout: FfiConverterOptionDuration.read(from: &buf),
-                autoSync: FfiConverterOptionDuration.read(from: &buf)
+                autoSync: FfiConverterOptionDuration.read(from: &buf),
+                bindLeases: FfiConverterOptionTypeBindLeases.read(from: &buf)
         )
     }
 
@@ -4406,6 +4458,7 @@ public struct FfiConverterTypeConnectOptions: FfiConverterRustBuffer {
         FfiConverterOptionDuration.write(value.connectTimeout, into: &buf)
         FfiConverterOptionDuration.write(value.requestTimeout, into: &buf)
         FfiConverterOptionDuration.write(value.autoSync, into: &buf)
+        FfiConverterOptionTypeBindLeases.write(value.bindLeases, into: &buf)
     }
 }
 
@@ -5416,6 +5469,30 @@ fileprivate struct FfiConverterOptionTypeTlsOptions: FfiConverterRustBuffer {
 #if swift(>=5.8)
 @_documentation(visibility: private)
 #endif
+fileprivate struct FfiConverterOptionTypeBindLeases: FfiConverterRustBuffer {
+    typealias SwiftType = BindLeases?
+
+    public static func write(_ value: SwiftType, into buf: inout [UInt8]) {
+        guard let value = value else {
+            writeInt(&buf, Int8(0))
+            return
+        }
+        writeInt(&buf, Int8(1))
+        FfiConverterTypeBindLeases.write(value, into: &buf)
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> SwiftType {
+        switch try readInt(&buf) as Int8 {
+        case 0: return nil
+        case 1: return try FfiConverterTypeBindLeases.read(from: &buf)
+        default: throw UniffiInternalError.unexpectedOptionalTag
+        }
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
 fileprivate struct FfiConverterOptionTypeReply: FfiConverterRustBuffer {
     typealias SwiftType = Reply?
 
@@ -6080,9 +6157,6 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_auth() != 8134) {
         return InitializationResult.apiChecksumMismatch
     }
-    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_campaign() != 1211) {
-        return InitializationResult.apiChecksumMismatch
-    }
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_cluster_id() != 13210) {
         return InitializationResult.apiChecksumMismatch
     }
@@ -6158,10 +6232,19 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_top() != 22105) {
         return InitializationResult.apiChecksumMismatch
     }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_try_lock() != 42455) {
+        return InitializationResult.apiChecksumMismatch
+    }
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_verify() != 35144) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_watch() != 54307) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_candidate() != 15852) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_consumer() != 21954) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_enqueue() != 25257) {
@@ -6185,7 +6268,7 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_lock_as() != 53731) {
         return InitializationResult.apiChecksumMismatch
     }
-    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_receive() != 61008) {
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_receive() != 3135) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_release_barrier() != 33825) {
@@ -6272,6 +6355,9 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativeclaims_claim() != 61606) {
         return InitializationResult.apiChecksumMismatch
     }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclaims_drain() != 54351) {
+        return InitializationResult.apiChecksumMismatch
+    }
     if (uniffi_folkmoot_ffi_checksum_method_nativeclaims_leave() != 2897) {
         return InitializationResult.apiChecksumMismatch
     }
@@ -6296,7 +6382,7 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativeview_stop() != 23103) {
         return InitializationResult.apiChecksumMismatch
     }
-    if (uniffi_folkmoot_ffi_checksum_method_nativeview_wait_for() != 12968) {
+    if (uniffi_folkmoot_ffi_checksum_method_nativeview_wait_for() != 64723) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativebalancer_instances() != 34955) {
@@ -6389,10 +6475,13 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativeheld_release() != 36396) {
         return InitializationResult.apiChecksumMismatch
     }
-    if (uniffi_folkmoot_ffi_checksum_method_nativeheld_should_retry() != 27366) {
+    if (uniffi_folkmoot_ffi_checksum_method_nativeheld_should_retry() != 60267) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeheld_token() != 60168) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeheld_work_ended() != 20446) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativemutex_contenders() != 64577) {

@@ -667,7 +667,7 @@ fileprivate struct FfiConverterDuration: FfiConverterRustBuffer {
  */
 public struct AcquireOptions: Equatable, Hashable {
     /**
-     * The description of a lock's owner (`host:pid` if empty), or the value that a leader publishes.
+     * The description of a lock's owner, or the value that a leader publishes; `host:pid` if empty.
      */
     public var value: Bytes
     /**
@@ -683,7 +683,7 @@ public struct AcquireOptions: Equatable, Hashable {
     // declare one manually.
     public init(
         /**
-         * The description of a lock's owner (`host:pid` if empty), or the value that a leader publishes.
+         * The description of a lock's owner, or the value that a leader publishes; `host:pid` if empty.
          */value: Bytes,
         /**
          * How long the lock or leadership survives without contact with the store; 15 s by default, at least 5 s.
@@ -2501,6 +2501,15 @@ public struct JobOptions: Equatable, Hashable {
      * How long a claim survives without contact with the store; 15 s by default, at least 5 s.
      */
     public var ttl: TimeInterval?
+    /**
+     * Longest time of a run; unlimited by default. The work is then stopped, and the run has failed.
+     */
+    public var timeLimit: TimeInterval?
+    /**
+     * Time for which a running tick may continue when its replica stops; none by default. In Rust, only
+     * [`Client::every_until`] can wait.
+     */
+    public var grace: TimeInterval?
 
     // Default memberwise initializers are never public by default, so we
     // declare one manually.
@@ -2516,11 +2525,20 @@ public struct JobOptions: Equatable, Hashable {
          */`repeat`: Bool,
         /**
          * How long a claim survives without contact with the store; 15 s by default, at least 5 s.
-         */ttl: TimeInterval?) {
+         */ttl: TimeInterval?,
+        /**
+         * Longest time of a run; unlimited by default. The work is then stopped, and the run has failed.
+         */timeLimit: TimeInterval?,
+        /**
+         * Time for which a running tick may continue when its replica stops; none by default. In Rust, only
+         * [`Client::every_until`] can wait.
+         */grace: TimeInterval?) {
         self.timeZone = timeZone
         self.missed = missed
         self.`repeat` = `repeat`
         self.ttl = ttl
+        self.timeLimit = timeLimit
+        self.grace = grace
     }
 
 }
@@ -2539,7 +2557,9 @@ public struct FfiConverterTypeJobOptions: FfiConverterRustBuffer {
                 timeZone: FfiConverterOptionString.read(from: &buf),
                 missed: FfiConverterTypeMissedTicks.read(from: &buf),
                 repeat: FfiConverterBool.read(from: &buf),
-                ttl: FfiConverterOptionDuration.read(from: &buf)
+                ttl: FfiConverterOptionDuration.read(from: &buf),
+                timeLimit: FfiConverterOptionDuration.read(from: &buf),
+                grace: FfiConverterOptionDuration.read(from: &buf)
         )
     }
 
@@ -2548,6 +2568,8 @@ public struct FfiConverterTypeJobOptions: FfiConverterRustBuffer {
         FfiConverterTypeMissedTicks.write(value.missed, into: &buf)
         FfiConverterBool.write(value.`repeat`, into: &buf)
         FfiConverterOptionDuration.write(value.ttl, into: &buf)
+        FfiConverterOptionDuration.write(value.timeLimit, into: &buf)
+        FfiConverterOptionDuration.write(value.grace, into: &buf)
     }
 }
 
@@ -2570,7 +2592,7 @@ public func FfiConverterTypeJobOptions_lift(_ buf: RustBuffer) throws -> JobOpti
  */
 public struct JobRun: Equatable, Hashable {
     /**
-     * Scheduled time.
+     * Scheduled time. For a run that an operator has requested, the time of its claim.
      */
     public var tickMs: Int64
     /**
@@ -2602,7 +2624,7 @@ public struct JobRun: Equatable, Hashable {
     // declare one manually.
     public init(
         /**
-         * Scheduled time.
+         * Scheduled time. For a run that an operator has requested, the time of its claim.
          */tickMs: Int64,
         /**
          * Number of the attempt at this tick, from 1.
@@ -3178,7 +3200,7 @@ public func FfiConverterTypeLeaseTtl_lift(_ buf: RustBuffer) throws -> LeaseTtl 
 }
 
 /**
- * One holder of a lock or of another recipe. The store does not distinguish a lock from an election.
+ * One holder of a lock or of another recipe.
  */
 public struct LockStatus: Equatable, Hashable {
     /**
@@ -3199,7 +3221,9 @@ public struct LockStatus: Equatable, Hashable {
      */
     public var waiters: [Contender]
     /**
-     * `lock` (also for an election), `read`, `write`, `semaphore`, `job`, `partition`, `message` or `barrier`.
+     * `lock`, `election`, `read`, `write`, `semaphore`, `job`, `partition`, `message` or `barrier`. An election of
+     * another etcd client is a `lock`. With `blocked`, the waiters wait for a key that is no contender: the holder
+     * has lease 0, and the name of that key as its owner.
      */
     public var kind: String
 
@@ -3220,7 +3244,9 @@ public struct LockStatus: Equatable, Hashable {
          * The contenders that wait, in the order of the queue. For a job: the idle replicas, with their schedule as owner.
          */waiters: [Contender],
         /**
-         * `lock` (also for an election), `read`, `write`, `semaphore`, `job`, `partition`, `message` or `barrier`.
+         * `lock`, `election`, `read`, `write`, `semaphore`, `job`, `partition`, `message` or `barrier`. An election of
+         * another etcd client is a `lock`. With `blocked`, the waiters wait for a key that is no contender: the holder
+         * has lease 0, and the name of that key as its owner.
          */kind: String) {
         self.name = name
         self.holder = holder
@@ -4043,6 +4069,92 @@ public func FfiConverterTypeReaderStatus_lift(_ buf: RustBuffer) throws -> Reade
 #endif
 @Sendable public func FfiConverterTypeReaderStatus_lower(_ value: ReaderStatus) -> RustBuffer {
     return FfiConverterTypeReaderStatus.lower(value)
+}
+
+/**
+ * Options of [`Client::receive_with`] and [`Client::consume_with`].
+ */
+public struct ReceiveOptions: Equatable, Hashable {
+    /**
+     * How long a message stays held without contact with the store; 15 s by default, at least 5 s.
+     */
+    public var ttl: TimeInterval?
+    /**
+     * Longest wait for a message; unlimited by default.
+     */
+    public var timeout: TimeInterval?
+    /**
+     * Delay after the first failed delivery; 1 s by default, at most a day. It doubles with each further one, until it
+     * has reached 5 minutes.
+     */
+    public var retryDelay: TimeInterval?
+    /**
+     * Number of deliveries after which a message becomes a dead letter; by default 25, which take 83 minutes.
+     */
+    public var maxAttempts: UInt32?
+
+    // Default memberwise initializers are never public by default, so we
+    // declare one manually.
+    public init(
+        /**
+         * How long a message stays held without contact with the store; 15 s by default, at least 5 s.
+         */ttl: TimeInterval?,
+        /**
+         * Longest wait for a message; unlimited by default.
+         */timeout: TimeInterval?,
+        /**
+         * Delay after the first failed delivery; 1 s by default, at most a day. It doubles with each further one, until it
+         * has reached 5 minutes.
+         */retryDelay: TimeInterval?,
+        /**
+         * Number of deliveries after which a message becomes a dead letter; by default 25, which take 83 minutes.
+         */maxAttempts: UInt32?) {
+        self.ttl = ttl
+        self.timeout = timeout
+        self.retryDelay = retryDelay
+        self.maxAttempts = maxAttempts
+    }
+
+}
+
+#if compiler(>=6)
+extension ReceiveOptions: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeReceiveOptions: FfiConverterRustBuffer {
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> ReceiveOptions {
+        return
+            try ReceiveOptions(
+                ttl: FfiConverterOptionDuration.read(from: &buf),
+                timeout: FfiConverterOptionDuration.read(from: &buf),
+                retryDelay: FfiConverterOptionDuration.read(from: &buf),
+                maxAttempts: FfiConverterOptionUInt32.read(from: &buf)
+        )
+    }
+
+    public static func write(_ value: ReceiveOptions, into buf: inout [UInt8]) {
+        FfiConverterOptionDuration.write(value.ttl, into: &buf)
+        FfiConverterOptionDuration.write(value.timeout, into: &buf)
+        FfiConverterOptionDuration.write(value.retryDelay, into: &buf)
+        FfiConverterOptionUInt32.write(value.maxAttempts, into: &buf)
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeReceiveOptions_lift(_ buf: RustBuffer) throws -> ReceiveOptions {
+    return try FfiConverterTypeReceiveOptions.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeReceiveOptions_lower(_ value: ReceiveOptions) -> RustBuffer {
+    return FfiConverterTypeReceiveOptions.lower(value)
 }
 
 /**
@@ -4954,6 +5066,85 @@ public func FfiConverterTypeAlarmKind_lift(_ buf: RustBuffer) throws -> AlarmKin
 #endif
 @Sendable public func FfiConverterTypeAlarmKind_lower(_ value: AlarmKind) -> RustBuffer {
     return FfiConverterTypeAlarmKind.lower(value)
+}
+
+/**
+ * Selects the leases that a client binds to their connection.
+ *
+ * A bound lease ends about a second after its process dies (S-13). With etcd, behind a proxy or NAT, and after the
+ * failure of a machine, the TTL applies (S-14).
+ */
+
+public enum BindLeases: Equatable, Hashable {
+
+    /**
+     * Every lease lasts for its TTL.
+     */
+    case none
+    /**
+     * The leases of registrations.
+     */
+    case registrations
+    /**
+     * Also those of sessions, locks, elections and claims. If a transparent proxy closes only the member's side of the
+     * connection, the next holder starts while this one still works. Fenced writes stay safe (S-15).
+     */
+    case all
+
+}
+
+#if compiler(>=6)
+extension BindLeases: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeBindLeases: FfiConverterRustBuffer {
+    typealias SwiftType = BindLeases
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> BindLeases {
+        let variant: Int32 = try readInt(&buf)
+        switch variant {
+
+        case 1: return .none
+
+        case 2: return .registrations
+
+        case 3: return .all
+
+        default: throw UniffiInternalError.unexpectedEnumCase
+        }
+    }
+
+    public static func write(_ value: BindLeases, into buf: inout [UInt8]) {
+        switch value {
+
+        case .none:
+            writeInt(&buf, Int32(1))
+
+        case .registrations:
+            writeInt(&buf, Int32(2))
+
+        case .all:
+            writeInt(&buf, Int32(3))
+
+        }
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeBindLeases_lift(_ buf: RustBuffer) throws -> BindLeases {
+    return try FfiConverterTypeBindLeases.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeBindLeases_lower(_ value: BindLeases) -> RustBuffer {
+    return FfiConverterTypeBindLeases.lower(value)
 }
 
 /**
@@ -6264,7 +6455,7 @@ public enum RunState: Equatable, Hashable {
      */
     case succeeded
     /**
-     * The work has returned an error.
+     * The work has returned an error, or has exceeded its time limit.
      */
     case failed
     /**
@@ -6695,6 +6886,30 @@ public func FfiConverterTypeSource_lift(_ buf: RustBuffer) throws -> Source {
 #endif
 @Sendable public func FfiConverterTypeSource_lower(_ value: Source) -> RustBuffer {
     return FfiConverterTypeSource.lower(value)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+fileprivate struct FfiConverterOptionUInt32: FfiConverterRustBuffer {
+    typealias SwiftType = UInt32?
+
+    public static func write(_ value: SwiftType, into buf: inout [UInt8]) {
+        guard let value = value else {
+            writeInt(&buf, Int8(0))
+            return
+        }
+        writeInt(&buf, Int8(1))
+        FfiConverterUInt32.write(value, into: &buf)
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> SwiftType {
+        switch try readInt(&buf) as Int8 {
+        case 0: return nil
+        case 1: return try FfiConverterUInt32.read(from: &buf)
+        default: throw UniffiInternalError.unexpectedOptionalTag
+        }
+    }
 }
 
 #if swift(>=5.8)

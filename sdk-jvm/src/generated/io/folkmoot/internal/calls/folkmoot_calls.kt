@@ -34,6 +34,7 @@ import io.folkmoot.internal.records.Access
 import io.folkmoot.internal.records.AcquireOptions
 import io.folkmoot.internal.records.Activity
 import io.folkmoot.internal.records.Alarm
+import io.folkmoot.internal.records.BindLeases
 import io.folkmoot.internal.records.Bytes
 import io.folkmoot.internal.records.ClaimInfo
 import io.folkmoot.internal.records.ConfigOptions
@@ -45,6 +46,7 @@ import io.folkmoot.internal.records.FfiConverterTypeAccess
 import io.folkmoot.internal.records.FfiConverterTypeAcquireOptions
 import io.folkmoot.internal.records.FfiConverterTypeActivity
 import io.folkmoot.internal.records.FfiConverterTypeAlarm
+import io.folkmoot.internal.records.FfiConverterTypeBindLeases
 import io.folkmoot.internal.records.FfiConverterTypeBytes
 import io.folkmoot.internal.records.FfiConverterTypeClaimInfo
 import io.folkmoot.internal.records.FfiConverterTypeConfigOptions
@@ -79,6 +81,7 @@ import io.folkmoot.internal.records.FfiConverterTypePublishOptions
 import io.folkmoot.internal.records.FfiConverterTypePut
 import io.folkmoot.internal.records.FfiConverterTypePutResponse
 import io.folkmoot.internal.records.FfiConverterTypeReaderStatus
+import io.folkmoot.internal.records.FfiConverterTypeReceiveOptions
 import io.folkmoot.internal.records.FfiConverterTypeRegisterOptions
 import io.folkmoot.internal.records.FfiConverterTypeRegistrationEvent
 import io.folkmoot.internal.records.FfiConverterTypeRelease
@@ -119,6 +122,7 @@ import io.folkmoot.internal.records.PublishOptions
 import io.folkmoot.internal.records.Put
 import io.folkmoot.internal.records.PutResponse
 import io.folkmoot.internal.records.ReaderStatus
+import io.folkmoot.internal.records.ReceiveOptions
 import io.folkmoot.internal.records.RegisterOptions
 import io.folkmoot.internal.records.RegistrationEvent
 import io.folkmoot.internal.records.Release
@@ -137,6 +141,7 @@ import io.folkmoot.internal.records.RustBuffer as RustBufferAccess
 import io.folkmoot.internal.records.RustBuffer as RustBufferAcquireOptions
 import io.folkmoot.internal.records.RustBuffer as RustBufferActivity
 import io.folkmoot.internal.records.RustBuffer as RustBufferAlarm
+import io.folkmoot.internal.records.RustBuffer as RustBufferBindLeases
 import io.folkmoot.internal.records.RustBuffer as RustBufferBytes
 import io.folkmoot.internal.records.RustBuffer as RustBufferClaimInfo
 import io.folkmoot.internal.records.RustBuffer as RustBufferConfigOptions
@@ -171,6 +176,7 @@ import io.folkmoot.internal.records.RustBuffer as RustBufferPublishOptions
 import io.folkmoot.internal.records.RustBuffer as RustBufferPut
 import io.folkmoot.internal.records.RustBuffer as RustBufferPutResponse
 import io.folkmoot.internal.records.RustBuffer as RustBufferReaderStatus
+import io.folkmoot.internal.records.RustBuffer as RustBufferReceiveOptions
 import io.folkmoot.internal.records.RustBuffer as RustBufferRegisterOptions
 import io.folkmoot.internal.records.RustBuffer as RustBufferRegistrationEvent
 import io.folkmoot.internal.records.RustBuffer as RustBufferRelease
@@ -958,8 +964,6 @@ internal object IntegrityCheckingUniffiLib {
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_auth(
     ): Int
-    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_campaign(
-    ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_cluster_id(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_commit(
@@ -1010,9 +1014,15 @@ internal object IntegrityCheckingUniffiLib {
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_top(
     ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_try_lock(
+    ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_verify(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_watch(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_candidate(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_consumer(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_enqueue(
     ): Int
@@ -1085,6 +1095,8 @@ internal object IntegrityCheckingUniffiLib {
     external fun uniffi_folkmoot_ffi_checksum_method_nativeconfigreader_watch(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclaims_claim(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclaims_drain(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclaims_leave(
     ): Int
@@ -1167,6 +1179,8 @@ internal object IntegrityCheckingUniffiLib {
     external fun uniffi_folkmoot_ffi_checksum_method_nativeheld_should_retry(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeheld_token(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeheld_work_ended(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativemutex_contenders(
     ): Int
@@ -1294,8 +1308,6 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_auth(`ptr`: Long,uniffi_out_err: Pointer,
     ): Long
-    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_campaign(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,`options`: RustBufferAcquireOptions.ByValue,uniffi_out_err: Pointer,
-    ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_cluster_id(`ptr`: Long,uniffi_out_err: Pointer,
     ): Long
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_commit(`ptr`: Long,`call`: Long,`txn`: RustBufferTxn.ByValue,uniffi_out_err: Pointer,
@@ -1346,10 +1358,16 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_top(`ptr`: Long,`call`: Long,`endpoint`: RustBuffer.ByValue,`duration`: RustBuffer.ByValue,uniffi_out_err: Pointer,
     ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_try_lock(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,`options`: RustBufferAcquireOptions.ByValue,uniffi_out_err: Pointer,
+    ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_verify(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_watch(`ptr`: Long,`call`: Long,`keys`: RustBufferKeys.ByValue,`options`: RustBufferWatchOptions.ByValue,uniffi_out_err: Pointer,
     ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_candidate(`ptr`: Long,`name`: RustBuffer.ByValue,`options`: RustBufferAcquireOptions.ByValue,uniffi_out_err: Pointer,
+    ): Long
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_consumer(`ptr`: Long,`name`: RustBuffer.ByValue,`options`: RustBufferReceiveOptions.ByValue,uniffi_out_err: Pointer,
+    ): Long
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_enqueue(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,`value`: RustBufferBytes.ByValue,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_enter_barrier(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,`count`: Int,`options`: RustBufferAcquireOptions.ByValue,uniffi_out_err: Pointer,
@@ -1364,7 +1382,7 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_lock_as(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,`mode`: RustBufferLockMode.ByValue,`options`: RustBufferAcquireOptions.ByValue,`caller`: Long,uniffi_out_err: Pointer,
     ): Unit
-    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_receive(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,`options`: RustBufferAcquireOptions.ByValue,uniffi_out_err: Pointer,
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_receive(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,`options`: RustBufferReceiveOptions.ByValue,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_release_barrier(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,uniffi_out_err: Pointer,
     ): Unit
@@ -1438,6 +1456,8 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclaims_claim(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
     ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclaims_drain(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
+    ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclaims_leave(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_clone_nativestm(`handle`: Long,uniffi_out_err: Pointer,
@@ -1462,7 +1482,7 @@ internal object UniffiLib {
     ): RustBufferViewSnapshot.ByValue
     external fun uniffi_folkmoot_ffi_fn_method_nativeview_stop(`ptr`: Long,uniffi_out_err: Pointer,
     ): Unit
-    external fun uniffi_folkmoot_ffi_fn_method_nativeview_wait_for(`ptr`: Long,`call`: Long,`revision`: Long,uniffi_out_err: Pointer,
+    external fun uniffi_folkmoot_ffi_fn_method_nativeview_wait_for(`ptr`: Long,`call`: Long,`revision`: Long,`timeout`: RustBuffer.ByValue,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_clone_nativebalancer(`handle`: Long,uniffi_out_err: Pointer,
     ): Long
@@ -1552,10 +1572,12 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeheld_release(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
     ): Unit
-    external fun uniffi_folkmoot_ffi_fn_method_nativeheld_should_retry(`ptr`: Long,uniffi_out_err: Pointer,
+    external fun uniffi_folkmoot_ffi_fn_method_nativeheld_should_retry(`ptr`: Long,`failure`: RustBuffer.ByValue,uniffi_out_err: Pointer,
     ): Byte
     external fun uniffi_folkmoot_ffi_fn_method_nativeheld_token(`ptr`: Long,uniffi_out_err: Pointer,
     ): RustBufferFencingToken.ByValue
+    external fun uniffi_folkmoot_ffi_fn_method_nativeheld_work_ended(`ptr`: Long,uniffi_out_err: Pointer,
+    ): Unit
     external fun uniffi_folkmoot_ffi_fn_clone_nativemutex(`handle`: Long,uniffi_out_err: Pointer,
     ): Long
     external fun uniffi_folkmoot_ffi_fn_free_nativemutex(`handle`: Long,uniffi_out_err: Pointer,
@@ -1844,9 +1866,6 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_auth() and 0xFFFF) != 8134) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
-    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_campaign() and 0xFFFF) != 1211) {
-        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
-    }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_cluster_id() and 0xFFFF) != 13210) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
@@ -1922,10 +1941,19 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_top() and 0xFFFF) != 22105) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_try_lock() and 0xFFFF) != 42455) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_verify() and 0xFFFF) != 35144) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_watch() and 0xFFFF) != 54307) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_candidate() and 0xFFFF) != 15852) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_consumer() and 0xFFFF) != 21954) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_enqueue() and 0xFFFF) != 25257) {
@@ -1949,7 +1977,7 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_lock_as() and 0xFFFF) != 53731) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
-    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_receive() and 0xFFFF) != 61008) {
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_receive() and 0xFFFF) != 3135) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_release_barrier() and 0xFFFF) != 33825) {
@@ -2036,6 +2064,9 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclaims_claim() and 0xFFFF) != 61606) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclaims_drain() and 0xFFFF) != 54351) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclaims_leave() and 0xFFFF) != 2897) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
@@ -2060,7 +2091,7 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeview_stop() and 0xFFFF) != 23103) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
-    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeview_wait_for() and 0xFFFF) != 12968) {
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeview_wait_for() and 0xFFFF) != 64723) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativebalancer_instances() and 0xFFFF) != 34955) {
@@ -2153,10 +2184,13 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeheld_release() and 0xFFFF) != 36396) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
-    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeheld_should_retry() and 0xFFFF) != 27366) {
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeheld_should_retry() and 0xFFFF) != 60267) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeheld_token() and 0xFFFF) != 60168) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeheld_work_ended() and 0xFFFF) != 20446) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativemutex_contenders() and 0xFFFF) != 64577) {
@@ -3746,11 +3780,13 @@ public object FfiConverterTypeNativeBalancer: FfiConverter<NativeBalancer, Long>
 //
 
 /**
- * The ticks of a job, or the partitions of a group, that this replica claims.
+ * The ticks, partitions, messages or leaderships that this replica claims.
  */
 public interface NativeClaimsInterface {
 
     fun `claim`(`call`: kotlin.Long)
+
+    fun `drain`(`call`: kotlin.Long)
 
     fun `leave`(`call`: kotlin.Long)
 
@@ -3758,7 +3794,7 @@ public interface NativeClaimsInterface {
 }
 
 /**
- * The ticks of a job, or the partitions of a group, that this replica claims.
+ * The ticks, partitions, messages or leaderships that this replica claims.
  */
 open class NativeClaims: Disposable, AutoCloseable, NativeClaimsInterface
 {
@@ -3871,6 +3907,17 @@ open class NativeClaims: Disposable, AutoCloseable, NativeClaimsInterface
     callWithHandle {
     uniffiRustCall() { _status ->
     UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclaims_claim(
+        it,
+
+        FfiConverterLong.lower(`call`),_status)
+}
+    }
+
+    override fun `drain`(`call`: kotlin.Long)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclaims_drain(
         it,
 
         FfiConverterLong.lower(`call`),_status)
@@ -4040,8 +4087,6 @@ public interface NativeClientInterface {
 
     fun `auth`(): NativeAuth
 
-    fun `campaign`(`call`: kotlin.Long, `name`: kotlin.String, `options`: AcquireOptions)
-
     fun `clusterId`(): kotlin.ULong
 
     fun `commit`(`call`: kotlin.Long, `txn`: Txn)
@@ -4095,9 +4140,15 @@ public interface NativeClientInterface {
 
     fun `top`(`call`: kotlin.Long, `endpoint`: kotlin.String, `duration`: java.time.Duration)
 
+    fun `tryLock`(`call`: kotlin.Long, `name`: kotlin.String, `options`: AcquireOptions)
+
     fun `verify`(`call`: kotlin.Long)
 
     fun `watch`(`call`: kotlin.Long, `keys`: Keys, `options`: WatchOptions)
+
+    fun `candidate`(`name`: kotlin.String, `options`: AcquireOptions): NativeClaims
+
+    fun `consumer`(`name`: kotlin.String, `options`: ReceiveOptions): NativeClaims
 
     fun `enqueue`(`call`: kotlin.Long, `name`: kotlin.String, `value`: Bytes)
 
@@ -4116,7 +4167,7 @@ public interface NativeClientInterface {
 
     fun `lockAs`(`call`: kotlin.Long, `name`: kotlin.String, `mode`: LockMode, `options`: AcquireOptions, `caller`: kotlin.Long)
 
-    fun `receive`(`call`: kotlin.Long, `name`: kotlin.String, `options`: AcquireOptions)
+    fun `receive`(`call`: kotlin.Long, `name`: kotlin.String, `options`: ReceiveOptions)
 
     fun `releaseBarrier`(`call`: kotlin.Long, `name`: kotlin.String)
 
@@ -4401,19 +4452,6 @@ open class NativeClient: Disposable, AutoCloseable, NativeClientInterface
 }
     }
     )
-    }
-
-    override fun `campaign`(`call`: kotlin.Long, `name`: kotlin.String, `options`: AcquireOptions)
-        =
-    callWithHandle {
-    uniffiRustCall() { _status ->
-    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_campaign(
-        it,
-
-        FfiConverterLong.lower(`call`),
-        FfiConverterString.lower(`name`),
-        FfiConverterTypeAcquireOptions.lower(`options`),_status)
-}
     }
 
     override fun `clusterId`(): kotlin.ULong {
@@ -4725,6 +4763,19 @@ open class NativeClient: Disposable, AutoCloseable, NativeClientInterface
 }
     }
 
+    override fun `tryLock`(`call`: kotlin.Long, `name`: kotlin.String, `options`: AcquireOptions)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_try_lock(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterString.lower(`name`),
+        FfiConverterTypeAcquireOptions.lower(`options`),_status)
+}
+    }
+
     override fun `verify`(`call`: kotlin.Long)
         =
     callWithHandle {
@@ -4747,6 +4798,34 @@ open class NativeClient: Disposable, AutoCloseable, NativeClientInterface
         FfiConverterTypeKeys.lower(`keys`),
         FfiConverterTypeWatchOptions.lower(`options`),_status)
 }
+    }
+
+    @Throws(CallException::class)override fun `candidate`(`name`: kotlin.String, `options`: AcquireOptions): NativeClaims {
+            return FfiConverterTypeNativeClaims.lift(
+    callWithHandle {
+    uniffiRustCallWithError(CallException) { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_candidate(
+        it,
+
+        FfiConverterString.lower(`name`),
+        FfiConverterTypeAcquireOptions.lower(`options`),_status)
+}
+    }
+    )
+    }
+
+    @Throws(CallException::class)override fun `consumer`(`name`: kotlin.String, `options`: ReceiveOptions): NativeClaims {
+            return FfiConverterTypeNativeClaims.lift(
+    callWithHandle {
+    uniffiRustCallWithError(CallException) { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_consumer(
+        it,
+
+        FfiConverterString.lower(`name`),
+        FfiConverterTypeReceiveOptions.lower(`options`),_status)
+}
+    }
+    )
     }
 
     override fun `enqueue`(`call`: kotlin.Long, `name`: kotlin.String, `value`: Bytes)
@@ -4845,7 +4924,7 @@ open class NativeClient: Disposable, AutoCloseable, NativeClientInterface
 }
     }
 
-    override fun `receive`(`call`: kotlin.Long, `name`: kotlin.String, `options`: AcquireOptions)
+    override fun `receive`(`call`: kotlin.Long, `name`: kotlin.String, `options`: ReceiveOptions)
         =
     callWithHandle {
     uniffiRustCall() { _status ->
@@ -4854,7 +4933,7 @@ open class NativeClient: Disposable, AutoCloseable, NativeClientInterface
 
         FfiConverterLong.lower(`call`),
         FfiConverterString.lower(`name`),
-        FfiConverterTypeAcquireOptions.lower(`options`),_status)
+        FfiConverterTypeReceiveOptions.lower(`options`),_status)
 }
     }
 
@@ -6078,9 +6157,11 @@ public interface NativeHeldInterface {
      */
     fun `release`(`call`: kotlin.Long)
 
-    fun `shouldRetry`(): kotlin.Boolean
+    fun `shouldRetry`(`failure`: kotlin.String): kotlin.Boolean
 
     fun `token`(): FencingToken
+
+    fun `workEnded`()
 
     companion object
 }
@@ -6303,13 +6384,14 @@ open class NativeHeld: Disposable, AutoCloseable, NativeHeldInterface
 }
     }
 
-    override fun `shouldRetry`(): kotlin.Boolean {
+    override fun `shouldRetry`(`failure`: kotlin.String): kotlin.Boolean {
             return FfiConverterBoolean.lift(
     callWithHandle {
     uniffiRustCall() { _status ->
     UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeheld_should_retry(
         it,
-        _status)
+
+        FfiConverterString.lower(`failure`),_status)
 }
     }
     )
@@ -6325,6 +6407,16 @@ open class NativeHeld: Disposable, AutoCloseable, NativeHeldInterface
 }
     }
     )
+    }
+
+    override fun `workEnded`()
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeheld_work_ended(
+        it,
+        _status)
+}
     }
 
     /**
@@ -8610,7 +8702,7 @@ public interface NativeViewInterface {
 
     fun `stop`()
 
-    fun `waitFor`(`call`: kotlin.Long, `revision`: kotlin.Long)
+    fun `waitFor`(`call`: kotlin.Long, `revision`: kotlin.Long, `timeout`: java.time.Duration?)
 
     companion object
 }
@@ -8756,7 +8848,7 @@ open class NativeView: Disposable, AutoCloseable, NativeViewInterface
 }
     }
 
-    override fun `waitFor`(`call`: kotlin.Long, `revision`: kotlin.Long)
+    override fun `waitFor`(`call`: kotlin.Long, `revision`: kotlin.Long, `timeout`: java.time.Duration?)
         =
     callWithHandle {
     uniffiRustCall() { _status ->
@@ -8764,7 +8856,8 @@ open class NativeView: Disposable, AutoCloseable, NativeViewInterface
         it,
 
         FfiConverterLong.lower(`call`),
-        FfiConverterLong.lower(`revision`),_status)
+        FfiConverterLong.lower(`revision`),
+        FfiConverterOptionalDuration.lower(`timeout`),_status)
 }
     }
 
@@ -9147,6 +9240,8 @@ data class ConnectOptions (
     val `requestTimeout`: java.time.Duration?
     ,
     val `autoSync`: java.time.Duration?
+    ,
+    val `bindLeases`: BindLeases?
 
 ){
 
@@ -9167,6 +9262,7 @@ public object FfiConverterTypeConnectOptions: FfiConverterRustBuffer<ConnectOpti
             FfiConverterOptionalDuration.read(buf),
             FfiConverterOptionalDuration.read(buf),
             FfiConverterOptionalDuration.read(buf),
+            FfiConverterOptionalTypeBindLeases.read(buf),
         )
     }
 
@@ -9178,7 +9274,8 @@ public object FfiConverterTypeConnectOptions: FfiConverterRustBuffer<ConnectOpti
             FfiConverterTypeBytes.allocationSize(value.`namespace`) +
             FfiConverterOptionalDuration.allocationSize(value.`connectTimeout`) +
             FfiConverterOptionalDuration.allocationSize(value.`requestTimeout`) +
-            FfiConverterOptionalDuration.allocationSize(value.`autoSync`)
+            FfiConverterOptionalDuration.allocationSize(value.`autoSync`) +
+            FfiConverterOptionalTypeBindLeases.allocationSize(value.`bindLeases`)
     )
 
     override fun write(value: ConnectOptions, buf: ByteBuffer) {
@@ -9190,6 +9287,7 @@ public object FfiConverterTypeConnectOptions: FfiConverterRustBuffer<ConnectOpti
             FfiConverterOptionalDuration.write(value.`connectTimeout`, buf)
             FfiConverterOptionalDuration.write(value.`requestTimeout`, buf)
             FfiConverterOptionalDuration.write(value.`autoSync`, buf)
+            FfiConverterOptionalTypeBindLeases.write(value.`bindLeases`, buf)
     }
 }
 
@@ -11221,6 +11319,35 @@ public object FfiConverterOptionalTypeTlsOptions: FfiConverterRustBuffer<TlsOpti
         } else {
             buf.put(1)
             FfiConverterTypeTlsOptions.write(value, buf)
+        }
+    }
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterOptionalTypeBindLeases: FfiConverterRustBuffer<BindLeases?> {
+    override fun read(buf: ByteBuffer): BindLeases? {
+        if (buf.get().toInt() == 0) {
+            return null
+        }
+        return FfiConverterTypeBindLeases.read(buf)
+    }
+
+    override fun allocationSize(value: BindLeases?): ULong {
+        if (value == null) {
+            return 1UL
+        } else {
+            return 1UL + FfiConverterTypeBindLeases.allocationSize(value)
+        }
+    }
+
+    override fun write(value: BindLeases?, buf: ByteBuffer) {
+        if (value == null) {
+            buf.put(0)
+        } else {
+            buf.put(1)
+            FfiConverterTypeBindLeases.write(value, buf)
         }
     }
 }

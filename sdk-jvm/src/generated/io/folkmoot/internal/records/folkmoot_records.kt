@@ -1196,7 +1196,7 @@ public object FfiConverterDuration: FfiConverterRustBuffer<java.time.Duration> {
  */
 data class AcquireOptions (
     /**
-     * The description of a lock's owner (`host:pid` if empty), or the value that a leader publishes.
+     * The description of a lock's owner, or the value that a leader publishes; `host:pid` if empty.
      */
     val `value`: Bytes
     ,
@@ -2468,6 +2468,17 @@ data class JobOptions (
      * How long a claim survives without contact with the store; 15 s by default, at least 5 s.
      */
     val `ttl`: java.time.Duration?
+    ,
+    /**
+     * Longest time of a run; unlimited by default. The work is then stopped, and the run has failed.
+     */
+    val `timeLimit`: java.time.Duration?
+    ,
+    /**
+     * Time for which a running tick may continue when its replica stops; none by default. In Rust, only
+     * [`Client::every_until`] can wait.
+     */
+    val `grace`: java.time.Duration?
 
 ){
 
@@ -2484,6 +2495,8 @@ public object FfiConverterTypeJobOptions: FfiConverterRustBuffer<JobOptions> {
             FfiConverterTypeMissedTicks.read(buf),
             FfiConverterBoolean.read(buf),
             FfiConverterOptionalDuration.read(buf),
+            FfiConverterOptionalDuration.read(buf),
+            FfiConverterOptionalDuration.read(buf),
         )
     }
 
@@ -2491,7 +2504,9 @@ public object FfiConverterTypeJobOptions: FfiConverterRustBuffer<JobOptions> {
             FfiConverterOptionalString.allocationSize(value.`timeZone`) +
             FfiConverterTypeMissedTicks.allocationSize(value.`missed`) +
             FfiConverterBoolean.allocationSize(value.`repeat`) +
-            FfiConverterOptionalDuration.allocationSize(value.`ttl`)
+            FfiConverterOptionalDuration.allocationSize(value.`ttl`) +
+            FfiConverterOptionalDuration.allocationSize(value.`timeLimit`) +
+            FfiConverterOptionalDuration.allocationSize(value.`grace`)
     )
 
     override fun write(value: JobOptions, buf: ByteBuffer) {
@@ -2499,6 +2514,8 @@ public object FfiConverterTypeJobOptions: FfiConverterRustBuffer<JobOptions> {
             FfiConverterTypeMissedTicks.write(value.`missed`, buf)
             FfiConverterBoolean.write(value.`repeat`, buf)
             FfiConverterOptionalDuration.write(value.`ttl`, buf)
+            FfiConverterOptionalDuration.write(value.`timeLimit`, buf)
+            FfiConverterOptionalDuration.write(value.`grace`, buf)
     }
 }
 
@@ -2507,7 +2524,7 @@ public object FfiConverterTypeJobOptions: FfiConverterRustBuffer<JobOptions> {
  */
 data class JobRun (
     /**
-     * Scheduled time.
+     * Scheduled time. For a run that an operator has requested, the time of its claim.
      */
     val `tickMs`: kotlin.Long
     ,
@@ -2923,7 +2940,7 @@ public object FfiConverterTypeLeaseTtl: FfiConverterRustBuffer<LeaseTtl> {
 }
 
 /**
- * One holder of a lock or of another recipe. The store does not distinguish a lock from an election.
+ * One holder of a lock or of another recipe.
  */
 data class LockStatus (
     /**
@@ -2948,7 +2965,9 @@ data class LockStatus (
     val `waiters`: List<Contender>
     ,
     /**
-     * `lock` (also for an election), `read`, `write`, `semaphore`, `job`, `partition`, `message` or `barrier`.
+     * `lock`, `election`, `read`, `write`, `semaphore`, `job`, `partition`, `message` or `barrier`. An election of
+     * another etcd client is a `lock`. With `blocked`, the waiters wait for a key that is no contender: the holder
+     * has lease 0, and the name of that key as its owner.
      */
     val `kind`: kotlin.String
 
@@ -3527,6 +3546,64 @@ public object FfiConverterTypeReaderStatus: FfiConverterRustBuffer<ReaderStatus>
             FfiConverterLong.write(value.`release`, buf)
             FfiConverterTypeReaderState.write(value.`state`, buf)
             FfiConverterString.write(value.`reason`, buf)
+    }
+}
+
+/**
+ * Options of [`Client::receive_with`] and [`Client::consume_with`].
+ */
+data class ReceiveOptions (
+    /**
+     * How long a message stays held without contact with the store; 15 s by default, at least 5 s.
+     */
+    val `ttl`: java.time.Duration?
+    ,
+    /**
+     * Longest wait for a message; unlimited by default.
+     */
+    val `timeout`: java.time.Duration?
+    ,
+    /**
+     * Delay after the first failed delivery; 1 s by default, at most a day. It doubles with each further one, until it
+     * has reached 5 minutes.
+     */
+    val `retryDelay`: java.time.Duration?
+    ,
+    /**
+     * Number of deliveries after which a message becomes a dead letter; by default 25, which take 83 minutes.
+     */
+    val `maxAttempts`: kotlin.UInt?
+
+){
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeReceiveOptions: FfiConverterRustBuffer<ReceiveOptions> {
+    override fun read(buf: ByteBuffer): ReceiveOptions {
+        return ReceiveOptions(
+            FfiConverterOptionalDuration.read(buf),
+            FfiConverterOptionalDuration.read(buf),
+            FfiConverterOptionalDuration.read(buf),
+            FfiConverterOptionalUInt.read(buf),
+        )
+    }
+
+    override fun allocationSize(value: ReceiveOptions) = (
+            FfiConverterOptionalDuration.allocationSize(value.`ttl`) +
+            FfiConverterOptionalDuration.allocationSize(value.`timeout`) +
+            FfiConverterOptionalDuration.allocationSize(value.`retryDelay`) +
+            FfiConverterOptionalUInt.allocationSize(value.`maxAttempts`)
+    )
+
+    override fun write(value: ReceiveOptions, buf: ByteBuffer) {
+            FfiConverterOptionalDuration.write(value.`ttl`, buf)
+            FfiConverterOptionalDuration.write(value.`timeout`, buf)
+            FfiConverterOptionalDuration.write(value.`retryDelay`, buf)
+            FfiConverterOptionalUInt.write(value.`maxAttempts`, buf)
     }
 }
 
@@ -4125,6 +4202,51 @@ public object FfiConverterTypeAlarmKind: FfiConverterRustBuffer<AlarmKind> {
     override fun allocationSize(value: AlarmKind) = 4UL
 
     override fun write(value: AlarmKind, buf: ByteBuffer) {
+        buf.putInt(value.ordinal + 1)
+    }
+}
+
+/**
+ * Selects the leases that a client binds to their connection.
+ *
+ * A bound lease ends about a second after its process dies (S-13). With etcd, behind a proxy or NAT, and after the
+ * failure of a machine, the TTL applies (S-14).
+ */
+
+enum class BindLeases {
+
+    /**
+     * Every lease lasts for its TTL.
+     */
+    NONE,
+    /**
+     * The leases of registrations.
+     */
+    REGISTRATIONS,
+    /**
+     * Also those of sessions, locks, elections and claims. If a transparent proxy closes only the member's side of the
+     * connection, the next holder starts while this one still works. Fenced writes stay safe (S-15).
+     */
+    ALL;
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeBindLeases: FfiConverterRustBuffer<BindLeases> {
+    override fun read(buf: ByteBuffer) = try {
+
+        BindLeases.entries[buf.getInt() - 1]
+
+    } catch (e: IndexOutOfBoundsException) {
+        throw RuntimeException("invalid enum value, something is very wrong!!", e)
+    }
+
+    override fun allocationSize(value: BindLeases) = 4UL
+
+    override fun write(value: BindLeases, buf: ByteBuffer) {
         buf.putInt(value.ordinal + 1)
     }
 }
@@ -5240,7 +5362,7 @@ enum class RunState {
      */
     SUCCEEDED,
     /**
-     * The work has returned an error.
+     * The work has returned an error, or has exceeded its time limit.
      */
     FAILED,
     /**
@@ -5608,6 +5730,35 @@ public object FfiConverterTypeSource: FfiConverterRustBuffer<Source> {
 
     override fun write(value: Source, buf: ByteBuffer) {
         buf.putInt(value.ordinal + 1)
+    }
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterOptionalUInt: FfiConverterRustBuffer<kotlin.UInt?> {
+    override fun read(buf: ByteBuffer): kotlin.UInt? {
+        if (buf.get().toInt() == 0) {
+            return null
+        }
+        return FfiConverterUInt.read(buf)
+    }
+
+    override fun allocationSize(value: kotlin.UInt?): ULong {
+        if (value == null) {
+            return 1UL
+        } else {
+            return 1UL + FfiConverterUInt.allocationSize(value)
+        }
+    }
+
+    override fun write(value: kotlin.UInt?, buf: ByteBuffer) {
+        if (value == null) {
+            buf.put(0)
+        } else {
+            buf.put(1)
+            FfiConverterUInt.write(value, buf)
+        }
     }
 }
 

@@ -1,0 +1,150 @@
+//! The loop of jobs, shards and consumers. It decides when work starts, and how long a stop waits for it.
+//!
+//! A language starts the work of each [`Claims::claim`], cancels it when the claim reports a loss, and passes its end to
+//! [`Claim::finish`]. To stop, it calls [`Claims::drain`], cancels the remaining work, and calls [`Claims::leave`].
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::fmt::Display;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::future::{join_all, select_all};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use tokio::sync::watch;
+
+use super::acquire::log_end;
+use super::claim::Claim;
+use super::group::Membership;
+use super::keys::check_name;
+use super::message_queue::ReceiveOptions;
+use crate::client::Client;
+use crate::error::Result;
+use crate::runtime;
+
+/// The work that runs in this process, by the index of its claim. Ticks and messages have the index 0.
+#[derive(Debug, Default)]
+pub(super) struct Working(BTreeMap<u32, watch::Sender<()>>);
+
+impl Working {
+    pub fn contains(&self, index: u32) -> bool {
+        self.0.get(&index).is_some_and(|work| !work.is_closed())
+    }
+
+    /// Waits until the work of one of these indexes has ended; for ever if there is none.
+    pub async fn any_ended(&self, indexes: Vec<u32>) {
+        let ends: Vec<_> =
+            indexes.iter().filter_map(|index| self.0.get(index)).map(|work| work.closed().boxed()).collect();
+        match ends.is_empty() {
+            true => std::future::pending().await,
+            false => drop(select_all(ends).await),
+        }
+    }
+
+    pub async fn all_ended(&self) {
+        join_all(self.0.values().map(watch::Sender::closed)).await;
+    }
+}
+
+#[derive(Debug)]
+pub(super) enum Source {
+    Group(Box<Membership>),
+    Queue(ReceiveOptions),
+}
+
+/// The ticks of a job, the partitions of a member or the messages of a consumer, for language bindings.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Claims {
+    client: Client,
+    name: String,
+    source: Source,
+    working: Working,
+    /// Time for which [`Claims::drain`] waits.
+    grace: Duration,
+}
+
+#[doc(hidden)]
+impl Claims {
+    pub(super) fn new(client: &Client, name: &str, source: Source, grace: Duration) -> Result<Self> {
+        check_name(name)?;
+        Ok(Self { client: client.clone(), name: name.to_owned(), source, working: Working::default(), grace })
+    }
+
+    /// Waits for the next claim, also through outages and losses. Partitions move only while a call is pending.
+    ///
+    /// A tick, a message and each partition wait until their previous claim is finished or released, even if it is lost.
+    ///
+    /// # Cancel safety
+    /// The future may be dropped and the method called again; nothing is lost.
+    pub async fn claim(&mut self) -> Result<Claim> {
+        let Self { client, name, source, working, .. } = self;
+        // These futures are large, and would otherwise lie on the stack of each caller.
+        let claimed = match source {
+            Source::Group(membership) => Box::pin(membership.claim(client, name, working)).await,
+            Source::Queue(options) => {
+                working.all_ended().await;
+                Box::pin(client.claim_message(name, *options)).await
+            }
+        };
+
+        let mut claim = claimed.inspect_err(|error| log_end(name, error))?;
+        claim.working = Some(working.0.entry(claim.info().index).or_default().subscribe());
+        Ok(claim)
+    }
+
+    /// Waits until all work has ended, or the grace has passed. The caller then cancels the work that still runs.
+    pub async fn drain(&self) {
+        let Ok(connections) = self.client.connections() else { return };
+        if self.grace.is_zero() {
+            return;
+        }
+        let ended = async { tokio::time::timeout(self.grace, self.working.all_ended()).await };
+        if runtime::within(&connections.handle, ended).await.is_err() {
+            tracing::warn!(name = self.name, grace = ?self.grace, "run has not ended within the grace, interrupting it");
+        }
+    }
+
+    /// Leaves the job or group, which ends all claims at once. If the store is unreachable, they end after the TTL.
+    pub async fn leave(&mut self) {
+        if let Source::Group(membership) = &mut self.source {
+            membership.leave().await;
+        }
+    }
+
+    /// Runs `work` for each claim, until `stop` resolves. This is the loop for Rust.
+    pub(super) async fn serve<T, E: Display, F: Future<Output = Result<(), E>>>(
+        mut self,
+        stop: impl Future<Output = T>,
+        mut work: impl FnMut(&Claim) -> F,
+    ) -> Result<T> {
+        let mut stop = pin!(stop);
+        let mut running = FuturesUnordered::new();
+        let stopped = loop {
+            let claim = tokio::select! {
+                biased;
+                stopped = &mut stop => break stopped,
+                never = drive(&mut running) => match never {},
+                claim = self.claim() => claim?,
+            };
+            let work = work(&claim);
+            running.push(claim.run(work));
+        };
+
+        tokio::select! {
+            biased;
+            never = drive(&mut running) => match never {},
+            () = self.drain() => {}
+        }
+        drop(running);
+        self.leave().await;
+        Ok(stopped)
+    }
+}
+
+/// Polls all work, for as long as the caller waits for something else.
+async fn drive(running: &mut FuturesUnordered<impl Future>) -> Infallible {
+    while running.next().await.is_some() {}
+    std::future::pending().await
+}

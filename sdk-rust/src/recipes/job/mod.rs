@@ -1,0 +1,416 @@
+//! Scheduled jobs that run once for each tick, however many replicas there are.
+//!
+//! One transaction claims a tick: it creates `<name>/runner` with the replica's lease, and advances `<name>/last`. A
+//! second one records the end and deletes the claim. Clocks decide only when a replica tries.
+
+mod operator;
+mod record;
+mod run;
+
+use std::convert::Infallible;
+use std::fmt::Display;
+use std::time::Duration;
+
+pub use self::operator::JobStatus;
+use self::record::{JobKeys, Record};
+pub use self::record::{JobRun, RunState};
+pub(crate) use self::run::Run;
+use self::run::TimeLimit;
+use super::claim::{Claim, ClaimInfo, Kind};
+use super::claims::Claims;
+use super::fence::{FencedTxn, FencingToken};
+use super::group::{Group, Membership, Recipe};
+use super::schedule::Schedule;
+use super::waiter::Waiter;
+use crate::client::Client;
+use crate::clock::now_ms;
+use crate::environment;
+use crate::error::{Error, ErrorKind, Result};
+use crate::kv::{Compare, Delete, Is, KeyValue, Put, Txn};
+
+/// Most delay of a tick under [`MissedTicks::Skip`].
+const LATE_MAX_MS: i64 = 10_000;
+/// The wall clock can be set, so a replica reads it at least this often.
+const SLEEP_MAX_MS: i64 = 1000;
+/// Difference between clocks that is worth a warning.
+const SKEW_MAX_MS: i64 = 10_000;
+/// Time in which work must end after its time limit. Other replicas then go on without it.
+const STOP_MAX: Duration = Duration::from_secs(10);
+
+/// The treatment of ticks that passed during a long run, during an outage, or while no replica was alive.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
+pub enum MissedTicks {
+    /// Runs only the newest of them.
+    #[default]
+    Latest,
+    /// Runs each of them, in order.
+    All,
+    /// Runs the newest only if it is at most 10 s late.
+    Skip,
+}
+
+/// Options of [`Client::every_with`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
+pub struct JobOptions {
+    /// IANA name of the time zone of a cron expression; UTC by default.
+    pub time_zone: Option<String>,
+    /// The treatment of missed ticks.
+    pub missed: MissedTicks,
+    /// Whether an interrupted tick runs again. By default, each tick starts at most once.
+    pub repeat: bool,
+    /// How long a claim survives without contact with the store; 15 s by default, at least 5 s.
+    pub ttl: Option<Duration>,
+    /// Longest time of a run; unlimited by default. The work is then stopped, and the run has failed.
+    pub time_limit: Option<Duration>,
+    /// Time for which a running tick may continue when its replica stops; none by default. In Rust, only
+    /// [`Client::every_until`] can wait.
+    pub grace: Option<Duration>,
+}
+
+/// A claimed tick.
+#[derive(Clone, Debug)]
+pub struct Tick {
+    /// Scheduled time, in milliseconds since 1970. It identifies the tick.
+    pub time_ms: i64,
+    /// Number of the attempt, from 1. Only [`JobOptions::repeat`] causes further attempts.
+    pub attempt: u32,
+    waiter: Waiter,
+}
+
+impl Tick {
+    /// Returns the fencing token, which is greater than those of all earlier runs.
+    pub fn token(&self) -> FencingToken {
+        self.waiter.token()
+    }
+
+    /// Starts a transaction that is applied only while this run holds the claim.
+    pub fn txn(&self) -> FencedTxn {
+        FencedTxn::new(&self.waiter, ErrorKind::NotHeld)
+    }
+}
+
+/// One replica of a job.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub schedule: Schedule,
+    options: JobOptions,
+    keys: JobKeys,
+    limit: Option<TimeLimit>,
+    /// Time from which ticks count if no run of this schedule is recorded.
+    since: i64,
+    /// Create revision of the key of the record.
+    record_created: i64,
+    /// Lease and token of the last claim that was returned.
+    delivered: (i64, i64),
+    /// The reason for which this replica runs nothing. It is logged once.
+    warning: Option<String>,
+}
+
+/// A run that may be claimed once its time has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct NextRun {
+    tick_ms: i64,
+    attempt: u32,
+    /// See [`Record::done_ms`].
+    done_ms: Option<i64>,
+    /// Revision of the operator's request that this run fulfils.
+    request: Option<i64>,
+}
+
+impl NextRun {
+    fn at(tick_ms: i64) -> Self {
+        Self { tick_ms, attempt: 1, done_ms: None, request: None }
+    }
+}
+
+impl Job {
+    fn new(name: &str, schedule: Schedule, options: JobOptions, stop: Duration) -> Self {
+        let keys = JobKeys::of(name);
+        let limit = options.time_limit.map(|run| TimeLimit { run, stop });
+        Self {
+            schedule,
+            options,
+            keys,
+            limit,
+            since: now_ms(),
+            record_created: 0,
+            delivered: (0, 0),
+            warning: None,
+        }
+    }
+
+    /// Returns the time up to which the ticks of this schedule are done.
+    fn done(&self, last: Option<&Record>) -> i64 {
+        match last {
+            Some(last) if last.schedule == self.schedule.to_string() => last.done(),
+            Some(last) => last.done().max(self.since),
+            None => self.since,
+        }
+    }
+
+    fn next_tick(&self, last: Option<&Record>, now: i64) -> Option<i64> {
+        let first = self.schedule.after(self.done(last))?;
+        if first > now || self.options.missed == MissedTicks::All {
+            return Some(first);
+        }
+        let newest = self.schedule.until(now)?.max(first);
+        let is_skipped = self.options.missed == MissedTicks::Skip && now - newest > LATE_MAX_MS;
+        if is_skipped { self.schedule.after(now) } else { Some(newest) }
+    }
+
+    /// Returns the next run, given that no claim is held.
+    fn next_run(&self, group: &Group, last: Option<&Record>, now: i64) -> Option<NextRun> {
+        let request = group.view.get(self.keys.requested.as_bytes()).map(|kv| kv.mod_revision);
+        if request.is_none() && group.view.get(self.keys.paused.as_bytes()).is_some() {
+            return None;
+        }
+        match last {
+            Some(Record { run, done_ms, .. }) if run.state == RunState::Running && self.options.repeat => {
+                Some(NextRun {
+                    attempt: run.attempt.saturating_add(1),
+                    done_ms: *done_ms,
+                    ..NextRun::at(run.tick_ms)
+                })
+            }
+            _ if request.is_some() => {
+                Some(NextRun { done_ms: Some(self.done(last)), request, ..NextRun::at(now) })
+            }
+            _ => self.next_tick(last, now).map(NextRun::at),
+        }
+    }
+
+    fn warn(&mut self, name: &str, text: String) {
+        if self.warning.as_ref() != Some(&text) {
+            tracing::warn!(name, "{}", self.warning.insert(text));
+        }
+    }
+
+    pub async fn claim(&mut self, group: &mut Group) -> Result<Claim> {
+        let name = group.name.clone();
+        let schedule = self.schedule.to_string();
+        loop {
+            group.catch_up()?;
+            let in_force = group.members()?[0].value_text().into_owned();
+            // A claim that only required a missing record would repeat a tick after an operator has deleted it.
+            let Some(stored) = group.view.get(self.keys.last.as_bytes()) else {
+                let create = Txn::new().when(Compare::absent(&*self.keys.last));
+                group.try_claim(create.and_then(Put::new(&*self.keys.last, "null"))).await?;
+                continue;
+            };
+            let last = Record::parse(stored)?;
+            let now = now_ms();
+            if std::mem::replace(&mut self.record_created, stored.create_revision) != stored.create_revision {
+                self.since = now;
+            }
+            let mut wake = now + SLEEP_MAX_MS;
+            let runner = group.view.get(self.keys.runner.as_bytes());
+            if let Some(runner) = runner
+                && let Some(claim) = self.deliver(group, runner, last.clone())?
+            {
+                return Ok(claim);
+            }
+            if in_force != schedule {
+                let text = "job stands by until the replicas with another schedule have stopped";
+                self.warn(&name, format!("{text} own={schedule:?} theirs={in_force:?}"));
+                self.since = now;
+            } else if last.as_ref().is_some_and(|last| last.done() > now + SKEW_MAX_MS) {
+                let text = "last tick of the job is in the future, check the clocks, or delete its record";
+                self.warn(&name, format!("{text} key={:?}", self.keys.last));
+            } else if let (None, Some(next)) = (runner, self.next_run(group, last.as_ref(), now)) {
+                if next.tick_ms <= now {
+                    let txn = self.claim_txn(group, stored.mod_revision, last, next);
+                    group.try_claim(txn).await?;
+                    continue;
+                }
+                wake = wake.min(next.tick_ms);
+            }
+            let pause = Duration::from_millis(wake.abs_diff(now));
+            group.view.next_within(pause).await?;
+        }
+    }
+
+    /// Returns the transaction that claims `next`, if the record `last` still has the revision `modified`.
+    fn claim_txn(&self, group: &Group, modified: i64, last: Option<Record>, next: NextRun) -> Txn {
+        let keys = &self.keys;
+        let record = Record {
+            schedule: self.schedule.to_string(),
+            number: last.as_ref().map_or(0, |last| last.number.wrapping_add(1)),
+            done_ms: next.done_ms,
+            run: JobRun {
+                tick_ms: next.tick_ms,
+                attempt: next.attempt,
+                runner: environment::process(),
+                state: RunState::Running,
+                error: None,
+                started_ms: now_ms(),
+                ended_ms: None,
+            },
+        };
+
+        // The view may not show a new pause yet.
+        let paused = group.view.get(keys.paused.as_bytes()).map_or(0, |kv| kv.create_revision);
+        let mut txn = Txn::new()
+            .when(Compare::absent(&*keys.runner))
+            .when(Compare::mod_revision(&*keys.last, Is::Equal, modified))
+            .when(Compare::create_revision(&*keys.paused, Is::Equal, paused))
+            .and_then(Put::new(&keys.runner, &record.run.runner).lease(group.session.lease()))
+            .and_then(record.put(&keys.last));
+        if let Some(last) = last {
+            txn = txn.and_then(last.archive(keys));
+        }
+        if let Some(request) = next.request {
+            txn = txn.when(Compare::mod_revision(&*keys.requested, Is::Equal, request));
+            txn = txn.and_then(Delete::new(&*keys.requested));
+        }
+        txn
+    }
+
+    /// Returns the claim in `runner`, if it belongs to this replica and is new.
+    fn deliver(&mut self, group: &Group, runner: &KeyValue, last: Option<Record>) -> Result<Option<Claim>> {
+        let Some(waiter) = Waiter::if_own(&group.session, &group.name, runner)? else { return Ok(None) };
+        let id = (runner.lease, runner.create_revision);
+        if std::mem::replace(&mut self.delivered, id) == id {
+            return Ok(None);
+        }
+        let record = last.ok_or_else(|| Error::new(ErrorKind::NotHeld, "record of the job was deleted"))?;
+        let info =
+            ClaimInfo { time_ms: record.run.tick_ms, attempt: record.run.attempt, ..ClaimInfo::default() };
+        let run = Run::start(&waiter, record, self.schedule.clone(), self.limit);
+        Ok(Some(Claim::new(waiter, Kind::Tick(run), info)))
+    }
+}
+
+/// Waits until this replica holds no claim.
+pub(super) async fn until_released(group: &mut Group) -> Result<()> {
+    let runner = JobKeys::of(&group.name).runner;
+    while group.view.get(runner.as_bytes()).is_some_and(|kv| kv.lease == group.session.lease()) {
+        group.view.next().await?;
+    }
+    Ok(())
+}
+
+impl Client {
+    /// Runs `work` for each tick of `schedule` that this replica claims, until the future is dropped.
+    ///
+    /// `schedule` is an interval such as `30s`, or a cron expression in UTC: five fields as in Debian, or six as in
+    /// Spring. An error of `work` is recorded, and the job goes on. If the claim is lost, `work` is dropped.
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](ErrorKind::InvalidArgument) if the schedule is invalid or never fires;
+    /// [`Conflict`](ErrorKind::Conflict) if other data occupies a key of the job.
+    ///
+    /// # Cancel safety
+    /// Dropping the future interrupts a running tick.
+    pub async fn every<E: Display, F: Future<Output = Result<(), E>>>(
+        &self,
+        name: &str,
+        schedule: &str,
+        work: impl FnMut(Tick) -> F,
+    ) -> Result<Infallible> {
+        self.every_with(name, schedule, JobOptions::default(), work).await
+    }
+
+    /// As [`Client::every`], with options.
+    pub async fn every_with<E: Display, F: Future<Output = Result<(), E>>>(
+        &self,
+        name: &str,
+        schedule: &str,
+        options: JobOptions,
+        work: impl FnMut(Tick) -> F,
+    ) -> Result<Infallible> {
+        self.every_until(name, schedule, options, std::future::pending(), work).await
+    }
+
+    /// As [`Client::every_with`], until `stop` resolves; returns its output. A running tick then has
+    /// [`JobOptions::grace`] to end.
+    pub async fn every_until<T, E: Display, F: Future<Output = Result<(), E>>>(
+        &self,
+        name: &str,
+        schedule: &str,
+        options: JobOptions,
+        stop: impl Future<Output = T>,
+        mut work: impl FnMut(Tick) -> F,
+    ) -> Result<T> {
+        let start = |claim: &Claim| {
+            let ClaimInfo { time_ms, attempt, .. } = *claim.info();
+            work(Tick { time_ms, attempt, waiter: claim.held.waiter().clone() })
+        };
+        self.job(name, schedule, options, Duration::ZERO)?.serve(stop, start).await
+    }
+
+    /// Returns the ticks of [`Client::every`], for language bindings. `kill_after` is the time after which the caller
+    /// kills work that it has stopped, or zero if it cannot.
+    #[doc(hidden)]
+    pub fn job(
+        &self,
+        name: &str,
+        schedule: &str,
+        options: JobOptions,
+        kill_after: Duration,
+    ) -> Result<Claims> {
+        let JobOptions { ttl, grace, time_limit, .. } = options;
+        if time_limit == Some(Duration::ZERO) {
+            return Err(Error::invalid("time limit must be greater than 0, omit it for no limit"));
+        }
+        let schedule = Schedule::parse(schedule, options.time_zone.as_deref(), now_ms())?;
+        let job = Job::new(name, schedule, options, kill_after.saturating_add(STOP_MAX));
+        Claims::new(
+            self,
+            name,
+            Membership::source(Recipe::Job(Box::new(job)), ttl),
+            grace.unwrap_or_default(),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::MissedTicks::{All, Latest, Skip};
+    use super::*;
+
+    const MINUTE: i64 = 60_000;
+
+    fn each_minute(missed: MissedTicks, since: i64) -> Job {
+        let options = JobOptions { missed, ..JobOptions::default() };
+        Job { since, ..Job::new("j", Schedule::Interval(MINUTE), options, STOP_MAX) }
+    }
+
+    fn record(schedule: &str, tick_ms: i64) -> Record {
+        let (runner, state) = (String::new(), RunState::Succeeded);
+        let run = JobRun { tick_ms, attempt: 1, runner, state, error: None, started_ms: 0, ended_ms: None };
+        Record { schedule: schedule.to_owned(), number: 0, done_ms: None, run }
+    }
+
+    #[test]
+    fn j_3_the_option_selects_among_missed_ticks_and_a_new_schedule_has_none() {
+        let cases = [
+            (All, "60s", 30, 2),
+            (Latest, "60s", 30, 9),
+            (Skip, "60s", 30, 10),
+            (Skip, "60s", 10, 9),
+            (All, "1s", 30, 10),
+        ];
+        for (missed, schedule, late, minute) in cases {
+            let now = 9 * MINUTE + late * 1000;
+            let next = each_minute(missed, now).next_tick(Some(&record(schedule, MINUTE)), now);
+            assert_eq!(next, Some(minute * MINUTE), "{missed:?} {schedule} {late}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn j_8_no_clock_repeats_a_tick(
+            missed in prop::sample::select(&[All, Latest, Skip][..]),
+            now in 0..20 * MINUTE,
+            since in 0..20 * MINUTE,
+        ) {
+            let tick = each_minute(missed, since).next_tick(Some(&record("60s", 10 * MINUTE)), now).unwrap();
+            prop_assert!(tick > 10 * MINUTE && tick % MINUTE == 0);
+            prop_assert!(missed != All || tick == 11 * MINUTE);
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! The calls that inspect and steer a job from outside its replicas (J-12, J-13).
+
+use super::record::{JobKeys, JobRun, RUNS_KEPT, Record};
+use crate::client::Client;
+use crate::environment;
+use crate::error::{Error, ErrorKind, Result};
+use crate::kv::{Compare, Delete, Get, Keys, Order, Put, SortBy, Txn};
+use crate::recipes::catalog::RecipeKind;
+use crate::recipes::keys::check_name;
+
+/// The state of a job.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JobStatus {
+    /// The schedule of the oldest replica, or else that of the last run. A cron expression ends with its time zone.
+    pub schedule: Option<String>,
+    /// Number of live replicas.
+    pub replicas: u64,
+    /// Whether an operator has paused the job.
+    pub is_paused: bool,
+    /// Whether a requested run waits for a replica.
+    pub is_requested: bool,
+    /// Up to 20 runs, the newest first.
+    pub runs: Vec<JobRun>,
+}
+
+impl Client {
+    /// Returns the newest run of a job, or `None` before the first.
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no effect.
+    pub async fn last_run(&self, name: &str) -> Result<Option<JobRun>> {
+        Ok(self.job_status(name).await?.and_then(|job| job.runs.into_iter().next()))
+    }
+
+    /// Returns the state of a job, or `None` if no replica has ever started it.
+    ///
+    /// # Errors
+    /// [`Conflict`](ErrorKind::Conflict) if other data occupies `NAME/last`.
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no effect.
+    pub async fn job_status(&self, name: &str) -> Result<Option<JobStatus>> {
+        check_name(name)?;
+        let keys = JobKeys::of(name);
+        let [last, runner, earlier, members, paused, requested] = self
+            .get_together([
+                Get::new(keys.last),
+                Get::new(keys.runner),
+                Get::prefix(keys.runs).sort(SortBy::Mod, Order::Descending).limit(RUNS_KEPT as i64 - 1),
+                Get::prefix(keys.members).sort(SortBy::Create, Order::Ascending).limit(1),
+                Get::new(keys.paused),
+                Get::new(keys.requested),
+            ])
+            .await?;
+
+        let Some(last) = last.first() else { return Ok(None) };
+        let last =
+            Record::parse(last)?.map(|last| if runner.count == 0 { last.without_claim() } else { last });
+        let in_force = members.first().map(|oldest| oldest.value_text().into_owned());
+        let schedule = in_force.or_else(|| Some(last.as_ref()?.schedule.clone()));
+        let earlier = earlier.kvs.iter().filter_map(|kv| Record::parse(kv).ok()?);
+
+        Ok(Some(JobStatus {
+            schedule,
+            replicas: members.count.unsigned_abs(),
+            is_paused: paused.count > 0,
+            is_requested: requested.count > 0,
+            runs: last.into_iter().chain(earlier).map(|record| record.run).collect(),
+        }))
+    }
+
+    /// Lets no further tick of a job start until [`Client::resume_job`]. A running tick continues.
+    ///
+    /// # Errors
+    /// [`NotFound`](ErrorKind::NotFound) if there is no such job.
+    pub async fn pause_job(&self, name: &str) -> Result<()> {
+        self.existing_job(name).await?;
+        self.put(JobKeys::of(name).paused, environment::process()).await.map(drop)
+    }
+
+    /// Ends a pause. The ticks of the pause count as [missed](crate::MissedTicks).
+    ///
+    /// # Errors
+    /// [`NotFound`](ErrorKind::NotFound) if there is no such job.
+    pub async fn resume_job(&self, name: &str) -> Result<()> {
+        self.existing_job(name).await?;
+        self.delete(Delete::new(JobKeys::of(name).paused)).await.map(drop)
+    }
+
+    /// Requests one extra run, also of a paused job. It starts after a running tick. Waiting requests count as one.
+    ///
+    /// # Errors
+    /// [`NotFound`](ErrorKind::NotFound) if there is no such job;
+    /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) if it has no replica.
+    pub async fn request_run(&self, name: &str) -> Result<()> {
+        if self.existing_job(name).await?.replicas == 0 {
+            let text = format!("job has no replica that could run it, start one first name={name:?}");
+            return Err(Error::new(ErrorKind::FailedPrecondition, text));
+        }
+        self.put_with(Put::new(JobKeys::of(name).requested, environment::process())).await.map(drop)
+    }
+
+    /// Deletes the runs of a retired job, and its name from [`Client::recipes`].
+    ///
+    /// # Errors
+    /// [`NotFound`](ErrorKind::NotFound) if there is no such job;
+    /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) if it still has a replica.
+    pub async fn delete_job(&self, name: &str) -> Result<()> {
+        self.existing_job(name).await?;
+        let keys = JobKeys::of(name);
+        // Each key is named, because another recipe may lie below this one.
+        let runs = (0..RUNS_KEPT - 1).map(|place| format!("{}{place}", keys.runs));
+        let own = runs.chain([keys.last, keys.paused, keys.requested]);
+
+        let if_retired = Txn::new().when(Compare::absent(Keys::prefix(keys.members)));
+        if self.commit(own.map(Delete::new).fold(if_retired, Txn::and_then)).await?.succeeded {
+            // A record that the user may not delete names no job, and is harmless.
+            let _ = self.delete(Delete::new(RecipeKind::Job.key(name))).await;
+            return Ok(());
+        }
+        Err(Error::new(
+            ErrorKind::FailedPrecondition,
+            format!("job still has replicas, stop them first name={name:?}"),
+        ))
+    }
+
+    async fn existing_job(&self, name: &str) -> Result<JobStatus> {
+        let missing =
+            || Error::new(ErrorKind::NotFound, format!("job not found, check its name name={name:?}"));
+        self.job_status(name).await?.ok_or_else(missing)
+    }
+}

@@ -1,0 +1,120 @@
+//! The keys of a job, and the record of a run.
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, ErrorKind, Result};
+use crate::kv::{KeyValue, Put};
+
+/// Number of runs that a job keeps, including the last one.
+pub(super) const RUNS_KEPT: u64 = 20;
+
+/// The keys below the name of a job.
+#[derive(Debug)]
+pub(super) struct JobKeys {
+    /// The record of the last run, or `null` before the first.
+    pub last: String,
+    /// The claim, on the lease of the runner.
+    pub runner: String,
+    /// Prefix of the records of earlier runs. They form a ring, so that a run writes only one of them.
+    pub runs: String,
+    /// Prefix of the replicas.
+    pub members: String,
+    /// Exists while an operator has paused the job.
+    pub paused: String,
+    /// Exists from an operator's request for a run until its claim.
+    pub requested: String,
+}
+
+impl JobKeys {
+    pub fn of(name: &str) -> Self {
+        Self {
+            last: format!("{name}/last"),
+            runner: format!("{name}/runner"),
+            runs: format!("{name}/runs/"),
+            members: format!("{name}/members/"),
+            paused: format!("{name}/paused"),
+            requested: format!("{name}/requested"),
+        }
+    }
+}
+
+/// The state of a [`JobRun`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
+#[serde(rename_all = "lowercase")]
+pub enum RunState {
+    /// The runner holds the claim.
+    Running,
+    /// The work has returned.
+    Succeeded,
+    /// The work has returned an error, or has exceeded its time limit.
+    Failed,
+    /// The runner died, was cancelled or lost the claim. The work may be done in part, or whole.
+    Interrupted,
+}
+
+/// One run of a job. Times are in milliseconds since 1970, on the runner's clock.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
+pub struct JobRun {
+    /// Scheduled time. For a run that an operator has requested, the time of its claim.
+    pub tick_ms: i64,
+    /// Number of the attempt at this tick, from 1.
+    pub attempt: u32,
+    /// The replica, as `host:pid`.
+    pub runner: String,
+    /// Its state.
+    pub state: RunState,
+    /// The first 1,000 characters of the work's error.
+    pub error: Option<String>,
+    /// Time of the claim.
+    pub started_ms: i64,
+    /// Time at which the work ended, if that was recorded.
+    pub ended_ms: Option<i64>,
+}
+
+/// The JSON of a run in the store.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub schedule: String,
+    /// Counts the runs, and selects the place in the ring.
+    #[serde(default)]
+    pub number: u64,
+    /// For a requested run: the time up to which the ticks of the schedule were done before it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub done_ms: Option<i64>,
+    #[serde(flatten)]
+    pub run: JobRun,
+}
+
+impl Record {
+    pub fn parse(kv: &KeyValue) -> Result<Option<Self>> {
+        serde_json::from_slice(&kv.value).map_err(|_| {
+            let text = "key holds no record of a job, delete it or choose another name";
+            Error::new(ErrorKind::Conflict, format!("{text} key={:?}", kv.key_text()))
+        })
+    }
+
+    /// Returns the time up to which the ticks of the schedule are done.
+    pub fn done(&self) -> i64 {
+        self.done_ms.unwrap_or(self.run.tick_ms)
+    }
+
+    /// Returns the record as it stands when its claim is gone.
+    pub fn without_claim(mut self) -> Self {
+        if self.run.state == RunState::Running {
+            self.run.state = RunState::Interrupted;
+        }
+        self
+    }
+
+    pub fn put(&self, key: &str) -> Put {
+        Put::new(key, serde_json::to_vec(self).expect("a record consists of numbers and text"))
+    }
+
+    /// Returns the put that keeps this record when the next run begins.
+    pub fn archive(self, keys: &JobKeys) -> Put {
+        let place = self.number % (RUNS_KEPT - 1);
+        self.without_claim().put(&format!("{}{place}", keys.runs))
+    }
+}

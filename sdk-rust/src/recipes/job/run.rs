@@ -1,0 +1,139 @@
+//! A run from its claim to its end: its time limit, the warnings while it lasts, and its result.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::record::{JobKeys, Record, RunState};
+use crate::clock::now_ms;
+use crate::error::{Error, ErrorKind, Result};
+use crate::kv::Txn;
+use crate::recipes::claim::shortened;
+use crate::recipes::queue::HeldLock;
+use crate::recipes::schedule::Schedule;
+use crate::recipes::waiter::Waiter;
+
+/// The limit of each run of a job.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct TimeLimit {
+    /// Time from the claim until the work must stop.
+    pub run: Duration,
+    /// Further time after which work that has not stopped loses its claim.
+    pub stop: Duration,
+}
+
+/// A running tick. A task supervises it until it is dropped, because the work may block the caller's thread.
+#[derive(Debug)]
+pub(crate) struct Run {
+    record: Record,
+    /// Receives an error at the time limit.
+    overdue: watch::Receiver<Option<Error>>,
+    /// Dropping it ends the task.
+    supervised: watch::Receiver<()>,
+}
+
+impl Run {
+    pub(super) fn start(
+        runner: &Waiter,
+        record: Record,
+        schedule: Schedule,
+        limit: Option<TimeLimit>,
+    ) -> Self {
+        let (report_overdue, overdue) = watch::channel(None);
+        let (supervision, supervised) = watch::channel(());
+        let warnings = warn_of_passing_ticks(runner.name.clone(), schedule);
+        let enforcement = enforce(limit, runner.clone(), record.clone(), report_overdue);
+
+        runner.session.connections().handle.spawn(async move {
+            tokio::select! {
+                biased;
+                () = supervision.closed() => {}
+                _ = futures_util::future::join(warnings, enforcement) => {}
+            }
+        });
+        Self { record, overdue, supervised }
+    }
+
+    /// Fails after the time limit.
+    pub fn check(&self) -> Result<()> {
+        self.overdue.borrow().clone().map_or(Ok(()), Err)
+    }
+
+    /// Waits for the time limit.
+    pub fn time_is_up(&self) -> impl Future<Output = Error> + Send + use<> {
+        let mut overdue = self.overdue.clone();
+        async move {
+            let error = overdue.wait_for(Option::is_some).await.ok().and_then(|error| error.clone());
+            match error {
+                Some(error) => error,
+                None => std::future::pending().await,
+            }
+        }
+    }
+
+    /// Records the end under the fence, and releases the claim.
+    pub async fn end(self, held: HeldLock, error: Option<String>) {
+        // Work that is stopped may return normally, or with an error that hides the reason.
+        let overdue = self.check().err().map(|overdue| overdue.message().to_owned());
+        drop(self.supervised);
+        record_end(held, self.record, overdue.or(error)).await;
+    }
+}
+
+/// Warns of the first tick that passes, and then of the second, the fourth and so on.
+async fn warn_of_passing_ticks(name: String, schedule: Schedule) {
+    let started = now_ms();
+    let mut previous = started;
+    for passed in 1u64.. {
+        let Some(tick) = schedule.after(previous) else { return };
+        sleep(Duration::from_millis(tick.abs_diff(previous))).await;
+        previous = tick;
+        if passed.is_power_of_two() {
+            let running_for = Duration::from_millis(tick.abs_diff(started));
+            tracing::warn!(name, passed, ?running_for, "ticks pass while the job is still running");
+        }
+    }
+}
+
+async fn enforce(
+    limit: Option<TimeLimit>,
+    runner: Waiter,
+    record: Record,
+    overdue: watch::Sender<Option<Error>>,
+) {
+    let Some(limit) = limit else { return };
+    sleep(limit.run).await;
+    let text = format!("run exceeded its time limit time_limit={:?}", limit.run);
+    overdue.send_replace(Some(Error::new(ErrorKind::DeadlineExceeded, &text).with_maybe_applied(false)));
+
+    sleep(limit.stop).await;
+    tracing::error!(
+        name = runner.name,
+        "work ignores its time limit, and only other replicas run ticks until it ends"
+    );
+    // In a task of its own, so that the end of the work does not cancel the record.
+    tokio::spawn(record_end(
+        HeldLock::without_gate(runner),
+        record,
+        Some(format!("work did not stop: {text}")),
+    ));
+}
+
+async fn record_end(held: HeldLock, mut record: Record, error: Option<String>) {
+    let name = held.waiter().name.clone();
+    let tick_ms = record.run.tick_ms;
+    record.run.state = if error.is_some() { RunState::Failed } else { RunState::Succeeded };
+    record.run.error = error.as_deref().map(shortened);
+    record.run.ended_ms = Some(now_ms());
+
+    let result = Txn::new().and_then(record.put(&JobKeys::of(&name).last));
+    match (held.release_with(result).await, error) {
+        (Ok(response), None) if response.succeeded => {}
+        (Ok(response), Some(error)) if response.succeeded => {
+            tracing::error!(name, tick_ms, error, "job failed")
+        }
+        (Ok(_), error) => tracing::warn!(name, tick_ms, error, "claim was gone at the end of the run"),
+        (Err(error), _) => tracing::warn!(name, tick_ms, %error, "end of the run was not recorded"),
+    }
+}

@@ -1,0 +1,192 @@
+//! The loop of [`Client::lead`] (E-8). All languages and the command line take its decisions from here.
+
+use std::fmt::Debug;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::acquire::{AcquireOptions, in_private_session, in_time, is_loss, log_end};
+use super::catalog;
+use super::election::{Leadership, Tenure};
+use super::mutex::owner_or_default;
+use super::queue::{self, WaiterOptions};
+use crate::backoff::Backoff;
+use crate::client::Client;
+use crate::clock::BootInstant;
+use crate::error::{Error, Result};
+use crate::outage;
+use crate::session::{Session, SessionBuilder};
+
+/// Length of a leadership after which the backoff between campaigns starts anew.
+const STABLE_AFTER: Duration = Duration::from_secs(30);
+/// Time for which an outage explains a failure. The work may clean up or try again before it gives up.
+const OUTAGE_EXPLAINS_FOR: Duration = Duration::from_secs(60);
+const NOT_WON: &str = "election not won";
+
+impl Client {
+    /// Runs `work` as the leader of the election with this name, resigns, and returns its result.
+    ///
+    /// If the leadership is lost before the resignation, `work` is dropped, and runs again after the next election that
+    /// this process wins. The same holds if `work` fails during an outage of the store, so it can use `?` on each call.
+    ///
+    /// # Errors
+    /// Any other error of `work`, which is also logged; and those of [`Client::lock`].
+    ///
+    /// # Cancel safety
+    /// As for [`Election::run`](crate::Election::run).
+    pub async fn lead<T, E, F>(&self, name: &str, work: impl FnMut(Tenure) -> F) -> Result<T, E>
+    where
+        E: From<Error> + Debug,
+        F: Future<Output = Result<T, E>>,
+    {
+        self.lead_with(name, AcquireOptions::default(), work).await
+    }
+
+    /// As [`Client::lead`], with options. The timeout applies to each campaign.
+    pub async fn lead_with<T, E, F>(
+        &self,
+        name: &str,
+        options: AcquireOptions,
+        mut work: impl FnMut(Tenure) -> F,
+    ) -> Result<T, E>
+    where
+        E: From<Error> + Debug,
+        F: Future<Output = Result<T, E>>,
+    {
+        let mut candidate = self.candidate(name, options);
+        loop {
+            let leadership = candidate.campaign().await?;
+            let run = LeaderRun::of(&leadership);
+            let (was_lost, error) = match leadership.run(&mut work).await {
+                Ok(Ok(done)) => return Ok(done),
+                Ok(Err(error)) => (false, error),
+                Err(error) => (is_loss(&error), error.into()),
+            };
+            if !run.should_retry(was_lost, &format!("{error:?}")) {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Returns the campaigns of [`Client::lead`], for language bindings.
+    #[doc(hidden)]
+    pub fn candidate(&self, name: &str, options: AcquireOptions) -> Candidate {
+        Candidate::new(self.session_with_ttl(options.ttl), name, options.value, options.timeout)
+    }
+}
+
+/// The campaigns of one process in one election.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Candidate {
+    open: SessionBuilder,
+    name: String,
+    value: Bytes,
+    timeout: Option<Duration>,
+    is_etcdctl: bool,
+    /// Lease of the latest campaign; 0 before the first.
+    lease: AtomicI64,
+    last_won: Option<BootInstant>,
+    backoff: Backoff,
+}
+
+#[doc(hidden)]
+impl Candidate {
+    /// Creates a candidate that opens a session for each campaign.
+    pub fn new(open: SessionBuilder, name: &str, value: Bytes, timeout: Option<Duration>) -> Self {
+        Self {
+            open,
+            name: name.to_owned(),
+            value,
+            timeout,
+            is_etcdctl: false,
+            lease: AtomicI64::new(0),
+            last_won: None,
+            backoff: Backoff::default(),
+        }
+    }
+
+    /// Campaigns as `etcdctl elect` does: in one session, without a default value or a record in the catalog.
+    pub fn like_etcdctl(self) -> Self {
+        Self { is_etcdctl: true, ..self }
+    }
+
+    /// Waits for the leadership, also through outages. Backs off after a short leadership.
+    pub async fn campaign(&mut self) -> Result<Leadership> {
+        match self.last_won {
+            Some(won) if BootInstant::now().since(won) < STABLE_AFTER => self.backoff.wait().await,
+            _ => self.backoff.reset(),
+        }
+
+        let Self { name, lease, .. } = &*self;
+        let wait = |session: Session, value| async move {
+            lease.store(session.lease(), Ordering::Relaxed);
+            queue::acquire(&session, name, WaiterOptions { value, ..WaiterOptions::default() }).await
+        };
+        if self.is_etcdctl {
+            let session = self.open.clone().private().open_or_revoke().await?;
+            return in_time(self.timeout, NOT_WON, wait(session, self.value.clone()))
+                .await
+                .map(Leadership::new);
+        }
+
+        let value = &owner_or_default(self.value.clone());
+        let attempt = |session| async move {
+            let lock = wait(session, value.clone()).await?;
+            catalog::record_leader(lock.waiter()).await?;
+            Ok(Leadership::new(lock))
+        };
+        let won = in_private_session(self.open.clone(), name, self.timeout, NOT_WON, attempt).await;
+        self.last_won = Some(BootInstant::now());
+        won.inspect_err(|error| log_end(&self.name, error))
+    }
+
+    /// Ends a cancelled campaign now, for a process that would exit before the cleanup in the background.
+    pub async fn withdraw(self) -> Result<()> {
+        match self.lease.into_inner() {
+            0 => Ok(()),
+            lease => self.open.client().lease_revoke(lease).await.map(drop),
+        }
+    }
+}
+
+/// One run of a leader's work.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct LeaderRun {
+    client: Client,
+    name: String,
+    started: BootInstant,
+}
+
+#[doc(hidden)]
+impl LeaderRun {
+    /// Starts a run under this leadership.
+    pub fn of(leadership: &Leadership) -> Self {
+        let client = leadership.session().client().clone();
+        Self { client, name: leadership.name().to_owned(), started: BootInstant::now() }
+    }
+
+    /// Decides whether a run that has failed starts again, and logs that. `failure` is its error, with the stack.
+    ///
+    /// Call it after the resignation, which also shows an outage that the work has not waited for.
+    pub fn should_retry(&self, was_lost: bool, failure: &str) -> bool {
+        let name = &self.name;
+        let recently = self.started.max(BootInstant::now() - OUTAGE_EXPLAINS_FOR);
+
+        if self.client.connections().is_err() {
+            // The program has closed its client.
+            false
+        } else if was_lost {
+            tracing::warn!(name, "leadership lost, campaigning again");
+            true
+        } else if outage::has_occurred_since(recently) {
+            tracing::warn!(name, error = %failure, "work of the leader failed during an outage, campaigning again");
+            true
+        } else {
+            tracing::error!(name, error = %failure, "work of the leader failed, and this process campaigns no more");
+            false
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! A queue of messages that are delivered until they are acknowledged.
+//!
+//! A message is the key `<name>/items/<id>`, which no delivery changes. The order is that of the last change, as in Go's
+//! `recipes.Queue`. All other state lies beside that prefix; see [`layout::QueueKeys`].
+
+mod delivery;
+mod layout;
+mod operator;
+
+use std::convert::Infallible;
+use std::fmt::Display;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+pub(crate) use self::delivery::Delivery;
+use self::delivery::{Receiver, RetryPolicy};
+use self::layout::QueueKeys;
+pub use self::operator::{MessageState, MessageStatus, QueueStatus};
+use super::acquire::in_private_session;
+use super::catalog;
+use super::claim::{Claim, ClaimInfo};
+use super::claims::{Claims, Source};
+use super::fence::{FencedTxn, FencingToken};
+use super::waiter::Waiter;
+use crate::client::Client;
+use crate::error::{Error, ErrorKind, Result};
+use crate::session::Session;
+
+/// Options of [`Client::receive_with`] and [`Client::consume_with`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
+pub struct ReceiveOptions {
+    /// How long a message stays held without contact with the store; 15 s by default, at least 5 s.
+    pub ttl: Option<Duration>,
+    /// Longest wait for a message; unlimited by default.
+    pub timeout: Option<Duration>,
+    /// Delay after the first failed delivery; 1 s by default, at most a day. It doubles with each further one, until it
+    /// has reached 5 minutes.
+    pub retry_delay: Option<Duration>,
+    /// Number of deliveries after which a message becomes a dead letter; by default 25, which take 83 minutes.
+    pub max_attempts: Option<u32>,
+}
+
+/// A message in the work of [`Client::consume`], whose result decides about the acknowledgement.
+#[derive(Clone, Debug)]
+pub struct ConsumedMessage {
+    /// Its content.
+    pub value: Bytes,
+    /// Number of this delivery, from 1.
+    pub attempt: u32,
+    waiter: Waiter,
+}
+
+impl ConsumedMessage {
+    /// Returns the fencing token, which is greater than those of all earlier deliveries.
+    pub fn token(&self) -> FencingToken {
+        self.waiter.token()
+    }
+
+    /// Starts a transaction that is applied only while this consumer holds the message.
+    pub fn txn(&self) -> FencedTxn {
+        FencedTxn::new(&self.waiter, ErrorKind::NotHeld)
+    }
+}
+
+/// A received message. Dropping it releases it in the background, and it is delivered again.
+#[derive(Debug)]
+#[must_use = "a message that is not acknowledged is delivered again"]
+pub struct Message {
+    /// Its content.
+    pub value: Bytes,
+    /// Number of this delivery, from 1.
+    pub attempt: u32,
+    claim: Claim,
+}
+
+impl Message {
+    /// Returns the fencing token, which is greater than those of all earlier deliveries.
+    pub fn token(&self) -> FencingToken {
+        self.claim.token()
+    }
+
+    /// Starts a transaction that is applied only while this receiver holds the message.
+    pub fn txn(&self) -> FencedTxn {
+        self.claim.txn()
+    }
+
+    /// Waits until the message is lost, and returns the reason.
+    pub async fn lost(&self) -> Error {
+        self.claim.lost().await
+    }
+
+    /// Removes the message from the queue. Fails with [`NotHeld`](ErrorKind::NotHeld) or
+    /// [`SessionLost`](ErrorKind::SessionLost) after a loss.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped after its first poll, the call continues in the background.
+    pub async fn ack(self) -> Result<()> {
+        self.claim.finish(None).await
+    }
+
+    /// Returns the message to the queue, which delivers it again after a delay. Returns false if it was no longer held.
+    pub async fn release(self) -> Result<bool> {
+        self.claim.release().await
+    }
+}
+
+impl Client {
+    /// Appends a message to the queue. Fails with [`Ambiguous`](ErrorKind::Ambiguous) if the response was lost.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may or may not be applied.
+    pub async fn enqueue(&self, name: &str, value: impl AsRef<[u8]>) -> Result<()> {
+        let put = self.put(QueueKeys::of(name)?.items.key(&layout::new_id()), value);
+        let (stored, ()) = futures_util::future::join(put, catalog::record_queue(self, name)).await;
+        stored.map(drop)
+    }
+
+    /// Waits for the oldest message that is due and that no other receiver holds, also through outages.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses no message.
+    pub async fn receive(&self, name: &str) -> Result<Message> {
+        self.receive_with(name, ReceiveOptions::default()).await
+    }
+
+    /// As [`Client::receive`], with options.
+    pub async fn receive_with(&self, name: &str, options: ReceiveOptions) -> Result<Message> {
+        let claim = self.claim_message(name, options).await?;
+        Ok(Message { value: claim.info().value.clone(), attempt: claim.info().attempt, claim })
+    }
+
+    /// Runs `work` for one message after the other, also through outages, until the future is dropped.
+    ///
+    /// If `work` succeeds, the message is acknowledged. An error is logged and recorded, and the message is delivered
+    /// again after a delay. If the message is lost, `work` is dropped.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses no message.
+    pub async fn consume<E: Display, F: Future<Output = Result<(), E>>>(
+        &self,
+        name: &str,
+        work: impl FnMut(ConsumedMessage) -> F,
+    ) -> Result<Infallible> {
+        self.consume_with(name, ReceiveOptions::default(), work).await
+    }
+
+    /// As [`Client::consume`], with options. The timeout applies to the wait for each message.
+    pub async fn consume_with<E: Display, F: Future<Output = Result<(), E>>>(
+        &self,
+        name: &str,
+        options: ReceiveOptions,
+        mut work: impl FnMut(ConsumedMessage) -> F,
+    ) -> Result<Infallible> {
+        let start = |claim: &Claim| {
+            let ClaimInfo { value, attempt, .. } = claim.info().clone();
+            work(ConsumedMessage { value, attempt, waiter: claim.held.waiter().clone() })
+        };
+        self.consumer(name, options)?.serve(std::future::pending(), start).await
+    }
+
+    /// Returns the messages of [`Client::consume`], for language bindings.
+    #[doc(hidden)]
+    pub fn consumer(&self, name: &str, options: ReceiveOptions) -> Result<Claims> {
+        Claims::new(self, name, Source::Queue(options), Duration::ZERO)
+    }
+
+    /// As [`Client::receive_with`], for language bindings.
+    #[doc(hidden)]
+    pub async fn claim_message(&self, name: &str, options: ReceiveOptions) -> Result<Claim> {
+        let keys = &QueueKeys::of(name)?;
+        let policy = RetryPolicy::of(&options)?;
+        let attempt = |session: Session| async move {
+            catalog::record_queue(self, name).await;
+            session.unless_lost(Receiver { session: &session, keys, policy }.receive()).await
+        };
+        in_private_session(
+            self.session_with_ttl(options.ttl),
+            name,
+            options.timeout,
+            "no message received",
+            attempt,
+        )
+        .await
+    }
+}

@@ -1,0 +1,195 @@
+//! Work that fails, hangs or is stopped: in leaders, jobs, shards and queues.
+
+use std::cell::{Cell, RefCell};
+use std::future::pending;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use super::store::{self, Fault, outage};
+use super::{SECOND, connect, run};
+use crate::{
+    ConsumedMessage, ErrorKind, JobOptions, MessageState, MissedTicks, ReceiveOptions, RunState, Tick,
+};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const HOUR: Duration = Duration::from_secs(60 * 60);
+
+type Outcome = Result<(), Box<dyn std::error::Error>>;
+
+#[test]
+fn e_8_only_an_error_without_an_outage_ends_a_leader() {
+    run(REQUEST_TIMEOUT, async |client| {
+        let other = connect(REQUEST_TIMEOUT);
+        let runs = Cell::new(0);
+        let work = async |_| -> Outcome {
+            sleep(SECOND).await;
+            match runs.replace(runs.get() + 1) {
+                // The work's own timeout.
+                0 => {
+                    tokio::spawn(outage(Fault::Stall, 2 * SECOND));
+                    timeout(SECOND / 10, client.put("k", "")).await??;
+                }
+                // An error of another client, which the work replaces by its own.
+                1 => {
+                    tokio::spawn(outage(Fault::Full, SECOND));
+                    other.put("k", "").await.map_err(|_| "not saved")?;
+                }
+                _ => Err("bug")?,
+            }
+            Ok(())
+        };
+        assert_eq!(client.lead("e", &work).await.unwrap_err().to_string(), "bug");
+        assert_eq!(runs.get(), 3);
+    });
+}
+
+#[test]
+fn j_10_work_that_ignores_its_time_limit_blocks_only_its_own_replica() {
+    run(REQUEST_TIMEOUT, async |client| {
+        let options = JobOptions { time_limit: Some(3 * SECOND), ..JobOptions::default() };
+        let replica = || client.job("j", "1s", options.clone(), Duration::ZERO).unwrap();
+        let mut stuck = replica();
+        let hung = stuck.claim().await.unwrap();
+        let start = Instant::now();
+        assert_eq!(hung.lost().await.kind(), ErrorKind::DeadlineExceeded);
+        assert_eq!(start.elapsed().as_secs(), 3);
+
+        replica().claim().await.unwrap().finish(None).await.unwrap();
+        assert_eq!(start.elapsed().as_secs(), 13);
+        assert_eq!(hung.txn().put("k", "").commit().await.unwrap_err().kind(), ErrorKind::NotHeld);
+        let runs = client.job_status("j").await.unwrap().unwrap().runs;
+        assert!(runs[1].error.as_ref().unwrap().contains("time limit"), "{runs:?}");
+
+        timeout(60 * SECOND, stuck.claim()).await.expect_err("the work has not ended");
+        hung.finish(None).await.unwrap();
+        timeout(2 * SECOND, stuck.claim()).await.unwrap().unwrap();
+    });
+}
+
+#[test]
+fn j_11_a_stop_waits_for_the_running_tick_but_only_for_the_grace() {
+    // The tick begins after 10 s, and the stop after 11 s.
+    for (work_takes, state, stops_after) in [(4, RunState::Succeeded, 14), (30, RunState::Interrupted, 16)] {
+        run(REQUEST_TIMEOUT, async |client| {
+            let start = Instant::now();
+            let options = JobOptions { grace: Some(5 * SECOND), ..JobOptions::default() };
+            let work = async |_| -> Outcome {
+                sleep(work_takes * SECOND).await;
+                Ok(())
+            };
+            client.every_until("j", "10s", options, sleep(11 * SECOND), &work).await.unwrap();
+            assert_eq!(start.elapsed().as_secs(), stops_after);
+            assert_eq!(client.last_run("j").await.unwrap().unwrap().state, state);
+        });
+    }
+}
+
+#[test]
+fn j_12_j_13_a_pause_and_a_requested_run_cost_no_tick_and_twenty_runs_stay() {
+    run(REQUEST_TIMEOUT, async |client| {
+        let ticks = RefCell::new(Vec::new());
+        let work = async |tick: Tick| -> Outcome {
+            ticks.borrow_mut().push(tick.time_ms);
+            Ok(())
+        };
+        let operator = async {
+            sleep(SECOND * 5 / 2).await;
+            client.pause_job("j").await.unwrap();
+            sleep(10 * SECOND).await;
+            client.request_run("j").await.unwrap();
+            sleep(10 * SECOND).await;
+            assert_eq!(ticks.borrow().len(), 3);
+            client.resume_job("j").await.unwrap();
+            sleep(30 * SECOND).await;
+        };
+        let options = JobOptions { missed: MissedTicks::All, ..JobOptions::default() };
+        client.every_until("j", "1s", options, operator, &work).await.unwrap();
+
+        let mut ticks = ticks.take();
+        let kept = client.job_status("j").await.unwrap().unwrap().runs;
+        assert!(kept.iter().map(|run| &run.tick_ms).eq(ticks.iter().rev().take(20)));
+        ticks.remove(2);
+        assert!(ticks.windows(2).all(|pair| pair[1] - pair[0] == 1000), "{ticks:?}");
+
+        client.delete_job("j").await.unwrap();
+        assert!(store::with(|store| store.keys.is_empty()));
+    });
+}
+
+#[test]
+fn g_3_a_partition_waits_for_the_work_of_its_lost_claim() {
+    run(REQUEST_TIMEOUT, async |client| {
+        let mut member = client.partitions("g", 2, None).unwrap();
+        let slow = member.claim().await.unwrap();
+        let quick = member.claim().await.unwrap();
+        let indexes = [quick.info().index, slow.info().index];
+        client.lease_revoke(slow.session().lease()).await.unwrap();
+
+        drop(quick);
+        let first = member.claim().await.unwrap();
+        let start = Instant::now();
+        tokio::spawn(async move {
+            sleep(30 * SECOND).await;
+            drop(slow);
+        });
+        let second = member.claim().await.unwrap();
+        assert_eq!(start.elapsed().as_secs(), 30);
+        assert_eq!([first.info().index, second.info().index], indexes);
+    });
+}
+
+#[test]
+fn q_2_q_4_a_message_that_fails_for_an_hour_costs_little_and_is_set_aside_later() {
+    const MESSAGE_BYTES: usize = 100_000;
+    let written =
+        || store::with(|store| store.puts("").iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>());
+
+    run(REQUEST_TIMEOUT, async |client| {
+        client.enqueue("q", vec![0; MESSAGE_BYTES]).await.unwrap();
+        let start = Instant::now();
+        let deliveries = RefCell::new(Vec::new());
+        let work = async |_| -> Outcome {
+            deliveries.borrow_mut().push(start.elapsed().as_secs());
+            Err("no database".into())
+        };
+        let options = ReceiveOptions { ttl: Some(HOUR), ..ReceiveOptions::default() };
+
+        timeout(HOUR, client.consume_with("q", options, &work)).await.unwrap_err();
+        eprintln!("bytes written in an hour: {}", written());
+        assert_eq!(deliveries.borrow()[..5], [0, 1, 3, 7, 15]);
+        assert_eq!(client.queue_status("q").await.unwrap().retrying, 1);
+        assert!(written() < 2 * MESSAGE_BYTES);
+
+        timeout(HOUR / 2, client.consume_with("q", options, &work)).await.unwrap_err();
+        let id = &client.dead_letter_ids("q", 0).await.unwrap()[0];
+        let dead = client.message_status("q", id).await.unwrap();
+        assert_eq!(
+            (dead.state, dead.attempts, dead.error.as_deref()),
+            (MessageState::Dead, 25, Some("no database"))
+        );
+
+        client.retry_message("q", id).await.unwrap();
+        let message = client.receive("q").await.unwrap();
+        assert_eq!((message.attempt, message.value.len()), (1, MESSAGE_BYTES));
+    });
+}
+
+#[test]
+fn q_2_failed_and_held_messages_block_no_later_one() {
+    run(REQUEST_TIMEOUT, async |client| {
+        for value in ["hangs"].into_iter().chain(["fails"; 50]).chain(["works"]) {
+            client.enqueue("q", value).await.unwrap();
+        }
+        let work = async |message: ConsumedMessage| -> Outcome {
+            match &message.value[..] {
+                b"hangs" => pending().await,
+                b"fails" => Err("fails".into()),
+                _ => Ok(()),
+            }
+        };
+        let consumers = futures_util::future::join(client.consume("q", &work), client.consume("q", &work));
+        timeout(SECOND / 2, consumers).await.unwrap_err();
+        assert_eq!(client.queue_status("q").await.unwrap().messages, 51);
+    });
+}
