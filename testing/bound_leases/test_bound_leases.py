@@ -141,7 +141,8 @@ def test_s_15_a_lock_is_bound_only_by_choice(site):
         start([member], "lock --ttl=600 --bind-lease flag"),
         start([member], "elect --ttl=600 variable v", env={"FOLKMOOT_BIND_LEASES": "all"}),
     ]
-    until(lambda: len(member.keys()) == 3)
+    # The election also has a record.
+    until(lambda: len(member.keys()) == 4)
     for holder in holders:
         holder.kill()
     until(lambda: len(member.keys()) < 2)

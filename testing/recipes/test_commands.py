@@ -1,10 +1,11 @@
-"""`folkmoot every`, the modes of `folkmoot lock`, and their rows in `folkmoot locks`."""
+"""`folkmoot every`, `job`, `queue` and `elect`, the modes of `folkmoot lock`, and their rows in `folkmoot locks`."""
 
 import json
 import signal
 from datetime import datetime, timedelta
 from pathlib import Path
 
+import folkmoot.sync
 import pytest
 from harness import FOLKMOOT, until
 
@@ -56,16 +57,19 @@ def test_j_1_three_replicas_run_each_tick_once_and_in_order(site, member):
     for replica in replicas:
         replica.terminate()
         assert replica.wait(60) == 0
-    assert member.run("get", "--prefix", "report/", "--keys-only").split() == ["report/last"]
+    assert [(job["name"], job["state"]) for job in read(member, "job", "list")] == [("report", "no-replicas")]
+    assert "no replica" in member.run("job", "run", "report", fails=True)
+    member.run("job", "delete", "report")
+    assert member.keys() == []
 
 
 def test_j_5_a_failed_run_is_recorded_and_the_job_continues(site, member):
-    assert "has not run" in member.run("every", "report", "--last", fails=True)
+    assert "has not run" in member.run("job", "runs", "report", fails=True)
     start(member, "every report 1s --repeat", f"{RECORD}; exit 3")
     assert [attempt for _, attempt, *_ in runs(site, 2)] == ["1", "1"]
     assert "exit code 3" in (site.folder / "log").read_text()
     failed = {"state": "failed", "error": "exit code 3"}
-    until(lambda: failed.items() <= read(member, "every", "report", "--last").items())
+    until(lambda: failed.items() <= read(member, "job", "runs", "report")[-1].items())
 
 
 def test_j_5_a_run_that_ends_on_a_full_store_is_recorded_later_and_not_repeated(site, member):
@@ -82,11 +86,11 @@ def test_j_5_a_run_that_ends_on_a_full_store_is_recorded_later_and_not_repeated(
 @pytest.mark.parametrize("how", ["SIGTERM", "SIGKILL", "SIGSTOP"])
 def test_j_4_an_interrupted_command_ends_and_its_tick_is_repeated(site, member, how):
     ttl = 5 if how == "SIGSTOP" else 600
-    first = start(member, f"every report 100ms --repeat --ttl={ttl}", f"{RECORD}; exec sleep 600")
+    first = start(member, f"every report 100ms --repeat --grace=0 --ttl={ttl}", f"{RECORD}; exec sleep 600")
     [(tick, _, _, pid)] = runs(site, 1)
     first.send_signal(signal.Signals[how])
     until(lambda: has_ended(pid))
-    until(lambda: "interrupted" in member.run("every", "report", "--last"))
+    until(lambda: "interrupted" in member.run("job", "runs", "report"))
     start(member, "every report 100ms --repeat", RECORD)
     assert runs(site, 2)[1][:2] == [tick, "2"]
 
@@ -105,7 +109,7 @@ def test_j_6_invalid_jobs_and_modes_are_rejected(member):
         (["every", "j", "0 0 * * *", "--time-zone=Mars/Olympus"], "Mars/Olympus"),
         (["every", "j", "1d", "--time-zone=Europe/Berlin"], "time zone"),
         (["every", "j"], "SCHEDULE"),
-        (["every", "j", "1s", "--last"], "--last"),
+        (["every", "j", "1s", "--time-limit=0"], "--time-limit"),
         (["lock", "--limit=0", "l"], "--limit"),
         (["lock", "--read", "--write", "l"], "--write"),
     ]:
@@ -176,3 +180,89 @@ def test_j_1_a_paused_replica_repeats_no_tick_after_the_record_was_deleted(site,
     count = (site.folder / "runs").read_text().count("\n") + 3
     paused.send_signal(signal.SIGCONT)
     assert len({tick for tick, *_ in runs(site, count)}) == count
+
+
+def test_j_10_a_command_that_ignores_its_time_limit_is_killed_before_the_next_run(site, member):
+    start(member, "every report 100ms --time-limit=1s --kill-after=100ms", f"trap '' TERM; {RECORD}; sleep 600")
+    assert has_ended(runs(site, 2)[0][-1])
+    first = read(member, "job", "runs", "report")[-1]
+    assert first["state"] == "failed" and "time limit" in first["error"] and first["duration_ms"] >= 1000
+    until(lambda: "ticks pass" in (site.folder / "log").read_text())
+
+
+@pytest.mark.parametrize(("code", "state"), [(0, "succeeded"), (3, "failed")])
+def test_j_11_a_signal_lets_the_command_finish(site, member, code, state):
+    replica = start(member, "every report 100ms --grace=60s", f"kill $PPID; sleep 0.5; exit {code}")
+    assert replica.wait(60) == 0
+    assert [run["state"] for run in read(member, "job", "runs", "report")] == [state]
+
+
+def test_j_13_an_operator_runs_a_paused_job(site, member):
+    assert "not found" in member.run("job", "pause", "report", fails=True)
+    start(member, "every report 440000h", RECORD)
+    until(lambda: "idle" in member.run("job", "list"))
+    member.run("job", "pause", "report")
+    member.run("job", "run", "report")
+    until(lambda: member.run("job", "list").split()[-1] == "succeeded")
+    assert read(member, "job", "list")[0]["state"] == "paused"
+    member.run("job", "resume", "report")
+    assert read(member, "job", "list")[0]["state"] == "idle"
+    assert "still has replicas" in member.run("job", "delete", "report", fails=True)
+
+
+def test_e_8_a_command_leads_again_after_a_loss_and_after_a_full_store(site, member):
+    put = f"{FOLKMOOT} --endpoints {member.endpoint} put cursor 1 >/dev/null"
+    start(member, "elect e host-a", f"echo $FOLKMOOT_LEADER_KEY >> runs; while {put}; do sleep 0.1; done; exit 1")
+    [[key]] = runs(site, 1)
+    assert holders(member) == [("e", "election", 0)]
+    member.run("del", key)
+    runs(site, 2)
+
+    alarm = {"memberID": member.call("maintenance/status")["header"]["member_id"], "alarm": "NOSPACE"}
+    member.call("maintenance/alarm", action="ACTIVATE", **alarm)
+    until(lambda: "failed during an outage" in (site.folder / "log").read_text())
+    member.call("maintenance/alarm", action="DEACTIVATE", **alarm)
+    runs(site, 3)
+    assert [one["kind"] for one in read(member, "locks", "--recorded")] == ["election"]
+
+
+def test_q_5_an_operator_reads_retries_and_deletes_dead_letters(member):
+    with folkmoot.sync.Client(member.endpoint) as client:
+        for value in "first", "second", "third":
+            client.enqueue("mail", value)
+            held = client.receive("mail", max_attempts=1)
+            if value != "third":
+                held.release()
+        assert read(member, "queue", "list") == [{"name": "mail", "messages": 1, "held": 1, "retrying": 0, "dead": 2}]
+
+        first, _, third = (message["id"] for message in read(member, "queue", "show", "mail"))
+        assert member.run("queue", "show", "mail", first) == "first"
+        assert "in use" in member.run("queue", "delete", "mail", third, fails=True)
+        assert "typo" in member.run("queue", "delete", "mail", first, "typo", fails=True)
+        assert read(member, "queue", "delete", "mail", first) == {"deleted": 1}
+        assert read(member, "queue", "retry", "mail", "--dead") == {"retried": 1}
+        with client.receive("mail") as message:
+            assert (message.value, message.attempt) == (b"second", 1)
+        held.ack()
+
+
+def test_q_4_messages_that_fit_into_no_request_block_no_other(member):
+    request_bytes_max = 1536 * 1024
+    with folkmoot.sync.Client(member.endpoint) as client:
+        client.put("mail/items/" + "x" * (request_bytes_max // 4), "huge id")
+        client.enqueue("mail", bytes(request_bytes_max - 100))
+        client.receive("mail", max_attempts=1).release()
+        client.enqueue("mail", "small")
+        with client.receive("mail", max_attempts=1) as kept, client.receive("mail", max_attempts=1) as small:
+            assert (kept.attempt, small.value) == (2, b"small")
+
+
+def test_m_15_a_recipe_needs_no_right_to_its_record(site):
+    member = site.member().start("--bcrypt-cost=4")
+    setup = ["user add root:secret", "user grant-role root root", "user add app:secret", "role add app"]
+    for line in *setup, "user grant-role app app", "role permit app --job listed --lock unlisted", "auth enable":
+        member.run(*line.split())
+    for line in "every listed 100ms", "every unlisted/job 100ms", "elect unlisted/election v":
+        start(member, f"{line} --user=app:secret", "echo started >> runs; exec sleep 600")
+    runs(site, 3)
+    assert [job["name"] for job in read(member, "job", "list", "--user=root:secret")] == ["listed"]

@@ -16,7 +16,8 @@ use crate::failure::{EtcdExit, Failure, Result};
 use crate::{args, program};
 
 /// Commands that etcdctl lacks. They must not make an abbreviation ambiguous.
-const OWN_COMMANDS: [&str; 6] = ["serve", "registry", "config", "inspect", "convert", "every"];
+const OWN_COMMANDS: [&str; 8] =
+    ["serve", "registry", "config", "inspect", "convert", "every", "job", "queue"];
 /// The commands of etcdutl that Folkmoot supports.
 const ETCDUTL_COMMANDS: [&str; 4] = ["snapshot", "defrag", "version", "completion"];
 /// Flags for which an empty value selects the default.

@@ -29,10 +29,11 @@ use crate::etcd_tools;
 use crate::failure::{Failure, Result};
 use crate::os;
 use crate::output::note;
-use crate::signals::StopRequests;
 
 /// Interval for checking the state of a process group, whose changes the system does not report.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A shell adds the number of the signal that has ended a command to this exit code.
+const EXIT_BY_SIGNAL: i32 = 128;
 
 /// Options of commands that run a child process.
 #[derive(Args, Clone, Debug)]
@@ -121,7 +122,7 @@ impl Running {
 
     /// Runs the child under a lock or leadership of `session`, and returns when its process group has ended (M-12).
     ///
-    /// The group is stopped when the child exits, on a stop request, when `lost` resolves, and shortly before the
+    /// The group is stopped when the child exits, when `stop` or `lost` resolves, and shortly before the
     /// session would expire. The exit code is converted by [`outcome`].
     /// If this process is killed, the watchdog uses `connect` to revoke the lease.
     pub async fn run_while_held<'a>(
@@ -130,7 +131,7 @@ impl Running {
         session: &Session,
         connect: &ConnectOptions,
         lost: impl Future<Output = Failure>,
-        stop_requests: &mut StopRequests,
+        stop: impl Future<Output = ()>,
         kill_after: Duration,
     ) -> Result<()> {
         let Self { mut group, mut watchdog } =
@@ -145,7 +146,7 @@ impl Running {
                 biased;
                 failure = lost => Some(failure),
                 () = until_remaining(session, kill_after.min(session.ttl() / 10), drop) => Some(expired()),
-                () = stop_requests.next() => None,
+                () = stop => None,
                 status = group.wait_for_leader() => {
                     is_finished = status?.success();
                     None
@@ -171,6 +172,20 @@ impl Running {
 /// Returns the failure of a command that was stopped shortly before its session would expire.
 pub fn expired() -> Failure {
     Failure::new("command stopped, because the session was not renewed in time")
+}
+
+/// Returns whether one of the signals that stop a service has ended the command.
+pub fn is_signalled(failure: &Failure) -> bool {
+    [Signal::HUP, Signal::INT, Signal::TERM].iter().any(|signal| *failure == ended_by(*signal))
+}
+
+fn ended_by(signal: Signal) -> Failure {
+    Failure::silent((EXIT_BY_SIGNAL + signal.as_raw()) as u8)
+}
+
+/// Returns whether Ctrl-C has ended the command. While the command has the terminal, only it receives that signal.
+pub fn is_ctrl_c(failure: &Failure) -> bool {
+    *failure == ended_by(Signal::INT) && io::stdin().is_terminal()
 }
 
 /// Waits until the session has only `least` left. Reports the remaining time well before each earlier report expires.
@@ -222,7 +237,7 @@ impl Group {
 /// Converts the child's exit status into this process's result: the same exit code or, as in a shell, 128 plus the
 /// signal number.
 pub fn outcome(status: ExitStatus) -> Result<()> {
-    let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal)).unwrap_or(1);
+    let code = status.code().or_else(|| status.signal().map(|signal| EXIT_BY_SIGNAL + signal)).unwrap_or(1);
     match code {
         0 => Ok(()),
         code => {

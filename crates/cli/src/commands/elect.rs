@@ -2,13 +2,19 @@
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::time::Duration;
 
 use clap::Args;
-use folkmoot_client::{Client, ErrorKind, Get, GetResponse, KeyValue, Leader, LeaderEvent, Session};
+use folkmoot_client::{
+    Candidate, Client, ErrorKind, Get, GetResponse, KeyValue, Leader, LeaderEvent, LeaderRun, Leadership,
+};
+use futures_util::FutureExt as _;
 
 use super::Context;
 use super::lock::{SessionArgs, key_of, lost, release_in_time};
-use crate::child::{ChildArgs, Running};
+use crate::args::duration;
+use crate::child::{self, ChildArgs, Running};
+use crate::etcd_tools;
 use crate::failure::{Failure, Result};
 use crate::output::plain::Show;
 use crate::output::{fields, json, plain};
@@ -26,6 +32,9 @@ const REVISION_VARIABLE: &str = "FOLKMOOT_LEADER_REV";
 /// With a command: runs it while leading, prints nothing itself, and exits with the command's exit code.
 /// FOLKMOOT_LEADER_KEY contains the key of the leadership, and FOLKMOOT_LEADER_REV the fencing token, a
 /// number that grows with every leader. The command's process group is stopped as by `folkmoot lock`.
+///
+/// If the leadership is lost, or the command fails during an outage of the store, folkmoot campaigns
+/// again and starts the command anew. Without a command, a loss ends folkmoot with code 1.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -45,6 +54,12 @@ pub struct ElectArgs {
     /// Print every leader instead of campaigning
     #[arg(short, long)]
     listen: bool,
+    /// Run the command at most once; exit with code 1 if the leadership is lost
+    #[arg(long, requires = "command")]
+    once: bool,
+    /// Maximum wait for each election; then exit with code 1 [default: no limit]
+    #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "listen")]
+    timeout: Option<Duration>,
     #[command(flatten)]
     session: SessionArgs,
     #[command(flatten)]
@@ -60,62 +75,90 @@ impl ElectArgs {
                 () = stop_requests.next() => Ok(()),
             };
         };
-        let open = async {
-            let store = context.store().await?;
-            self.session.open(&store).await
+
+        let repeats = !self.command.is_empty() && !self.once;
+        let store = match repeats {
+            // A service may start before the store.
+            true => context.connect.lazy()?,
+            false => tokio::select! {
+                store = context.store() => store?,
+                () = stop_requests.next() => return Err(interrupted()),
+            },
         };
-        let session = tokio::select! {
-            session = open => session?,
-            () = stop_requests.next() => return Err(interrupted()),
-        };
-        let outcome = self.lead(context, &session, &value.into_vec(), &mut stop_requests).await;
-        // Revoking the lease also deletes the leader's key, even if resigning failed or was skipped by an early return.
-        let closed = session.close().await;
-        outcome.and(Ok(closed?))
+        let mut candidate =
+            Candidate::new(self.session.builder(&store), &self.name, value.into_vec().into(), self.timeout);
+        if etcd_tools::is_active() {
+            candidate = candidate.like_etcdctl();
+        } else {
+            super::log_warnings()?;
+        }
+
+        // It receives each signal too, and ends the leadership.
+        let mut stop_leading = StopRequests::listen_to_all()?;
+        loop {
+            let leadership = tokio::select! {
+                biased;
+                () = stop_requests.next() => break,
+                leadership = candidate.campaign() => leadership?,
+            };
+            let run = LeaderRun::of(&leadership);
+            let mut was_lost = false;
+            let loss = leadership.lost().inspect(|_| was_lost = true).map(|why| lost("leadership", &why));
+            let outcome = self.lead(context, &leadership, loss, &mut stop_leading).await;
+
+            // A lost session needs no resignation, and the store may be unreachable.
+            let resigned = match leadership.check() {
+                Ok(()) => release_in_time(context, "the leadership", leadership.resign()).await,
+                Err(_) => Ok(()),
+            };
+            let Err(failure) = outcome else { return resigned };
+            let is_stopped = stop_requests.next().now_or_never().is_some() || child::is_ctrl_c(&failure);
+            if !repeats || is_stopped {
+                return Err(failure);
+            }
+
+            // This process has not seen the command's requests, and a full store refuses no resignation.
+            let _ = store.lease_grant(Duration::from_secs(1)).await;
+            if !run.should_retry(was_lost || failure == child::expired(), &failure.describe()) {
+                return Err(failure);
+            }
+        }
+
+        // If this fails, the lease expires.
+        let _ = candidate.withdraw().await;
+        Err(interrupted())
     }
 
+    /// Holds the leadership until the command ends, a signal arrives, or `loss` resolves.
     async fn lead(
         &self,
         context: &Context,
-        session: &Session,
-        value: &[u8],
+        leadership: &Leadership,
+        loss: impl Future<Output = Failure>,
         stop_requests: &mut StopRequests,
     ) -> Result<()> {
-        let election = session.election(&self.name);
-        let leadership = tokio::select! {
-            leadership = election.campaign(value) => leadership?,
-            () = stop_requests.next() => return Err(interrupted()),
-        };
-        let outcome = match self.command.is_empty() {
-            true => {
-                let held = key_of(session.client(), leadership.key()).await?;
-                print_leader(context, &held)?;
-                tokio::select! {
-                    why = leadership.lost() => Err(lost("leadership", &why)),
-                    () = stop_requests.next() => Ok(()),
-                }
-            }
-            false => {
-                let revision = OsString::from(leadership.token().revision.to_string());
-                let key = (KEY_VARIABLE, OsStr::from_bytes(leadership.key()));
-                let lost = async { lost("leadership", &leadership.lost().await) };
-                Running::run_while_held(
-                    &self.command,
-                    [key, (REVISION_VARIABLE, &revision)],
-                    session,
-                    &context.connect,
-                    lost,
-                    stop_requests,
-                    self.child.kill_after,
-                )
-                .await
-            }
-        };
-        if leadership.check().is_ok() {
-            let resigned = release_in_time(context, "the leadership", leadership.resign()).await;
-            return outcome.and(resigned);
+        let session = leadership.session();
+        if self.command.is_empty() {
+            print_leader(context, &key_of(session.client(), leadership.key()).await?)?;
+            return tokio::select! {
+                failure = loss => Err(failure),
+                () = stop_requests.next() => Ok(()),
+            };
         }
-        outcome
+
+        let revision = OsString::from(leadership.token().revision.to_string());
+        let variables = [(KEY_VARIABLE, OsStr::from_bytes(leadership.key())), (REVISION_VARIABLE, &revision)];
+        let stop = stop_requests.next();
+        Running::run_while_held(
+            &self.command,
+            variables,
+            session,
+            &context.connect,
+            loss,
+            stop,
+            self.child.kill_after,
+        )
+        .await
     }
 }
 

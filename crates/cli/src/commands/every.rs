@@ -1,25 +1,19 @@
 //! Scheduled jobs: `every`.
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use folkmoot_client::{Claim, Claims, JobOptions, MissedTicks, RunState};
-use folkmoot_server::config::{LogFormat, LogLevel};
+use folkmoot_client::{Claim, Claims, JobOptions, MissedTicks};
 use futures_util::FutureExt as _;
-use jiff::Timestamp;
-use serde_json::json;
 
 use super::Context;
+use super::job::rfc_3339;
 use super::lock::{lost, release_in_time};
+use crate::args::{duration, duration_or_zero};
 use crate::child::{self, ChildArgs, Running};
 use crate::failure::{Failure, Result};
-use crate::output::list;
 use crate::signals::StopRequests;
-
-/// Exit code of a command that Ctrl-C has ended.
-const EXIT_INTERRUPTED: u8 = 130;
 
 /// Run a command once for each tick of a schedule, however many machines run this line
 ///
@@ -29,8 +23,10 @@ const EXIT_INTERRUPTED: u8 = 130;
 /// FOLKMOOT_LOCK_KEY the key of the claim, and FOLKMOOT_LOCK_REV its fencing token.
 ///
 /// The command's process group receives SIGTERM, and later SIGKILL, when the command exits, the claim is
-/// lost, or folkmoot receives a signal. If folkmoot is killed, paused or cut off from the store, the group
-/// is killed before the TTL ends.
+/// lost, the time limit is reached, or the grace after a signal has passed. If folkmoot is killed, paused or
+/// cut off from the store, the group is killed before the TTL ends.
+///
+/// `folkmoot job` shows the runs, and pauses or starts a job.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -38,15 +34,15 @@ Examples:
   folkmoot every report '30 6 * * 1-5' --time-zone Asia/Tokyo -- ./report.sh
   folkmoot every billing 1h --missed all --repeat -- ./bill.sh
                                                    leaves out no hour
-  folkmoot every report --last                     prints the last run")]
+  folkmoot every sync 5m --time-limit 4m -- ./sync.sh
+                                                   stops a run that hangs")]
 pub struct EveryArgs {
     /// Name of the job
     name: String,
-    /// Interval such as 30s or 1h30m, or a cron expression with 5 or 6 fields
-    #[arg(required_unless_present = "last")]
-    schedule: Option<String>,
+    /// Interval such as 30s or 1h30m, or a cron expression with 5 fields (Debian) or 6 (Spring)
+    schedule: String,
     /// Command to run for each tick, with its arguments
-    #[arg(trailing_var_arg = true, required_unless_present = "last")]
+    #[arg(trailing_var_arg = true, required = true)]
     command: Vec<OsString>,
     /// Time zone of a cron expression, such as Europe/Berlin [default: UTC]
     #[arg(long, value_name = "ZONE")]
@@ -61,9 +57,12 @@ pub struct EveryArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 10,
         value_parser = clap::value_parser!(u64).range(5..=86_400))]
     ttl: u64,
-    /// Print the last run and its result; exit with code 1 if there is none
-    #[arg(long, conflicts_with_all = ["schedule", "command", "time_zone", "missed", "repeat", "ttl"])]
-    last: bool,
+    /// Stop a run after this time, and record it as failed [default: no limit]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    time_limit: Option<Duration>,
+    /// Time for which a run may continue after a signal to folkmoot; a second signal ends it
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration_or_zero)]
+    grace: Duration,
     #[command(flatten)]
     child: ChildArgs,
 }
@@ -80,11 +79,7 @@ enum Missed {
 
 impl EveryArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        let Some(schedule) = &self.schedule else { return self.print_last_run(context).await };
-        // The library reports failed runs, outages and differing schedules only in its log.
-        let (log_level, log_format) = (LogLevel::Warn, LogFormat::Console);
-        let log = folkmoot_server::Config { log_level, log_format, ..Default::default() };
-        folkmoot_server::log::init(&log).map_err(Failure::new)?;
+        super::log_warnings()?;
         let options = JobOptions {
             time_zone: self.time_zone.clone(),
             missed: match self.missed {
@@ -94,27 +89,44 @@ impl EveryArgs {
             },
             repeat: self.repeat,
             ttl: Some(Duration::from_secs(self.ttl)),
+            time_limit: self.time_limit,
+            grace: Some(self.grace),
         };
-        let mut claims = context.store().await?.job(&self.name, schedule, options)?;
+        let mut claims =
+            context.connect.lazy()?.job(&self.name, &self.schedule, options, self.child.kill_after)?;
         let outcome = self.run_ticks(context, &mut claims).await;
         outcome.and(release_in_time(context, "the job", claims.leave().map(Ok)).await)
     }
 
     async fn run_ticks(&self, context: &Context, claims: &mut Claims) -> Result<()> {
         // Both receive each signal: one stops the command, the other this loop.
-        let (mut stop_command, mut stop_job) =
-            (StopRequests::listen_to_all()?, StopRequests::listen_to_all()?);
+        let mut stop_command = StopRequests::listen_to_all()?;
+        let mut stop_job = StopRequests::listen_to_all()?;
         loop {
             let claim = tokio::select! {
                 biased;
                 () = stop_job.next() => return Ok(()),
                 claim = claims.claim() => claim?,
             };
-            let failure = self.run_command(context, &claim, &mut stop_command).await.err();
-            // While the command has the terminal, Ctrl-C reaches only the command.
-            let is_stopped = stop_job.next().now_or_never().is_some()
-                || failure == Some(Failure::silent(EXIT_INTERRUPTED)) && io::stdin().is_terminal();
-            if is_stopped || failure == Some(child::expired()) {
+
+            let mut was_cut_off = false;
+            let stop = async {
+                stop_command.next().await;
+                tokio::select! {
+                    () = claims.drain() => {}
+                    () = stop_command.next() => {}
+                }
+                was_cut_off = true;
+            };
+            let failure = self.run_command(context, &claim, stop).await.err();
+
+            // A service manager may send its signal to the command too, which then fails.
+            let is_stopped =
+                stop_job.next().now_or_never().is_some() || failure.as_ref().is_some_and(child::is_ctrl_c);
+            if was_cut_off
+                || (is_stopped && failure.as_ref().is_some_and(child::is_signalled))
+                || failure == Some(child::expired())
+            {
                 tracing::warn!(
                     name = self.name,
                     tick = rfc_3339(claim.info().time_ms),
@@ -135,7 +147,7 @@ impl EveryArgs {
         &self,
         context: &Context,
         claim: &Claim,
-        stop_requests: &mut StopRequests,
+        stop: impl Future<Output = ()>,
     ) -> Result<()> {
         let (tick, token) = (claim.info(), claim.token());
         let variables = [
@@ -153,46 +165,9 @@ impl EveryArgs {
             claim.session(),
             &context.connect,
             lost,
-            stop_requests,
+            stop,
             kill_after,
         )
         .await
     }
-
-    async fn print_last_run(&self, context: &Context) -> Result<()> {
-        let Some(run) = context.store().await?.last_run(&self.name).await? else {
-            return Err(Failure::new(format!(
-                "job has not run yet, `folkmoot locks` lists the scheduled jobs; name={:?}",
-                self.name
-            )));
-        };
-        let state = match run.state {
-            RunState::Running => "running",
-            RunState::Succeeded => "succeeded",
-            RunState::Failed => "failed",
-            RunState::Interrupted => "interrupted",
-        };
-        let row = [
-            rfc_3339(run.tick_ms),
-            run.attempt.to_string(),
-            state.to_owned(),
-            run.runner.clone(),
-            list::time(Some(run.started_ms)),
-            list::time(run.ended_ms),
-            run.error.clone().unwrap_or_default(),
-        ];
-        context.printer.print(
-            || list::draw(["TICK", "ATTEMPT", "STATE", "RUNNER", "STARTED", "ENDED", "ERROR"], [row]),
-            || {
-                json!({
-                    "tick_ms": run.tick_ms, "attempt": run.attempt, "state": state, "runner": run.runner,
-                    "started_ms": run.started_ms, "ended_ms": run.ended_ms, "error": run.error,
-                })
-            },
-        )
-    }
-}
-
-fn rfc_3339(time_ms: i64) -> String {
-    Timestamp::from_millisecond(time_ms).map(|time| time.to_string()).unwrap_or_default()
 }

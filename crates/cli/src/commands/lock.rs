@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use clap::Args;
-use folkmoot_client::{Client, Error, Get, GetResponse, Guard, LockMode, Session};
+use folkmoot_client::{Client, Error, Get, GetResponse, Guard, LockMode, Session, SessionBuilder};
 
 use super::Context;
 use crate::args::duration;
@@ -87,11 +87,10 @@ pub struct SessionArgs {
 }
 
 impl SessionArgs {
-    /// Opens a session. A TTL below the library's minimum is allowed, because the user has chosen it.
-    pub async fn open(&self, store: &Client) -> Result<Session> {
+    /// Returns the settings of a session. A TTL below the library's minimum is allowed, because the user has chosen it.
+    pub fn builder(&self, store: &Client) -> SessionBuilder {
         let session = store.session().ttl(Duration::from_secs(self.ttl)).allow_short_ttl();
-        let session = if self.bind_lease { session.bind(true) } else { session };
-        Ok(session.open().await?)
+        if self.bind_lease { session.bind(true) } else { session }
     }
 }
 
@@ -100,7 +99,7 @@ impl LockArgs {
         let mut stop_requests = StopRequests::listen_to_all()?;
         let open = async {
             let store = context.store().await?;
-            self.session.open(&store).await
+            self.session.builder(&store).open().await.map_err(Failure::from)
         };
         let session = tokio::select! {
             session = open => session?,
@@ -147,7 +146,7 @@ impl LockArgs {
                     session,
                     &context.connect,
                     lost,
-                    stop_requests,
+                    stop_requests.next(),
                     self.child.kill_after,
                 )
                 .await

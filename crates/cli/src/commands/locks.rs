@@ -1,7 +1,7 @@
 //! The holders of locks, elections and the other recipes: `locks` and `leader`.
 
 use clap::Args;
-use folkmoot_client::{Client, Contender, LockStatus};
+use folkmoot_client::{Client, Contender, Keys, LockStatus};
 use serde_json::{Value, json};
 
 use super::{Context, note_empty};
@@ -10,11 +10,12 @@ use crate::output::{list, plain};
 
 /// List the holders of locks, elections, jobs and other recipes, with start, fencing token and waiters
 ///
-/// The kinds are lock (also for an election), read, write, semaphore, job, partition, message and barrier.
+/// The kinds are lock, election, read, write, semaphore, job, partition, message and barrier.
 /// A job has no holder between its runs, and shows the schedules of its idle replicas as waiters.
+/// With the kind blocked, the waiters wait for another key below the name, which is shown as the holder.
 ///
 /// Includes those of etcdctl and of Go's client. A holder without a name is shown by its lease. The start
-/// is not available on etcd. Reads the names of all keys, so pass a prefix in a large store.
+/// is not available on etcd. Reads the names of all keys, so pass a prefix or --recorded in a large store.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -24,6 +25,9 @@ pub struct LocksArgs {
     /// Only names with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
+    /// Read only the elections, jobs, groups and queues that have recorded their names
+    #[arg(long)]
+    recorded: bool,
 }
 
 /// Print the value that the leader of an election has published; exit with code 1 if there is none
@@ -45,7 +49,11 @@ fn owner(contender: &Contender) -> String {
 }
 
 fn holder(lock: &LockStatus) -> Option<&Contender> {
-    (lock.holder.lease != 0).then_some(&lock.holder)
+    (lock.holder.lease != 0 || !lock.holder.owner.is_empty()).then_some(&lock.holder)
+}
+
+fn token(lock: &LockStatus) -> Option<i64> {
+    (lock.holder.lease != 0).then_some(lock.holder.revision)
 }
 
 fn row(lock: &LockStatus) -> [String; 6] {
@@ -61,7 +69,7 @@ fn row(lock: &LockStatus) -> [String; 6] {
         lock.kind.clone(),
         holder(lock).map(owner).unwrap_or_default(),
         list::time(lock.since_ms),
-        holder(lock).map(|one| one.revision.to_string()).unwrap_or_default(),
+        token(lock).map(|token| token.to_string()).unwrap_or_default(),
         waiters,
     ]
 }
@@ -70,7 +78,7 @@ fn document(lock: &LockStatus) -> Value {
     let contender = |one: &Contender| json!({ "owner": String::from_utf8_lossy(&one.owner), "lease": format!("{:x}", one.lease) });
     json!({
         "name": lock.name, "kind": lock.kind, "holder": holder(lock).map(contender), "since_ms": lock.since_ms,
-        "token": holder(lock).map(|one| one.revision),
+        "token": token(lock),
         "waiters": lock.waiters.iter().map(contender).collect::<Value>(),
     })
 }
@@ -84,9 +92,16 @@ async fn names(store: &Client) -> folkmoot_client::Result<Vec<String>> {
 impl LocksArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let store = context.store().await?;
-        let locks = store.locks(&self.prefix).await?;
+        let locks = if self.recorded {
+            let recipes = store.recipes(&self.prefix).await?;
+            let ranges = recipes.iter().map(|(name, _)| Keys::prefix(format!("{name}/"))).collect();
+            store.locks_in(ranges, usize::MAX).await?
+        } else {
+            store.locks(&self.prefix).await?
+        };
         if locks.is_empty() {
-            let others = if self.prefix.is_empty() { Ok(Vec::new()) } else { names(&store).await };
+            let others =
+                if self.prefix.is_empty() || self.recorded { Ok(Vec::new()) } else { names(&store).await };
             note_empty("no held lock or election found", "others", others);
         }
         let table =

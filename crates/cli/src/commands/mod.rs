@@ -4,9 +4,11 @@
 //! library.
 
 use clap::Subcommand;
+use folkmoot_client::RecipeKind;
+use folkmoot_server::config::{LogFormat, LogLevel};
 
 use crate::client::ConnectOptions;
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 use crate::output::{Printer, list, note};
 
 pub mod auth;
@@ -20,6 +22,7 @@ mod health_check;
 pub mod history;
 pub mod import;
 pub mod inspect;
+pub mod job;
 pub mod kv;
 pub mod lease;
 pub mod local;
@@ -29,6 +32,7 @@ pub mod maintenance;
 pub mod member;
 pub mod mirror;
 mod permit;
+pub mod queue;
 pub mod registry;
 pub mod render;
 pub mod role;
@@ -75,6 +79,8 @@ pub enum ClientCommand {
     Lock(lock::LockArgs),
     Elect(elect::ElectArgs),
     Every(every::EveryArgs),
+    Job(job::JobArgs),
+    Queue(queue::QueueArgs),
     Locks(locks::LocksArgs),
     Leader(locks::LeaderArgs),
     Registry(registry::RegistryArgs),
@@ -114,6 +120,8 @@ impl ClientCommand {
             Self::Lock(args) => args.run(context).await,
             Self::Elect(args) => args.run(context).await,
             Self::Every(args) => args.run(context).await,
+            Self::Job(args) => args.run(context).await,
+            Self::Queue(args) => args.run(context).await,
             Self::Locks(args) => args.run(context).await,
             Self::Leader(args) => args.run(context).await,
             Self::Registry(args) => args.run(context).await,
@@ -137,6 +145,27 @@ impl ClientCommand {
             Self::Auth(args) => args.run(context).await,
         }
     }
+}
+
+/// Writes the warnings of the library to standard error. It reports outages and failed runs only there.
+fn log_warnings() -> Result<()> {
+    let log = folkmoot_server::Config {
+        log_level: LogLevel::Warn,
+        log_format: LogFormat::Console,
+        ..Default::default()
+    };
+    folkmoot_server::log::init(&log).map_err(Failure::new)?;
+    Ok(())
+}
+
+/// Returns the recorded names of the recipes of one kind.
+async fn recipe_names(
+    store: &folkmoot_client::Client,
+    prefix: &str,
+    kind: RecipeKind,
+) -> Result<Vec<String>> {
+    let recipes = store.recipes(prefix).await?.into_iter();
+    Ok(recipes.filter(|(_, recorded)| *recorded == kind).map(|(name, _)| name).collect())
 }
 
 /// Explains an empty result with the names that exist, if the user may list them.

@@ -1,8 +1,8 @@
 //! `role permit`: grants the permissions that recipes need. `docs/rights.md` lists them.
 
 use clap::{ArgGroup, Args};
-use folkmoot_client::Keys;
 use folkmoot_client::recipes::registry::Layout;
+use folkmoot_client::{CATALOG_PREFIX, Keys};
 use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::authpb::permission::Type;
 use folkmoot_proto::etcdserverpb::{AuthRoleGetRequest, AuthRoleGrantPermissionRequest};
@@ -11,7 +11,7 @@ use super::Context;
 use super::role::print_change;
 use crate::failure::Result;
 
-/// Grant a role the permissions for locks, elections, the registry or configurations
+/// Grant a role the permissions for locks, elections, jobs, queues, the registry or configurations
 ///
 /// Each option may be repeated. The role keeps all permissions that it has.
 #[derive(Args)]
@@ -30,6 +30,15 @@ pub struct PermitArgs {
     /// Campaign in this election
     #[arg(long, group = "uses", value_name = "NAME", value_parser = name)]
     lead: Vec<String>,
+    /// Run this job
+    #[arg(long, group = "uses", value_name = "NAME", value_parser = name)]
+    job: Vec<String>,
+    /// Send and receive the messages of this queue
+    #[arg(long, group = "uses", value_name = "NAME", value_parser = name)]
+    queue: Vec<String>,
+    /// Own partitions of this group
+    #[arg(long, group = "uses", value_name = "NAME", value_parser = name)]
+    shards: Vec<String>,
     /// Read and watch the leader of this election
     #[arg(long, group = "uses", value_name = "NAME", value_parser = name)]
     observe: Vec<String>,
@@ -68,6 +77,7 @@ fn services(text: &str) -> std::result::Result<String, &'static str> {
 impl PermitArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let reports: Vec<_> = self.config.iter().map(|name| format!("{name}/readers")).collect();
+        let recorded = [&self.lead[..], &self.job, &self.queue, &self.shards].concat();
         // A later grant of the same range replaces an earlier one, so reads come first.
         let uses = [
             (&self.observe, "", Type::Read),
@@ -75,7 +85,8 @@ impl PermitArgs {
             (&self.config, "config/", Type::Read),
             (&reports, "config/", Type::Readwrite),
             (&self.lock, "", Type::Readwrite),
-            (&self.lead, "", Type::Readwrite),
+            (&recorded, "", Type::Readwrite),
+            (&recorded, CATALOG_PREFIX, Type::Readwrite),
             (&self.register, "services/", Type::Readwrite),
             (&self.publish, "config/", Type::Readwrite),
         ];

@@ -63,7 +63,7 @@ Examples:
   folkmoot role list
   folkmoot role list -w json | jq -r '.roles[]'")]
     List,
-    Permit(PermitArgs),
+    Permit(Box<PermitArgs>),
     /// Grant a role access to a key or a range of keys
     #[command(after_help = "\
 Examples:

@@ -121,7 +121,7 @@ fn commands_fail_at_once_if_no_endpoint_listens() {
 fn a_leader_runs_a_command_for_as_long_as_it_leads() {
     let server = Server::start();
     let script = "echo $FOLKMOOT_LEADER_KEY $FOLKMOOT_LEADER_REV; while :; do sleep 0.1; done";
-    let mut leader = server.spawn(["elect", "e", "host-a", "--", "sh", "-c", script]);
+    let mut leader = server.spawn(["elect", "--once", "e", "host-a", "--", "sh", "-c", script]);
     let line = leader.lines().next();
     let (key, revision) = line.split_once(' ').expect("two words");
     let document = server.json(["get", key]);

@@ -1,0 +1,215 @@
+//! The operator's view of queues and their dead letters: `queue`.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use folkmoot_client::{Client, ErrorKind, MessageState, MessageStatus, QueueStatus, RecipeKind};
+use serde_json::{Value, json};
+
+use super::{Context, recipe_names};
+use crate::failure::{Failure, Result};
+use crate::output::{list, note, plain};
+
+/// Inspect queues, and retry or delete their messages and dead letters
+///
+/// A message that fails is delivered again after a growing delay. After its last attempt it becomes a dead
+/// letter, and stays until it is retried or deleted.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  folkmoot queue list
+  folkmoot queue show mail                         messages, attempts and errors
+  folkmoot queue retry mail --dead                 after the cause is mended")]
+pub struct QueueArgs {
+    #[command(subcommand)]
+    command: QueueCommand,
+    /// Prefix that the queue's clients add to all keys
+    #[arg(long, global = true, value_name = "PREFIX", default_value = "", hide_default_value = true)]
+    key_prefix: String,
+}
+
+#[derive(Subcommand)]
+enum QueueCommand {
+    /// List the queues with their numbers of messages and dead letters
+    #[command(after_help = "Examples:\n  folkmoot queue list\n  folkmoot queue list mail -w json")]
+    List {
+        /// Only names with this prefix
+        #[arg(default_value = "", hide_default_value = true)]
+        prefix: String,
+    },
+    Show(ShowArgs),
+    /// Deliver failed messages again now, with all their attempts; a dead letter gets a new id
+    #[command(after_help = "Examples:\n  folkmoot queue retry mail --dead\n  folkmoot queue retry mail ID")]
+    Retry(Selection),
+    /// Delete messages or dead letters for good
+    #[command(after_help = "Examples:\n  folkmoot queue delete mail --dead\n  folkmoot queue delete mail ID")]
+    Delete(Selection),
+}
+
+/// List the oldest dead letters and messages of a queue, or print the value of one
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  folkmoot queue show mail
+  folkmoot queue show mail ID > message.bin        the value, unchanged")]
+struct ShowArgs {
+    /// Name of the queue
+    name: String,
+    /// Id of the message whose value to print; with -w json, in base64
+    id: Option<String>,
+    /// Most dead letters, and most messages; 0 for all
+    #[arg(long, value_name = "N", default_value_t = 50, conflicts_with = "id")]
+    limit: u32,
+}
+
+#[derive(Args)]
+struct Selection {
+    /// Name of the queue
+    name: String,
+    /// Ids, as printed by `queue show`
+    #[arg(required_unless_present = "dead", conflicts_with = "dead")]
+    ids: Vec<String>,
+    /// Select all dead letters
+    #[arg(long)]
+    dead: bool,
+}
+
+impl QueueArgs {
+    pub(super) async fn run(self, context: &Context) -> Result<()> {
+        let store = &context.store().await?.namespace(&self.key_prefix);
+        match &self.command {
+            QueueCommand::List { prefix } => print_queues(context, store, prefix).await,
+            QueueCommand::Show(args) => args.print(context, store).await,
+            QueueCommand::Retry(some) => {
+                let retry = |id: Bytes| async move { store.retry_message(&some.name, &id).await };
+                some.change(context, store, "retried", retry).await
+            }
+            QueueCommand::Delete(some) => {
+                let delete = |id: Bytes| async move { store.delete_message(&some.name, &id).await };
+                some.change(context, store, "deleted", delete).await
+            }
+        }
+    }
+}
+
+impl Selection {
+    /// Changes each selected message on its own, and prints their number.
+    async fn change<F: Future<Output = folkmoot_client::Result<()>>>(
+        &self,
+        context: &Context,
+        store: &Client,
+        verb: &str,
+        change: impl Fn(Bytes) -> F,
+    ) -> Result<()> {
+        let mut ids: Vec<Bytes> = self.ids.iter().cloned().map(Bytes::from).collect();
+        // A mistyped id must change nothing.
+        for id in &ids {
+            store.message_status(&self.name, id).await?;
+        }
+        if self.dead {
+            ids = store.dead_letter_ids(&self.name, 0).await?;
+        }
+
+        let count = ids.len();
+        for (done, id) in ids.into_iter().enumerate() {
+            if let Err(error) = change(id).await {
+                return Err(Failure::new(format!(
+                    "{}; {verb}={done} selected={count}",
+                    Failure::from(error).message()
+                )));
+            }
+        }
+        context.printer.print(|| plain::lines([format!("{count} {verb}")]), || json!({ verb: count }))
+    }
+}
+
+impl ShowArgs {
+    async fn print(&self, context: &Context, store: &Client) -> Result<()> {
+        let name = &self.name;
+        if let Some(id) = &self.id {
+            let message = store.message_status(name, id.as_bytes()).await?;
+            let mut document = message_document(id, &message);
+            document["value"] = BASE64.encode(&message.value).into();
+            return context.printer.print(|| message.value.to_vec(), || document);
+        }
+
+        let mut ids = store.dead_letter_ids(name, self.limit).await?;
+        ids.extend(store.message_ids(name, self.limit).await?);
+        let QueueStatus { messages, dead, .. } = store.queue_status(name).await?;
+        if ids.is_empty() {
+            note(&format!("queue is empty, `folkmoot queue list` shows all queues; name={name:?}"));
+        } else if self.limit > 0 && messages.max(dead) > u64::from(self.limit) {
+            note(&format!(
+                "only the oldest are shown, raise --limit for more; messages={messages} dead={dead}"
+            ));
+        }
+
+        let mut rows = Vec::new();
+        let mut documents = Vec::new();
+        for id in ids {
+            let message = match store.message_status(name, &id).await {
+                // It was acknowledged meanwhile.
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                message => message?,
+            };
+            let id = String::from_utf8_lossy(&id);
+            rows.push(message_row(&id, &message));
+            documents.push(message_document(&id, &message));
+        }
+        let titles = ["ID", "STATE", "BYTES", "ATTEMPTS", "SINCE", "NEXT", "ERROR"];
+        context.printer.print(|| list::draw(titles, rows), || documents.into())
+    }
+}
+
+async fn print_queues(context: &Context, store: &Client, prefix: &str) -> Result<()> {
+    let mut rows = Vec::new();
+    let mut documents = Vec::new();
+    for name in recipe_names(store, prefix, RecipeKind::Queue).await? {
+        let QueueStatus { messages, held, retrying, dead } = match store.queue_status(&name).await {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                note(&format!("queue is not listed: {}; name={name:?}", error.message()));
+                continue;
+            }
+            status => status?,
+        };
+        documents.push(
+            json!({ "name": name, "messages": messages, "held": held, "retrying": retrying, "dead": dead }),
+        );
+        rows.push([name, messages.to_string(), held.to_string(), retrying.to_string(), dead.to_string()]);
+    }
+    if rows.is_empty() {
+        note("no queue found; for the queues of a client with a namespace, pass --key-prefix");
+    }
+    context
+        .printer
+        .print(|| list::draw(["NAME", "MESSAGES", "HELD", "RETRYING", "DEAD"], rows), || documents.into())
+}
+
+fn state(message: &MessageStatus) -> &'static str {
+    match message.state {
+        MessageState::Ready => "ready",
+        MessageState::Held => "held",
+        MessageState::Retrying => "retrying",
+        MessageState::Dead => "dead",
+    }
+}
+
+fn message_row(id: &str, message: &MessageStatus) -> [String; 7] {
+    [
+        id.to_owned(),
+        state(message).to_owned(),
+        message.value.len().to_string(),
+        message.attempts.to_string(),
+        list::time(message.since_ms),
+        list::time(message.due_ms),
+        message.error.clone().unwrap_or_default(),
+    ]
+}
+
+fn message_document(id: &str, message: &MessageStatus) -> Value {
+    json!({
+        "id": id, "state": state(message), "bytes": message.value.len(), "attempts": message.attempts,
+        "since_ms": message.since_ms, "due_ms": message.due_ms, "error": message.error,
+    })
+}
