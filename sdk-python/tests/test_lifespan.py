@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -11,6 +13,7 @@ import urllib.request
 
 import pytest
 
+import folkmoot
 from folkmoot import Health
 from folkmoot.sync import Client
 
@@ -49,7 +52,7 @@ endpoint, worker = sys.argv[1:]
 def when_ready(server):
     host, port = server.LISTENERS[0].getsockname()
     registry = folkmoot.sync.Client(endpoint).registry("prod")
-    folkmoot.gunicorn.drain_on_stop(server, registry.register("myapp", port=port, host=host, drain=1.5))
+    folkmoot.gunicorn.register(server, registry, "myapp", port=port, host=host, drain=1.5)
 
 def app(environ, start_response):
     start_response("200 OK", [])
@@ -126,3 +129,40 @@ def test_no_request_fails_during_ten_restarts(folkmoot_server: Store, server: st
             for service in services:
                 service.wait(PATIENCE)
     assert failures == []
+
+
+def test_r_15_gunicorn_is_announced_after_a_worker_has_loaded(folkmoot_server: Store, name: str) -> None:
+    slow_start = "print('loading', flush=True); sys.stdin.read(); return app"
+    program = GUNICORN.replace("return app", slow_start).replace("myapp", name)
+    command = [sys.executable, "-c", program, folkmoot_server.endpoint, "sync"]
+    with (
+        Client(folkmoot_server.endpoint) as client,
+        subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as server,
+    ):
+        try:
+            assert server.stdin
+            assert server.stdout
+            registry = client.registry("prod")
+            server.stdout.readline()
+            assert [instance.health for instance in registry.resolve(name)] == [Health.STARTING]
+            server.stdin.close()
+            eventually_sync("the announcement", lambda: registry.resolve(name)[0].health == Health.UP)
+        finally:
+            server.terminate()
+
+
+async def test_r_15_a_health_check_starts_when_the_server_serves(folkmoot_server: Store, name: str) -> None:
+    checked = threading.Event()
+
+    async def check() -> bool:
+        checked.set()
+        return True
+
+    listener = socket.create_server(("127.0.0.1", 0))
+    async with folkmoot.Client(folkmoot_server.endpoint) as client:
+        registry = client.registry("prod")
+        async with registry.lifespan(name, port=80, local_port=listener.getsockname()[1], health=check):
+            assert [instance.health for instance in await registry.resolve(name)] == [Health.STARTING]
+            assert not checked.is_set()
+            async with await asyncio.start_server(lambda _, writer: writer.close(), sock=listener):
+                assert await asyncio.to_thread(checked.wait, PATIENCE)

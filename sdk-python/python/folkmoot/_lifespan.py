@@ -7,12 +7,12 @@ import logging
 import signal
 import threading
 from collections.abc import AsyncGenerator, Generator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager
 from types import FrameType
 from typing import TYPE_CHECKING
 
 from ._errors import FolkmootError
-from ._types import Health
+from ._serving import Announcer
 
 if TYPE_CHECKING:
     from ._registry import Registration
@@ -20,49 +20,24 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("folkmoot")
 
-LISTENS_AFTER_MAX = 10.0
-"""Seconds to wait for the port to open. The wait is limited because the port may be unreachable from here."""
-
 
 @asynccontextmanager
 async def lifespan(
-    registering: Acquire[Registration], host: str | None, port: int, grace: float
+    registering: Acquire[Registration], announcer: Announcer, grace: float
 ) -> AsyncGenerator[Registration, None]:
-    """Register an instance as starting, announce it once its port is open, and drain it on SIGTERM."""
+    """Register an instance as starting, announce it once it serves, and drain it on SIGTERM."""
     async with registering as registration:
-        announcing = asyncio.create_task(_announce(registration, host, port))
+        announcer.start(registration.set_health)
         try:
-            with _drained_first(registration, grace, announcing):
+            with _drained_first(registration, grace, announcer):
                 yield registration
         finally:
-            announcing.cancel()
-            with suppress(asyncio.CancelledError):
-                await announcing
-
-
-async def _announce(registration: Registration, host: str | None, port: int) -> None:
-    """Report the instance as up once its port accepts connections."""
-    loop = asyncio.get_running_loop()
-    until = loop.time() + LISTENS_AFTER_MAX
-    # The server may listen on a single address, and its public address may not be reachable from here.
-    hosts = ["127.0.0.1", "::1"] if host is None else [host, "127.0.0.1", "::1"]
-    while loop.time() < until:
-        for address in hosts:
-            try:
-                _, writer = await asyncio.wait_for(asyncio.open_connection(address, port), 1)
-            except (OSError, asyncio.TimeoutError):
-                continue
-            writer.close()
-            registration.set_health(Health.UP)
-            return
-        await asyncio.sleep(0.02)
-    log.warning("port does not accept connections, announcing the instance anyway port=%d", port)
-    registration.set_health(Health.UP)
+            announcer.cancel()
 
 
 @contextmanager
 def _drained_first(
-    registration: Registration, grace: float, announcing: asyncio.Task[None]
+    registration: Registration, grace: float, announcer: Announcer
 ) -> Generator[None, None, None]:
     """Delay SIGTERM until the instance is drained."""
     if threading.current_thread() is not threading.main_thread():
@@ -79,7 +54,7 @@ def _drained_first(
             signal.raise_signal(signal.SIGTERM)
 
     async def drain() -> None:
-        announcing.cancel()
+        announcer.cancel()
         try:
             await registration.drain(grace)
         except FolkmootError as problem:
