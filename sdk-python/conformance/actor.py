@@ -90,7 +90,7 @@ def keys(a: Args) -> Keys:
 
 
 def times(a: Args) -> Args:
-    return {name: a[name] for name in ("ttl", "timeout") if a.get(name)}
+    return {name: a[name] for name in ("ttl", "timeout", "retry_delay", "max_attempts") if name in a}
 
 
 def compare(one: Args) -> Compare:
@@ -135,6 +135,7 @@ async def opening(actor: Actor, op: str, a: Args) -> tuple[Open, Args] | None:
     if op == "client.lock":
         lock = {
             "": client.lock,
+            "try": client.try_lock,
             "read": client.read_lock,
             "write": client.write_lock,
             "semaphore": partial(client.semaphore, limit=a.get("limit", 0)),
@@ -328,6 +329,16 @@ async def shared(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any
         await partition.txn().put(f"{key}{partition.index}", value).commit()
         await asyncio.Event().wait()
 
+    async def keep_writing(leadership: folkmoot.Leadership) -> None:
+        while True:
+            await leadership.txn().put(key, "").commit()
+            await asyncio.sleep(0.2)
+
+    async def process(message: folkmoot.Message) -> None:
+        await message.txn().put(f"{key}{text(message.value)}/{message.attempt}", "").commit()
+        if message.value == b"boom":
+            raise Boom("boom")
+
     async def body(tx: folkmoot.Stm) -> Args:
         prefix = a.get("prefix", "")
         for index in range(count):
@@ -337,8 +348,14 @@ async def shared(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any
         return {"value": int(await tx.get(f"{prefix}0") or 0)}
 
     if op == "client.every":
-        options = {one: a[one] for one in ("time_zone", "missed", "repeat", "ttl") if a.get(one)}
+        options = {
+            one: a[one] for one in ("time_zone", "missed", "repeat", "ttl", "time_limit") if a.get(one)
+        }
         await client.every(name, a.get("schedule", ""), job, **options)
+    if op == "client.keep_leading":
+        await client.lead(name, keep_writing)
+    if op == "queue.consume":
+        await client.consume(name, process, **times(a))
     if op == "client.last_run":
         run = await client.last_run(name)
         return run and {"tick": run.tick_ms, "attempt": run.attempt, "state": run.state, "error": run.error}

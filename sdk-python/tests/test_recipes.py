@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from folkmoot import Client, Closed, FailedPrecondition, Partition, Stm, Tick, sync
+from folkmoot import Client, Closed, FailedPrecondition, Message, Partition, Stm, Tick, sync
 
-from .conftest import PATIENCE, run_script
+from .conftest import PATIENCE, eventually_sync, run_script
 from .testd import Store
 
 
@@ -176,5 +176,64 @@ async def test_work_that_awaits_a_cancelled_task_has_failed(client: Client) -> N
 
     loop = asyncio.create_task(client.every("w", "10ms", work, repeat=True))
     assert [await asyncio.wait_for(attempts.get(), PATIENCE) for _ in range(2)] == [1, 1]
+    loop.cancel()
+    await asyncio.wait([loop], timeout=PATIENCE)
+
+
+def test_j_11_ctrl_c_lets_a_tick_finish_within_its_grace(store: Store, name: str) -> None:
+    script = """
+        import os, signal, sys
+        from folkmoot.sync import Client
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        client = Client(sys.argv[1], namespace=sys.argv[2])
+        def work(tick):
+            os.kill(os.getpid(), signal.SIGINT)
+            assert tick.lost(timeout=1) is None
+        try:
+            client.every("j", "10ms", work, grace=60)
+        except KeyboardInterrupt:
+            print(client.last_run("j").state)
+    """
+    assert run_script(textwrap.dedent(script), store.endpoint, name).split() == ["succeeded"]
+
+
+def test_e_8_the_error_that_ends_a_leader_is_logged_with_its_stack(
+    sync_client: sync.Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    def faulty_work(_: sync.Leadership) -> None:
+        raise KeyError
+
+    with pytest.raises(KeyError):
+        sync_client.lead("e", faulty_work)
+    eventually_sync("the log", lambda: "campaigns no more" in caplog.text and "in faulty_work" in caplog.text)
+
+
+async def test_j_11_a_cancelled_job_lets_its_tick_finish_within_the_grace(client: Client) -> None:
+    async def work(tick: Tick) -> None:
+        loop.cancel()
+        for _ in range(10):
+            await tick.txn().put("k", "").commit()
+
+    loop: asyncio.Task[None] = asyncio.create_task(client.every("j", "10ms", work, grace=PATIENCE))
+    await asyncio.wait([loop], timeout=PATIENCE)
+    run = await client.last_run("j")
+    assert loop.cancelled()
+    assert run
+    assert run.state == "succeeded"
+
+
+async def test_q_6_work_that_acknowledges_early_ends_before_the_next_starts(client: Client) -> None:
+    counts: asyncio.Queue[int] = asyncio.Queue()
+
+    async def work(message: Message) -> None:
+        counts.put_nowait(await client.increment("steps", 0))
+        await message.ack()
+        for _ in range(20):
+            await client.increment("steps")
+
+    for value in "ab":
+        await client.enqueue("q", value)
+    loop = asyncio.create_task(client.consume("q", work))
+    assert [await asyncio.wait_for(counts.get(), PATIENCE) for _ in range(2)] == [0, 20]
     loop.cancel()
     await asyncio.wait([loop], timeout=PATIENCE)

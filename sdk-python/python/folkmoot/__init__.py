@@ -63,6 +63,7 @@ from ._txn import Txn
 from ._types import (
     Activity,
     Alarm,
+    BindLeases,
     ClientActivity,
     ConfigChange,
     ConfigHeard,
@@ -121,6 +122,7 @@ __all__ = [
     "AuthError",
     "AuthFailed",
     "Balancer",
+    "BindLeases",
     "CallCancelled",
     "CancelOnLost",
     "Client",

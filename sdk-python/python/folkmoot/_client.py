@@ -14,7 +14,7 @@ from ._encode import Text
 from ._ops import Keys
 from ._recipes import Message, Partition, Stm, Tick, View
 from ._registry import Registry
-from ._requests import AuthBase, ClientBase, acquire_options
+from ._requests import AuthBase, ClientBase, acquire_options, receive_options
 from ._scope import Acquire, current_caller, for_each_claim, perform, until_done
 from ._session import Leadership, LeaderWatch, LockGuard, Session
 from ._stream import Stream
@@ -22,6 +22,7 @@ from ._txn import Txn
 from ._types import (
     Activity,
     Alarm,
+    BindLeases,
     DeleteResult,
     HashKv,
     Header,
@@ -80,6 +81,7 @@ class Client(ClientBase):
         connect_timeout: float | None = None,
         request_timeout: float | None = None,
         auto_sync: float | None = None,
+        bind_leases: BindLeases | None = None,
     ) -> None:
         """Configure the client, without connecting yet.
 
@@ -95,9 +97,19 @@ class Client(ClientBase):
             for a lock.
         :param auto_sync: interval in seconds, at least 1, at which the client reads the member list and adds
             new members to its endpoints. Disabled by default.
+        :param bind_leases: the leases that end about a second after this process dies; by default those of
+            registrations. With ``"all"``, a faulty proxy can let two leaders work for a moment.
         """
         super().__init__(
-            endpoints, user, password, tls, namespace, connect_timeout, request_timeout, auto_sync
+            endpoints,
+            user,
+            password,
+            tls,
+            namespace,
+            connect_timeout,
+            request_timeout,
+            auto_sync,
+            bind_leases,
         )
 
     async def __aenter__(self) -> Client:
@@ -259,6 +271,16 @@ class Client(ClientBase):
         """
         return self._lock(name, ("lock", 0), timeout, ttl, owner)
 
+    def try_lock(self, name: str, *, ttl: float | None = None, owner: Text = b"") -> Acquire[LockGuard]:
+        """Acquire a lock like ``lock`` if it has no holder and no waiter; otherwise raise ``WouldBlock``."""
+        name = enc.text(name, "name")
+        options = acquire_options(enc.data(owner, "owner"), ttl, None)
+
+        async def acquire() -> LockGuard:
+            return LockGuard(await settle(self._native.try_lock(name, options)))
+
+        return Acquire(acquire)
+
     def semaphore(
         self,
         name: str,
@@ -300,19 +322,21 @@ class Client(ClientBase):
         *,
         value: Text = b"",
         ttl: float | None = None,
+        timeout: float | None = None,
     ) -> T:
         """Run ``work`` as the leader of an election, resign, and return its result.
 
-        After a loss of the leadership, ``work`` runs again when this process is next elected. A loss cancels
-        a coroutine; a thread must call ``leadership.check()``. ``value`` is published during the leadership.
+        If the leadership is lost, or ``work`` fails during an outage of the store, ``work`` runs again when
+        this process is next elected. Any other exception is logged and raised. A loss cancels a coroutine; a
+        thread must call ``leadership.check()``.
+
+        :param value: published during the leadership; ``host:pid`` by default.
+        :param ttl: seconds that the leadership survives without contact with the store, 15 by default.
+        :param timeout: seconds after which a campaign raises ``DeadlineExceeded``.
         """
-        name, options = enc.text(name, "name"), acquire_options(enc.data(value, "value"), ttl, None)
+        options = acquire_options(enc.data(value, "value"), ttl, timeout)
         enc.function(work, "work")
-
-        async def campaign() -> Leadership:
-            return Leadership(await settle(self._native.campaign(name, options)))
-
-        return await until_done(campaign, work)
+        return await until_done(self._native.candidate(enc.text(name, "name"), options), Leadership, work)
 
     async def leader(self, name: str) -> Leader | None:
         """Return the leader of an election, or ``None``."""
@@ -333,6 +357,8 @@ class Client(ClientBase):
         missed: MissedTicks = "latest",
         repeat: bool = False,
         ttl: float | None = None,
+        time_limit: float | None = None,
+        grace: float | None = None,
     ) -> NoReturn:
         """Run ``work`` once for each tick among all replicas, until cancelled or the client is closed.
 
@@ -344,6 +370,9 @@ class Client(ClientBase):
         :param missed: policy for ticks that could not run in time.
         :param repeat: run a tick again if its runner died.
         :param ttl: seconds that a claim survives without contact with the store, 15 by default.
+        :param time_limit: seconds after which a run is stopped as after a loss, and recorded as failed.
+        :param grace: seconds for which a running tick may continue when this call is cancelled or
+            interrupted. With a grace, blocking work runs in a thread of its own.
         """
         enc.function(work, "work")
         claims = self._native.job(
@@ -353,8 +382,10 @@ class Client(ClientBase):
             enc.choice(missed, "missed", MissedTicks),
             enc.flag(repeat, "repeat"),
             enc.optional_seconds(ttl, "ttl", zero=False),
+            enc.optional_seconds(time_limit, "time_limit", zero=False),
+            enc.optional_seconds(grace, "grace"),
         )
-        await for_each_claim(claims, Tick, work, concurrent=False)
+        await for_each_claim(claims, Tick, work, needs_threads=bool(grace))
 
     async def last_run(self, name: str) -> JobRun | None:
         """Return the latest run of a job, or ``None``."""
@@ -377,7 +408,7 @@ class Client(ClientBase):
         enc.function(work, "work")
         seconds = enc.optional_seconds(ttl, "ttl", zero=False)
         claims = self._native.shards(enc.text(name, "name"), enc.u32(partitions, "partitions"), seconds)
-        await for_each_claim(claims, Partition, work, concurrent=True)
+        await for_each_claim(claims, Partition, work, needs_threads=True)
 
     def view(self, prefix: Text) -> Acquire[View]:
         """Keep a local copy of a prefix: ``async with client.view("routes/") as view:``."""
@@ -430,7 +461,7 @@ class Client(ClientBase):
     ) -> T:
         """Run ``work`` when ``count`` participants have entered, and return its result when all have left.
 
-        ``timeout`` limits the wait to enter. If ``work`` raises an exception, the call leaves at once.
+        ``timeout`` limits each of the two waits. If ``work`` raises an exception, the call leaves at once.
         """
         name, options = enc.text(name, "name"), acquire_options(b"", ttl, timeout)
         enc.function(work, "work")
@@ -444,14 +475,44 @@ class Client(ClientBase):
         """Append a message to a queue. Raises ``Ambiguous`` if the response is lost."""
         await settle(self._native.enqueue(enc.text(name, "name"), enc.data(value, "value")))
 
+    async def consume(
+        self,
+        name: str,
+        work: Callable[[Message], Awaitable[object]],
+        *,
+        ttl: float | None = None,
+        retry_delay: float | None = None,
+        max_attempts: int | None = None,
+    ) -> NoReturn:
+        """Run ``work`` for one message after the other, until cancelled or the client is closed.
+
+        If ``work`` returns, the message is acknowledged. An exception is logged and recorded, and the message
+        is delivered again. The options are those of ``receive``.
+        """
+        enc.function(work, "work")
+        options = receive_options(ttl, None, retry_delay, max_attempts)
+        claims = self._native.consumer(enc.text(name, "name"), options)
+        await for_each_claim(claims, Message, work, needs_threads=False)
+
     def receive(
-        self, name: str, *, timeout: float | None = None, ttl: float | None = None
+        self,
+        name: str,
+        *,
+        timeout: float | None = None,
+        ttl: float | None = None,
+        retry_delay: float | None = None,
+        max_attempts: int | None = None,
     ) -> Acquire[Message]:
         """Wait for the next message of a queue: ``async with client.receive("mail") as message:``.
 
         ``timeout`` and ``ttl`` are those of ``lock``.
+
+        :param retry_delay: seconds until a message that was not acknowledged returns, 1 by default. The delay
+            doubles with each attempt, up to 5 minutes.
+        :param max_attempts: deliveries after which a message becomes a dead letter, 25 by default.
         """
-        name, options = enc.text(name, "name"), acquire_options(b"", ttl, timeout)
+        name = enc.text(name, "name")
+        options = receive_options(ttl, timeout, retry_delay, max_attempts)
 
         async def acquire() -> Message:
             return Message(await settle(self._native.receive(name, options)))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import logging
-from traceback import format_exception_only
+from traceback import format_exception, format_exception_only
 from weakref import WeakKeyDictionary
 
 from . import _convert as conv
@@ -26,8 +26,17 @@ def caller_id(caller: object) -> int:
 def failure(error: Exception) -> str:
     """Return the text that is recorded for an exception of the work, and log its traceback for debugging."""
     logging.getLogger("folkmoot").debug("work raised an exception", exc_info=error)
+    return _joined(format_exception_only(error))
+
+
+def with_stack(error: Exception) -> str:
+    """Return an exception with its traceback and its causes."""
+    return _joined(format_exception(error))
+
+
+def _joined(lines: list[str]) -> str:
     # The name of a file may contain surrogates, which the native part rejects.
-    return "".join(format_exception_only(error)).strip().encode(errors="backslashreplace").decode()
+    return "".join(lines).strip().encode(errors="backslashreplace").decode()
 
 
 class Fenced:

@@ -80,9 +80,10 @@ class View(Held):
         revision, stale, kvs = self._native.snapshot()
         return ViewSnapshot(revision, stale, conv.kvs(kvs))
 
-    async def wait_for(self, revision: int) -> None:
-        """Wait until the view has reached a revision, such as that of a write."""
-        await settle(self._native.wait_for(enc.count(revision, "revision")))
+    async def wait_for(self, revision: int, *, timeout: float | None = None) -> None:
+        """Wait until the view has a revision. Raises ``DeadlineExceeded`` after ``timeout`` seconds."""
+        seconds = enc.optional_seconds(timeout, "timeout")
+        await settle(self._native.wait_for(enc.count(revision, "revision"), seconds))
 
     def close(self) -> None:
         """Stop following the store."""

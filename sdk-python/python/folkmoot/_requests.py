@@ -17,6 +17,7 @@ from ._call import Call, same
 from ._ops import get_tuple, keys, put_tuple
 from ._types import (
     Alarm,
+    BindLeases,
     DeleteResult,
     HashKv,
     Header,
@@ -46,6 +47,7 @@ class Options(TypedDict):
     connect_timeout: float | None
     request_timeout: float | None
     auto_sync: float | None
+    bind_leases: str | None
 
 
 class ClientBase:
@@ -64,6 +66,7 @@ class ClientBase:
         connect_timeout: object,
         request_timeout: object,
         auto_sync: object,
+        bind_leases: object,
     ) -> None:
         options: Options = {
             "endpoints": enc.endpoints(endpoints),
@@ -74,6 +77,9 @@ class ClientBase:
             "connect_timeout": enc.optional_seconds(connect_timeout, "connect_timeout", zero=False),
             "request_timeout": enc.optional_seconds(request_timeout, "request_timeout", zero=False),
             "auto_sync": enc.optional_seconds(auto_sync, "auto_sync", zero=False),
+            "bind_leases": None
+            if bind_leases is None
+            else enc.choice(bind_leases, "bind_leases", BindLeases),
         }
         client = native.Client(**options)
         if options["endpoints"] is None:
@@ -332,6 +338,18 @@ def attributes(attrs: object) -> dict[str, str]:
 def acquire_options(value: bytes, ttl: object, timeout: object) -> native.AcquireTuple:
     """Validate the options of a resource that has a session of its own."""
     return value, enc.optional_seconds(ttl, "ttl", zero=False), enc.optional_seconds(timeout, "timeout")
+
+
+def receive_options(
+    ttl: object, timeout: object, retry_delay: object, max_attempts: object
+) -> native.ReceiveTuple:
+    """Validate the options of a receiver or consumer."""
+    return (
+        enc.optional_seconds(ttl, "ttl", zero=False),
+        enc.optional_seconds(timeout, "timeout"),
+        enc.optional_seconds(retry_delay, "retry_delay"),
+        None if max_attempts is None else enc.u32(max_attempts, "max_attempts"),
+    )
 
 
 def health(value: object, argument: str) -> str:

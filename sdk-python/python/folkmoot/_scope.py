@@ -13,7 +13,7 @@ from typing import Any, Generic, NoReturn, TypeVar, Union
 from . import _native as native
 from ._call import Call, run, same, settle
 from ._errors import CallCancelled, FolkmootError
-from ._held import Fenced, SessionBase, caller_id, failure
+from ._held import Fenced, SessionBase, caller_id, failure, with_stack
 from ._txn import Txn
 
 log = logging.getLogger("folkmoot")
@@ -202,18 +202,23 @@ class Exclusive(Fenced, Held):
         await run(Call(self._native.leave(), same))
 
 
-async def until_done(acquire: Callable[[], Awaitable[E]], work: Callable[[E], Awaitable[T]]) -> T:
-    """Run ``work`` under a resource, and again under a new one after each loss."""
-    cancelling: Callable[[], int] = getattr(asyncio.current_task(), "cancelling", lambda: 0)
-    cancels = cancelling()
+def cancellations() -> int:
+    """Return the number of requests to cancel this task; always 0 before Python 3.11."""
+    count: Callable[[], int] = getattr(asyncio.current_task(), "cancelling", lambda: 0)
+    return count()
+
+
+async def until_done(claims: native.Claims, kind: type[E], work: Callable[[E], Awaitable[T]]) -> T:
+    """Run ``work`` under a leadership, and again for as long as the native part decides so."""
+    cancels = cancellations()
     while True:
-        held = await acquire()
+        held = kind(await settle(claims.claim()))
         try:
             async with held:
                 return await work(held)
-        except Exception:
+        except Exception as error:
             # An error in the cleanup of the work can hide a cancellation.
-            if cancelling() > cancels or not held._native.should_retry():
+            if cancellations() > cancels or not held._native.should_retry(with_stack(error)):
                 raise
 
 
@@ -222,9 +227,10 @@ async def for_each_claim(
     kind: type[E],
     work: Callable[[E], Awaitable[object]],
     *,
-    concurrent: bool,
+    needs_threads: bool,
 ) -> NoReturn:
-    """Run ``work`` for each tick or partition. A claim is released only after its work has ended."""
+    """Run ``work`` for each claim, in a task. A claim is released only after its work has ended."""
+    del needs_threads
     stopping: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     tasks: set[asyncio.Task[None]] = set()
 
@@ -246,23 +252,20 @@ async def for_each_claim(
             except Exception as raised:  # noqa: BLE001
                 error = failure(raised)
             except asyncio.CancelledError:
+                if cancellations():
+                    raise
                 # Unless the loop is stopping, the work has awaited a cancelled task.
                 error = "CancelledError"
             if not stopping.done():
-                await settle(claim.finish(error))
+                # The claim ends with its session at the latest.
+                with suppress(FolkmootError):
+                    await settle(claim.finish(error))
         finally:
+            claim.work_ended()
             with suppress(FolkmootError):
                 await settle(claim.release())
 
-    try:
-        while True:
-            # In a task of its own, the work cannot swallow the cancellation of this loop.
-            task = asyncio.create_task(serve(await settle(claims.claim())))
-            tasks.add(task)
-            task.add_done_callback(tasks.discard)
-            if not concurrent:
-                await asyncio.wait((task,))
-    finally:
+    async def stop() -> None:
         stopping.set_result(None)
         try:
             # This passes a further cancellation on to the tasks, and still waits for them.
@@ -271,6 +274,18 @@ async def for_each_claim(
             # After an error, the keys expire with their lease.
             with suppress(FolkmootError):
                 await settle(claims.leave())
+
+    try:
+        while True:
+            # In a task of its own, the work cannot swallow the cancellation of this loop.
+            task = asyncio.create_task(serve(await settle(claims.claim())))
+            tasks.add(task)
+            task.add_done_callback(tasks.discard)
+    finally:
+        try:
+            await settle(claims.drain())
+        finally:
+            await stop()
 
 
 class SessionScope(SessionBase):

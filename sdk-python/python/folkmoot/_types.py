@@ -498,7 +498,7 @@ class LockStatus:
     waiters: tuple[Contender, ...]
     """The other contenders, in the order of the queue."""
     kind: str
-    """``lock`` (also for an election), ``read``, ``write``, ``semaphore``, ``job``, ``partition``,
+    """``lock``, ``election``, ``blocked``, ``read``, ``write``, ``semaphore``, ``job``, ``partition``,
     ``message`` or ``barrier``."""
 
 
@@ -538,6 +538,9 @@ class Activity:
     clients: tuple[ClientActivity, ...]
     prefixes: tuple[PrefixActivity, ...]
 
+
+BindLeases = Literal["none", "registrations", "all"]
+"""The leases that end about a second after their process dies, instead of after their TTL."""
 
 MissedTicks = Literal["latest", "all", "skip"]
 """Policy for ticks that could not run in time: run the latest one, run all in order, or run none."""

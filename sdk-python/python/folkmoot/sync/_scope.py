@@ -15,7 +15,7 @@ from typing import NoReturn, TypeVar
 from .. import _encode as enc
 from .. import _native as native
 from .._errors import CallCancelled, FolkmootError
-from .._held import Fenced, SessionBase, caller_id, failure
+from .._held import Fenced, SessionBase, caller_id, failure, with_stack
 from ._call import Call, run, same, settle, wait_for
 from ._txn import Txn
 
@@ -131,22 +131,25 @@ def hides_exit(error: Exception) -> bool:
     return isinstance(error.__context__, (KeyboardInterrupt, SystemExit))
 
 
-def until_done(acquire: Callable[[], E], work: Callable[[E], T]) -> T:
-    """Run ``work`` under a resource, and again under a new one after each loss."""
+def until_done(claims: native.Claims, kind: type[E], work: Callable[[E], T]) -> T:
+    """Run ``work`` under a leadership, and again for as long as the native part decides so."""
     while True:
-        held = acquire()
+        held = kind(settle(claims.claim()))
         try:
             with held:
                 return perform(work, held)
         except Exception as error:
-            if hides_exit(error) or not held._native.should_retry():
+            if hides_exit(error) or not held._native.should_retry(with_stack(error)):
                 raise
 
 
 def for_each_claim(
-    claims: native.Claims, kind: type[E], work: Callable[[E], object], *, concurrent: bool
+    claims: native.Claims, kind: type[E], work: Callable[[E], object], *, needs_threads: bool
 ) -> NoReturn:
-    """Run ``work`` for each tick or partition. A claim is released only after its work has ended."""
+    """Run ``work`` for each claim. A claim is released only after its work has ended.
+
+    The work runs in the caller's thread if possible, because only there can Ctrl-C interrupt it.
+    """
     threads: dict[threading.Thread, E] = {}
 
     def serve(held: E) -> None:
@@ -155,24 +158,27 @@ def for_each_claim(
             try:
                 perform(work, held.__enter__())
             except Exception as raised:
-                if hides_exit(raised) and not concurrent:
+                if hides_exit(raised) and not needs_threads:
                     raise
                 error = failure(raised)
             except BaseException as raised:
                 # In a thread of its own, an exit would only start the work again, silently and at once.
-                if not concurrent:
+                if not needs_threads:
                     raise
                 error = repr(raised)
             if held._stopped is None:
-                settle(held._native.finish(error))
+                # The claim ends with its session at the latest.
+                with suppress(FolkmootError):
+                    settle(held._native.finish(error))
         finally:
+            held._native.work_ended()
             with suppress(FolkmootError):
                 settle(held._native.release())
 
     try:
         while True:
             held = kind(settle(claims.claim()))
-            if concurrent:
+            if needs_threads:
                 threads = {thread: its for thread, its in threads.items() if thread.is_alive()}
                 # As a daemon, it lets a second Ctrl-C end a process whose work ignores the stop.
                 thread = threading.Thread(target=serve, args=(held,), name=repr(held), daemon=True)
@@ -181,8 +187,11 @@ def for_each_claim(
             else:
                 serve(held)
     finally:
-        for held in threads.values():
-            held._stop()
+        try:
+            settle(claims.drain())
+        finally:
+            for held in threads.values():
+                held._stop()
         for thread in threads:
             if thread.is_alive():
                 thread.join()
