@@ -22,6 +22,7 @@ const keysOf = (args) =>
   args.prefix === undefined ? text(args.key) : args.prefix === '' ? all() : prefix(args.prefix)
 const timeoutOf = (args) => number(args.timeout) * 1000 || undefined
 const waiting = (args, signal) => ({ ttl: args.ttl || undefined, timeoutMs: timeoutOf(args), signal })
+const retrying = (args) => ({ retryDelayMs: args.retry_delay && args.retry_delay * 1000, maxAttempts: args.max_attempts })
 const leaseOf = (value) => BigInt(`0x${value}`)
 
 function opened(args, ...kinds) {
@@ -102,6 +103,18 @@ const own = (args) => async (partition) => {
   if (!signal.aborted) await once(signal, 'abort')
 }
 
+const keepWriting = (args) => async (leadership) => {
+  for (;;) {
+    await leadership.txn().put(args.key, '').commit({ signal: leadership.lostSignal })
+    await new Promise((resolve) => setTimeout(resolve, 200))
+  }
+}
+
+const processMessage = (args) => async (message) => {
+  await message.txn().put(`${args.key}${message.value}/${message.attempt}`, '').commit()
+  if (`${message.value}` === 'boom') throw BOOM
+}
+
 const body = (args) => async (tx) => {
   const key = (index) => `${text(args.prefix)}${index}`
   for (let i = 0; i < number(args.count); i++) tx.put(key(i), `${number(await tx.get(key(i))) + 1}`)
@@ -142,13 +155,13 @@ const held = (kind, guard) => [{ kind, guard }, show.token(guard.fencingToken)]
 const opens = {
   'mutex.lock': async (args, signal) => held('lock', await mutex(args).lock({ signal })),
   'client.lock': async (args, signal) => {
-    const method = { '': 'lock', read: 'readLock', write: 'writeLock', semaphore: 'semaphore' }[text(args.mode)]
+    const method = { '': 'lock', semaphore: 'semaphore' }[text(args.mode)] ?? `${args.mode}Lock`
     const limit = args.mode === 'semaphore' ? [number(args.limit)] : []
     return held('lock', await client[method](args.name, ...limit, waiting(args, signal)))
   },
   'view.open': async (args, signal) => [{ kind: 'view', view: await client.view(text(args.prefix), { signal }) }, {}],
   'queue.receive': async (args, signal) => {
-    const message = await client.receive(args.name, waiting(args, signal))
+    const message = await client.receive(args.name, { ...waiting(args, signal), ...retrying(args) })
     return [{ kind: 'message', message }, { value: `${message.value}`, attempt: message.attempt }]
   },
   'mutex.try_lock': async (args, signal) => held('lock', await mutex(args).tryLock({ signal })),
@@ -299,9 +312,12 @@ const operations = {
       timeZone: args.time_zone || undefined,
       missed: args.missed || undefined,
       repeat: args.repeat,
+      timeLimitMs: args.time_limit * 1000 || undefined,
       ttl: args.ttl || undefined,
       signal,
     }),
+  'client.keep_leading': (args, signal) => client.lead(args.name, keepWriting(args), { signal }),
+  'queue.consume': (args, signal) => client.consume(args.name, processMessage(args), { ...retrying(args), signal }),
   'client.last_run': async (args, signal) => {
     const run = await client.lastRun(args.name, { signal })
     return run ? { tick: run.tickMs, attempt: run.attempt, state: run.state, error: run.error ?? null } : null

@@ -4,6 +4,7 @@ import type * as native from '../native.cjs'
 import { type CallOptions, call } from './call.js'
 import type { Int64 } from './check.js'
 import * as check from './check.js'
+import { withJson } from './json.js'
 import { type Header, type KeysLike, keysOf } from './kv.js'
 import { opened, type Stream } from './stream.js'
 
@@ -35,7 +36,7 @@ export class Leases {
     const time = check.ttl('ttl', ttl)
     const id = check.maybe(options?.id, (id) => check.int64('id', id))
     const lease = await call(options, (cancel) => this.#native.leaseGrant(time, id, cancel))
-    return { id: lease.id, ttl: lease.ttlMs / 1000 }
+    return withJson({ id: lease.id, ttl: lease.ttlMs / 1000 })
   }
   /** Revokes a lease and deletes its keys. Returns whether the lease existed. */
   revoke(id: Int64, options?: CallOptions): Promise<boolean> {
@@ -58,7 +59,7 @@ export class Leases {
   async renew(id: Int64, options?: CallOptions): Promise<Lease> {
     const given = check.int64('id', id)
     const lease = await call(options, (cancel) => this.#native.leaseRenew(given, cancel))
-    return { id: lease.id, ttl: lease.ttlMs / 1000 }
+    return withJson({ id: lease.id, ttl: lease.ttlMs / 1000 })
   }
   /** Returns the ids of all leases. */
   list(options?: CallOptions): Promise<bigint[]> {

@@ -3,6 +3,7 @@
 import { setMaxListeners } from 'node:events'
 import { cancelDrop, cancelFire, cancelNew, onWarning } from '../native.cjs'
 import { translated } from './errors.js'
+import { allWithJson } from './json.js'
 
 /** @internal Emits a process warning. */
 export function warn(text: string, code = 'FOLKMOOT'): void {
@@ -26,7 +27,7 @@ export async function call<T>(
   const signal = options?.signal
   if (signal === undefined) {
     try {
-      return await native(undefined)
+      return allWithJson(await native(undefined))
     } catch (thrown) {
       throw translated(thrown)
     }
@@ -38,7 +39,7 @@ export async function call<T>(
   const abort = () => cancelFire(cancel)
   onAbort(signal, abort)
   try {
-    return await native(cancel)
+    return allWithJson(await native(cancel))
   } catch (thrown) {
     if (signal.aborted) throw signal.reason
     throw translated(thrown)
@@ -64,7 +65,7 @@ export function giveBack<T>(
 /** @internal Like {@link call}, for synchronous calls. */
 export function atOnce<T>(native: () => T): T {
   try {
-    return native()
+    return allWithJson(native())
   } catch (thrown) {
     throw translated(thrown)
   }

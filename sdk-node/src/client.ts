@@ -26,6 +26,8 @@ import {
   type JobRun,
   Message,
   Partition,
+  type ReceiveOptions,
+  receiveIn,
   Stm,
   Tick,
   View,
@@ -57,6 +59,9 @@ export interface TlsOptions {
   skipVerify?: boolean | undefined
 }
 
+/** The leases that end about a second after their process dies, instead of after their TTL. */
+export type BindLeases = 'none' | 'registrations' | 'all'
+
 /** Endpoints, credentials and timeouts of a client. */
 export interface ClientOptions {
   /**
@@ -79,6 +84,8 @@ export interface ClientOptions {
    * to its endpoints. Disabled by default.
    */
   autoSyncMs?: number | undefined
+  /** `registrations` by default. With `all`, a faulty proxy can let two leaders work for a moment. */
+  bindLeases?: BindLeases | undefined
 }
 
 /** Options of a watch. */
@@ -135,6 +142,7 @@ function connectIn(options: ClientOptions): native.ConnectIn {
     'connectTimeoutMs',
     'requestTimeoutMs',
     'autoSyncMs',
+    'bindLeases',
     'signal',
   ])
   const { endpoints, auth } = options
@@ -154,6 +162,9 @@ function connectIn(options: ClientOptions): native.ConnectIn {
     connectTimeoutMs: check.maybe(options.connectTimeoutMs, (time) => check.millis('connectTimeoutMs', time)),
     requestTimeoutMs: check.maybe(options.requestTimeoutMs, (time) => check.millis('requestTimeoutMs', time)),
     autoSyncMs: check.maybe(options.autoSyncMs, (time) => check.millis('autoSyncMs', time)),
+    bindLeases: check.maybe(options.bindLeases, (leases) =>
+      check.oneOf('bindLeases', leases, ['none', 'registrations', 'all']),
+    ),
   }
 }
 
@@ -173,6 +184,9 @@ export class Client implements AsyncDisposable {
   readonly auth: Auth
 
   private constructor(client: native.Client) {
+    if (!(client instanceof native.Client)) {
+      throw new TypeError('Client has no public constructor; use await Client.connect(…) or Client.create(…)')
+    }
     this.#native = client
     this.leases = new Leases(client)
     this.cluster = new Cluster(client)
@@ -304,6 +318,15 @@ export class Client implements AsyncDisposable {
   async lock(name: string, options?: LockOptions): Promise<LockGuard> {
     return this.#lock(name, 'lock', 0, options)
   }
+  /** Acquires a lock if it has no holder and no waiter, and otherwise rejects with `WOULD_BLOCK`. */
+  async tryLock(name: string, options?: LockOptions): Promise<LockGuard> {
+    check.known('options of tryLock', options, ['owner', 'ttl', 'timeoutMs', 'signal'])
+    const given = acquireIn(check.bytes('owner', options?.owner ?? ''), options)
+    const held = await call(options, (cancel) =>
+      this.#native.tryLock(check.text('name', name), given, cancel),
+    )
+    return new LockGuard(keep(held))
+  }
   /** Acquires one of `limit` permits, like {@link Client.lock}. If the limits differ, the smallest holds. */
   async semaphore(name: string, limit: number, options?: LockOptions): Promise<LockGuard> {
     return this.#lock(name, 'semaphore', check.u32('limit', limit), options)
@@ -330,23 +353,23 @@ export class Client implements AsyncDisposable {
   }
   /**
    * Runs `work` as the leader of an election, resigns, and returns its result. A loss aborts `lostSignal`. When `work`
-   * has ended, this process campaigns again, and repeats `work` once it is elected.
+   * has ended, this process campaigns again, and repeats `work` once it is elected. The same holds if `work` throws
+   * during an outage of the store. Any other error is emitted as a warning, and rejects the call.
    */
   async lead<T>(
     name: string,
     work: (leadership: Leadership) => Promise<T> | T,
     options?: LeadOptions,
   ): Promise<T> {
-    check.known('options of lead', options, ['value', 'ttl', 'signal'])
+    check.known('options of lead', options, ['value', 'ttl', 'timeoutMs', 'signal'])
     const given = acquireIn(check.bytes('value', options?.value ?? ''), options)
-    const won = () =>
-      call(options, (cancel) => this.#native.campaign(check.text('name', name), given, cancel))
-    return untilDone(async () => new Leadership(keep(await won())), work, options?.signal)
+    const claims = atOnce(() => this.#native.candidate(check.text('name', name), given))
+    return untilDone(claims, Leadership, work, options?.signal)
   }
   /**
    * Runs `work` once for each tick among all replicas. `schedule` is an interval such as `30s` or `1h30m`, or a cron
    * expression of 5 or 6 fields. An error of `work` is recorded and emitted as a warning, and the job continues.
-   * `signal` aborts the tick's `lostSignal`, and the call rejects when `work` has ended.
+   * `signal` aborts the tick's `lostSignal` after `graceMs`, and the call rejects when `work` has ended.
    */
   async every(
     name: string,
@@ -354,18 +377,28 @@ export class Client implements AsyncDisposable {
     work: (tick: Tick) => unknown,
     options?: JobOptions,
   ): Promise<never> {
-    check.known('options of every', options, ['timeZone', 'missed', 'repeat', 'ttl', 'signal'])
+    check.known('options of every', options, [
+      'timeZone',
+      'missed',
+      'repeat',
+      'ttl',
+      'timeLimitMs',
+      'graceMs',
+      'signal',
+    ])
     check.callable('work', work)
     const job: native.JobIn = {
       timeZone: check.maybe(options?.timeZone, (zone) => check.text('timeZone', zone)),
       missed: check.oneOf('missed', options?.missed ?? 'latest', ['latest', 'all', 'skip']),
       repeat: check.truth('repeat', options?.repeat ?? false),
       ttlMs: check.maybe(options?.ttl, (ttl) => check.ttl('ttl', ttl)),
+      timeLimitMs: check.maybe(options?.timeLimitMs, (time) => check.millis('timeLimitMs', time)),
+      graceMs: check.maybe(options?.graceMs, (time) => check.millis('graceMs', time)),
     }
     const claims = atOnce(() =>
       this.#native.job(check.text('name', name), check.text('schedule', schedule), job),
     )
-    return forEachClaim(claims, Tick, work, { signal: options?.signal, concurrent: false })
+    return forEachClaim(claims, Tick, work, options?.signal)
   }
   /** Returns the latest run of a job; `undefined` if there is none. */
   async lastRun(name: string, options?: CallOptions): Promise<JobRun | undefined> {
@@ -389,7 +422,7 @@ export class Client implements AsyncDisposable {
     const claims = atOnce(() =>
       this.#native.shards(check.text('name', name), check.u32('partitions', partitions), ttl),
     )
-    return forEachClaim(claims, Partition, work, { signal: options?.signal, concurrent: true })
+    return forEachClaim(claims, Partition, work, options?.signal)
   }
   /** Reads a prefix, and keeps a local copy of it up to date. */
   async view(prefix: Bytes, options?: CallOptions): Promise<View> {
@@ -428,7 +461,7 @@ export class Client implements AsyncDisposable {
   }
   /**
    * Runs `work` when `count` participants have entered, and returns its result when all have left. `timeoutMs` limits
-   * the wait to enter, and `signal` ends both waits. If `work` throws, the call leaves at once.
+   * each of the two waits, and `signal` ends both. If `work` throws, the call leaves at once.
    */
   async doubleBarrier<T>(
     name: string,
@@ -452,10 +485,21 @@ export class Client implements AsyncDisposable {
     const args = [check.text('name', name), check.bytes('value', value)] as const
     await call(options, (cancel) => this.#native.enqueue(...args, cancel))
   }
+  /**
+   * Runs `work` for one message after the other, also through outages. If `work` returns, the message is acknowledged.
+   * An error is recorded and emitted as a warning, and the message is delivered again. `signal` aborts the message's
+   * `lostSignal`, and the call rejects when `work` has ended.
+   */
+  async consume(name: string, work: (message: Message) => unknown, options?: ReceiveOptions): Promise<never> {
+    check.known('options of consume', options, ['ttl', 'retryDelayMs', 'maxAttempts', 'signal'])
+    check.callable('work', work)
+    const claims = atOnce(() => this.#native.consumer(check.text('name', name), receiveIn(options)))
+    return forEachClaim(claims, Message, work, options?.signal)
+  }
   /** Waits for the next message of a queue. No other client receives it while it is held. */
-  async receive(name: string, options?: ClaimOptions & WaitOptions): Promise<Message> {
-    check.known('options of receive', options, ['ttl', 'timeoutMs', 'signal'])
-    const args = [check.text('name', name), acquireIn(Buffer.alloc(0), options)] as const
+  async receive(name: string, options?: ReceiveOptions & WaitOptions): Promise<Message> {
+    check.known('options of receive', options, ['ttl', 'timeoutMs', 'retryDelayMs', 'maxAttempts', 'signal'])
+    const args = [check.text('name', name), receiveIn(options)] as const
     return new Message(keep(await call(options, (cancel) => this.#native.receive(...args, cancel))))
   }
   /** Returns the names of the configuration namespaces. */

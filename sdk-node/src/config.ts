@@ -5,7 +5,7 @@ import { atOnce, type CallOptions, call, kind, warn } from './call.js'
 import type { Bytes, Int64 } from './check.js'
 import * as check from './check.js'
 import { errorOf, type FolkmootError } from './errors.js'
-import { parseJson } from './json.js'
+import { allWithJson, parseJson, withJson } from './json.js'
 import type { ItemChange, ReaderStatus, Release } from './status.js'
 import { Stream, type StreamOptions } from './stream.js'
 
@@ -142,7 +142,10 @@ export class Config {
   /** Returns all items, and the revision at which they were read. */
   async items(options?: CallOptions): Promise<{ items: ConfigItem[]; revision: bigint }> {
     const { items, revision } = await call(options, (cancel) => this.#native.items(cancel))
-    return { items: items.map(({ path, value }) => ({ path, value: value ?? Buffer.alloc(0) })), revision }
+    return allWithJson({
+      items: items.map(({ path, value }) => ({ path, value: value ?? Buffer.alloc(0) })),
+      revision,
+    })
   }
   /** Sets one item, and returns the revision. */
   set(path: string, value: ItemValue, options?: PublishOptions): Promise<bigint> {
@@ -387,7 +390,7 @@ export class ConfigReader<T> implements AsyncDisposable {
    */
   get state(): { revision: bigint; source: ConfigSource; stale: boolean } {
     const { revision, source, stale } = atOnce(() => this.#native.state())
-    return { revision, source: source as ConfigSource, stale }
+    return withJson({ revision, source: source as ConfigSource, stale })
   }
   /**
    * Watches the configuration. The stream starts with the current one, and then reports changes, rejected

@@ -19,10 +19,10 @@ export interface Leader {
 }
 
 /** Options of a leadership that has a session of its own. `signal` also aborts the work's `lostSignal`. */
-export interface LeadOptions extends CallOptions {
+export interface LeadOptions extends WaitOptions {
   /** Seconds that the leadership survives without contact with the store; 15 by default, at least 5. */
   ttl?: number | undefined
-  /** Value that is published during the leadership. */
+  /** Value that is published during the leadership; `host:pid` by default. */
   value?: Bytes | undefined
 }
 

@@ -136,10 +136,6 @@ export abstract class Held implements AsyncDisposable {
     this.isStopped = !this.lostSignal.aborted
     this.#lost?.abort(reason)
   }
-  /** @internal */
-  shouldRetry(): boolean {
-    return this.#held.shouldRetry()
-  }
 }
 
 /** @internal Runs the caller's work to its end. */
@@ -172,15 +168,17 @@ export async function during<H extends Held, T>(held: H, work: (held: H) => Prom
   return done
 }
 
-/** @internal Runs `work` under a resource, and again under a new one after each loss. */
+/** @internal Runs `work` under a leadership, and again for as long as the native layer decides so. */
 export async function untilDone<H extends Held, T>(
-  acquire: () => Promise<H>,
+  claims: native.Claims,
+  Claim: new (held: native.Held) => H,
   work: (held: H) => Promise<T> | T,
   signal: AbortSignal | undefined,
 ): Promise<T> {
   check.callable('work', work)
   for (;;) {
-    const held = await acquire()
+    const claim = keep(await call({ signal }, (cancel) => claims.claim(cancel)))
+    const held = new Claim(claim)
     const stop = () => held.stop(signal?.reason)
     if (signal?.aborted) stop()
     else if (signal) onAbort(signal, stop)
@@ -191,7 +189,8 @@ export async function untilDone<H extends Held, T>(
         return running
       })
     } catch (thrown) {
-      if (!held.shouldRetry()) throw signal?.aborted ? signal.reason : thrown
+      // After an abort, the next claim rejects with the reason of the signal.
+      if (!signal?.aborted && !claim.shouldRetry(inspect(thrown))) throw thrown
       // JavaScript cannot stop the work, and two runs of it must not overlap.
       await Promise.allSettled([running])
     } finally {
@@ -200,26 +199,26 @@ export async function untilDone<H extends Held, T>(
   }
 }
 
-/** @internal Runs `work` for each tick or partition. A claim is released only after its work has ended. */
+/** @internal Runs `work` for each claim. A claim is released only after its work has ended. */
 export async function forEachClaim<H extends Held>(
   claims: native.Claims,
   Claim: new (held: native.Held) => H,
   work: (held: H) => unknown,
-  { signal, concurrent }: CallOptions & { concurrent: boolean },
+  signal: AbortSignal | undefined,
 ): Promise<never> {
   const running = new Map<H, Promise<unknown>>()
   const serve = async (claim: native.Held, held: H) => {
-    const stop = () => held.stop(signal?.reason)
-    if (signal?.aborted) stop()
-    else if (signal) onAbort(signal, stop)
     let error: string | undefined
     try {
       held.lostSignal.throwIfAborted()
       await perform(work, held)
     } catch (thrown) {
+      // Work that has passed `signal` on is interrupted, and has not failed.
+      if (signal?.aborted && [thrown, (thrown as Error)?.cause].includes(signal.reason)) held.isStopped = true
       error = thrown instanceof Error ? String(thrown) : inspect(thrown)
+    } finally {
+      claim.workEnded()
     }
-    signal?.removeEventListener('abort', stop)
     await (held.isStopped ? release(claim, undefined) : finish(claim, error))
   }
   try {
@@ -229,9 +228,9 @@ export async function forEachClaim<H extends Held>(
       // A release fails only when the session has ended, which the next claim handles.
       const ended = Promise.allSettled([serve(claim, held)]).then(() => running.delete(held))
       running.set(held, ended)
-      if (!concurrent) await ended
     }
   } catch (thrown) {
+    await claims.drain()
     for (const held of running.keys()) if (!held.isStopped) held.stop(thrown)
     await Promise.all(running.values())
     // After an error, the keys expire with their lease.

@@ -8,6 +8,7 @@ export type * from './admin.js'
 export type { CallOptions } from './call.js'
 export type { Bytes, Int64 } from './check.js'
 export {
+  type BindLeases,
   Client,
   type ClientOptions,
   type SessionOptions,
@@ -81,6 +82,7 @@ export type {
   Message,
   MissedTicks,
   Partition,
+  ReceiveOptions,
   RunState,
   Stm,
   Tick,

@@ -4,6 +4,7 @@ import type * as native from '../native.cjs'
 import { type CallOptions, call } from './call.js'
 import type { Bytes, Int64 } from './check.js'
 import * as check from './check.js'
+import { withJson } from './json.js'
 
 /** A set of keys; see {@link prefix}, {@link range}, {@link from} and {@link all}. */
 export class Keys {
@@ -374,7 +375,7 @@ export function txnResult(out: native.TxnOut): TxnResult {
     if (within) return { op: 'txn', ...txnResult(within) }
     throw new TypeError('unknown kind of response')
   })
-  return { header: out.header, succeeded: out.succeeded, responses }
+  return { header: out.header, succeeded: out.succeeded, responses: responses.map(withJson) }
 }
 
 /** @internal Creates a transaction that is applied only while the lock or leadership is held. */
@@ -415,5 +416,6 @@ export function watchBatch(out: native.WatchBatch): WatchBatch {
 }
 
 function iterable<R, T>(result: R, items: T[]): R & Iterable<T> {
-  return Object.defineProperty(result, Symbol.iterator, { value: () => items.values() }) as R & Iterable<T>
+  return Object.defineProperty(withJson(result), Symbol.iterator, { value: () => items.values() }) as R &
+    Iterable<T>
 }

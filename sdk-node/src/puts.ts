@@ -3,6 +3,7 @@
 import * as native from '../native.cjs'
 import { atOnce } from './call.js'
 import { errorOf } from './errors.js'
+import { withJson } from './json.js'
 import type { PutResult } from './kv.js'
 
 interface Waiter {
@@ -30,7 +31,7 @@ function settle(): void {
       revision: numbers[4 * at + 2] as bigint,
       raftTerm: numbers[4 * at + 3] as bigint,
     }
-    waiting.get(number)?.resolve({ header, prev: undefined })
+    waiting.get(number)?.resolve({ header: withJson(header), prev: undefined })
     waiting.delete(number)
   })
   done.failed.forEach((number, at) => {

@@ -4,7 +4,7 @@ import type * as native from '../native.cjs'
 import { atOnce, type CallOptions, call } from './call.js'
 import type { Bytes, Int64 } from './check.js'
 import * as check from './check.js'
-import { finish, Held, release } from './held.js'
+import { finish, Held, release, type WaitOptions } from './held.js'
 import type { KeyValue } from './kv.js'
 
 /** Options of calls that claim work. */
@@ -24,6 +24,28 @@ export interface JobOptions extends ClaimOptions {
   missed?: MissedTicks | undefined
   /** Runs a tick again if its runner died. */
   repeat?: boolean | undefined
+  /** Milliseconds after which `lostSignal` of a run is aborted, and the run is recorded as failed. */
+  timeLimitMs?: number | undefined
+  /** Milliseconds for which a running tick may continue after `signal`; none by default. */
+  graceMs?: number | undefined
+}
+
+/** Options of a receiver or consumer. */
+export interface ReceiveOptions extends ClaimOptions {
+  /** Milliseconds until a failed message returns; 1000 by default. Doubles with each attempt, up to 5 minutes. */
+  retryDelayMs?: number | undefined
+  /** Deliveries after which a message becomes a dead letter; 25 by default. */
+  maxAttempts?: number | undefined
+}
+
+/** @internal */
+export function receiveIn(options: (ReceiveOptions & WaitOptions) | undefined): native.ReceiveIn {
+  return {
+    ttlMs: check.maybe(options?.ttl, (ttl) => check.ttl('ttl', ttl)),
+    timeoutMs: check.maybe(options?.timeoutMs, (time) => check.millis('timeoutMs', time)),
+    retryDelayMs: check.maybe(options?.retryDelayMs, (time) => check.millis('retryDelayMs', time)),
+    maxAttempts: check.maybe(options?.maxAttempts, (count) => check.u32('maxAttempts', count)),
+  }
 }
 
 /** The state of a run. `interrupted`: the runner died, lost its claim or was cancelled. */
@@ -124,8 +146,9 @@ export class View implements Disposable {
     return atOnce(() => this.#native.snapshot())
   }
   /** Waits until the view has reached a revision, such as that of a write. */
-  waitFor(revision: Int64, options?: CallOptions): Promise<void> {
-    return call(options, (cancel) => this.#native.waitFor(check.int64('revision', revision), cancel))
+  async waitFor(revision: Int64, options?: WaitOptions): Promise<void> {
+    const timeout = check.maybe(options?.timeoutMs, (time) => check.millis('timeoutMs', time))
+    await call(options, (cancel) => this.#native.waitFor(check.int64('revision', revision), timeout, cancel))
   }
   /** Stops following the store. */
   close(): void {

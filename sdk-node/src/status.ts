@@ -77,7 +77,7 @@ export interface LockStatus {
   sinceMs?: number | undefined
   /** The other contenders, in the order of the queue. */
   waiters: Contender[]
-  /** `lock` (also for an election), `read`, `write`, `semaphore`, `job`, `partition`, `message` or `barrier`. */
+  /** `lock`, `election`, `read`, `write`, `semaphore`, `job`, `partition`, `message`, `barrier` or `blocked`. */
   kind: string
 }
 

@@ -3,6 +3,7 @@
 import { atOnce, type CallOptions, call, onAbort } from './call.js'
 import * as check from './check.js'
 import { ClosedError, translated } from './errors.js'
+import { withJson } from './json.js'
 
 /** Options of a stream. */
 export interface StreamOptions extends CallOptions {
@@ -63,7 +64,7 @@ export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
   tryRead(): T | undefined {
     try {
       const item = atOnce(() => this.#native.take())
-      return item == null ? undefined : this.#map(item as never)
+      return item == null ? undefined : withJson(this.#map(item as never))
     } catch (thrown) {
       this.close()
       // The program has closed the client, which ends its streams.

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { after, before, test } from 'node:test'
-import { ClosedError, type Held, prefix } from 'folkmoot'
+import { Client, ClosedError, type Held, prefix } from 'folkmoot'
 import { Store, until } from './support.js'
 
 let store: Store
@@ -66,6 +66,7 @@ test('a job survives any thrown value', async () => {
   const work = () => {
     if (values.length > 0) throw values.pop()
     stop.abort()
+    stop.signal.throwIfAborted()
   }
   await assert.rejects(client.every('job', '10ms', work, { signal: stop.signal }), { name: 'AbortError' })
   assert.equal((await client.lastRun('job'))?.state, 'interrupted')
@@ -107,4 +108,42 @@ test('an invalid argument is named', async () => {
     client.stm(function* () {}),
     /generator/,
   )
+})
+
+test('an aborted job lets its tick finish within the grace', async () => {
+  await using client = store.client()
+  const stop = new AbortController()
+  const work = async (tick: Held) => {
+    stop.abort()
+    for (let i = 0; i < 10; i++) await tick.txn().put('graceful', '').commit({ signal: tick.lostSignal })
+  }
+  await assert.rejects(client.every('grace', '10ms', work, { signal: stop.signal, graceMs: 60_000 }))
+  assert.equal((await client.lastRun('grace'))?.state, 'succeeded')
+})
+
+test('results and their parts survive JSON.stringify', async () => {
+  await using client = store.client().namespace('json/')
+  const endpoint = client.endpoints[0] as string
+  await using watch = await client.watch('k')
+  await using guard = await client.tryLock('lock')
+  await using leaders = await client.observe('lock')
+  await using services = await client.registry('prod').subscribe('users')
+  const lease = await client.leases.grant(60)
+  const visit = (result: unknown) => {
+    if (typeof result !== 'object' || result === null) return
+    JSON.stringify(result)
+    Object.values(result).forEach(visit)
+  }
+  visit([
+    [await client.put('k', 'v'), await client.get('k'), await client.delete('x'), await client.history('k')],
+    [await guard.txn().delete('x').commit(), await client.locks(), await client.leader('lock')],
+    [await watch.read(), await leaders.read(), await services.read(), await client.config('c').items()],
+    [lease, await client.leases.list(), await client.maintenance.status(endpoint)],
+  ])
+  const { kv } = JSON.parse(JSON.stringify(await client.get('k')))
+  assert.deepEqual([kv.key, kv.value, kv.version], ['k', 'v', '1'])
+})
+
+test('new Client names the calls to use instead', () => {
+  assert.throws(() => Reflect.construct(Client, ['127.0.0.1:2379']), /Client\.connect/)
 })
