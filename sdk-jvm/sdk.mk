@@ -32,7 +32,7 @@ STARTER_MAVEN := $(IN_MAVEN) mvn --batch-mode --no-transfer-progress -f sdk-jvm/
 $(STARTER_JAR): $(JVM)/arguments $(shell find sdk-jvm/spring-boot-starter/{pom.xml,src})
 	$(MAVEN) --quiet install:install-file -Dfile=$(JVM)/folkmoot-$(VERSION).jar
 	rm -rf $(STARTER)
-	$(STARTER_MAVEN) --quiet -DskipTests package
+	$(STARTER_MAVEN) --quiet -DskipTests package dependency:build-classpath -Dmdep.outputFile=$(STARTER)/dependencies
 
 spring: tools ffi-dev $(STARTER_JAR) ## test the starter with Spring Boot 3 (spring-boot4 for Boot 4)
 	$(WITH_LIBRARY) $(STARTER_MAVEN) -DargLine='$(JAVA_FLAGS)' $(ARGS) surefire:test

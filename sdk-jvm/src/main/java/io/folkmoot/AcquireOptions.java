@@ -3,7 +3,7 @@ package io.folkmoot;
 import java.time.Duration;
 import org.jspecify.annotations.Nullable;
 
-/** Options of a lock, leadership, double barrier or message that has a session of its own. */
+/** Options of a lock, leadership or double barrier that has a session of its own. */
 public final class AcquireOptions {
     private String value = "";
     private Duration ttl, timeout;
@@ -11,7 +11,7 @@ public final class AcquireOptions {
     /** Creates the defaults. */
     public AcquireOptions() {}
 
-    /** Sets the label of a lock's owner, or the value that a leader publishes. */
+    /** Sets the label of a lock's owner, or the value that a leader publishes; {@code host:pid} by default. */
     public AcquireOptions value(String value) {
         this.value = value;
         return this;

@@ -11,7 +11,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
 
-/** The loop of jobs and shards. */
+/** The loop of jobs, shards and consumers. The native library decides when work starts. */
 final class Claims {
     private Claims() {}
 
@@ -25,13 +25,10 @@ final class Claims {
         try {
             while (true) {
                 H held = Calls.await(Calls.start(claims::claim, wrap));
-                var ended = CompletableFuture.runAsync(() -> run(held, work, threads), threads);
-                if (held instanceof Tick) {
-                    // Work that has lost its tick must end before the next starts. An interrupt cancels only the copy.
-                    Calls.await(ended.copy());
-                }
+                threads.execute(() -> run(held, work, threads));
             }
         } finally {
+            drain(claims).join();
             stop(threads);
             leave(claims).join();
         }
@@ -52,6 +49,7 @@ final class Claims {
 
     /** Ends a claim after its work. Never fails: the claim ends with its lease at the latest. */
     static CompletableFuture<?> end(Held held, @Nullable Throwable failure, boolean isCancelled) {
+        held.handle.workEnded();
         if (isCancelled) {
             return held.startRelease().exceptionally(error -> null);
         }
@@ -61,6 +59,11 @@ final class Claims {
         }
         String text = failure == null ? null : Objects.requireNonNullElse(failure.getMessage(), failure.toString());
         return held.finish(text).exceptionally(error -> null);
+    }
+
+    /** Waits until the running work has ended, or its grace has passed. Never fails. */
+    static CompletableFuture<?> drain(NativeClaims claims) {
+        return Calls.start(claims::drain).exceptionally(error -> null);
     }
 
     /** Leaves the job or group. Never fails, because an error would hide the reason why the loop has ended. */

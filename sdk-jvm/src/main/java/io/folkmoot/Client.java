@@ -3,6 +3,7 @@ package io.folkmoot;
 import io.folkmoot.internal.Records;
 import io.folkmoot.internal.calls.NativeClaims;
 import io.folkmoot.internal.calls.NativeClient;
+import io.folkmoot.internal.calls.NativeHeld;
 import io.folkmoot.internal.records.LockMode;
 import io.folkmoot.internal.records.SessionOptions;
 import java.time.Duration;
@@ -223,6 +224,19 @@ public final class Client implements AutoCloseable {
         return Calls.start(call -> handle.lock(call, name, options.toNative(), caller), Guard::new);
     }
 
+    /** Acquires a lock if it has no holder and no waiter, and otherwise fails with {@code WouldBlock}. */
+    public Guard tryLock(String name) {
+        return tryLock(name, new AcquireOptions());
+    }
+
+    public Guard tryLock(String name, AcquireOptions options) {
+        return Calls.await(tryLockAsync(name, options));
+    }
+
+    public CompletableFuture<Guard> tryLockAsync(String name, AcquireOptions options) {
+        return Calls.start(call -> handle.tryLock(call, name, options.toNative()), Guard::new);
+    }
+
     /** Runs the work under a lock. If the lock is lost, interrupts the work and throws the reason. */
     public <T, E extends Exception> T withLock(String name, Work<Guard, T, E> work) throws E {
         return withLock(name, new AcquireOptions(), work);
@@ -234,7 +248,8 @@ public final class Client implements AutoCloseable {
 
     /**
      * Runs the work as the leader of an election, resigns, and returns its result. If the leadership is lost, interrupts
-     * the work, and runs it again when this process is next elected.
+     * the work, and runs it again when this process is next elected. Work that throws during an outage of the store
+     * also runs again. Any other exception is logged and thrown.
      *
      * <p>An interrupt that coincides with a loss can be mistaken for it. {@link #close} always ends the call.
      */
@@ -243,12 +258,12 @@ public final class Client implements AutoCloseable {
     }
 
     public <T, E extends Exception> T lead(String name, AcquireOptions options, Work<Leadership, T, E> work) throws E {
-        return Held.untilDone(() -> Calls.await(campaignAsync(name, options)), work);
+        NativeClaims claims = candidate(name, options);
+        return Held.untilDone(() -> Calls.await(Calls.<NativeHeld, Leadership>start(claims::claim, Leadership::new)), work);
     }
 
-    /** Runs one campaign of {@link #lead}, for asynchronous work. */
-    public CompletableFuture<Leadership> campaignAsync(String name, AcquireOptions options) {
-        return Calls.start(call -> handle.campaign(call, name, options.toNative()), Leadership::new);
+    NativeClaims candidate(String name, AcquireOptions options) {
+        return Calls.get(() -> handle.candidate(name, options.toNative()));
     }
 
     /** Waits for one of {@code limit} permits, as {@link #lock} does. */
@@ -304,7 +319,7 @@ public final class Client implements AutoCloseable {
      *
      * <p>The work runs on another thread, and is interrupted if its claim is lost. Its exceptions are recorded and
      * logged, and the job continues. The call blocks until the caller is interrupted ({@code Cancelled}) or the client
-     * is closed ({@code Closed}). It then interrupts the work, and waits for it.
+     * is closed ({@code Closed}). After {@link JobOptions#grace}, it then interrupts the work, and waits for it.
      */
     public void every(String name, String schedule, RecurringWork<Tick> work) {
         every(name, schedule, new JobOptions(), work);
@@ -456,16 +471,33 @@ public final class Client implements AutoCloseable {
         return Calls.start(call -> handle.enqueue(call, name, value.array));
     }
 
-    /** Waits for the next message of a queue. Other receivers skip it while it is held. */
-    public Message receive(String name) {
-        return receive(name, new AcquireOptions());
+    /**
+     * Runs the work for one message after the other, also through outages. If the work returns, the message is
+     * acknowledged. An exception is recorded and logged, and the message is delivered again. The call ends as
+     * {@link #every} does.
+     */
+    public void consume(String name, RecurringWork<Message> work) {
+        consume(name, new ReceiveOptions(), work);
     }
 
-    public Message receive(String name, AcquireOptions options) {
+    public void consume(String name, ReceiveOptions options, RecurringWork<Message> work) {
+        Claims.serve(name, consumer(name, options), Message::new, work);
+    }
+
+    NativeClaims consumer(String name, ReceiveOptions options) {
+        return Calls.get(() -> handle.consumer(name, options.toNative()));
+    }
+
+    /** Waits for the next message of a queue. Other receivers skip it while it is held. */
+    public Message receive(String name) {
+        return receive(name, new ReceiveOptions());
+    }
+
+    public Message receive(String name, ReceiveOptions options) {
         return Calls.await(receiveAsync(name, options));
     }
 
-    public CompletableFuture<Message> receiveAsync(String name, AcquireOptions options) {
+    public CompletableFuture<Message> receiveAsync(String name, ReceiveOptions options) {
         return Calls.start(call -> handle.receive(call, name, options.toNative()), Message::new);
     }
 

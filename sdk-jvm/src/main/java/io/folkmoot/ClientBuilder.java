@@ -1,5 +1,6 @@
 package io.folkmoot;
 
+import io.folkmoot.internal.Records;
 import io.folkmoot.internal.calls.ConnectOptions;
 import io.folkmoot.internal.calls.NativeClient;
 import io.folkmoot.internal.calls.TlsOptions;
@@ -14,6 +15,7 @@ public final class ClientBuilder {
     private TlsOptions tls;
     private byte[] namespace = {};
     private Duration connectTimeout, requestTimeout, autoSync;
+    private io.folkmoot.internal.records.BindLeases bindLeases;
 
     ClientBuilder() {}
 
@@ -58,6 +60,12 @@ public final class ClientBuilder {
         return this;
     }
 
+    /** Selects the leases that end about a second after this process dies; by default those of registrations. */
+    public ClientBuilder bindLeases(BindLeases leases) {
+        bindLeases = Records.toNative(leases);
+        return this;
+    }
+
     /**
      * Creates the client without contacting the store.
      *
@@ -65,8 +73,8 @@ public final class ClientBuilder {
      */
     public Client connectLazy() {
         Calls.open();
-        var options =
-                new ConnectOptions(endpoints, user, password, tls, namespace, connectTimeout, requestTimeout, autoSync);
+        var options = new ConnectOptions(
+                endpoints, user, password, tls, namespace, connectTimeout, requestTimeout, autoSync, bindLeases);
         return new Client(Calls.get(() -> new NativeClient(options)));
     }
 

@@ -3,6 +3,9 @@ package io.folkmoot;
 import io.folkmoot.internal.Records;
 import io.folkmoot.internal.calls.Failure;
 import io.folkmoot.internal.calls.NativeHeld;
+import java.io.PrintWriter;
+import java.io.StringWriter;
+import java.nio.charset.StandardCharsets;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -67,20 +70,23 @@ public abstract sealed class Held implements AutoCloseable permits Guard, Leader
         return Calls.start(handle::leave);
     }
 
-    /** For retry loops: returns whether closing has found the resource lost, and logs that. */
-    public boolean shouldRetry() {
-        return handle.shouldRetry();
+    /** Decides whether to campaign again after the work of a leader has failed, and logs that. */
+    boolean shouldRetry(Throwable failure) {
+        var stack = new StringWriter();
+        failure.printStackTrace(new PrintWriter(stack));
+        // The bindings reject a text with half of a surrogate pair.
+        return handle.shouldRetry(Bytes.of(stack.toString().getBytes(StandardCharsets.UTF_8)).toString());
     }
 
-    /** Runs the work under a resource, and again under a new one after each loss. */
+    /** Runs the work under a leadership, and again for as long as the native library decides so. */
     static <H extends Held, T, E extends Exception> T untilDone(Supplier<H> acquire, Work<H, T, E> work) throws E {
         while (true) {
             H held = acquire.get();
             try {
                 return run(held, work);
-            } catch (Exception error) {
+            } catch (Exception | Error error) {
                 if (error instanceof InterruptedException || Thread.currentThread().isInterrupted()
-                        || !held.shouldRetry()) {
+                        || !held.shouldRetry(error)) {
                     throw error;
                 }
             }

@@ -10,6 +10,8 @@ public final class JobOptions {
     private MissedTicks missed = MissedTicks.LATEST;
     private boolean repeat;
     private Duration ttl;
+    private Duration timeLimit;
+    private Duration grace;
 
     /** Creates the defaults. */
     public JobOptions() {}
@@ -38,7 +40,20 @@ public final class JobOptions {
         return this;
     }
 
+    /** Sets the time after which a run is interrupted, and recorded as failed; no limit by default. */
+    public JobOptions timeLimit(@Nullable Duration timeLimit) {
+        this.timeLimit = Checks.duration(timeLimit, "timeLimit");
+        return this;
+    }
+
+    /** Sets how long a running tick may continue when the job is stopped; not at all by default. */
+    public JobOptions grace(@Nullable Duration grace) {
+        this.grace = Checks.duration(grace, "grace");
+        return this;
+    }
+
     io.folkmoot.internal.records.JobOptions toNative() {
-        return new io.folkmoot.internal.records.JobOptions(timeZone, Records.toNative(missed), repeat, ttl);
+        return new io.folkmoot.internal.records.JobOptions(
+                timeZone, Records.toNative(missed), repeat, ttl, timeLimit, grace);
     }
 }

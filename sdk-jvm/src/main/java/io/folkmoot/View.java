@@ -2,8 +2,10 @@ package io.folkmoot;
 
 import io.folkmoot.internal.Records;
 import io.folkmoot.internal.calls.NativeView;
+import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import org.jspecify.annotations.Nullable;
 
 /** A local copy of the keys with a prefix, which follows the store. Reads send no request. */
 public final class View implements AutoCloseable {
@@ -25,11 +27,16 @@ public final class View implements AutoCloseable {
 
     /** Waits until the view has reached this revision, such as that of the caller's last write. */
     public void waitFor(long revision) {
-        Calls.await(waitForAsync(revision));
+        waitFor(revision, null);
     }
 
-    public CompletableFuture<Void> waitForAsync(long revision) {
-        return Calls.start(call -> handle.waitFor(call, revision));
+    /** Fails with {@code DeadlineExceeded} after the timeout. */
+    public void waitFor(long revision, @Nullable Duration timeout) {
+        Calls.await(waitForAsync(revision, timeout));
+    }
+
+    public CompletableFuture<Void> waitForAsync(long revision, @Nullable Duration timeout) {
+        return Calls.start(call -> handle.waitFor(call, revision, Checks.duration(timeout, "timeout")));
     }
 
     @Override

@@ -18,6 +18,10 @@ internal fun Client.openJob(name: String, schedule: String, options: JobOptions)
 
 internal fun Client.openShards(name: String, count: Int, ttl: Duration?) = partitions(name, count, ttl)
 
+internal fun Client.openConsumer(name: String, options: ReceiveOptions) = consumer(name, options)
+
+internal fun Client.openCandidate(name: String, options: AcquireOptions) = candidate(name, options)
+
 internal fun Client.openStm() = newStm()
 
 internal fun Client.enterBarrierAsync(name: String, count: Int, options: AcquireOptions) =
@@ -29,7 +33,15 @@ internal fun NativeClaims.tickAsync() = Calls.start<NativeHeld, Tick>({ claim(it
 
 internal fun NativeClaims.partitionAsync() = Calls.start<NativeHeld, Partition>({ claim(it) }, { Partition(it) })
 
+internal fun NativeClaims.messageAsync() = Calls.start<NativeHeld, Message>({ claim(it) }, { Message(it) })
+
+internal fun NativeClaims.leadershipAsync() = Calls.start<NativeHeld, Leadership>({ claim(it) }, { Leadership(it) })
+
+internal fun NativeClaims.drainAsync(): CompletableFuture<*> = Claims.drain(this)
+
 internal fun NativeClaims.leaveAsync(): CompletableFuture<*> = Claims.leave(this)
+
+internal fun Held.shouldRetryAfter(failure: Throwable) = shouldRetry(failure)
 
 internal fun Held.finishAsync() = finish(null)
 

@@ -13,6 +13,7 @@ import io.folkmoot.internal.records.AcquireOptions as RawAcquireOptions
 import io.folkmoot.internal.records.Activity as RawActivity
 import io.folkmoot.internal.records.Alarm as RawAlarm
 import io.folkmoot.internal.records.AlarmKind as RawAlarmKind
+import io.folkmoot.internal.records.BindLeases as RawBindLeases
 import io.folkmoot.internal.records.ClaimInfo
 import io.folkmoot.internal.records.ClientActivity as RawClientActivity
 import io.folkmoot.internal.records.Contender as RawContender
@@ -39,6 +40,7 @@ import io.folkmoot.internal.records.Policy as RawPolicy
 import io.folkmoot.internal.records.PrefixActivity as RawPrefixActivity
 import io.folkmoot.internal.records.PutResponse as RawPutResponse
 import io.folkmoot.internal.records.ReaderStatus as RawReaderStatus
+import io.folkmoot.internal.records.ReceiveOptions as RawReceiveOptions
 import io.folkmoot.internal.records.RegistrationEvent as RawRegistrationEvent
 import io.folkmoot.internal.records.Release as RawRelease
 import io.folkmoot.internal.records.ServiceEvent as RawServiceEvent
@@ -205,6 +207,11 @@ internal fun toNative(policy: Policy) = RawPolicy.valueOf(policy.name)
 internal fun toNative(access: Access) = RawAccess.valueOf(access.name)
 
 internal fun toNative(missed: MissedTicks) = RawMissedTicks.valueOf(missed.name)
+
+internal fun toNative(leases: BindLeases) = RawBindLeases.valueOf(leases.name)
+
+internal fun receiveOptions(ttl: Duration?, timeout: Duration?, retryDelay: Duration?, maxAttempts: Int?) =
+    RawReceiveOptions(ttl, timeout, retryDelay, maxAttempts?.toUInt())
 
 internal fun instance(
     service: String, address: String, id: String, ports: Map<String, Int>, weight: Int?, status: Health,

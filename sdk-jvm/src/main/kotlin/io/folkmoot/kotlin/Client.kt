@@ -3,6 +3,7 @@ package io.folkmoot.kotlin
 import io.folkmoot.AcquireOptions
 import io.folkmoot.Activity
 import io.folkmoot.Alarm
+import io.folkmoot.BindLeases
 import io.folkmoot.Bytes
 import io.folkmoot.Compare
 import io.folkmoot.Delete
@@ -27,6 +28,7 @@ import io.folkmoot.MissedTicks
 import io.folkmoot.Op
 import io.folkmoot.Put
 import io.folkmoot.PutResponse
+import io.folkmoot.ReceiveOptions
 import io.folkmoot.Tls
 import io.folkmoot.TxnResponse
 import io.folkmoot.Watch
@@ -35,7 +37,11 @@ import io.folkmoot.commitAsync
 import io.folkmoot.enterBarrierAsync
 import io.folkmoot.finishAsync
 import io.folkmoot.internal.records.LockMode
+import io.folkmoot.leadershipAsync
 import io.folkmoot.lockAsAsync
+import io.folkmoot.messageAsync
+import io.folkmoot.openCandidate
+import io.folkmoot.openConsumer
 import io.folkmoot.openJob
 import io.folkmoot.openShards
 import io.folkmoot.openStm
@@ -65,6 +71,7 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
          * @param requestTimeout timeout of a request, including its retries; 5 s by default
          * @param autoSync interval at which the endpoints are updated from the member list
          * @param lazy whether to return without waiting for a member to respond
+         * @param bindLeases the leases that end about a second after this process dies; by default those of registrations
          */
         public suspend fun connect(
             endpoints: List<String>? = null,
@@ -76,6 +83,7 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
             requestTimeout: Duration? = null,
             autoSync: Duration? = null,
             lazy: Boolean = false,
+            bindLeases: BindLeases? = null,
         ): Client {
             val builder = io.folkmoot.Client.builder().auth(user, password).namespace(namespace)
                 .connectTimeout(connectTimeout?.toJavaDuration())
@@ -83,6 +91,7 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
                 .autoSync(autoSync?.toJavaDuration())
             endpoints?.let(builder::endpoints)
             tls?.let(builder::tls)
+            bindLeases?.let(builder::bindLeases)
             return Client(if (lazy) builder.connectLazy() else builder.connectAsync().await { it.close() })
         }
     }
@@ -159,6 +168,10 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
     public suspend fun lock(name: String, timeout: Duration? = null, ttl: Duration? = null, owner: String = ""): Guard =
         lockAs(name, LockMode.Exclusive, acquireOptions(timeout, ttl, owner))
 
+    /** Acquires a lock if it has no holder and no waiter, and otherwise fails with `WouldBlock`. */
+    public suspend fun tryLock(name: String, ttl: Duration? = null, owner: String = ""): Guard =
+        Guard(java.tryLockAsync(name, acquireOptions(null, ttl, owner)).await { it.unlockAsync() })
+
     /** Waits for one of [limit] permits, as [lock] does. */
     public suspend fun semaphore(
         name: String, limit: Int, timeout: Duration? = null, ttl: Duration? = null, owner: String = "",
@@ -187,13 +200,15 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
 
     /**
      * Runs [block] as the leader of an election, resigns, and returns its result. If the leadership is lost, cancels the
-     * block, and runs it again when this process is next elected.
+     * block, and runs it again when this process is next elected. A block that throws during an outage of the store also
+     * runs again. Any other exception is logged and thrown. [timeout] limits each campaign.
      */
     public suspend fun <T> lead(
-        name: String, value: String = "", ttl: Duration? = null, block: suspend (Leadership) -> T,
+        name: String, value: String = "", ttl: Duration? = null, timeout: Duration? = null,
+        block: suspend (Leadership) -> T,
     ): T {
-        val options = AcquireOptions().value(value).ttl(ttl?.toJavaDuration())
-        return untilDone({ Leadership(java.campaignAsync(name, options).await { it.resignAsync() }) }, block)
+        val claims = java.openCandidate(name, acquireOptions(timeout, ttl, value))
+        return untilDone({ Leadership(claims.leadershipAsync().await { it.resignAsync() }) }, block)
     }
 
     /**
@@ -206,12 +221,16 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
      * @param timeZone time zone of a cron expression, such as `Europe/Berlin`; UTC by default
      * @param repeat whether a tick runs again if its runner died
      * @param ttl how long a claim survives without contact with the store; 15 s by default
+     * @param timeLimit time after which a run is cancelled, and recorded as failed
+     * @param grace how long a running tick may continue when this call is cancelled
      */
     public suspend fun every(
         name: String, schedule: String, timeZone: String? = null, missed: MissedTicks = MissedTicks.LATEST,
-        repeat: Boolean = false, ttl: Duration? = null, block: suspend (Tick) -> Unit,
+        repeat: Boolean = false, ttl: Duration? = null, timeLimit: Duration? = null, grace: Duration? = null,
+        block: suspend (Tick) -> Unit,
     ) {
         val options = JobOptions().timeZone(timeZone).missed(missed).repeat(repeat).ttl(ttl?.toJavaDuration())
+            .timeLimit(timeLimit?.toJavaDuration()).grace(grace?.toJavaDuration())
         java.openJob(name, schedule, options).serve({ tickAsync() }, ::Tick, block)
     }
 
@@ -279,9 +298,36 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
         java.enqueueAsync(name, value).await()
     }
 
-    /** Waits for the next message of a queue. Other receivers skip it while it is held. */
-    public suspend fun receive(name: String, timeout: Duration? = null, ttl: Duration? = null): Message =
-        Message(java.receiveAsync(name, acquireOptions(timeout, ttl)).await { it.releaseAsync() })
+    /**
+     * Runs [block] for one message after the other, also through outages. If the block returns, the message is
+     * acknowledged. An exception is recorded and logged, and the message is delivered again. The call ends as [every]
+     * does, and has the options of [receive].
+     */
+    public suspend fun consume(
+        name: String, ttl: Duration? = null, retryDelay: Duration? = null, maxAttempts: Int? = null,
+        block: suspend (Message) -> Unit,
+    ) {
+        java.openConsumer(name, receiveOptions(ttl, retryDelay, maxAttempts)).serve({ messageAsync() }, ::Message, block)
+    }
+
+    /**
+     * Waits for the next message of a queue. Other receivers skip it while it is held.
+     *
+     * @param retryDelay time until a failed message returns; 1 s by default. It doubles up to 5 minutes.
+     * @param maxAttempts deliveries after which a message becomes a dead letter; 25 by default
+     */
+    public suspend fun receive(
+        name: String, timeout: Duration? = null, ttl: Duration? = null, retryDelay: Duration? = null,
+        maxAttempts: Int? = null,
+    ): Message {
+        val options = receiveOptions(ttl, retryDelay, maxAttempts).timeout(timeout?.toJavaDuration())
+        return Message(java.receiveAsync(name, options).await { it.releaseAsync() })
+    }
+
+    private fun receiveOptions(ttl: Duration?, retryDelay: Duration?, maxAttempts: Int?): ReceiveOptions {
+        val options = ReceiveOptions().ttl(ttl?.toJavaDuration()).retryDelay(retryDelay?.toJavaDuration())
+        return maxAttempts?.let(options::maxAttempts) ?: options
+    }
 
     /** Returns the names of the configuration namespaces. */
     public suspend fun configs(): List<String> = java.configsAsync().await()

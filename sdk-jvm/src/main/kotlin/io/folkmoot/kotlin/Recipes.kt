@@ -3,40 +3,49 @@ package io.folkmoot.kotlin
 import io.folkmoot.Bytes
 import io.folkmoot.KeyValue
 import io.folkmoot.ViewSnapshot
+import io.folkmoot.drainAsync
 import io.folkmoot.endAsync
 import io.folkmoot.internal.calls.NativeClaims
 import io.folkmoot.leaveAsync
 import java.util.concurrent.CompletableFuture
 import kotlin.jvm.optionals.getOrNull
+import kotlin.time.Duration
+import kotlin.time.toJavaDuration
+import kotlinx.coroutines.CoroutineScope
 import kotlinx.coroutines.CoroutineStart
 import kotlinx.coroutines.DelicateCoroutinesApi
 import kotlinx.coroutines.NonCancellable
-import kotlinx.coroutines.coroutineScope
+import kotlinx.coroutines.SupervisorJob
+import kotlinx.coroutines.cancelAndJoin
+import kotlinx.coroutines.currentCoroutineContext
 import kotlinx.coroutines.isActive
 import kotlinx.coroutines.launch
 import kotlinx.coroutines.withContext
 
-/** The loop of jobs and shards: runs [block] in a child coroutine for each claim. */
+/** The loop of jobs, shards and consumers: runs [block] in a coroutine for each claim. */
 @OptIn(DelicateCoroutinesApi::class)
 internal suspend fun <J : io.folkmoot.Held, H : Held> NativeClaims.serve(
     next: NativeClaims.() -> CompletableFuture<J>, wrap: (J) -> H, block: suspend (H) -> Unit,
 ) {
+    // Children of the caller would be cancelled with it, before their grace.
+    val workers = SupervisorJob()
+    val scope = CoroutineScope(currentCoroutineContext() + workers)
     try {
-        coroutineScope {
-            while (true) {
-                val held = next().await { it.closeAsync() }
-                // The child must end the claim even if it is cancelled before it starts.
-                val child = launch(start = CoroutineStart.ATOMIC) {
-                    val failure = runCatching { wrap(held).untilLost(block) }.exceptionOrNull()
-                    val ended = held.endAsync(failure, isCancelled = !isActive)
-                    withContext(NonCancellable) { ended.await() }
-                }
-                // A block that has lost its tick must end before the next starts.
-                if (held is io.folkmoot.Tick) child.join()
+        while (true) {
+            val held = next().await { it.closeAsync() }
+            // The coroutine must end the claim even if it is cancelled before it starts.
+            scope.launch(start = CoroutineStart.ATOMIC) {
+                val failure = runCatching { wrap(held).untilLost(block) }.exceptionOrNull()
+                val ended = held.endAsync(failure, isCancelled = !isActive)
+                withContext(NonCancellable) { ended.await() }
             }
         }
     } finally {
-        withContext(NonCancellable) { leaveAsync().await() }
+        withContext(NonCancellable) {
+            drainAsync().await()
+            workers.cancelAndJoin()
+            leaveAsync().await()
+        }
     }
 }
 
@@ -80,8 +89,8 @@ public class View internal constructor(private val java: io.folkmoot.View) : Aut
     public fun snapshot(): ViewSnapshot = java.snapshot()
 
     /** Waits until the view has reached this revision, such as that of the caller's last write. */
-    public suspend fun waitFor(revision: Long) {
-        java.waitForAsync(revision).await()
+    public suspend fun waitFor(revision: Long, timeout: Duration? = null) {
+        java.waitForAsync(revision, timeout?.toJavaDuration()).await()
     }
 
     override fun close(): Unit = java.close()

@@ -7,6 +7,7 @@ import io.folkmoot.FolkmootException
 import io.folkmoot.Leader
 import io.folkmoot.LeaderEvent
 import io.folkmoot.SessionState
+import io.folkmoot.shouldRetryAfter
 import java.util.concurrent.atomic.AtomicLong
 import kotlin.coroutines.AbstractCoroutineContextElement
 import kotlin.coroutines.CoroutineContext
@@ -84,7 +85,7 @@ public sealed class Held(private val java: io.folkmoot.Held) : SuspendCloseable 
      */
     public fun check(): Unit = java.check()
 
-    internal fun shouldRetry() = java.shouldRetry()
+    internal fun shouldRetry(failure: Throwable) = java.shouldRetryAfter(failure)
 
     /** Returns a transaction that the store rejects once the resource is lost. */
     public fun txn(): Txn = Txn(java.txn())
@@ -115,15 +116,15 @@ internal suspend fun <T> scoped(name: String, lock: suspend () -> Guard, block: 
     return withContext(Callers(ids)) { lock().runUntilLost(block) }
 }
 
-/** Runs [block] under a resource, and again under a new one after each loss. */
+/** Runs [block] under a leadership, and again for as long as the native library decides so. */
 internal suspend fun <H : Held, T> untilDone(acquire: suspend () -> H, block: suspend (H) -> T): T {
     while (true) {
         val held = acquire()
         try {
             return held.runUntilLost(block)
-        } catch (error: Exception) {
+        } catch (error: Throwable) {
             currentCoroutineContext().ensureActive()
-            if (!held.shouldRetry()) throw error
+            if (!held.shouldRetry(error)) throw error
         }
     }
 }

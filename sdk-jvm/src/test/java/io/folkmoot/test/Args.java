@@ -74,6 +74,15 @@ public record Args(JsonObject json) {
         return new AcquireOptions().timeout(timeout()).ttl(ttl());
     }
 
+    public Duration secondsOrNull(String name) {
+        return has(name) ? seconds(name, 0) : null;
+    }
+
+    public ReceiveOptions receiveOptions() {
+        var options = new ReceiveOptions().timeout(timeout()).ttl(ttl()).retryDelay(secondsOrNull("retry_delay"));
+        return has("max_attempts") ? options.maxAttempts((int) number("max_attempts")) : options;
+    }
+
     public Map<String, String> attrs() {
         var attrs = new HashMap<String, String>();
         object("attrs").json.asMap().forEach((name, value) -> attrs.put(name, value.getAsString()));

@@ -5,6 +5,7 @@ import java.nio.file.Path;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.locks.LockSupport;
 
 /** The Java client as an actor of the conformance scenarios. Each call has a thread, and an interrupt cancels it. */
 public final class JavaActor {
@@ -52,6 +53,7 @@ public final class JavaActor {
             case "client.lock" -> keep(save, lock(a)).token();
             case "client.with_lock" -> client.withLock(name, held -> a.flag("nested") ? client.lock(name) : work(a, held));
             case "client.lead" -> client.lead(name, new AcquireOptions().value(a.text("value")), held -> work(a, held));
+            case "client.keep_leading" -> client.lead(name, held -> keepWriting(a, held));
             case "mutex.try_lock" -> keep(save, mutex(a).tryLock()).token();
             case "mutex.unlock" -> Map.of("held", ((Guard) handle).unlock());
             case "mutex.contenders" -> mutex(a).contenders();
@@ -93,7 +95,7 @@ public final class JavaActor {
             case "barrier.hold" -> Map.of("changed", client.holdBarrier(name));
             case "barrier.release" -> Map.of("changed", client.releaseBarrier(name));
             case "queue.receive" -> {
-                Message message = keep(save, client.receive(name, a.acquireOptions()));
+                Message message = keep(save, client.receive(name, a.receiveOptions()));
                 yield Map.of("value", message.value().toString(), "attempt", message.attempt());
             }
             case "config.current" -> ((ConfigWatch<?>) handle).current();
@@ -137,6 +139,7 @@ public final class JavaActor {
                 client.doubleBarrier(a.text("name"), a.count(), a.acquireOptions(), guard -> work(a, guard));
             case "queue.enqueue" -> client.enqueue(a.text("name"), a.text("value"));
             case "queue.ack" -> ((Message) handle).ack();
+            case "queue.consume" -> client.consume(a.text("name"), a.receiveOptions(), message -> process(a, message));
             case "queue.release" -> ((Message) handle).release();
             case "stream.close" -> {
                 streams.get(a.text("handle")).close();
@@ -155,6 +158,7 @@ public final class JavaActor {
 
     private Guard lock(Args a) {
         return switch (a.text("mode")) {
+            case "try" -> client.tryLock(a.text("name"), a.acquireOptions());
             case "read" -> client.readLock(a.text("name"), a.acquireOptions());
             case "write" -> client.writeLock(a.text("name"), a.acquireOptions());
             case "semaphore" -> client.semaphore(a.text("name"), (int) a.number("limit"), a.acquireOptions());
@@ -164,6 +168,7 @@ public final class JavaActor {
 
     private void every(Args a) {
         var options = new JobOptions().timeZone(a.timeZone()).missed(a.choice("missed", MissedTicks.LATEST));
+        options.timeLimit(a.secondsOrNull("time_limit"));
         client.every(a.text("name"), a.text("schedule"), options.repeat(a.flag("repeat")).ttl(a.ttl()), tick -> {
             String key = a.text("key") + tick.timeMs() + "/" + tick.attempt();
             long revision = tick.txn().put(key, a.text("value")).commit().header().revision();
@@ -174,6 +179,21 @@ public final class JavaActor {
                 throw new Boom();
             }
         });
+    }
+
+    private static Object keepWriting(Args a, Leadership held) {
+        while (true) {
+            held.txn().put(a.text("key"), "").commit();
+            // An interrupt ends the pause, and cancels the next commit.
+            LockSupport.parkNanos(200_000_000);
+        }
+    }
+
+    private static void process(Args a, Message message) throws Boom {
+        message.txn().put(a.text("key") + message.value() + "/" + message.attempt(), "").commit();
+        if (message.value().toString().equals("boom")) {
+            throw new Boom();
+        }
     }
 
     private Object stm(Args a) {

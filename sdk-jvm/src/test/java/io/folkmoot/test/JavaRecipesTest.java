@@ -48,6 +48,20 @@ class JavaRecipesTest extends WithStore {
     }
 
     @Test
+    void anInterruptedJobLetsItsTickFinishWithinTheGrace() {
+        Thread caller = Thread.currentThread();
+        var options = new JobOptions().grace(java.time.Duration.ofMinutes(1));
+        assertThrows(FolkmootException.Cancelled.class, () -> store.every("j", "10ms", options, tick -> {
+            caller.interrupt();
+            for (int i = 0; i < 100; i++) {
+                tick.txn().put("k", "").commit();
+            }
+        }));
+        assertTrue(Thread.interrupted());
+        assertEquals(RunState.SUCCEEDED, store.lastRun("j").orElseThrow().state());
+    }
+
+    @Test
     void workThatLostItsTickEndsBeforeTheNextStarts() throws Exception {
         var found = new CompletableFuture<String>();
         try (var job = running(() -> store.every("j", "10ms", tick -> {
@@ -75,7 +89,8 @@ class JavaRecipesTest extends WithStore {
             }
         }
         assertEquals("99", saved("k0") + saved("k1"));
-        eventually(() -> keyCount() == 2);
+        // The two checkpoints, and the record of the group.
+        eventually(() -> keyCount() == 3);
     }
 
     @Test

@@ -28,8 +28,11 @@ public abstract class WithStore {
         member.close();
     }
 
+    /** Counts all keys but the records of recipes, which outlast a call (M-15). */
     protected long keyCount() {
-        return store.get(Get.of(Keys.all()).countOnly()).count();
+        var all = store.get(Get.of(Keys.all()).countOnly());
+        var records = Get.of(Keys.prefix(".folkmoot/recipes/")).revision(all.header().revision());
+        return all.count() - store.get(records.countOnly()).count();
     }
 
     /** Polls until the condition holds. Only the test's timeout bounds the wait. */

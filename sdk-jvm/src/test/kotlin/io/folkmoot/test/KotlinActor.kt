@@ -36,6 +36,10 @@ object KotlinActor {
 
     private val Args.ttl get() = ttl()?.toKotlinDuration()
 
+    private val Args.retryDelay get() = secondsOrNull("retry_delay")?.toKotlinDuration()
+
+    private val Args.maxAttempts get() = numberOrNull("max_attempts")?.toInt()
+
     private inline fun <reified T> Args.handle() = objects[text("handle")] as T
 
     private suspend fun perform(op: String, a: Args, save: String): Any? {
@@ -121,6 +125,12 @@ object KotlinActor {
             "client.configs" -> client.configs()
             "client.locks" -> client.locks()
             "client.every" -> every(a)
+            "client.keep_leading" -> client.lead<Unit>(a.text("name")) {
+                while (true) {
+                    it.txn().put(a.text("key"), "").commit()
+                    delay(200)
+                }
+            }
             "client.last_run" -> client.lastRun(a.text("name"))
             "client.shards" -> client.shards(a.text("name"), a.count(), a.ttl) {
                 it.txn().put(a.text("key") + it.index, a.text("value")).commit()
@@ -138,8 +148,12 @@ object KotlinActor {
             "barrier.wait" -> client.waitBarrier(a.text("name"), a.timeout)
             "barrier.double" -> client.doubleBarrier<Unit>(a.text("name"), a.count(), a.timeout, a.ttl) { work(a, it) }
             "queue.enqueue" -> client.enqueue(a.text("name"), a.text("value"))
-            "queue.receive" -> with(keep(client.receive(a.text("name"), a.timeout, a.ttl))) {
+            "queue.receive" -> with(keep(client.receive(a.text("name"), a.timeout, a.ttl, a.retryDelay, a.maxAttempts))) {
                 mapOf("value" to value.toString(), "attempt" to attempt)
+            }
+            "queue.consume" -> client.consume(a.text("name"), a.ttl, a.retryDelay, a.maxAttempts) {
+                it.txn().put("${a.text("key")}${it.value}/${it.attempt}", "").commit()
+                if (it.value.toString() == "boom") throw Boom()
             }
             "queue.ack" -> a.handle<Message>().ack()
             "queue.release" -> a.handle<Message>().release().let {}
@@ -163,6 +177,7 @@ object KotlinActor {
     }
 
     private suspend fun lock(a: Args) = when (a.text("mode")) {
+        "try" -> client.tryLock(a.text("name"), a.ttl)
         "read" -> client.readLock(a.text("name"), a.timeout, a.ttl)
         "write" -> client.writeLock(a.text("name"), a.timeout, a.ttl)
         "semaphore" -> client.semaphore(a.text("name"), a.number("limit").toInt(), a.timeout, a.ttl)
@@ -171,7 +186,8 @@ object KotlinActor {
 
     private suspend fun every(a: Args) {
         val missed = a.choice("missed", MissedTicks.LATEST)
-        client.every(a.text("name"), a.text("schedule"), a.timeZone(), missed, a.flag("repeat"), a.ttl) { tick ->
+        val limit = a.secondsOrNull("time_limit")?.toKotlinDuration()
+        client.every(a.text("name"), a.text("schedule"), a.timeZone(), missed, a.flag("repeat"), a.ttl, limit) { tick ->
             val key = "${a.text("key")}${tick.timeMs}/${tick.attempt}"
             val revision = tick.txn().put(key, a.text("value")).commit().header.revision
             if (a.flag("hold")) client.watch(Keys.one(key)) { fromRevision(revision + 1) }.first()

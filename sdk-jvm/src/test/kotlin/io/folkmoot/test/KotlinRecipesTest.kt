@@ -2,6 +2,7 @@ package io.folkmoot.test
 
 import io.folkmoot.RunState
 import io.folkmoot.kotlin.*
+import kotlin.time.Duration.Companion.minutes
 import kotlinx.coroutines.*
 import kotlinx.coroutines.channels.Channel
 import org.junit.jupiter.api.Assertions.assertEquals
@@ -40,6 +41,17 @@ class KotlinRecipesTest : WithStore() {
     }
 
     @Test
+    fun `cancelled job lets its tick finish within the grace`(): Unit = runBlocking {
+        launch {
+            client.every("j", "10ms", grace = 1.minutes) { tick ->
+                this@launch.cancel()
+                repeat(10) { tick.txn().put("k", "").commit() }
+            }
+        }.join()
+        assertEquals(RunState.SUCCEEDED, client.lastRun("j")?.state)
+    }
+
+    @Test
     fun `block that lost its tick ends before the next starts`(): Unit = runBlocking {
         val found = CompletableDeferred<String>()
         val job = launch {
@@ -65,6 +77,7 @@ class KotlinRecipesTest : WithStore() {
         first.cancelAndJoin()
         assertEquals("99", saved("k0") + saved("k1"))
         second.cancelAndJoin()
-        eventually { keyCount() == 2L }
+        // The two checkpoints, and the record of the group.
+        eventually { keyCount() == 3L }
     }
 }

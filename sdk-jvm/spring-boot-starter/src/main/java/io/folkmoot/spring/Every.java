@@ -12,8 +12,8 @@ import java.lang.annotation.Target;
 /**
  * Runs a method of a singleton for each tick of a schedule, in one of the replicas; see {@link Client#every}.
  *
- * <p>The method returns {@code void}, and takes a {@link Tick} or nothing. A lost claim or a shutdown interrupts it. All
- * texts may contain placeholders.
+ * <p>The method returns {@code void}, and takes a {@link Tick} or nothing. A lost claim, the time limit and the end
+ * of the grace interrupt it. All texts may contain placeholders.
  */
 @Documented
 @Retention(RetentionPolicy.RUNTIME)
@@ -36,4 +36,10 @@ public @interface Every {
 
     /** The time for which a claim survives without contact with the store. */
     String ttl() default "15s";
+
+    /** The time after which a run is interrupted, and recorded as failed; no limit by default. */
+    String timeLimit() default "";
+
+    /** The time for which a running tick may continue at a shutdown. */
+    String grace() default "10s";
 }

@@ -1,5 +1,6 @@
 package io.folkmoot.spring;
 
+import io.folkmoot.BindLeases;
 import io.folkmoot.Client;
 import io.folkmoot.OnConflict;
 import io.folkmoot.Tls;
@@ -17,11 +18,13 @@ import org.springframework.util.Assert;
  * @param enabled whether the starter is active
  * @param endpoints members of the store, as host:port or URLs
  * @param namespace namespace of the services, for registration and discovery
+ * @param bindLeases leases that end about a second after the process dies; those of registrations by default
  */
 @ConfigurationProperties("folkmoot")
 record FolkmootProperties(
         @DefaultValue("true") boolean enabled, List<String> endpoints, @DefaultValue("default") String namespace,
-        Auth auth, TlsFiles tls, @DefaultValue Registration registration, @DefaultValue Config config) {
+        Auth auth, TlsFiles tls, @DefaultValue Registration registration, @DefaultValue Config config,
+        BindLeases bindLeases) {
 
     /**
      * @param user name of the user in the store
@@ -94,6 +97,9 @@ record FolkmootProperties(
         }
         if (tls != null) {
             builder.tls(tls.toTls());
+        }
+        if (bindLeases != null) {
+            builder.bindLeases(bindLeases);
         }
         return builder.connectLazy();
     }

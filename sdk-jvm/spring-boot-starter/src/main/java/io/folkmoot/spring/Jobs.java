@@ -7,6 +7,7 @@ import io.folkmoot.RecurringWork;
 import io.folkmoot.Tick;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
+import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -92,7 +93,8 @@ final class Jobs implements SmartLifecycle {
         String name = resolve(every.name()), schedule = resolve(every.schedule()), zone = resolve(every.timeZone());
         Assert.state(!jobs.containsKey(name), "two methods would share the ticks of a job, rename one name=" + name);
         var options = new JobOptions().timeZone(zone.isEmpty() ? null : zone).missed(every.missed())
-                .repeat(every.repeat()).ttl(DurationStyle.detectAndParse(resolve(every.ttl())));
+                .repeat(every.repeat()).ttl(duration(every.ttl()))
+                .timeLimit(duration(every.timeLimit())).grace(duration(every.grace()));
         var work = work(bean, method);
         var ended = new CompletableFuture<Void>();
         var thread = new Thread(() -> {
@@ -137,6 +139,12 @@ final class Jobs implements SmartLifecycle {
                 ReflectionUtils.rethrowException(error.getCause());
             }
         };
+    }
+
+    /** Returns null for an empty text. */
+    private Duration duration(String text) {
+        String resolved = resolve(text);
+        return resolved.isEmpty() ? null : DurationStyle.detectAndParse(resolved);
     }
 
     private String resolve(String text) {

@@ -53,7 +53,7 @@ class JobsTest extends WithApplications {
     static class Blocking {
         final BlockingQueue<Integer> attempts = new LinkedBlockingQueue<>();
 
-        @Every(name = "job", schedule = "50ms", repeat = true)
+        @Every(name = "job", schedule = "50ms", repeat = true, grace = "100ms")
         void run(Tick tick) throws InterruptedException {
             attempts.add(tick.attempt());
             new CountDownLatch(1).await();
