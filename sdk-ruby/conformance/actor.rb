@@ -78,6 +78,8 @@ class Actor
     when "client.with_lock" then @client.lock(a[:name]) { a[:nested] == true ? @client.lock(a[:name]) : work(a, _1) }
     when "client.lead" then @client.lead(a[:name], value: a[:value]) { work(a, _1) }
     when "client.every" then every(a)
+    when "client.keep_leading" then @client.lead(a[:name]) { |held| loop { put(a, held, "") && sleep(0.2) } }
+    when "queue.consume" then consume(a)
     when "client.last_run" then @client.last_run(a[:name])
     when "client.shards" then @client.shards(a[:name], a[:count].to_i, **given(a, :ttl)) { put(a, _1, _1.index) && sleep }
     when "client.increment" then { value: @client.increment(a[:key], by: a[:by].to_i) }
@@ -87,7 +89,7 @@ class Actor
     when "barrier.hold" then { changed: @client.hold_barrier(a[:name]) }
     when "barrier.release" then { changed: @client.release_barrier(a[:name]) }
     when "queue.receive"
-      message = @objects[save] = @client.receive(a[:name], **given(a, :ttl, :timeout))
+      message = @objects[save] = @client.receive(a[:name], **a.slice(:ttl, :timeout, :retry_delay, :max_attempts))
       { value: message.value, attempt: message.attempt }
     when "mutex.try_lock" then (@objects[save] = mutex(a).try_lock).token
     when "mutex.unlock" then { held: handle.unlock }
@@ -175,6 +177,7 @@ class Actor
   def lock(a)
     options = given(a, :timeout, :ttl)
     case a[:mode]
+    when "try" then @client.try_lock(a[:name], **options)
     when "read" then @client.read_lock(a[:name], **options)
     when "write" then @client.write_lock(a[:name], **options)
     when "semaphore" then @client.semaphore(a[:name], a[:limit].to_i, **options)
@@ -182,8 +185,15 @@ class Actor
     end
   end
 
+  def consume(a)
+    @client.consume(a[:name], **given(a, :retry_delay, :max_attempts)) do |message|
+      put(a, message, "#{message.value}/#{message.attempt}")
+      raise Boom, "boom" if message.value == "boom"
+    end
+  end
+
   def every(a)
-    @client.every(a[:name], a[:schedule], **given(a, :time_zone, :missed, :repeat, :ttl)) do |tick|
+    @client.every(a[:name], a[:schedule], **given(a, :time_zone, :missed, :repeat, :ttl, :time_limit)) do |tick|
       suffix = "#{tick.time_ms}/#{tick.attempt}"
       revision = put(a, tick, suffix).header.revision
       @client.watch(a[:key] + suffix, from_revision: revision + 1) { break } if a[:hold]

@@ -29,7 +29,8 @@ class ClientTest < Minitest::Test
     request("DELETE", "/worlds/#{@world["world"]}")
   end
 
-  def key_count = @client.range(prefix: "", count_only: true).count
+  # Counts all keys but the records of recipes, which outlast a call (M-15).
+  def key_count = @client.range(prefix: "").map(&:key).grep_v(%r{\A\.folkmoot/recipes/}).size
 
   def eventually = (sleep 0.02 until yield)
 
@@ -124,6 +125,16 @@ class ClientTest < Minitest::Test
     assert_empty @client.leases
   end
 
+  def test_an_interrupted_job_lets_its_tick_finish_within_the_grace
+    job = Thread.current
+    work = lambda do |tick|
+      job.raise(IOError)
+      10.times { tick.txn.put("k", "").commit }
+    end
+    capture_io { assert_raises(IOError) { @client.every("j", "10ms", grace: 60, &work) } }
+    assert_equal :succeeded, @client.last_run("j").state
+  end
+
   def test_a_tick_waits_for_the_cleanup_of_a_lost_one_and_a_close_ends_it
     events = Queue.new
     work = lambda do |_tick|
@@ -154,7 +165,7 @@ class ClientTest < Minitest::Test
     end
     3.times { started.pop }
     member.kill.join
-    assert_equal %w[saved/0 saved/1 saved/2], @client.range(prefix: "").map(&:key)
+    assert_equal %w[.folkmoot/recipes/g/shards saved/0 saved/1 saved/2], @client.range(prefix: "").map(&:key)
   end
 
   def test_closing_the_client_ends_the_threads_of_shards

@@ -150,13 +150,13 @@ module Folkmoot
     # Like {scoped}, for a lock or leadership whose loss ends +body+.
     def holding(body, &open) = scoped(body && ->(held) { until_lost(held) { body.call(held) } }, &open)
 
-    # Like {holding}, but starts again after each loss. Yields for the native handle of a +type+.
+    # Like {holding}, but starts again for as long as the native library decides so. Yields for a native handle.
     def until_done(body, type)
       handle = nil
       holding(Arg.block(body)) { type.new(handle = yield) }
     rescue StandardError => e
       is_exiting = (e.cause in SignalException | SystemExit)
-      !is_exiting && handle&.should_retry ? retry : raise
+      !is_exiting && handle&.should_retry(utf8(e.full_message(highlight: false))) ? retry : raise
     end
 
     def until_lost(held)
@@ -193,7 +193,9 @@ module Folkmoot
       warn("folkmoot: #{text}") if level == :warn
     end
 
-    def describe(error) = "#{error.class}: #{error.message.dup.force_encoding(Encoding::UTF_8).scrub}"
+    def describe(error) = "#{error.class}: #{utf8(error.message)}"
+
+    def utf8(text) = text.dup.force_encoding(Encoding::UTF_8).scrub
   end
   private_constant :Dispatcher, :Calls
 end

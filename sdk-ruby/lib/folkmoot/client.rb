@@ -28,12 +28,15 @@ module Folkmoot
     # @param connect_timeout timeout of one connection attempt; 2 s by default
     # @param request_timeout timeout of a request, including its retries; 5 s by default
     # @param auto_sync interval at which the endpoints are updated from the member list
+    # @param bind_leases the leases that end about a second after this process dies: +:none+, +:registrations+ (the
+    #   default) or +:all+
     def initialize(endpoints = nil, user: nil, password: nil, tls: nil, namespace: "", connect_timeout: nil,
-                   request_timeout: nil, auto_sync: nil)
+                   request_timeout: nil, auto_sync: nil, bind_leases: nil)
       options = Native::ConnectOptions.new(
         endpoints: Arg.optional(:texts, endpoints, :endpoints), namespace: Arg.bytes(namespace, :namespace),
         user: Arg.optional(:text, user, :user), password: Arg.optional(:text, password, :password),
         tls: tls.nil? ? nil : tls_options(**Arg.of_type(tls, Hash, :tls)),
+        bind_leases: bind_leases.nil? ? nil : Arg.choice(bind_leases, Raw::BindLeases, :bind_leases),
         **Arg.times(connect_timeout:, request_timeout:, auto_sync:)
       )
       @handle = Calls.now { Native::NativeClient.new(options) }
@@ -112,11 +115,19 @@ module Folkmoot
       lock_as(name, Raw::LockMode::EXCLUSIVE.new, acquire_options(timeout, ttl, owner), block)
     end
 
+    # Like {#lock} if the lock has no holder and no waiter, and otherwise raises {WouldBlock}.
+    def try_lock(name, ttl: nil, owner: "", &block)
+      arguments = [Arg.text(name, :name), acquire_options(nil, ttl, owner)]
+      Calls.holding(block) { Guard.new(Calls.await { @handle.try_lock(_1, *arguments) }) }
+    end
+
     # Runs the block as the leader of an election, resigns, and returns its value. A loss of the leadership ends the
-    # block, which runs again when this process is next elected.
-    def lead(name, value: "", ttl: nil, &block)
-      options = Raw::AcquireOptions.new(value: Arg.bytes(value, :value), timeout: nil, **Arg.times(ttl:))
-      Calls.until_done(block, Leadership) { Calls.await { @handle.campaign(_1, Arg.text(name, :name), options) } }
+    # block, which runs again when this process is next elected. So does a block that raises during an outage of the
+    # store. Any other exception is logged and raised. +timeout+ limits each campaign.
+    def lead(name, value: "", ttl: nil, timeout: nil, &block)
+      options = Raw::AcquireOptions.new(value: Arg.bytes(value, :value), **Arg.times(ttl:, timeout:))
+      claims = Calls.now { @handle.candidate(Arg.text(name, :name), options) }
+      Calls.until_done(block, Leadership) { Calls.await { claims.claim(_1) } }
     end
 
     # Returns the names of the configuration namespaces.

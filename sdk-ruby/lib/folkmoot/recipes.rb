@@ -15,10 +15,13 @@ module Folkmoot
     # @param time_zone zone of a cron expression, such as "Europe/Oslo"; UTC by default
     # @param missed selects the missed ticks that still run: +:latest+, +:all+, or +:skip+ for none
     # @param repeat runs a tick again if its runner died
-    def every(name, schedule, time_zone: nil, missed: :latest, repeat: false, ttl: nil, &block)
+    # @param time_limit seconds after which a run is ended, and recorded as failed
+    # @param grace seconds for which a running tick may continue when the calling thread is interrupted
+    def every(name, schedule, time_zone: nil, missed: :latest, repeat: false, ttl: nil, time_limit: nil, grace: nil,
+              &block)
       options = Raw::JobOptions.new(
         time_zone: Arg.optional(:text, time_zone, :time_zone), missed: Arg.choice(missed, Raw::MissedTicks, :missed),
-        **Arg.flags(repeat:), **Arg.times(ttl:)
+        **Arg.flags(repeat:), **Arg.times(ttl:, time_limit:, grace:)
       )
       Claims.serve(Arg.block(block), Tick) { @handle.job(Arg.text(name, :name), Arg.text(schedule, :schedule), options) }
     end
@@ -85,8 +88,8 @@ module Folkmoot
       Calls.await { @handle.wait_barrier(_1, Arg.text(name, :name), Arg.optional(:seconds, timeout, :timeout)) }
     end
 
-    # Waits at most +timeout+ until +count+ callers have entered, and yields a {Guard}. Then waits until all have left,
-    # and returns the value of the block. A loss ends the block, and raises the reason.
+    # Waits at most +timeout+ until +count+ callers have entered, and yields a {Guard}. Then waits as long until all have
+    # left, and returns the value of the block. A loss ends the block, and raises the reason.
     def double_barrier(name, count, timeout: nil, ttl: nil, &block)
       work = Arg.block(block)
       arguments = [Arg.text(name, :name), Arg.count(count, :count), acquire_options(timeout, ttl)]
@@ -100,12 +103,26 @@ module Folkmoot
 
     # Waits at most +timeout+ for the next {Message} of a queue. With a block, works like {Mutex#synchronize}: the
     # message is released at the end, and delivered again unless the block has called {Message#ack}.
-    def receive(name, timeout: nil, ttl: nil, &block)
-      arguments = [Arg.text(name, :name), acquire_options(timeout, ttl)]
+    #
+    # @param retry_delay seconds until a failed message returns; 1 by default. It doubles up to 5 minutes.
+    # @param max_attempts deliveries after which a message becomes a dead letter; 25 by default
+    def receive(name, timeout: nil, ttl: nil, retry_delay: nil, max_attempts: nil, &block)
+      arguments = [Arg.text(name, :name), receive_options(max_attempts, timeout:, ttl:, retry_delay:)]
       Calls.holding(block) { Message.new(Calls.await { @handle.receive(_1, *arguments) }) }
     end
 
+    # Yields one {Message} after the other, and blocks like {#every}. If the block returns, the message is acknowledged.
+    # An exception is recorded and logged, and the message is delivered again. The options are those of {#receive}.
+    def consume(name, ttl: nil, retry_delay: nil, max_attempts: nil, &block)
+      arguments = [Arg.text(name, :name), receive_options(max_attempts, timeout: nil, ttl:, retry_delay:)]
+      Claims.serve(Arg.block(block), Message) { @handle.consumer(*arguments) }
+    end
+
     private
+
+    def receive_options(max_attempts, **times)
+      Raw::ReceiveOptions.new(max_attempts: Arg.optional(:count, max_attempts, :max_attempts), **Arg.times(**times))
+    end
 
     def acquire_options(timeout, ttl, owner = "")
       Raw::AcquireOptions.new(value: Arg.bytes(owner, :owner), **Arg.times(ttl:, timeout:))
@@ -157,7 +174,9 @@ module Folkmoot
     def snapshot = Calls.now { @handle.snapshot }
 
     # Waits until the view has reached a revision, such as that of the caller's own write.
-    def wait_for(revision) = Calls.await { @handle.wait_for(_1, Arg.integer(revision, :revision)) }
+    def wait_for(revision, timeout: nil)
+      Calls.await { @handle.wait_for(_1, Arg.integer(revision, :revision), Arg.optional(:seconds, timeout, :timeout)) }
+    end
 
     # Stops following the store.
     def close = @handle.stop
@@ -175,7 +194,7 @@ module Folkmoot
     def delete(key) = Calls.now { @handle.delete(Arg.bytes(key, :key)) }
   end
 
-  # Runs work for each tick or partition that this process claims.
+  # Runs work for each tick, partition or message that this process claims.
   #
   # A tick gets a thread too. In the caller's thread, +Thread#raise+ would count as a failure of the work, and the job
   # would continue.
@@ -197,23 +216,31 @@ module Folkmoot
         # The worker inherits the mask, so it releases its claim even if it is killed before it starts.
         Thread.handle_interrupt(Object => :never) { @workers << Thread.new { run(work, type.new(claim), claim) } }
       end
-      # The work of a lost tick may still be cleaning up, and must not overlap with the next.
-      Calls.interruptible { @workers.each(&:join) } if type == Tick
     end
 
-    # Leaves only after all work has ended, because other processes then take the claims over.
     def close
+      Calls.await { @handle.drain(_1) }
+    ensure
+      leave
+    end
+
+    private
+
+    # Leaves only after all work has ended, because other processes then take the claims over.
+    def leave
       @workers.each(&:kill).each(&:join)
     ensure
       Calls.await { @handle.leave(_1) }
     end
 
-    private
-
     def run(work, held, claim)
       failure = failure_of { Calls.until_lost(held) { work.call(held) } }
       Calls.await { claim.finish(_1, failure) }
+    rescue Error
+      # The claim ends with its session at the latest.
+      nil
     ensure
+      claim.work_ended
       Calls.close(held, quietly: true)
     end
 
