@@ -43,7 +43,8 @@ def main():
 
     with Site(folkmoot=folkmoot) as site:
         member = site.member().start()
-        checked = subprocess.run([*swift, "run", *flags, "FolkmootCheck", member.endpoint], check=False)
+        arguments = [member.endpoint, str(member.process.pid)]
+        checked = subprocess.run([*swift, "run", *flags, "FolkmootCheck", *arguments], check=False)
     sys.exit(checked.returncode)
 
 

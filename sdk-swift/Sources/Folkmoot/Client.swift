@@ -16,17 +16,20 @@ public struct Client: Sendable {
     ///   - connectTimeout: timeout of one connection attempt; 2 s by default
     ///   - requestTimeout: timeout of a request, including its retries; 5 s by default
     ///   - autoSync: interval at which the endpoints are updated from the member list
+    ///   - bindLeases: the leases that end about a second after this process dies; by default those of registrations.
+    ///     For none, write `BindLeases.none`, because `.none` means nil.
     ///   - lazy: whether to return without waiting for a member to respond
     public static func connect(
         endpoints: [String]? = nil, user: String? = nil, password: String? = nil, tls: TlsOptions? = nil,
         namespace: String = "", connectTimeout: Duration? = nil, requestTimeout: Duration? = nil,
-        autoSync: Duration? = nil, lazy: Bool = false
+        autoSync: Duration? = nil, bindLeases: BindLeases? = nil, lazy: Bool = false
     ) async throws -> Client {
         try Dispatcher.started.get()
         let options = try ConnectOptions(
             endpoints: endpoints, user: user, password: password, tls: tls, namespace: namespace.folkmootData,
             connectTimeout: connectTimeout?.interval("connectTimeout"),
-            requestTimeout: requestTimeout?.interval("requestTimeout"), autoSync: autoSync?.interval("autoSync"))
+            requestTimeout: requestTimeout?.interval("requestTimeout"), autoSync: autoSync?.interval("autoSync"),
+            bindLeases: bindLeases)
         let client = Client(handle: try now { try NativeClient(options: options) })
         if !lazy { try await client.verify() }
         return client
@@ -145,15 +148,14 @@ public struct Client: Sendable {
 
     /// Runs `body` as the leader of an election, resigns, and returns its result. If the leadership is lost, cancels
     /// `body`, and runs it again when this process is next elected.
+    /// If `body` throws during an outage of the store, it also runs again. Any other error is logged and thrown.
     @discardableResult
     public func lead<T: Sendable>(
-        _ name: String, value: String = "", ttl: Duration? = nil,
+        _ name: String, value: String = "", ttl: Duration? = nil, timeout: Duration? = nil,
         _ body: @escaping @Sendable (Leadership) async throws -> T
     ) async throws -> T {
-        let options = try AcquireOptions(value: value.folkmootData, ttl: ttl?.interval("ttl"), timeout: nil)
-        return try await untilDone(body) {
-            try Leadership(await call { handle.campaign(call: $0, name: name, options: options) })
-        }
+        let claims = try now { try handle.candidate(name: name, options: AcquireOptions(timeout, ttl, value)) }
+        return try await untilDone(body) { try Leadership(await call(claims.claim)) }
     }
 
     /// Returns the names of the configuration namespaces.

@@ -13,11 +13,16 @@ extension Client {
     ///   - timeZone: zone of a cron expression, such as `Europe/Oslo`; UTC by default
     ///   - missed: the missed ticks that still run
     ///   - repeats: whether a tick runs again if its runner died
+    ///   - timeLimit: time after which a run is cancelled, and recorded as failed
+    ///   - grace: how long a running tick may continue when this task is cancelled
     public func every(
         _ name: String, schedule: String, timeZone: String? = nil, missed: MissedTicks = .latest,
-        repeat repeats: Bool = false, ttl: Duration? = nil, _ body: @escaping @Sendable (Tick) async throws -> Void
+        repeat repeats: Bool = false, ttl: Duration? = nil, timeLimit: Duration? = nil, grace: Duration? = nil,
+        _ body: @escaping @Sendable (Tick) async throws -> Void
     ) async throws {
-        let options = try JobOptions(timeZone: timeZone, missed: missed, repeat: repeats, ttl: ttl?.interval("ttl"))
+        let options = try JobOptions(
+            timeZone: timeZone, missed: missed, repeat: repeats, ttl: ttl?.interval("ttl"),
+            timeLimit: timeLimit?.interval("timeLimit"), grace: grace?.interval("grace"))
         let claims = try now { try handle.job(name: name, schedule: schedule, options: options) }
         try await serve(claims, as: Tick.init, body)
     }
@@ -38,6 +43,12 @@ extension Client {
     ) async throws {
         let claims = try now { try handle.shards(name: name, partitions: partitions, ttl: ttl?.interval("ttl")) }
         try await serve(claims, as: Partition.init, body)
+    }
+
+    /// Like `lock` if the lock has no holder and no waiter, and otherwise fails with `wouldBlock`.
+    public func tryLock(_ name: String, ttl: Duration? = nil, owner: String = "") async throws -> Guard {
+        let options = try AcquireOptions(nil, ttl, owner)
+        return try Guard(await call { handle.tryLock(call: $0, name: name, options: options) })
     }
 
     /// Like `lock`, but admits up to `limit` holders. If the limits of callers differ, the smallest holds.
@@ -103,8 +114,8 @@ extension Client {
         try await perform { handle.waitBarrier(call: $0, name: name, timeout: try timeout?.interval("timeout")) }
     }
 
-    /// Waits at most `timeout` until `count` callers have entered, and runs `body`. Then waits until all have left, and
-    /// returns its result. After a loss, cancels `body` and throws the reason.
+    /// Waits at most `timeout` until `count` callers have entered, and runs `body`. Then waits as long until all have
+    /// left, and returns its result. After a loss, cancels `body` and throws the reason.
     @discardableResult
     public func doubleBarrier<T: Sendable>(
         _ name: String, count: UInt32, timeout: Duration? = nil, ttl: Duration? = nil,
@@ -125,9 +136,27 @@ extension Client {
     }
 
     /// Waits at most `timeout` for the next message of a queue. It stays held until `ack`, `release` or `close`.
-    public func receive(_ name: String, timeout: Duration? = nil, ttl: Duration? = nil) async throws -> Message {
-        let options = try AcquireOptions(timeout, ttl)
+    ///
+    /// - Parameters:
+    ///   - retryDelay: time until a failed message returns; 1 s by default. It doubles up to 5 minutes.
+    ///   - maxAttempts: deliveries after which a message becomes a dead letter; 25 by default
+    public func receive(
+        _ name: String, timeout: Duration? = nil, ttl: Duration? = nil, retryDelay: Duration? = nil,
+        maxAttempts: UInt32? = nil
+    ) async throws -> Message {
+        let options = try ReceiveOptions(timeout, ttl, retryDelay, maxAttempts)
         return try Message(await call { handle.receive(call: $0, name: name, options: options) })
+    }
+
+    /// Runs `body` for one message after the other, until the task is cancelled or the client closes. If `body` returns,
+    /// the message is acknowledged. An error is recorded and logged, and the message is delivered again.
+    public func consume(
+        _ name: String, ttl: Duration? = nil, retryDelay: Duration? = nil, maxAttempts: UInt32? = nil,
+        _ body: @escaping @Sendable (Message) async throws -> Void
+    ) async throws {
+        let options = try ReceiveOptions(nil, ttl, retryDelay, maxAttempts)
+        let claims = try now { try handle.consumer(name: name, options: options) }
+        try await serve(claims, as: Message.init, body)
     }
 
     func lock(_ name: String, as mode: LockMode, _ options: AcquireOptions) async throws -> Guard {
@@ -142,39 +171,42 @@ extension AcquireOptions {
     }
 }
 
+extension ReceiveOptions {
+    init(_ timeout: Duration?, _ ttl: Duration?, _ retryDelay: Duration?, _ maxAttempts: UInt32?) throws {
+        try self.init(
+            ttl: ttl?.interval("ttl"), timeout: timeout?.interval("timeout"),
+            retryDelay: retryDelay?.interval("retryDelay"), maxAttempts: maxAttempts)
+    }
+}
+
 /// Runs `body` for each claim. Leaves only after all work has ended, because other processes then take the claims over.
 private func serve<H: Held>(
     _ claims: NativeClaims, as wrap: @escaping @Sendable (NativeHeld) throws -> H,
     _ body: @escaping @Sendable (H) async throws -> Void
 ) async throws {
-    try await scoped {
-        // A task waits for the next claim, so that this loop also collects finished work. A discarding group
-        // would need macOS 14.
-        try await withThrowingTaskGroup(of: H?.self) { group in
-            group.addTask { try wrap(await call(claims.claim)) }
-            for try await case .some(let held) in group {
-                if held is Tick {
-                    // The work of a lost tick may still be cleaning up, and must not overlap with the next.
-                    await held.finish { try await body(held) }
-                } else {
-                    group.addTask {
-                        await held.finish { try await body(held) }
-                        return nil
-                    }
-                }
-                group.addTask { try wrap(await call(claims.claim)) }
-            }
+    // Child tasks would be cancelled with this one, before their grace. An index returns only after its work has ended.
+    var workers: [UInt32: Task<Void, Never>] = [:]
+    do {
+        while true {
+            let held = try wrap(await call(claims.claim))
+            let index = (held as? Partition)?.index ?? 0
+            workers[index] = Task { await held.finish { try await body(held) } }
         }
-    } release: {
-        try await perform(isCancellable: false, claims.leave)
+    } catch {
+        try? await perform(isCancellable: false, claims.drain)
+        for worker in workers.values { worker.cancel() }
+        for worker in workers.values { await worker.value }
+        try? await perform(isCancellable: false, claims.leave)
+        throw error
     }
 }
 
 extension Held {
-    /// Runs the work of a tick or partition, and reports its result. Work that the caller has cancelled has no result.
+    /// Runs the work of a claim, and reports its result. Work that the caller has cancelled has no result.
     fileprivate func finish(after body: @escaping @Sendable () async throws -> Void) async {
         var failure: String?
         do { try await untilLost(body) } catch { failure = "\(error)" }
+        handle.workEnded()
         // An error needs no handling: the claim ends with its session at the latest.
         try? await perform { handle.finish(call: $0, error: failure) }
         try? await close()
@@ -239,8 +271,8 @@ public struct View: Sendable {
     public func snapshot() throws -> ViewSnapshot { try now(handle.snapshot) }
 
     /// Waits until the view has reached a revision, such as that of the caller's own write.
-    public func waitFor(revision: Int64) async throws {
-        try await perform { handle.waitFor(call: $0, revision: revision) }
+    public func waitFor(revision: Int64, timeout: Duration? = nil) async throws {
+        try await perform { handle.waitFor(call: $0, revision: revision, timeout: try timeout?.interval("timeout")) }
     }
 
     /// Stops following the store.

@@ -6,6 +6,7 @@ public typealias Access = FolkmootBindings.Access
 public typealias Activity = FolkmootBindings.Activity
 public typealias Alarm = FolkmootBindings.Alarm
 public typealias AlarmKind = FolkmootBindings.AlarmKind
+public typealias BindLeases = FolkmootBindings.BindLeases
 public typealias ClientActivity = FolkmootBindings.ClientActivity
 public typealias Compare = FolkmootBindings.Compare
 public typealias ConfigItems = FolkmootBindings.ConfigItems

@@ -117,14 +117,14 @@ enum Callers {
     }
 }
 
-/// Runs `body` under a resource, and again under a new one after each loss.
+/// Runs `body` under a leadership, and again for as long as the native library decides so.
 func untilDone<H: Held, T: Sendable>(
     _ body: @escaping @Sendable (H) async throws -> T, acquire: () async throws -> H
 ) async throws -> T {
     while true {
         let held = try await acquire()
         do { return try await held.run { try await body(held) } } catch {
-            if Task.isCancelled || !held.handle.shouldRetry() { throw error }
+            if Task.isCancelled || !held.handle.shouldRetry(failure: String(reflecting: error)) { throw error }
         }
     }
 }

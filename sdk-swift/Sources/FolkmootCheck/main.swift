@@ -1,4 +1,5 @@
-// Tests the Swift client against a running store: FolkmootCheck HOST:PORT. It uses a namespace of its own.
+// Tests the Swift client against a running store: FolkmootCheck HOST:PORT PID. It uses a namespace of its own, and pauses
+// the process of the store.
 
 import Folkmoot
 import Foundation
@@ -93,6 +94,49 @@ try await test("a job continues after an error, and ends with its task") { clien
     job.cancel()
     _ = await job.result
     expect(try await client.lastRun("j")?.state == .interrupted)
+}
+
+try await test("a leader works again after outages of 2, 7 and 25 s") { client in
+    let leader = Task {
+        try await client.lead("e") { leadership -> Void in
+            while true {
+                _ = try await leadership.txn().put("work", "").commit()
+                try await Task.sleep(for: .milliseconds(200))
+            }
+        }
+    }
+    let store = pid_t(CommandLine.arguments[2])!
+    for seconds in [0, 2, 7, 25] {
+        expect(kill(store, SIGSTOP) == 0)
+        try await Task.sleep(for: .seconds(seconds))
+        expect(kill(store, SIGCONT) == 0)
+        let before = try await client.get("work")?.version ?? 0
+        try await eventually { try await (client.get("work")?.version ?? 0) > before + 2 }
+    }
+    leader.cancel()
+    _ = await leader.result
+}
+
+try await test("a cancelled job lets its tick finish within the grace") { client in
+    let job = Task {
+        try await client.every("j", schedule: "1s", grace: .seconds(60)) { _ in
+            try await client.holdBarrier("gate")
+            try await client.waitBarrier("gate")
+        }
+    }
+    try await eventually { try await client.get("gate") != nil }
+    job.cancel()
+    try await client.releaseBarrier("gate")
+    _ = await job.result
+    expect(try await client.lastRun("j")?.state == .succeeded)
+}
+
+try await test("a consumer sets a failing message aside") { client in
+    try await client.enqueue("q", "x")
+    let consumer = Task { try await client.consume("q", retryDelay: .zero, maxAttempts: 2) { _ in throw Broken() } }
+    try await eventually { try await client.get(.prefix("q/dead/")).kvs.count == 1 }
+    consumer.cancel()
+    _ = await consumer.result
 }
 
 try await test("a tick waits for the cleanup of a lost one") { client in
@@ -215,7 +259,8 @@ try await test("random cancellations leak nothing") { client in
             }
         }
     }
-    try await eventually { try await client.get(.all).count == 0 }
+    // The records of recipes outlast a call (M-15).
+    try await eventually { try await client.get(.all).kvs.allSatisfy { $0.key.starts(with: ".folkmoot/recipes/".utf8) } }
     try await session.close()
 }
 
