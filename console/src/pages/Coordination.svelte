@@ -17,7 +17,7 @@
     if (kind === 'job') return ', and this run is interrupted'
     if (kind === 'partition') return ', and the partition is claimed again'
     if (kind === 'message') return ', and the message is delivered again'
-    return waiters[0] && (kind === 'lock' || kind === 'write') ? `, and ${waiters[0]} gets it` : ''
+    return waiters[0] && ['lock', 'election', 'write'].includes(kind) ? `, and ${waiters[0]} gets it` : ''
   }
 
   const release = (lock: Lock) =>
@@ -54,6 +54,8 @@
               <td>{lock.holder}</td>
               <td><Time ms={lock.since_ms} /></td>
               <td class="end">{lock.token}</td>
+            {:else if lock.kind === 'blocked'}
+              <td colspan="3">by the key {lock.holder}</td>
             {:else}
               <td class="muted" colspan="3">{lock.kind === 'job' ? 'idle' : 'not full yet'}</td>
             {/if}
