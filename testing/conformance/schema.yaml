@@ -71,12 +71,14 @@ arguments:
     client.lock: {name: text!, timeout: seconds, mode: lock_mode, limit: integer}
     client.with_lock: {name: text!, key: text!, nested: flag}
     client.lead: {name: text!, value: text!, key: text!}
+    client.keep_leading: {name: text!, key: text!}
     client.every:
       name: text!
       schedule: text!
       time_zone: text
       missed: missed
       repeat: flag
+      time_limit: seconds
       ttl: seconds
       key: text!
       value: text
@@ -96,7 +98,8 @@ arguments:
     barrier.wait: {name: text!, timeout: seconds}
     barrier.double: {name: text!, count: integer!, timeout: seconds, key: text!}
     queue.enqueue: {name: text!, value: text!}
-    queue.receive: {name: text!, ttl: seconds, timeout: seconds}
+    queue.receive: {name: text!, ttl: seconds, timeout: seconds, retry_delay: seconds, max_attempts: integer}
+    queue.consume: {name: text!, key: text!, retry_delay: seconds, max_attempts: integer}
     queue.ack: {handle: name!}
     queue.release: {handle: name!}
     random.cancel: {op: text!, args: any, release: text}
@@ -185,7 +188,7 @@ $defs:
   compares: {type: array, items: {$ref: '#/$defs/compare'}}
   operations: {type: array, items: {$ref: '#/$defs/operation'}}
   on_conflict: {enum: [fail, takeover, suffix]}
-  lock_mode: {enum: [read, write, semaphore]}
+  lock_mode: {enum: [try, read, write, semaphore]}
   missed: {enum: [latest, all, skip]}
   policy: {enum: [round_robin, weighted_random, p2c, ring_hash]}
   health: {enum: [STARTING, UP, DEGRADED, DRAINING, DOWN, MAINTENANCE]}

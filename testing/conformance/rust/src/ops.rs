@@ -7,9 +7,9 @@ use std::time::Duration;
 use folkmoot_client::recipes::config::ConfigWatch;
 use folkmoot_client::recipes::registry as reg;
 use folkmoot_client::{
-    AcquireOptions, Client, Compare, Delete, Error, FencingToken, Get, Guard, Is, JobOptions, Keys,
-    Leadership, Message, MissedTicks, Observer, Op, Partition, Put, Session, Stm, Tick, Tls, Txn, View,
-    Watcher,
+    AcquireOptions, Client, Compare, ConsumedMessage, Delete, Error, FencingToken, Get, Guard, Is,
+    JobOptions, Keys, Leadership, Message, MissedTicks, Observer, Op, Partition, Put, ReceiveOptions,
+    Session, Stm, Tenure, Tick, Tls, Txn, View, Watcher,
 };
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
@@ -22,6 +22,7 @@ use crate::show;
 const WORK_ERROR: &str = "boom";
 
 /// Failure of an operation.
+#[derive(Debug)]
 pub enum Failure {
     /// An error returned by the client library.
     Error(Value),
@@ -103,6 +104,14 @@ impl<'a> Args<'a> {
     fn acquire(self) -> AcquireOptions {
         let (ttl, timeout) = (self.duration("ttl"), self.duration("timeout"));
         AcquireOptions { value: self.text("value").to_owned().into(), ttl, timeout }
+    }
+    fn receive(self) -> ReceiveOptions {
+        ReceiveOptions {
+            ttl: self.duration("ttl"),
+            timeout: self.duration("timeout"),
+            retry_delay: self.duration("retry_delay"),
+            max_attempts: self.or_default("max_attempts"),
+        }
     }
     fn filter(self) -> reg::Filter {
         let a = Args(&self.0["filter"]);
@@ -217,7 +226,7 @@ pub async fn run(actor: &Actor, op: &str, args: &Value, save: &Value) -> OpResul
         }
         "client.with_lock" => client.with_lock(a.text("name"), |token| work(&client, a, token)).await??,
         "client.lead" => {
-            client.lead_with(a.text("name"), a.acquire(), |tenure| work(&client, a, tenure.token())).await??
+            client.lead_with(a.text("name"), a.acquire(), |tenure| work(&client, a, tenure.token())).await?
         }
         "mutex.unlock" => json!({ "held": as_a!(Lock, actor.take(a)?).unlock().await? }),
         "election.run" => {
@@ -328,10 +337,19 @@ async fn recipe(actor: &Actor, client: &Client, op: &str, a: Args<'_>) -> OpResu
                 _ => MissedTicks::Latest,
             };
             let (time_zone, repeat, ttl) = (a.or_default("time_zone"), a.flag("repeat"), a.duration("ttl"));
-            let options = JobOptions { time_zone, missed, repeat, ttl };
+            let options = JobOptions {
+                time_zone,
+                missed,
+                repeat,
+                ttl,
+                time_limit: a.duration("time_limit"),
+                grace: None,
+            };
             let job = client.every_with(name, a.text("schedule"), options, |tick| run_tick(client, a, tick));
             match job.await? {}
         }
+        "client.keep_leading" => client.lead(name, |tenure| keep_writing(a, tenure)).await?,
+        "queue.consume" => match client.consume_with(name, a.receive(), |it| process(a, it)).await? {},
         "client.last_run" => json!(client.last_run(name).await?.as_ref().map(show::job_run)),
         "client.shards" => {
             match client.shards_with(name, count, a.duration("ttl"), |it| own_partition(a, it)).await? {}
@@ -378,6 +396,22 @@ async fn run_tick(
         client.watch(Keys::one(&key)).from_revision(begun + 1).open().await?.next().await.transpose()?;
     }
     if a.flag("fail") { Err(WORK_ERROR.into()) } else { Ok(()) }
+}
+
+async fn keep_writing(a: Args<'_>, tenure: Tenure) -> OpResult {
+    loop {
+        tenure.txn().put(a.text("key"), "").commit().await?;
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+async fn process(
+    a: Args<'_>,
+    message: ConsumedMessage,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    let key = format!("{}{}/{}", a.text("key"), message.value.escape_ascii(), message.attempt);
+    message.txn().put(key, "").commit().await?;
+    if message.value == WORK_ERROR { Err(WORK_ERROR.into()) } else { Ok(()) }
 }
 
 async fn own_partition(a: Args<'_>, partition: Partition) -> Result<(), Error> {
@@ -442,6 +476,7 @@ async fn open(actor: &Actor, op: &str, a: Args<'_>) -> OpResult<Option<Resource>
         "client.lock" => {
             let (client, name, options) = (actor.client()?, a.text("name"), a.acquire());
             Resource::Lock(match a.text("mode") {
+                "try" => client.try_lock_with(name, options).await?,
                 "read" => client.read_lock_with(name, options).await?,
                 "write" => client.write_lock_with(name, options).await?,
                 "semaphore" => client.semaphore_with(name, a.or_default("limit"), options).await?,
@@ -450,7 +485,7 @@ async fn open(actor: &Actor, op: &str, a: Args<'_>) -> OpResult<Option<Resource>
         }
         "view.open" => Resource::View(actor.client()?.view(a.text("prefix")).await?),
         "queue.receive" => {
-            Resource::Message(actor.client()?.receive_with(a.text("name"), a.acquire()).await?)
+            Resource::Message(actor.client()?.receive_with(a.text("name"), a.receive()).await?)
         }
         "mutex.try_lock" => Resource::Lock(mutex()?.try_lock().await?),
         "election.campaign" => {

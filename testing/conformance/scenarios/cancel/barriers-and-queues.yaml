@@ -11,9 +11,11 @@ steps:
   - {ctl: wait_until, args: {prefix: d/, count: 0, within: 10}}
   - {actor: a, op: random.cancel, args: {op: queue.receive, args: {name: q}, release: queue.release}}
   - {actor: a, op: queue.enqueue, args: {name: q, value: one}}
-  - {actor: a, op: random.cancel, args: {op: queue.receive, args: {name: q}, release: queue.release}}
+  - actor: a
+    op: random.cancel
+    args: {op: queue.receive, args: {name: q, retry_delay: 0, max_attempts: 10000}, release: queue.release}
   - {ctl: wait_until, args: {prefix: q/claims/, count: 0, within: 10}}
-  - {actor: a, op: queue.receive, args: {name: q}, save: message, expect: {result: {value: one}}}
+  - {actor: a, op: queue.receive, args: {name: q, max_attempts: 10000}, save: message, expect: {result: {value: one}}}
   - {actor: a, op: queue.ack, args: {handle: message}}
   - {ctl: wait_until, args: {prefix: q/, count: 0, within: 10}}
   - {ctl: leases, args: {count: 0, within: 40}, within: 45}

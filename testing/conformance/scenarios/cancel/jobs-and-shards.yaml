@@ -13,7 +13,7 @@ steps:
   - {ctl: wait_until, args: {prefix: held/, count: 1}}
   - {actor: a, op: random.cancel, args: {op: client.every, args: {name: j, schedule: 10ms, key: r/}}}
   - {cancel: job}
-  - {ctl: wait_until, args: {prefix: j/, count: 1, within: 10}}
+  - {ctl: wait_until, args: {prefix: j/members/, count: 0, within: 10}}
   - {actor: a, op: random.cancel, args: {op: client.shards, args: {name: g, count: 4, key: a/}}}
   - {ctl: wait_until, args: {prefix: g/, count: 0, within: 10}}
   - {actor: b, op: client.shards, args: {name: g, count: 4, key: b/}, async: true, save: group}

@@ -21,4 +21,4 @@ steps:
     args: {name: j}
     eventually: {tick: 1728000000000, state: failed, error: {$has: boom}}
   - {cancel: job}
-  - {ctl: wait_until, args: {prefix: j/, count: 1}}
+  - {ctl: wait_until, args: {prefix: j/members/, count: 0}}

@@ -19,7 +19,7 @@ steps:
   - {ctl: delete, args: {key: j/runner}}
   - {ctl: wait_until, args: {prefix: r/7200000/1, count: 1}}
   - {cancel: once}
-  - {ctl: wait_until, args: {prefix: j/, count: 1}}
+  - {ctl: wait_until, args: {prefix: j/members/, count: 0}}
   - actor: a
     op: client.every
     args: {name: j, schedule: 1h, missed: all, repeat: true, key: r/, hold: true}
@@ -30,4 +30,4 @@ steps:
   - {ctl: wait_until, args: {prefix: r/7200000/3, count: 1}}
   - {ctl: keys, args: {prefix: r/}, expect: {result: {count: 4}}}
   - {cancel: again}
-  - {ctl: wait_until, args: {prefix: j/, count: 1}}
+  - {ctl: wait_until, args: {prefix: j/members/, count: 0}}

@@ -32,4 +32,4 @@ steps:
   - {actor: b, op: client.last_run, args: {name: j}, expect: {result: {tick: 3600000, attempt: 2, state: running}}}
   - {cancel: ja}
   - {cancel: jb}
-  - {ctl: wait_until, args: {prefix: j/, count: 1}}
+  - {ctl: wait_until, args: {prefix: j/members/, count: 0}}

@@ -16,4 +16,4 @@ steps:
   - {ctl: delete, args: {key: j/last}}
   - {ctl: wait_until, args: {prefix: r/, count: 1}}
   - {cancel: job}
-  - {ctl: wait_until, args: {prefix: j/, count: 1}}
+  - {ctl: wait_until, args: {prefix: j/members/, count: 0}}

@@ -25,5 +25,5 @@ steps:
   - {ctl: wait_until, args: {prefix: r/10800000/1, count: 1}}
   - {ctl: keys, args: {prefix: r/}, expect: {result: {keys: [{key: r/10800000/1}, {key: r/3600000/1}]}}}
   - {cancel: jb}
-  - {ctl: wait_until, args: {prefix: j/, count: 1}}
+  - {ctl: wait_until, args: {prefix: j/members/, count: 0}}
   - {actor: a, op: client.last_run, args: {name: j}, expect: {result: {tick: 10800000, state: interrupted}}}

@@ -9,7 +9,7 @@ steps:
   - ctl: put
     args:
       key: j/last
-      value: '{"schedule":"3600s","tick_ms":0,"attempt":1,"runner":"","state":"succeeded","started_ms":0}'
+      value: '{"schedule":"3600s","tick_ms":0,"attempt":1,"runner":"","state":"failed","started_ms":0}'
   - {ctl: mute, args: {client: a, after: j/members/}}
   - actor: a
     op: client.every
@@ -32,4 +32,4 @@ steps:
   - {ctl: wait_until, args: {prefix: r/7200000/1, count: 1}}
   - {ctl: keys, args: {prefix: r/}, expect: {result: {count: 1}}}
   - {cancel: job}
-  - {ctl: wait_until, args: {prefix: j/, count: 1}}
+  - {ctl: wait_until, args: {prefix: j/members/, count: 0}}

@@ -15,7 +15,7 @@ steps:
   - {ctl: wait_until, args: {prefix: j/members/, count: 1}}
   - {pending: skip, for: 0.3}
   - {cancel: skip}
-  - {ctl: wait_until, args: {prefix: j/, count: 1}}
+  - {ctl: wait_until, args: {prefix: j/members/, count: 0}}
   - {actor: a, op: client.last_run, args: {name: j}, expect: {result: {tick: 0}}}
   # A last run in 1970 makes the next ticks independent of the clock.
   - ctl: put
@@ -30,7 +30,7 @@ steps:
     save: all
   - {ctl: wait_until, args: {prefix: all/31503600000/1, count: 1}}
   - {cancel: all}
-  - {ctl: wait_until, args: {prefix: j/, count: 1}}
+  - {ctl: wait_until, args: {prefix: j/members/, count: 0}}
   # A last run in 1970 makes the next ticks independent of the clock.
   - ctl: put
     args:
@@ -40,4 +40,4 @@ steps:
   - {ctl: wait_until, args: {prefix: latest/, count: 1}}
   - {actor: a, op: client.last_run, args: {name: j}, expect: {result: {tick: {$gt: 1700000000000}}}}
   - {cancel: latest}
-  - {ctl: wait_until, args: {prefix: j/, count: 1}}
+  - {ctl: wait_until, args: {prefix: j/members/, count: 0}}

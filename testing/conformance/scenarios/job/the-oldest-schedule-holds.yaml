@@ -15,4 +15,4 @@ steps:
   - {cancel: ja}
   - {ctl: wait_until, args: {prefix: r/, count: 1}}
   - {cancel: jb}
-  - {ctl: wait_until, args: {prefix: j/, count: 1}}
+  - {ctl: wait_until, args: {prefix: j/members/, count: 0}}

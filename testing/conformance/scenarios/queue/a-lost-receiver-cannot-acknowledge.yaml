@@ -17,6 +17,6 @@ steps:
   - {ctl: heal, args: {client: a}}
   - {await: again, expect: {result: {value: one, attempt: 2}}}
   - {actor: b, op: queue.ack, args: {handle: lost}, expect: {error: {code: {$in: [NOT_HELD, SESSION_LOST]}}}}
-  - {ctl: keys, args: {prefix: q/}, expect: {result: {count: 2}}}
+  - {ctl: keys, args: {prefix: q/}, expect: {result: {count: 3}}}
   - {actor: a, op: queue.ack, args: {handle: again}}
   - {ctl: wait_until, args: {prefix: q/, count: 0}}
