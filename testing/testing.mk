@@ -191,8 +191,9 @@ go-recipes:
 	! command -v go >/dev/null || CGO_ENABLED=0 go build -C testing/compat -trimpath -o $(GO_RECIPES) ./recipes
 
 # These tests use the harness of the examples.
-IN_RECIPES = $(IN_EXAMPLES) PYTHONPATH=. START=$(START) GO_RECIPES=$(GO_RECIPES) python
-recipes recipes-soak: setup-test tools python-dev node-dev go-recipes
+IN_RECIPES = $(IN_EXAMPLES) PYTHONPATH=. START=$(START) GO_RECIPES=$(GO_RECIPES) \
+	SPRING_CLASS_PATH=$(STARTER)/dependencies python
+recipes recipes-soak: setup-test tools python-dev node-dev go-recipes $(STARTER_JAR)
 
 recipes: ## test the recipes beside those of Go, and jobs and shards under faults
 	$(IN_RECIPES) -m pytest -q ../testing/recipes -m 'not soak' $(ARGS)
