@@ -30,14 +30,16 @@ nav:
   - Guides:
       - Build with Folkmoot:
           - Choose a recipe: choosing.md
+          - Elect a leader: leaders.md
           - Jobs and shards: jobs.md
+          - Queues: queues.md
           - Discover services: ../examples/gateway/README.md
           - Reload configuration: ../examples/config-watch/README.md
           - Write configuration items: config-items.md
           - Release, stage and roll back: releases.md
           - Variables and templates: templates.md
           - Jobs and locks for commands: commands.md
-          - Elect a leader: ../examples/leader-election/README.md
+          - Leaders in four languages: ../examples/leader-election/README.md
           - Change several keys at once: ../examples/transfer/README.md
           - Sell nothing twice: ../examples/flash-sale/README.md
           - Credentials and rights: rights.md
