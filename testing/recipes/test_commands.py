@@ -226,6 +226,13 @@ def test_e_8_a_command_leads_again_after_a_loss_and_after_a_full_store(site, mem
     assert [one["kind"] for one in read(member, "locks", "--recorded")] == ["election"]
 
 
+def test_e_8_a_command_gets_one_restart_without_a_known_outage(site, member):
+    leader = start(member, "elect e host-a", "echo run >> runs; sleep 1; exit 9")
+    until(lambda: leader.poll() is not None)
+    assert leader.returncode == 9
+    assert len(runs(site, 2)) >= 2
+
+
 def test_q_5_an_operator_reads_retries_and_deletes_dead_letters(member):
     with folkmoot.sync.Client(member.endpoint) as client:
         for value in "first", "second", "third":

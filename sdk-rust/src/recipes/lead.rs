@@ -168,20 +168,23 @@ impl LeaderRun {
         Self { client, name: leadership.name().to_owned(), started: BootInstant::now() }
     }
 
+    /// Returns whether this process has met an outage that can explain a failure of the run.
+    pub fn has_met_outage(&self) -> bool {
+        outage::has_occurred_since(self.started.max(BootInstant::now() - OUTAGE_EXPLAINS_FOR))
+    }
+
     /// Decides whether a run that has failed starts again, and logs that. `failure` is its error, with the stack.
     ///
     /// Call it after the resignation, which also shows an outage that the work has not waited for.
     pub fn should_retry(&self, was_lost: bool, failure: &str) -> bool {
         let name = &self.name;
-        let recently = self.started.max(BootInstant::now() - OUTAGE_EXPLAINS_FOR);
-
         if self.client.connections().is_err() {
             // The program has closed its client.
             false
         } else if was_lost {
             tracing::warn!(name, "leadership lost, campaigning again");
             true
-        } else if outage::has_occurred_since(recently) {
+        } else if self.has_met_outage() {
             tracing::warn!(name, error = %failure, "work of the leader failed during an outage, campaigning again");
             true
         } else {

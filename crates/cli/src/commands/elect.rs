@@ -2,7 +2,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use folkmoot_client::{
@@ -24,6 +24,10 @@ use crate::signals::StopRequests;
 const KEY_VARIABLE: &str = "FOLKMOOT_LEADER_KEY";
 /// Environment variable with the fencing token, a number that grows with every leader.
 const REVISION_VARIABLE: &str = "FOLKMOOT_LEADER_REV";
+/// Time after which a command counts as started.
+const STARTED_AFTER: Duration = Duration::from_secs(1);
+/// Least time between two restarts for which no outage is known.
+const UNEXPLAINED_RESTART_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// Campaign for leadership, or observe the leaders with --listen
 ///
@@ -34,7 +38,9 @@ const REVISION_VARIABLE: &str = "FOLKMOOT_LEADER_REV";
 /// number that grows with every leader. The command's process group is stopped as by `folkmoot lock`.
 ///
 /// If the leadership is lost, or the command fails during an outage of the store, folkmoot campaigns
-/// again and starts the command anew. Without a command, a loss ends folkmoot with code 1.
+/// again and starts the command anew. A short outage may hit only the command, so one that has run for a
+/// second is also restarted after any failure, at most once in 5 minutes. Use --once for a command that
+/// must not be repeated. Without a command, a loss ends folkmoot with code 1.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -95,6 +101,7 @@ impl ElectArgs {
 
         // It receives each signal too, and ends the leadership.
         let mut stop_leading = StopRequests::listen_to_all()?;
+        let mut restarts = UnexplainedRestarts::default();
         loop {
             let leadership = tokio::select! {
                 biased;
@@ -104,7 +111,9 @@ impl ElectArgs {
             let run = LeaderRun::of(&leadership);
             let mut was_lost = false;
             let loss = leadership.lost().inspect(|_| was_lost = true).map(|why| lost("leadership", &why));
+            let started = Instant::now();
             let outcome = self.lead(context, &leadership, loss, &mut stop_leading).await;
+            let ended = Instant::now();
 
             // A lost session needs no resignation, and the store may be unreachable.
             let resigned = match leadership.check() {
@@ -119,7 +128,11 @@ impl ElectArgs {
 
             // This process has not seen the command's requests, and a full store refuses no resignation.
             let _ = store.lease_grant(Duration::from_secs(1)).await;
-            if !run.should_retry(was_lost || failure == child::expired(), &failure.describe()) {
+            let was_lost = was_lost || failure == child::expired();
+            let error = failure.describe();
+            if !was_lost && !run.has_met_outage() && restarts.allow(started, ended) {
+                tracing::warn!(name = self.name, error, "command failed, campaigning once more");
+            } else if !run.should_retry(was_lost, &error) {
                 return Err(failure);
             }
         }
@@ -159,6 +172,21 @@ impl ElectArgs {
             self.child.kill_after,
         )
         .await
+    }
+}
+
+/// Limits the restarts of a command that may have met an outage which this process has missed.
+#[derive(Default)]
+struct UnexplainedRestarts {
+    last: Option<Instant>,
+}
+
+impl UnexplainedRestarts {
+    /// Counts a failed run, and returns whether the command may start again.
+    fn allow(&mut self, started: Instant, ended: Instant) -> bool {
+        let previous = self.last.replace(ended);
+        let is_rare = previous.is_none_or(|previous| ended - previous >= UNEXPLAINED_RESTART_INTERVAL);
+        is_rare && ended - started >= STARTED_AFTER
     }
 }
 
