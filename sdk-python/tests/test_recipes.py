@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import textwrap
 from typing import Any
 
@@ -237,3 +238,33 @@ async def test_q_6_work_that_acknowledges_early_ends_before_the_next_starts(clie
     assert [await asyncio.wait_for(counts.get(), PATIENCE) for _ in range(2)] == [0, 20]
     loop.cancel()
     await asyncio.wait([loop], timeout=PATIENCE)
+
+
+async def test_j_11_the_scope_of_a_client_waits_for_a_cancelled_job(store: Store, name: str) -> None:
+    started = asyncio.Event()
+
+    async def work(tick: Tick) -> None:
+        started.set()
+        for _ in range(10):
+            await tick.txn().put("k", "").commit()
+
+    async with Client(store.endpoint) as client:
+        loop = asyncio.create_task(client.namespace(name).every("j", "10ms", work, grace=PATIENCE))
+        await started.wait()
+        loop.cancel()
+
+    async with Client(store.endpoint, namespace=name) as client:
+        run = await client.last_run("j")
+    assert run
+    assert run.state == "succeeded"
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="a task cannot count its cancellations")
+async def test_e_8_a_leader_that_awaits_a_cancelled_task_does_not_end_in_silence(
+    client: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def work(_: object) -> None:
+        raise asyncio.CancelledError
+
+    await asyncio.wait([asyncio.create_task(client.lead("e", work))], timeout=PATIENCE)
+    await asyncio.to_thread(eventually_sync, "the log", lambda: "campaigns no more" in caplog.text)

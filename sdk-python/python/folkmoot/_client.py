@@ -15,7 +15,7 @@ from ._ops import Keys
 from ._recipes import Message, Partition, Stm, Tick, View
 from ._registry import Registry
 from ._requests import AuthBase, ClientBase, acquire_options, receive_options
-from ._scope import Acquire, current_caller, for_each_claim, perform, until_done
+from ._scope import Acquire, current_caller, for_each_claim, perform, until_done, wait_for_stops
 from ._session import Leadership, LeaderWatch, LockGuard, Session
 from ._stream import Stream
 from ._txn import Txn
@@ -119,12 +119,16 @@ class Client(ClientBase):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.close()
+        # A close would end the grace of a tick, and leave its claim until the TTL.
+        try:
+            await wait_for_stops(self._stops)
+        finally:
+            self.close()
 
     # asyncio only
     async def aclose(self) -> None:
-        """Close the client, like ``close()``."""
-        self.close()
+        """Close the client, after the recipes that were cancelled have stopped."""
+        await self.__aexit__(None, None, None)
 
     async def verify(self) -> None:
         """Authenticate if a user is configured, and wait for any member to respond."""
@@ -134,6 +138,7 @@ class Client(ClientBase):
         """Return a client of the same store that adds this prefix to every key. Namespaces can be nested."""
         inner = object.__new__(type(self))
         inner._open(*self._within(prefix))
+        inner._stops = self._stops
         return inner
 
     async def get(self, key: Text, *, revision: int = 0, serializable: bool = False) -> KeyValue | None:
@@ -385,7 +390,7 @@ class Client(ClientBase):
             enc.optional_seconds(time_limit, "time_limit", zero=False),
             enc.optional_seconds(grace, "grace"),
         )
-        await for_each_claim(claims, Tick, work, needs_threads=bool(grace))
+        await for_each_claim(claims, Tick, work, self._stops, needs_threads=bool(grace))
 
     async def last_run(self, name: str) -> JobRun | None:
         """Return the latest run of a job, or ``None``."""
@@ -408,7 +413,7 @@ class Client(ClientBase):
         enc.function(work, "work")
         seconds = enc.optional_seconds(ttl, "ttl", zero=False)
         claims = self._native.shards(enc.text(name, "name"), enc.u32(partitions, "partitions"), seconds)
-        await for_each_claim(claims, Partition, work, needs_threads=True)
+        await for_each_claim(claims, Partition, work, self._stops, needs_threads=True)
 
     def view(self, prefix: Text) -> Acquire[View]:
         """Keep a local copy of a prefix: ``async with client.view("routes/") as view:``."""
@@ -492,7 +497,7 @@ class Client(ClientBase):
         enc.function(work, "work")
         options = receive_options(ttl, None, retry_delay, max_attempts)
         claims = self._native.consumer(enc.text(name, "name"), options)
-        await for_each_claim(claims, Message, work, needs_threads=False)
+        await for_each_claim(claims, Message, work, self._stops, needs_threads=False)
 
     def receive(
         self,

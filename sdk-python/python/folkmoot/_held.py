@@ -29,7 +29,7 @@ def failure(error: Exception) -> str:
     return _joined(format_exception_only(error))
 
 
-def with_stack(error: Exception) -> str:
+def with_stack(error: BaseException) -> str:
     """Return an exception with its traceback and its causes."""
     return _joined(format_exception(error))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import json
 import os
@@ -91,6 +92,7 @@ class ClientBase:
     def _open(self, options: Options, client: native.Client) -> None:
         self._options = options
         self._native = client
+        self._stops: set[asyncio.Future[None]] = set()
 
     def __getstate__(self) -> Options:
         return self._options

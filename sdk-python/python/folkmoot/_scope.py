@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Generator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from types import TracebackType
 from typing import Any, Generic, NoReturn, TypeVar, Union
 
@@ -202,6 +203,10 @@ class Exclusive(Fenced, Held):
         await run(Call(self._native.leave(), same))
 
 
+# Work that awaits a cancelled task has failed. Before Python 3.11, that looks like a stop by the caller.
+WORK_FAILURES = (Exception, asyncio.CancelledError) if sys.version_info >= (3, 11) else (Exception,)
+
+
 def cancellations() -> int:
     """Return the number of requests to cancel this task; always 0 before Python 3.11."""
     count: Callable[[], int] = getattr(asyncio.current_task(), "cancelling", lambda: 0)
@@ -216,20 +221,45 @@ async def until_done(claims: native.Claims, kind: type[E], work: Callable[[E], A
         try:
             async with held:
                 return await work(held)
-        except Exception as error:
+        except WORK_FAILURES as error:
             # An error in the cleanup of the work can hide a cancellation.
             if cancellations() > cancels or not held._native.should_retry(with_stack(error)):
                 raise
+
+
+@contextmanager
+def listed_in(stops: set[asyncio.Future[None]]) -> Generator[None]:
+    """Let :func:`wait_for_stops` wait for the end of the block."""
+    ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    stops.add(ended)
+    try:
+        yield
+    finally:
+        stops.discard(ended)
+        ended.set_result(None)
+
+
+async def wait_for_stops(stops: set[asyncio.Future[None]]) -> None:
+    """Wait for the recipes that are stopping in this event loop."""
+    # A task that has just been cancelled needs one turn to begin its stop.
+    await asyncio.sleep(0)
+    loop = asyncio.get_running_loop()
+    if own := [stop for stop in stops.copy() if stop.get_loop() is loop]:
+        await asyncio.wait(own)
 
 
 async def for_each_claim(
     claims: native.Claims,
     kind: type[E],
     work: Callable[[E], Awaitable[object]],
+    stops: set[asyncio.Future[None]],
     *,
     needs_threads: bool,
 ) -> NoReturn:
-    """Run ``work`` for each claim, in a task. A claim is released only after its work has ended."""
+    """Run ``work`` for each claim, in a task. A claim is released only after its work has ended.
+
+    While this call stops, ``stops`` contains a future for its end.
+    """
     del needs_threads
     stopping: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     tasks: set[asyncio.Task[None]] = set()
@@ -282,10 +312,11 @@ async def for_each_claim(
             tasks.add(task)
             task.add_done_callback(tasks.discard)
     finally:
-        try:
-            await settle(claims.drain())
-        finally:
-            await stop()
+        with listed_in(stops):
+            try:
+                await settle(claims.drain())
+            finally:
+                await stop()
 
 
 class SessionScope(SessionBase):

@@ -40,7 +40,7 @@ from ._call import Call, run, same, settle
 from ._config import Config
 from ._recipes import Message, Partition, Stm, Tick, View
 from ._registry import Registry
-from ._scope import current_caller, for_each_claim, perform, until_done
+from ._scope import current_caller, for_each_claim, perform, until_done, wait_for_stops
 from ._session import Leadership, LeaderWatch, LockGuard, Session
 from ._stream import Stream
 from ._txn import Txn
@@ -120,7 +120,11 @@ class Client(ClientBase):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.close()
+        # A close would end the grace of a tick, and leave its claim until the TTL.
+        try:
+            wait_for_stops(self._stops)
+        finally:
+            self.close()
 
     def verify(self) -> None:
         """Authenticate if a user is configured, and wait for any member to respond."""
@@ -130,6 +134,7 @@ class Client(ClientBase):
         """Return a client of the same store that adds this prefix to every key. Namespaces can be nested."""
         inner = object.__new__(type(self))
         inner._open(*self._within(prefix))
+        inner._stops = self._stops
         return inner
 
     def get(self, key: Text, *, revision: int = 0, serializable: bool = False) -> KeyValue | None:
@@ -381,7 +386,7 @@ class Client(ClientBase):
             enc.optional_seconds(time_limit, "time_limit", zero=False),
             enc.optional_seconds(grace, "grace"),
         )
-        for_each_claim(claims, Tick, work, needs_threads=bool(grace))
+        for_each_claim(claims, Tick, work, self._stops, needs_threads=bool(grace))
 
     def last_run(self, name: str) -> JobRun | None:
         """Return the latest run of a job, or ``None``."""
@@ -404,7 +409,7 @@ class Client(ClientBase):
         enc.function(work, "work")
         seconds = enc.optional_seconds(ttl, "ttl", zero=False)
         claims = self._native.shards(enc.text(name, "name"), enc.u32(partitions, "partitions"), seconds)
-        for_each_claim(claims, Partition, work, needs_threads=True)
+        for_each_claim(claims, Partition, work, self._stops, needs_threads=True)
 
     def view(self, prefix: Text) -> View:
         """Keep a local copy of a prefix: ``with client.view("routes/") as view:``."""
@@ -486,7 +491,7 @@ class Client(ClientBase):
         enc.function(work, "work")
         options = receive_options(ttl, None, retry_delay, max_attempts)
         claims = self._native.consumer(enc.text(name, "name"), options)
-        for_each_claim(claims, Message, work, needs_threads=False)
+        for_each_claim(claims, Message, work, self._stops, needs_threads=False)
 
     def receive(
         self,

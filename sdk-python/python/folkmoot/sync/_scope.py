@@ -143,13 +143,19 @@ def until_done(claims: native.Claims, kind: type[E], work: Callable[[E], T]) -> 
                 raise
 
 
+def wait_for_stops(stops: object) -> None:
+    """Wait for nothing: Python interrupts only the main thread, whose recipe has stopped by now."""
+    del stops
+
+
 def for_each_claim(
-    claims: native.Claims, kind: type[E], work: Callable[[E], object], *, needs_threads: bool
+    claims: native.Claims, kind: type[E], work: Callable[[E], object], stops: object, *, needs_threads: bool
 ) -> NoReturn:
     """Run ``work`` for each claim. A claim is released only after its work has ended.
 
     The work runs in the caller's thread if possible, because only there can Ctrl-C interrupt it.
     """
+    del stops
     threads: dict[threading.Thread, E] = {}
 
     def serve(held: E) -> None:
