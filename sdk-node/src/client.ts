@@ -12,6 +12,7 @@ import {
   during,
   finish,
   forEachClaim,
+  type Held,
   keep,
   perform,
   untilDone,
@@ -183,11 +184,15 @@ export class Client implements AsyncDisposable {
   /** Users and roles. */
   readonly auth: Auth
 
-  private constructor(client: native.Client) {
+  /** The running jobs, groups and consumers of all namespaces, each with the signal that stops it. */
+  readonly #recipes: RunningRecipes
+
+  private constructor(client: native.Client, recipes: RunningRecipes = new Map()) {
     if (!(client instanceof native.Client)) {
       throw new TypeError('Client has no public constructor; use await Client.connect(…) or Client.create(…)')
     }
     this.#native = client
+    this.#recipes = recipes
     this.leases = new Leases(client)
     this.cluster = new Cluster(client)
     this.maintenance = new Maintenance(client)
@@ -215,7 +220,10 @@ export class Client implements AsyncDisposable {
   /** Returns a client of the same store that adds this prefix to every key. */
   namespace(prefix: Bytes): Client {
     const front = check.bytes('prefix', prefix)
-    return new Client(atOnce(() => this.#native.namespace(front)))
+    return new Client(
+      atOnce(() => this.#native.namespace(front)),
+      this.#recipes,
+    )
   }
   /** The endpoints of the members. */
   get endpoints(): string[] {
@@ -240,8 +248,19 @@ export class Client implements AsyncDisposable {
   async close(): Promise<void> {
     this.#native.stop()
   }
+  /** Closes the client after its aborted recipes have stopped, so that a running tick keeps its grace. */
   async [Symbol.asyncDispose](): Promise<void> {
+    const stopping = [...this.#recipes].filter(([, signal]) => signal?.aborted)
+    await Promise.allSettled(stopping.map(([recipe]) => recipe))
     await this.close()
+  }
+
+  #serve<H extends Held>(
+    ...[claims, Claim, work, signal]: Parameters<typeof forEachClaim<H>>
+  ): Promise<never> {
+    const recipe = forEachClaim(claims, Claim, work, signal)
+    this.#recipes.set(recipe, signal)
+    return recipe.finally(() => this.#recipes.delete(recipe))
   }
 
   /** Reads one key or a range of keys. The read is linearizable by default. */
@@ -398,7 +417,7 @@ export class Client implements AsyncDisposable {
     const claims = atOnce(() =>
       this.#native.job(check.text('name', name), check.text('schedule', schedule), job),
     )
-    return forEachClaim(claims, Tick, work, options?.signal)
+    return this.#serve(claims, Tick, work, options?.signal)
   }
   /** Returns the latest run of a job; `undefined` if there is none. */
   async lastRun(name: string, options?: CallOptions): Promise<JobRun | undefined> {
@@ -422,7 +441,7 @@ export class Client implements AsyncDisposable {
     const claims = atOnce(() =>
       this.#native.shards(check.text('name', name), check.u32('partitions', partitions), ttl),
     )
-    return forEachClaim(claims, Partition, work, options?.signal)
+    return this.#serve(claims, Partition, work, options?.signal)
   }
   /** Reads a prefix, and keeps a local copy of it up to date. */
   async view(prefix: Bytes, options?: CallOptions): Promise<View> {
@@ -494,7 +513,7 @@ export class Client implements AsyncDisposable {
     check.known('options of consume', options, ['ttl', 'retryDelayMs', 'maxAttempts', 'signal'])
     check.callable('work', work)
     const claims = atOnce(() => this.#native.consumer(check.text('name', name), receiveIn(options)))
-    return forEachClaim(claims, Message, work, options?.signal)
+    return this.#serve(claims, Message, work, options?.signal)
   }
   /** Waits for the next message of a queue. No other client receives it while it is held. */
   async receive(name: string, options?: ReceiveOptions & WaitOptions): Promise<Message> {
@@ -550,3 +569,5 @@ export class Client implements AsyncDisposable {
     return new Config(this.#native.config(check.text('namespace', namespace)))
   }
 }
+
+type RunningRecipes = Map<Promise<never>, AbortSignal | undefined>

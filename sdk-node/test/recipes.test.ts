@@ -147,3 +147,18 @@ test('results and their parts survive JSON.stringify', async () => {
 test('new Client names the calls to use instead', () => {
   assert.throws(() => Reflect.construct(Client, ['127.0.0.1:2379']), /Client\.connect/)
 })
+
+test('the scope of a client waits for an aborted job', async () => {
+  const stop = new AbortController()
+  const work = async (tick: Held) => {
+    stop.abort()
+    for (let i = 0; i < 10; i++) await tick.txn().put('k', '').commit()
+  }
+  {
+    await using client = store.client()
+    const job = client.namespace('scope/').every('j', '10ms', work, { signal: stop.signal, graceMs: 60_000 })
+    await Promise.race([job, once(stop.signal, 'abort')])
+  }
+  await using client = store.client()
+  assert.equal((await client.lastRun('scope/j'))?.state, 'succeeded')
+})
