@@ -19,7 +19,7 @@ use crate::output::{list, note, plain};
 #[command(after_help = "\
 Examples:
   folkmoot queue list
-  folkmoot queue show mail                         messages, attempts and errors
+  folkmoot queue show mail                         with attempts and errors
   folkmoot queue retry mail --dead                 after the cause is mended")]
 pub struct QueueArgs {
     #[command(subcommand)]
