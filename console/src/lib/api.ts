@@ -74,7 +74,7 @@ export type Instance = {
 }
 export type Lock = {
   name: string
-  kind: 'lock' | 'read' | 'write' | 'semaphore' | 'job' | 'partition' | 'message' | 'barrier'
+  kind: 'lock' | 'election' | 'read' | 'write' | 'semaphore' | 'job' | 'partition' | 'message' | 'barrier' | 'blocked'
   key: Key
   holder: string
   /** 0 without a holder: a job is idle, or a barrier is not full. */
