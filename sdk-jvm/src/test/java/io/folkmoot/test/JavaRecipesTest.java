@@ -89,8 +89,7 @@ class JavaRecipesTest extends WithStore {
             }
         }
         assertEquals("99", saved("k0") + saved("k1"));
-        // The two checkpoints, and the record of the group.
-        eventually(() -> keyCount() == 3);
+        eventually(() -> keyCount() == 2);
     }
 
     @Test

@@ -77,7 +77,6 @@ class KotlinRecipesTest : WithStore() {
         first.cancelAndJoin()
         assertEquals("99", saved("k0") + saved("k1"))
         second.cancelAndJoin()
-        // The two checkpoints, and the record of the group.
-        eventually { keyCount() == 3L }
+        eventually { keyCount() == 2L }
     }
 }
