@@ -26,8 +26,6 @@ const KEY_VARIABLE: &str = "FOLKMOOT_LEADER_KEY";
 const REVISION_VARIABLE: &str = "FOLKMOOT_LEADER_REV";
 /// Time after which a command counts as started.
 const STARTED_AFTER: Duration = Duration::from_secs(1);
-/// Least time between two restarts for which no outage is known.
-const UNEXPLAINED_RESTART_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// Campaign for leadership, or observe the leaders with --listen
 ///
@@ -38,8 +36,8 @@ const UNEXPLAINED_RESTART_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// number that grows with every leader. The command's process group is stopped as by `folkmoot lock`.
 ///
 /// If the leadership is lost, or the command fails during an outage of the store, folkmoot campaigns
-/// again and starts the command anew. A short outage may hit only the command, so one that has run for a
-/// second is also restarted after any failure, at most once in 5 minutes. Use --once for a command that
+/// again and starts the command anew. A short outage may hit only the command, so once it has run for a
+/// second, it is restarted after every failure, with a delay of up to 5 s. Use --once for a command that
 /// must not be repeated. Without a command, a loss ends folkmoot with code 1.
 #[derive(Args)]
 #[command(after_help = "\
@@ -101,7 +99,7 @@ impl ElectArgs {
 
         // It receives each signal too, and ends the leadership.
         let mut stop_leading = StopRequests::listen_to_all()?;
-        let mut restarts = UnexplainedRestarts::default();
+        let mut has_started = false;
         loop {
             let leadership = tokio::select! {
                 biased;
@@ -113,7 +111,7 @@ impl ElectArgs {
             let loss = leadership.lost().inspect(|_| was_lost = true).map(|why| lost("leadership", &why));
             let started = Instant::now();
             let outcome = self.lead(context, &leadership, loss, &mut stop_leading).await;
-            let ended = Instant::now();
+            has_started |= started.elapsed() >= STARTED_AFTER;
 
             // A lost session needs no resignation, and the store may be unreachable.
             let resigned = match leadership.check() {
@@ -130,8 +128,9 @@ impl ElectArgs {
             let _ = store.lease_grant(Duration::from_secs(1)).await;
             let was_lost = was_lost || failure == child::expired();
             let error = failure.describe();
-            if !was_lost && !run.has_met_outage() && restarts.allow(started, ended) {
-                tracing::warn!(name = self.name, error, "command failed, campaigning once more");
+            if has_started && !was_lost && !run.has_met_outage() {
+                // The command may have met an outage that this process has missed.
+                tracing::warn!(name = self.name, error, "command failed, campaigning again");
             } else if !run.should_retry(was_lost, &error) {
                 return Err(failure);
             }
@@ -172,21 +171,6 @@ impl ElectArgs {
             self.child.kill_after,
         )
         .await
-    }
-}
-
-/// Limits the restarts of a command that may have met an outage which this process has missed.
-#[derive(Default)]
-struct UnexplainedRestarts {
-    last: Option<Instant>,
-}
-
-impl UnexplainedRestarts {
-    /// Counts a failed run, and returns whether the command may start again.
-    fn allow(&mut self, started: Instant, ended: Instant) -> bool {
-        let previous = self.last.replace(ended);
-        let is_rare = previous.is_none_or(|previous| ended - previous >= UNEXPLAINED_RESTART_INTERVAL);
-        is_rare && ended - started >= STARTED_AFTER
     }
 }
 

@@ -130,7 +130,10 @@ fn a_leader_runs_a_command_for_as_long_as_it_leads() {
     server.text(["del", key]);
     assert_eq!(leader.wait().code(), Some(1));
     assert!(leader.errors().starts_with("Error: the leadership was lost: "));
-    assert_eq!(server.run(["elect", "e", "host-b", "--", "sh", "-c", "exit 9"]).status.code(), Some(9));
+    assert_eq!(
+        server.run(["elect", "--once", "e", "host-b", "--", "sh", "-c", "exit 9"]).status.code(),
+        Some(9)
+    );
 }
 
 #[test]
