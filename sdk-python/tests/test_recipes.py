@@ -268,3 +268,22 @@ async def test_e_8_a_leader_that_awaits_a_cancelled_task_does_not_end_in_silence
 
     await asyncio.wait([asyncio.create_task(client.lead("e", work))], timeout=PATIENCE)
     await asyncio.to_thread(eventually_sync, "the log", lambda: "campaigns no more" in caplog.text)
+
+
+@pytest.mark.parametrize("with_recipe", [False, True])
+async def test_work_whose_task_is_cancelled_does_not_end_in_silence(
+    client: Client, caplog: pytest.LogCaptureFixture, with_recipe: bool
+) -> None:
+    async def work(_: Tick) -> None:
+        task = asyncio.current_task()
+        assert task
+        task.cancel()
+        if with_recipe:
+            loop.cancel()
+        await asyncio.Event().wait()
+
+    loop: asyncio.Task[None] = asyncio.create_task(client.every("j", "100ms", work, grace=PATIENCE))
+    expected = "without a grace" if with_recipe else "job failed"
+    await asyncio.to_thread(eventually_sync, "the log", lambda: expected in caplog.text)
+    loop.cancel()
+    await asyncio.wait([loop], timeout=PATIENCE)

@@ -263,6 +263,7 @@ async def for_each_claim(
     del needs_threads
     stopping: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     tasks: set[asyncio.Task[None]] = set()
+    is_claiming = True
 
     async def lost_or_stopped(held: E) -> FolkmootError | None:
         # Both cancel the work through one scope, because a second cancellation would interrupt its cleanup.
@@ -274,7 +275,8 @@ async def for_each_claim(
             lost.cancel()
 
     async def serve(claim: native.Held) -> None:
-        held, error = kind(claim), None
+        held = kind(claim)
+        error = None
         try:
             try:
                 async with CancelOnLost(lambda: lost_or_stopped(held)):
@@ -282,9 +284,13 @@ async def for_each_claim(
             except Exception as raised:  # noqa: BLE001
                 error = failure(raised)
             except asyncio.CancelledError:
-                if cancellations():
+                # If all tasks were cancelled together, the loop needs one turn to notice.
+                await asyncio.sleep(0)
+                if not is_claiming:
+                    if not stopping.done():
+                        log.warning("%r was cancelled without a grace, cancel only its recipe", held)
                     raise
-                # Unless the loop is stopping, the work has awaited a cancelled task.
+                # The work has cancelled itself, or has awaited a cancelled task.
                 error = "CancelledError"
             if not stopping.done():
                 # The claim ends with its session at the latest.
@@ -312,6 +318,7 @@ async def for_each_claim(
             tasks.add(task)
             task.add_done_callback(tasks.discard)
     finally:
+        is_claiming = False
         with listed_in(stops):
             try:
                 await settle(claims.drain())
