@@ -256,7 +256,10 @@ export class Client implements AsyncDisposable {
   }
 
   #serve<H extends Held>(
-    ...[claims, Claim, work, signal]: Parameters<typeof forEachClaim<H>>
+    claims: native.Claims,
+    Claim: new (held: native.Held) => H,
+    work: (held: H) => unknown,
+    signal: AbortSignal | undefined,
   ): Promise<never> {
     const recipe = forEachClaim(claims, Claim, work, signal)
     this.#recipes.set(recipe, signal)
