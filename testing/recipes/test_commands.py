@@ -227,18 +227,19 @@ def test_e_8_a_command_leads_again_after_a_loss_and_after_a_full_store(site, mem
 
 
 def test_e_8_a_started_command_is_restarted_until_it_succeeds(site, member):
-    leader = start(member, "elect e host-a", "[ -e runs ] || sleep 1; echo run >> runs; [ $(wc -l < runs) = 5 ]")
+    leader = start(member, "elect e host-a", "[ -e runs ] || sleep 1; echo run >> runs; [ $(wc -l < runs) = 7 ]")
     until(lambda: leader.poll() is not None)
     assert leader.returncode == 0
 
 
-def test_e_8_a_command_that_fails_at_once_ends_with_its_code(site, member):
-    # On a busy machine, a run can take a second. Its restart then succeeds, and the test tries again.
-    def fails_at_once():
-        (site.folder / "ran").unlink(missing_ok=True)
-        return start(member, "elect e host-a", "[ -e ran ] || { touch ran; exit 9; }").wait() == 9
+def test_e_8_a_command_that_never_starts_ends_with_its_code_after_five_runs(site, member):
+    # On a busy machine, a run can take a second. The sixth run then succeeds, and the test tries again.
+    def gives_up():
+        (site.folder / "runs").unlink(missing_ok=True)
+        return start(member, "elect e host-a", "echo run >> runs; [ $(wc -l < runs) = 6 ] || exit 9").wait() == 9
 
-    until(fails_at_once)
+    until(gives_up)
+    assert (site.folder / "runs").read_text().count("run") == 5
 
 
 def test_q_5_an_operator_reads_retries_and_deletes_dead_letters(member):

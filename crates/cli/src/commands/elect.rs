@@ -26,6 +26,8 @@ const KEY_VARIABLE: &str = "FOLKMOOT_LEADER_KEY";
 const REVISION_VARIABLE: &str = "FOLKMOOT_LEADER_REV";
 /// Time after which a command counts as started.
 const STARTED_AFTER: Duration = Duration::from_secs(1);
+/// Failures without a known outage after which a command that has never started is given up.
+const START_ATTEMPTS: u32 = 5;
 
 /// Campaign for leadership, or observe the leaders with --listen
 ///
@@ -35,10 +37,10 @@ const STARTED_AFTER: Duration = Duration::from_secs(1);
 /// FOLKMOOT_LEADER_KEY contains the key of the leadership, and FOLKMOOT_LEADER_REV the fencing token, a
 /// number that grows with every leader. The command's process group is stopped as by `folkmoot lock`.
 ///
-/// If the leadership is lost, or the command fails during an outage of the store, folkmoot campaigns
-/// again and starts the command anew. A short outage may hit only the command, so once it has run for a
-/// second, it is restarted after every failure, with a delay of up to 5 s. Use --once for a command that
-/// must not be repeated. Without a command, a loss ends folkmoot with code 1.
+/// If the leadership is lost or the command fails, folkmoot campaigns again and starts the command anew,
+/// with a delay of up to 5 s. It gives up only a command that has never run for a second, after five
+/// failures without a known outage. Use --once for a command that must not be repeated. Without a command,
+/// a loss ends folkmoot with code 1.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -100,6 +102,7 @@ impl ElectArgs {
         // It receives each signal too, and ends the leadership.
         let mut stop_leading = StopRequests::listen_to_all()?;
         let mut has_started = false;
+        let mut unexplained_failures = 0;
         loop {
             let leadership = tokio::select! {
                 biased;
@@ -128,7 +131,9 @@ impl ElectArgs {
             let _ = store.lease_grant(Duration::from_secs(1)).await;
             let was_lost = was_lost || failure == child::expired();
             let error = failure.describe();
-            if has_started && !was_lost && !run.has_met_outage() {
+            let is_unexplained = !was_lost && !run.has_met_outage();
+            unexplained_failures += u32::from(is_unexplained);
+            if is_unexplained && (has_started || unexplained_failures < START_ATTEMPTS) {
                 // The command may have met an outage that this process has missed.
                 tracing::warn!(name = self.name, error, "command failed, campaigning again");
             } else if !run.should_retry(was_lost, &error) {
