@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import sys
 import textwrap
 from typing import Any
@@ -287,3 +288,24 @@ async def test_work_whose_task_is_cancelled_does_not_end_in_silence(
     await asyncio.to_thread(eventually_sync, "the log", lambda: expected in caplog.text)
     loop.cancel()
     await asyncio.wait([loop], timeout=PATIENCE)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="a task cannot count its cancellations")
+@pytest.mark.parametrize("order", [["recipe"], ["recipe", "work"], ["work", "recipe"]])
+async def test_q_6_no_shutdown_acknowledges_unfinished_work(client: Client, order: list[str]) -> None:
+    started: asyncio.Queue[Any] = asyncio.Queue()
+
+    async def work(_: Message) -> None:
+        started.put_nowait(asyncio.current_task())
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+
+    await client.enqueue("q", "x")
+    tasks = {"recipe": asyncio.create_task(client.consume("q", work, retry_delay=0))}
+    tasks["work"] = await started.get()
+    for name in order:
+        tasks[name].cancel()
+    await asyncio.wait(tasks.values(), timeout=PATIENCE)
+
+    async with client.receive("q", timeout=PATIENCE) as message:
+        assert message.attempt == 2

@@ -274,6 +274,11 @@ async def for_each_claim(
         finally:
             lost.cancel()
 
+    async def is_shutdown() -> bool:
+        # If all tasks were cancelled together, the loop needs one turn to notice.
+        await asyncio.sleep(0)
+        return not is_claiming
+
     async def serve(claim: native.Held) -> None:
         held = kind(claim)
         error = None
@@ -281,12 +286,13 @@ async def for_each_claim(
             try:
                 async with CancelOnLost(lambda: lost_or_stopped(held)):
                     await work(held)
+                # Work that has swallowed the cancellation of a shutdown has not succeeded.
+                if cancellations() and await is_shutdown():
+                    raise asyncio.CancelledError
             except Exception as raised:  # noqa: BLE001
                 error = failure(raised)
             except asyncio.CancelledError:
-                # If all tasks were cancelled together, the loop needs one turn to notice.
-                await asyncio.sleep(0)
-                if not is_claiming:
+                if await is_shutdown():
                     if not stopping.done():
                         log.warning("%r was cancelled without a grace, cancel only its recipe", held)
                     raise
