@@ -43,7 +43,9 @@ const EVERYTHING = `
   const reader = await client.config('exits').typed((value) => value)
   const view = await client.view('exits/')
   const stop = new AbortController()
-  await client.every('job' + process.pid, '10ms', () => stop.abort(), { signal: stop.signal }).catch(() => {})
+  // With a short schedule, a tick could pass during the run, and cause a warning.
+  await client.put('job' + process.pid + '/requested', '')
+  await client.every('job' + process.pid, '1000d', () => stop.abort(), { signal: stop.signal }).catch(() => {})
   const watch = await client.watch('nothing', { ref: false })
   watch.next()
   reader.watch({ ref: false }).next()
