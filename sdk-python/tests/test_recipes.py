@@ -278,11 +278,11 @@ async def test_work_whose_task_is_cancelled_does_not_end_in_silence(
     async def work(_: Tick) -> None:
         task = asyncio.current_task()
         assert task
-        task.cancel()
-        if with_recipe:
-            loop.cancel()
+        for one in asyncio.all_tasks() - others if with_recipe else [task]:
+            one.cancel()
         await asyncio.Event().wait()
 
+    others = asyncio.all_tasks()
     loop: asyncio.Task[None] = asyncio.create_task(client.every("j", "100ms", work, grace=PATIENCE))
     expected = "without a grace" if with_recipe else "job failed"
     await asyncio.to_thread(eventually_sync, "the log", lambda: expected in caplog.text)
@@ -290,22 +290,27 @@ async def test_work_whose_task_is_cancelled_does_not_end_in_silence(
     await asyncio.wait([loop], timeout=PATIENCE)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="a task cannot count its cancellations")
-@pytest.mark.parametrize("order", [["recipe"], ["recipe", "work"], ["work", "recipe"]])
-async def test_q_6_no_shutdown_acknowledges_unfinished_work(client: Client, order: list[str]) -> None:
-    started: asyncio.Queue[Any] = asyncio.Queue()
+@pytest.mark.parametrize("cancels_all", [False, True])
+@pytest.mark.parametrize("uncancels", [False, True])
+async def test_q_6_no_shutdown_acknowledges_unfinished_work(
+    client: Client, cancels_all: bool, uncancels: bool
+) -> None:
+    started = asyncio.Event()
 
     async def work(_: Message) -> None:
-        started.put_nowait(asyncio.current_task())
+        started.set()
         with contextlib.suppress(asyncio.CancelledError):
             await asyncio.Event().wait()
+        if uncancels:
+            getattr(asyncio.current_task(), "uncancel", lambda: 0)()
 
     await client.enqueue("q", "x")
-    tasks = {"recipe": asyncio.create_task(client.consume("q", work, retry_delay=0))}
-    tasks["work"] = await started.get()
-    for name in order:
-        tasks[name].cancel()
-    await asyncio.wait(tasks.values(), timeout=PATIENCE)
+    others = asyncio.all_tasks()
+    recipe = asyncio.create_task(client.consume("q", work, retry_delay=0))
+    await started.wait()
+    for task in asyncio.all_tasks() - others if cancels_all else [recipe]:
+        task.cancel()
+    await asyncio.wait([recipe], timeout=PATIENCE)
 
     async with client.receive("q", timeout=PATIENCE) as message:
         assert message.attempt == 2

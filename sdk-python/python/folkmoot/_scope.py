@@ -248,6 +248,29 @@ async def wait_for_stops(stops: set[asyncio.Future[None]]) -> None:
         await asyncio.wait(own)
 
 
+class ShutdownDetector:
+    """Detects that all tasks of the event loop were cancelled, by a task that no other code refers to.
+
+    ``Task.cancelling`` cannot show that: the work may reset it, and a ``TaskGroup`` may leave it raised.
+    """
+
+    def __init__(self) -> None:
+        self._closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._task = asyncio.create_task(self._wait())
+
+    async def _wait(self) -> None:
+        await self._closed
+
+    def has_cancelled_all(self) -> bool:
+        """Return whether that has happened. Cancelling a task cancels the future that it awaits at once."""
+        return self._closed.cancelled()
+
+    def close(self) -> None:
+        """End the task."""
+        if not self._closed.done():
+            self._closed.set_result(None)
+
+
 async def for_each_claim(
     claims: native.Claims,
     kind: type[E],
@@ -263,7 +286,7 @@ async def for_each_claim(
     del needs_threads
     stopping: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     tasks: set[asyncio.Task[None]] = set()
-    is_claiming = True
+    shutdown = ShutdownDetector()
 
     async def lost_or_stopped(held: E) -> FolkmootError | None:
         # Both cancel the work through one scope, because a second cancellation would interrupt its cleanup.
@@ -274,11 +297,6 @@ async def for_each_claim(
         finally:
             lost.cancel()
 
-    async def is_shutdown() -> bool:
-        # If all tasks were cancelled together, the loop needs one turn to notice.
-        await asyncio.sleep(0)
-        return not is_claiming
-
     async def serve(claim: native.Held) -> None:
         held = kind(claim)
         error = None
@@ -287,14 +305,15 @@ async def for_each_claim(
                 async with CancelOnLost(lambda: lost_or_stopped(held)):
                     await work(held)
                 # Work that has swallowed the cancellation of a shutdown has not succeeded.
-                if cancellations() and await is_shutdown():
+                if shutdown.has_cancelled_all():
                     raise asyncio.CancelledError
             except Exception as raised:  # noqa: BLE001
                 error = failure(raised)
             except asyncio.CancelledError:
-                if await is_shutdown():
-                    if not stopping.done():
-                        log.warning("%r was cancelled without a grace, cancel only its recipe", held)
+                if stopping.done():
+                    raise
+                if shutdown.has_cancelled_all():
+                    log.warning("%r was cancelled without a grace, cancel only its recipe", held)
                     raise
                 # The work has cancelled itself, or has awaited a cancelled task.
                 error = "CancelledError"
@@ -309,6 +328,7 @@ async def for_each_claim(
 
     async def stop() -> None:
         stopping.set_result(None)
+        shutdown.close()
         try:
             # This passes a further cancellation on to the tasks, and still waits for them.
             await asyncio.gather(*tasks, return_exceptions=True)
@@ -324,7 +344,6 @@ async def for_each_claim(
             tasks.add(task)
             task.add_done_callback(tasks.discard)
     finally:
-        is_claiming = False
         with listed_in(stops):
             try:
                 await settle(claims.drain())
