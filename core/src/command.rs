@@ -1,7 +1,7 @@
 //! Format of log entries: a versioned header followed by one or more commands.
 //!
 //! An entry's payload is `version u8 (1) | origin member u64 le | origin generation u64 le | commands…`, and a command
-//! is `kind u8 | [caller] | [address] | request uv | length uv | body`. `uv` is an unsigned varint, and `le` means little-endian.
+//! is `[allowance] | kind u8 | [caller] | [address] | request uv | length uv | body`. `uv` is an unsigned varint, and `le` means little-endian.
 //! The origin is the member that accepted the requests, and `generation` increases each time its process starts. The
 //! body of a client request is its wire message in the etcd API, unchanged; [`crate::codec`] decodes it. `origin` and
 //! `request` let that member route each response to its client; they never influence what is applied.
@@ -12,6 +12,8 @@
 //!
 //! The second highest bit is set if the client's `address` is present, encoded as in [`crate::stamp`]. The leader
 //! appends its time (be48, milliseconds since 1970) to the payload, and marks that with version 2.
+//!
+//! The `allowance` is the byte 63, followed by [`Command::allowance_bytes`] as a `uv`.
 //!
 //! # Mixed versions
 //!
@@ -41,14 +43,21 @@ const ENTRY_VERSION_WITH_TIME: u8 = 2;
 
 /// Newest entry format that this build can read. Format 1 has the kinds up to 16 and no callers. Format 2 adds the
 /// kinds up to 29, and callers. Format 3 adds observers and zones. Format 4 adds times and addresses.
-pub const ENTRY_FORMAT: u64 = 4;
+/// Format 5 stores them with each put of a transaction, and adds allowances.
+pub const ENTRY_FORMAT: u64 = 5;
 /// First entry format with times and addresses.
 pub const ENTRY_FORMAT_WITH_STAMPS: u64 = 4;
+/// First entry format with allowances.
+pub const ENTRY_FORMAT_WITH_ALLOWANCES: u64 = 5;
+/// First entry format with a stamp in the row of each put. Members compare hashes of their rows, so all switch at once.
+pub const ENTRY_FORMAT_WITH_REPEATED_STAMPS: u64 = 5;
 
 /// Flag in the `kind` byte, set if the command carries a caller.
 const HAS_CALLER: u8 = 0x80;
 /// Flag in the `kind` byte, set if the command carries an address.
 const HAS_ADDRESS: u8 = 0x40;
+/// First byte of a command that has an allowance. No kind has this number.
+const ALLOWANCE: u8 = 63;
 
 /// Command kinds. The numbers are stored on disk: never reuse one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -181,12 +190,15 @@ pub struct Command {
     pub caller: Caller,
     /// Address of the client, for the stamp of the revision.
     pub address: Option<IpAddr>,
+    /// Most [work](crate::mvcc::work) that applying the command may take. A command that needs more has no effect, and
+    /// fails with `ResponseTooLarge`. `None` is no limit, for commands whose work does not depend on the state.
+    pub allowance_bytes: Option<usize>,
 }
 
 impl Command {
     /// Creates a command without credentials.
     pub fn new(kind: Kind, body: impl Into<Bytes>) -> Self {
-        Self { kind, body: body.into(), caller: Caller::Anonymous, address: None }
+        Self { kind, body: body.into(), caller: Caller::Anonymous, address: None, allowance_bytes: None }
     }
 
     /// Returns the command with this caller.
@@ -202,6 +214,8 @@ pub struct EntryBuilder {
     count: usize,
     /// Number of puts with `prev_kv`.
     prev_kv_count: usize,
+    /// Sum of the commands' allowances.
+    allowance_bytes: usize,
 }
 
 impl EntryBuilder {
@@ -211,7 +225,7 @@ impl EntryBuilder {
         buf.put_u8(ENTRY_VERSION);
         buf.put_u64_le(origin.0);
         buf.put_u64_le(generation);
-        Self { buf, count: 0, prev_kv_count: 0 }
+        Self { buf, count: 0, prev_kv_count: 0, allowance_bytes: 0 }
     }
 
     /// Allocates memory for commands whose bodies have this many bytes, with a margin for their headers.
@@ -221,6 +235,12 @@ impl EntryBuilder {
 
     /// Appends a command with the origin's request number.
     pub fn push(&mut self, request: u64, command: &Command) {
+        if let Some(bytes) = command.allowance_bytes {
+            self.buf.put_u8(ALLOWANCE);
+            put_uv(&mut self.buf, bytes as u64);
+            self.allowance_bytes += bytes;
+        }
+
         let kind = command.kind as u8 | command.address.map_or(0, |_| HAS_ADDRESS);
         match &command.caller {
             Caller::Anonymous => self.buf.put_u8(kind),
@@ -246,6 +266,7 @@ impl EntryBuilder {
     pub fn is_full(&self, next: &Command) -> bool {
         self.count >= limits::ENTRY_COMMANDS_MAX
             || self.prev_kv_count >= limits::ENTRY_PREV_KVS_MAX
+            || self.allowance_bytes + next.allowance_bytes.unwrap_or(0) > limits::WORK_BYTES_MAX
             || self.count > 0 && self.size_bytes() + next.body.len() > limits::ENTRY_BYTES_TARGET
     }
 
@@ -310,7 +331,11 @@ impl Entry {
         };
         let mut commands = Vec::new();
         while rest.has_remaining() {
-            let first = rest.get_u8();
+            let allowance_bytes = match rest[0] {
+                ALLOWANCE => Some(get_allowance(&mut rest).ok_or_else(|| short("allowance"))?),
+                _ => None,
+            };
+            let first = rest.try_get_u8().map_err(|_| short("kind"))?;
             let number = first & !(HAS_CALLER | HAS_ADDRESS);
             let kind = Kind::from_number(number).ok_or_else(|| {
                 Fatal::Entry(format!(
@@ -327,10 +352,16 @@ impl Entry {
             };
             let request = get_uv(&mut rest).ok_or_else(|| short("request number"))?;
             let body = get_bytes(&mut rest).ok_or_else(|| short("command body"))?;
-            commands.push((request, Command { kind, body, caller, address }));
+            commands.push((request, Command { kind, body, caller, address, allowance_bytes }));
         }
         Ok(Self { origin, generation, commands, time_ms })
     }
+}
+
+fn get_allowance(buf: &mut Bytes) -> Option<usize> {
+    buf.advance(size_of_val(&ALLOWANCE));
+    let bytes = get_uv(buf)?.min(limits::WORK_BYTES_MAX as u64);
+    usize::try_from(bytes).ok()
 }
 
 fn get_caller(buf: &mut Bytes) -> Option<Caller> {
@@ -410,11 +441,12 @@ mod tests {
                 (any::<u64>(), prop::collection::vec(any::<u8>(), 0..300), any_caller()), 0..20
             ),
             address: Option<IpAddr>,
+            allowance_bytes in prop::option::of(0..=limits::WORK_BYTES_MAX),
             time_ms in prop::option::of(0..1u64 << 48),
         ) {
             let commands: Vec<_> = bodies
                 .into_iter()
-                .map(|(request, body, caller)| (request, Command { kind: Kind::Txn, body: body.into(), caller, address }))
+                .map(|(request, body, caller)| (request, Command { kind: Kind::Txn, body: body.into(), caller, address, allowance_bytes }))
                 .collect();
             let mut payload = entry(&commands);
             time_ms.into_iter().for_each(|time_ms| add_time(&mut payload, time_ms));
@@ -426,6 +458,19 @@ mod tests {
         fn decoding_arbitrary_bytes_never_panics(payload in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = Entry::decode(payload.into());
         }
+    }
+
+    #[test]
+    fn the_allowances_of_an_entry_stay_within_the_limit_of_one_command() {
+        let half =
+            Command { allowance_bytes: Some(limits::WORK_BYTES_MAX / 2), ..Command::new(Kind::Txn, "") };
+        let mut builder = EntryBuilder::new(MemberId(7), 3);
+        for request in 0..2 {
+            assert!(!builder.is_full(&half));
+            builder.push(request, &half);
+        }
+        assert!(builder.is_full(&half));
+        assert!(!builder.is_full(&Command::new(Kind::Put, "")));
     }
 
     #[test]
@@ -464,7 +509,7 @@ mod tests {
             let Some(kind) = Kind::from_number(number) else { continue };
             assert_eq!(kind as u8, number);
             assert_eq!(kind.entry_format(), if number < 17 { 1 } else { 2 });
-            assert!(kind.entry_format() <= ENTRY_FORMAT && number & HAS_CALLER == 0);
+            assert!(kind.entry_format() <= ENTRY_FORMAT && number < ALLOWANCE);
         }
     }
 

@@ -37,7 +37,7 @@ impl<'a> Change<'a> {
         self.version.revision.main
     }
 
-    /// Returns the time in milliseconds since 1970. Only the first change of a revision can have one.
+    /// Returns the time in milliseconds since 1970. A deletion has one only as the first change of its revision.
     pub fn time_ms(&self) -> Option<u64> {
         self.stamp.as_ref().map(|stamp| stamp.time_ms)
     }

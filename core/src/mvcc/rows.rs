@@ -9,7 +9,7 @@
 //!      value  head | uv(value length)
 //! head        flags u8 | uv(main - create) | uv(version) | [lease i64 le]
 //! flags       1 tombstone, 2 has a lease, 4 has a previous version, 8 has a stamp
-//! stamp       see [`crate::stamp`]; only in the `rev` row with sub revision 0
+//! stamp       see [`crate::stamp`]; in the `rev` row with sub revision 0, and in that of each put
 //! uv          unsigned varint, as in protobuf
 //! ```
 //!
@@ -223,7 +223,9 @@ pub(super) fn put_version<B: AsRef<[u8]>>(
 
     let (stamp_at, mut rev_head) = (head.len, head);
     scratch.clear();
-    if let Some(stamp) = stamp.filter(|_| version.revision.sub == 0) {
+    // A tombstone needs no stamp of its own: it is readable only as long as the first row of its revision is stored.
+    let is_first = version.revision.sub == 0;
+    if let Some(stamp) = stamp.filter(|stamp| is_first || (stamp.is_repeated && !version.tombstone)) {
         rev_head.bytes[0] |= STAMP;
         stamp.encode(scratch);
     }
@@ -312,11 +314,14 @@ fn decode_rev_value(revision: Revision, row: &[u8]) -> Option<Version<&[u8]>> {
     })
 }
 
-/// Reads the stamp of a stored revision; `None` if it has none, or if compaction has removed its first row.
-pub(super) fn load_stamp(engine: &dyn Engine, main: i64) -> Result<Option<Stamp>, Fatal> {
-    let key = rev_key(Revision::start_of(main));
+/// Reads the stamp of a stored change from its own row, or else from the first row of its revision.
+pub(super) fn load_stamp(engine: &dyn Engine, revision: Revision) -> Result<Option<Stamp>, Fatal> {
+    let key = rev_key(revision);
     let Some(row) = engine.get(Family::Rev, &key)? else { return Ok(None) };
-    decode_stamp(&key, &row, main)
+    match decode_stamp(&key, &row, revision.main)? {
+        None if revision.sub > 0 => load_stamp(engine, Revision::start_of(revision.main)),
+        stamp => Ok(stamp),
+    }
 }
 
 /// Decodes the stamp in a row of the family `rev` with the main revision `main`.
@@ -326,6 +331,14 @@ pub(super) fn decode_stamp(key: &[u8], row: &[u8], main: i64) -> Result<Option<S
         0 => Ok(None),
         _ => Stamp::decode(&mut rest).ok_or_else(bad).map(Some),
     }
+}
+
+/// Decodes a row of the family `idx`. Returns its key in escaped form.
+pub(super) fn decode_idx<'a>(row_key: &'a [u8], row: &[u8]) -> Result<(&'a [u8], IdxRow), Fatal> {
+    let bad = || damaged("index row cannot be decoded", row_key);
+    let (escaped, suffix) = row_key.split_last_chunk::<REVISION_BYTES>().ok_or_else(bad)?;
+    let row = decode_idx_value(decode_idx_revision(suffix)?, row).ok_or_else(bad)?;
+    Ok((escaped, row))
 }
 
 fn decode_idx_value(revision: Revision, row: &[u8]) -> Option<IdxRow> {

@@ -26,7 +26,7 @@ pub struct KeyVersion {
     pub value: Option<Bytes>,
     /// Lease of the key, or of the deleted key.
     pub lease: Option<LeaseId>,
-    /// Time and author, if they were recorded. Below the compacted revision, they may be gone.
+    /// Time and author, if they were recorded.
     pub stamp: Option<Stamp>,
 }
 
@@ -73,7 +73,8 @@ impl Clock {
             }
             Some(_) => return Err(Fatal::Damaged("record of a clock step cannot be decoded".into())),
         };
-        let last_ms = rows::load_stamp(engine, revision)?.map_or(0, |stamp| stamp.time_ms);
+        let last_ms =
+            rows::load_stamp(engine, Revision::start_of(revision))?.map_or(0, |stamp| stamp.time_ms);
         Ok(Self { last_ms, step, is_unrecorded: false })
     }
 
@@ -142,7 +143,7 @@ impl Reader {
                 // A slice would keep the whole row in memory.
                 value: (!version.tombstone).then(|| Bytes::copy_from_slice(&version.value)),
                 lease: version.lease,
-                stamp: self.stamp(revision.main)?,
+                stamp: self.stamp(revision)?,
             });
         }
         if self.epoch() == epoch { Ok((versions, more)) } else { Err(Error::Timeout.into()) }
@@ -158,7 +159,8 @@ impl Reader {
             let state = self.state()?;
             (state.compact_revision, state.revision, state.clock.step, state.epoch)
         };
-        let time_of = |revision| self.stamp(revision).map(|stamp| stamp.map(|stamp| stamp.time_ms));
+        let time_of =
+            |main| self.stamp(Revision::start_of(main)).map(|stamp| stamp.map(|stamp| stamp.time_ms));
         // Revisions without a stamp are the oldest, and `None` sorts first.
         let first_after = |time: Option<u64>, mut low: i64, mut high: i64| {
             while low < high {
@@ -185,9 +187,9 @@ impl Reader {
         if is_valid { Ok(found) } else { Err(Error::Timeout.into()) }
     }
 
-    fn stamp(&self, revision: i64) -> Result<Option<Stamp>, Failure> {
+    fn stamp(&self, revision: Revision) -> Result<Option<Stamp>, Failure> {
         let state = self.state()?;
-        if let Ok(at) = state.unstored.binary_search_by_key(&revision, |batch| batch.revision) {
+        if let Ok(at) = state.unstored.binary_search_by_key(&revision.main, |batch| batch.revision) {
             return Ok(state.unstored[at].stamp.clone());
         }
         drop(state);

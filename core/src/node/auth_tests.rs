@@ -364,6 +364,9 @@ fn revisions_get_the_time_of_the_leader_only_once_all_members_can_read_it() {
     for host in &cluster.hosts {
         let (versions, _) = host.node().machine.store().reader().versions(b"k", 3, 9, 9).unwrap();
         let stamps: Vec<_> = versions.into_iter().map(|version| version.stamp).collect();
-        assert_eq!(stamps, [Some(crate::stamp::Stamp { time_ms: 77, address, user: None }), None]);
+        assert_eq!(
+            stamps,
+            [Some(crate::stamp::Stamp { time_ms: 77, address, user: None, is_repeated: true }), None]
+        );
     }
 }

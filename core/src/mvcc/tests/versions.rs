@@ -6,10 +6,42 @@ use super::*;
 use crate::stamp::Stamp;
 
 fn stamp(time_ms: u64) -> Option<Stamp> {
-    Some(Stamp { time_ms, address: Some([10, 0, 0, 7].into()), user: Some("ann".into()) })
+    Some(Stamp { time_ms, address: Some([10, 0, 0, 7].into()), user: Some("ann".into()), is_repeated: true })
 }
 
 proptest! {
+    #[test]
+    fn a_live_key_keeps_its_stamp_whatever_happens_to_the_other_keys_of_its_transaction(
+        transactions in prop::collection::vec(prop::collection::btree_map("[a-e]", any::<bool>(), 1..5), 1..12),
+    ) {
+        let mut fixture = StoreFixture::new(0);
+        let reader = fixture.store.reader();
+        let mut live = std::collections::BTreeMap::new();
+        for (time_ms, changes) in (1..).zip(transactions) {
+            let mut success = Vec::new();
+            for (key, is_put) in changes {
+                if is_put {
+                    success.push(RequestOp::Put(put(&key, "v")));
+                    live.insert(key, stamp(time_ms));
+                } else {
+                    success.push(RequestOp::DeleteRange(delete(&key, "")));
+                    live.remove(&key);
+                }
+            }
+            fixture.store.set_stamp(stamp(time_ms));
+            fixture.txn(TxnRequest { success, ..TxnRequest::default() }).unwrap();
+        }
+
+        fixture.compact(reader.revision()).unwrap();
+        fixture.store_all();
+        fixture.collect_all_garbage();
+
+        for (key, stamp) in live {
+            let (versions, _) = reader.versions(key.as_bytes(), reader.revision(), 1, usize::MAX).unwrap();
+            prop_assert_eq!(&versions[0].stamp, &stamp);
+        }
+    }
+
     #[test]
     fn versions_and_times_do_not_depend_on_storage_or_garbage_collection(
         steps in prop::collection::vec((0..8, "[ab]", 1..5usize, 0..9i64), 1..60),
