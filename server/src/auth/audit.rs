@@ -2,12 +2,13 @@
 //!
 //! A line records the caller (user, certificate, address), the method, the target (keys, users or roles), the outcome
 //! and the revision. It never contains a value, password or token. A dedicated thread writes the lines, so requests
-//! never wait for the disk. If the disk cannot keep up, lines are dropped, and the next line reports how many.
+//! never wait for the disk. If the disk cannot keep up, the busiest callers lose lines, and the next line reports how
+//! many. [`super::audit_retention`] shares the disk space.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -24,12 +25,15 @@ use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use tonic::{Code, Status};
 
+use super::audit_retention::keep_shares;
 use crate::config::LogRotation;
 use crate::limits::{Client, Owner, Shares};
 use crate::log::{LogThrottle, RotatedFile, timestamp};
 
 /// Maximum total size of the lines queued for writing, in bytes. Further lines are dropped.
 const WAITING_BYTES_MAX: usize = 16 << 20;
+/// Callers share the queue in units of this size, which holds a typical line.
+const UNIT_BYTES: usize = 256;
 /// Maximum number of lines per write.
 const LINES_PER_WRITE: usize = 1000;
 /// Number of rotated files to keep, at 100 MiB each.
@@ -41,7 +45,7 @@ const TEXT_BYTES_MAX: usize = 256;
 
 /// The audit log of a member.
 pub struct Audit {
-    lines: Sender<String>,
+    lines: Sender<Line>,
     counters: Arc<Counters>,
     /// Rate-limits lines about denied requests, which could otherwise rotate everything else out of the log.
     denials: LogThrottle,
@@ -50,10 +54,47 @@ pub struct Audit {
 
 #[derive(Default)]
 struct Counters {
-    /// Total size of the lines waiting to be written.
-    waiting_bytes: AtomicUsize,
+    backlog: Mutex<Backlog>,
     /// Number of dropped lines that have not been reported yet.
     dropped: AtomicU64,
+}
+
+/// A line that waits to be written.
+struct Line {
+    owner: Owner,
+    text: String,
+}
+
+impl Line {
+    fn units(&self) -> usize {
+        self.text.len().div_ceil(UNIT_BYTES)
+    }
+}
+
+/// The space that the waiting lines take.
+#[derive(Default)]
+struct Backlog {
+    units: usize,
+    shares: Shares,
+}
+
+impl Backlog {
+    /// Takes the space for a line, unless that exceeds the share of its owner.
+    fn admit(&mut self, line: &Line) -> bool {
+        for taken in 0..line.units() {
+            if !self.shares.take(&line.owner, self.units, WAITING_BYTES_MAX / UNIT_BYTES) {
+                self.release(&line.owner, taken);
+                return false;
+            }
+            self.units += 1;
+        }
+        true
+    }
+
+    fn release(&mut self, owner: &Owner, units: usize) {
+        self.units -= units;
+        (0..units).for_each(|_| self.shares.release(owner));
+    }
 }
 
 /// A request and the decision about it.
@@ -231,7 +272,7 @@ impl Audit {
     /// Returns any I/O error.
     pub fn open(path: &Path) -> io::Result<Self> {
         let rotation = LogRotation { max_backups: Some(OLD_FILES_MAX), ..LogRotation::default() };
-        let file = RotatedFile::open(path, rotation)?;
+        let file = RotatedFile::open_with(path, rotation, keep_shares)?;
         let (lines, queue) = unbounded();
         let counters = Arc::new(Counters::default());
         let shared = Arc::clone(&counters);
@@ -250,9 +291,13 @@ impl Audit {
             // The member's internal requests are not audited.
             Caller::Member => return,
         };
-        let has_room = |lines, max| self.denial_shares.lock().take(&Owner::current(), lines, max);
+        let owner = match caller {
+            Caller::User(identity) => Owner::User(Arc::clone(&identity.name)),
+            Caller::Anonymous | Caller::Member => Owner::current(),
+        };
+        let has_room = |lines, max| self.denial_shares.lock().take(&owner, lines, max);
         if decision.is_cheap_denial() && self.denials.admit_if(has_room).is_none() {
-            self.counters.dropped.fetch_add(1, Ordering::Relaxed);
+            self.count_dropped(&owner, 1);
             return;
         }
         let client = Client::current();
@@ -272,36 +317,52 @@ impl Audit {
         ] {
             fields.extend(value.map(|value| (name.to_owned(), value)));
         }
-        self.write(fields);
+        self.write(owner, fields);
     }
 
-    fn write(&self, mut fields: Map<String, Value>) {
-        let Counters { waiting_bytes, dropped } = self.counters.as_ref();
+    fn write(&self, owner: Owner, mut fields: Map<String, Value>) {
+        let Counters { backlog, dropped } = self.counters.as_ref();
         let missing = dropped.swap(0, Ordering::Relaxed);
         if missing > 0 {
             fields.insert("dropped-lines".into(), missing.into());
         }
-        let line = format!("{}\n", Value::Object(fields));
-        let bytes = line.len();
-        if waiting_bytes.fetch_add(bytes, Ordering::Relaxed) >= WAITING_BYTES_MAX
-            || self.lines.send(line).is_err()
-        {
-            waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            dropped.fetch_add(missing + 1, Ordering::Relaxed);
+
+        let line = Line { owner, text: format!("{}\n", Value::Object(fields)) };
+        let is_admitted = backlog.lock().admit(&line);
+        if !is_admitted {
+            self.count_dropped(&line.owner, missing + 1);
+        } else if let Err(unsent) = self.lines.send(line) {
+            self.count_dropped(&unsent.0.owner, missing + 1);
+        }
+    }
+
+    /// Counts lines for the field `dropped-lines`. Also warns, because no further line may follow.
+    fn count_dropped(&self, owner: &Owner, lines: u64) {
+        static WARNINGS: LogThrottle = LogThrottle::new(1, Duration::from_secs(60));
+
+        self.counters.dropped.fetch_add(lines, Ordering::Relaxed);
+        if let Some(suppressed) = WARNINGS.admit() {
+            tracing::warn!(
+                ?owner,
+                suppressed,
+                "caller exceeds its share of the audit log, dropping its lines"
+            );
         }
     }
 }
 
 /// Writes lines until the log is dropped.
-fn write_lines(file: &RotatedFile, queue: &Receiver<String>, counters: &Counters) {
+fn write_lines(file: &RotatedFile, queue: &Receiver<Line>, counters: &Counters) {
     let mut fails = false;
-    while let Ok(mut batch) = queue.recv() {
-        let mut count = 1;
-        for line in queue.try_iter().take(LINES_PER_WRITE - 1) {
-            batch.push_str(&line);
+    while let Ok(first) = queue.recv() {
+        let mut batch = String::new();
+        let mut count = 0;
+        for line in std::iter::once(first).chain(queue.try_iter()).take(LINES_PER_WRITE) {
+            batch.push_str(&line.text);
             count += 1;
+            counters.backlog.lock().release(&line.owner, line.units());
         }
-        counters.waiting_bytes.fetch_sub(batch.len(), Ordering::Relaxed);
+
         let result = file.write(batch.as_bytes());
         if let Err(error) = &result {
             counters.dropped.fetch_add(count, Ordering::Relaxed);
@@ -371,6 +432,19 @@ mod tests {
         let permitted = about(codec::auth::encode(Kind::RoleGrantPermission, &permitted));
         let keys = json!([{ "from": "a", "to": "b" }]);
         assert_eq!(permitted, json!({ "about-role": "r", "keys": keys, "permission": "WRITE" }));
+    }
+
+    #[test]
+    fn a_flood_leaves_room_in_the_queue_for_the_lines_of_others() {
+        let line = |user: &str, bytes| Line { owner: Owner::User(user.into()), text: "x".repeat(bytes) };
+        for bytes in [200, 20_000] {
+            let mut backlog = Backlog::default();
+            let flood = line("eve", bytes);
+            let admitted = (0..100_000).take_while(|_| backlog.admit(&flood)).count();
+            assert!(admitted * bytes < WAITING_BYTES_MAX);
+            assert_eq!(backlog.units, admitted * flood.units());
+            assert!((0..1000).all(|_| backlog.admit(&line("ann", 200))));
+        }
     }
 
     #[test]

@@ -12,6 +12,7 @@
 //! - Passwords are hashed on a few threads, with a bounded queue: logins do not delay other calls.
 
 mod audit;
+mod audit_retention;
 mod idle;
 mod jwt;
 mod options;

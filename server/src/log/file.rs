@@ -22,6 +22,9 @@ const COMPRESSED: &str = ".gz";
 /// Mode of new files. As in etcd, only their owner can read them.
 const MODE: u32 = 0o600;
 
+/// Receives the path of a log and its expired files, oldest first, before they are removed.
+pub type OnExpiry = fn(&Path, &[PathBuf]);
+
 /// An open log file and its rotation settings.
 pub struct RotatedFile {
     path: PathBuf,
@@ -42,13 +45,21 @@ impl RotatedFile {
     /// # Errors
     /// The file cannot be opened, or the thread cannot be spawned.
     pub fn open(path: &Path, rotation: LogRotation) -> io::Result<Self> {
+        Self::open_with(path, rotation, |_, _| {})
+    }
+
+    /// Like [`Self::open`]. The thread calls `on_expiry` before it removes files.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn open_with(path: &Path, rotation: LogRotation, on_expiry: OnExpiry) -> io::Result<Self> {
         let current = Mutex::new(ActiveFile::open(path)?);
         let (rotated, wake) = sync_channel(1);
         let (dir, rules) = (path.to_owned(), rotation.clone());
         std::thread::Builder::new().name("log-files".into()).spawn(move || {
             for () in wake {
                 // Ignore errors: the cleanup runs again after the next rotation.
-                let _ = clean_up(&dir, &rules);
+                let _ = clean_up(&dir, &rules, on_expiry);
             }
         })?;
         let file = Self { path: path.to_owned(), rotation, current, rotated };
@@ -156,18 +167,26 @@ fn is_time(text: &str) -> bool {
 }
 
 /// Removes old files beyond the limits, and compresses the others if compression is enabled.
-fn clean_up(path: &Path, rotation: &LogRotation) -> io::Result<()> {
+fn clean_up(path: &Path, rotation: &LogRotation, on_expiry: OnExpiry) -> io::Result<()> {
+    let mut expired = Vec::new();
+    let mut uncompressed = Vec::new();
     let kept = rotation.max_backups.unwrap_or(usize::MAX);
     for (index, file) in old_files(path)?.into_iter().enumerate() {
         let age = || file.metadata().ok()?.modified().ok()?.elapsed().ok();
         let is_too_old = rotation.max_age.is_some_and(|max| age().is_some_and(|age| age > max));
         if index >= kept || is_too_old {
-            fs::remove_file(&file)?;
+            expired.push(file);
         } else if rotation.compress && file.extension() != Some(OsStr::new("gz")) {
-            compress(&file)?;
+            uncompressed.push(file);
         }
     }
-    Ok(())
+
+    if !expired.is_empty() {
+        expired.reverse();
+        on_expiry(path, &expired);
+    }
+    expired.iter().try_for_each(fs::remove_file)?;
+    uncompressed.iter().try_for_each(|file| compress(file))
 }
 
 fn compress(path: &Path) -> io::Result<()> {
@@ -229,7 +248,7 @@ mod tests {
         // An unrelated file with a similar name, which must be left alone.
         fs::write(dir.path().join("etcd-errors.log"), "").expect("is written");
         let rotation = LogRotation { max_backups: Some(2), compress: true, ..LogRotation::default() };
-        clean_up(&path, &rotation).expect("is done");
+        clean_up(&path, &rotation, |_, _| {}).expect("is done");
         let packed = ["etcd-1970-01-02T00-00-00.000.log.gz", "etcd-1970-01-03T00-00-00.000.log.gz"];
         assert_eq!(names(dir.path()), [packed[0], packed[1], "etcd-errors.log"]);
         let mut text = String::new();
@@ -237,7 +256,7 @@ mod tests {
         GzDecoder::new(packed).read_to_string(&mut text).expect("is complete");
         assert_eq!(text, "day 2");
         let rotation = LogRotation { max_age: Some(Duration::ZERO), ..rotation };
-        clean_up(&path, &rotation).expect("is done");
+        clean_up(&path, &rotation, |_, _| {}).expect("is done");
         assert_eq!(names(dir.path()), ["etcd-errors.log"]);
     }
 
