@@ -150,6 +150,11 @@ impl Auth {
         self.accounts.get(name).map(|account| account.user.as_ref())
     }
 
+    /// Returns whether a user of this name exists, and its roles permit writes to `keys`.
+    pub fn may_write(&self, name: &str, keys: &KeyRange) -> bool {
+        self.accounts.get(name).is_some_and(|account| account.access.root || account.access.write.cover(keys))
+    }
+
     /// Iterates over the users and their names, ascending by name.
     pub fn users(&self) -> impl Iterator<Item = (&Arc<str>, &User)> {
         self.accounts.iter().map(|(name, account)| (name, account.user.as_ref()))

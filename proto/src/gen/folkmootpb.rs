@@ -48,6 +48,9 @@ pub struct Version {
     /// IP address of the client; empty for the expiry of a lease, and for a Unix socket.
     #[prost(string, tag = "7")]
     pub address: ::prost::alloc::string::String,
+    /// Whether authentication is enabled, and the user has since been deleted or may no longer write the key.
+    #[prost(bool, tag = "8")]
+    pub user_is_revoked: bool,
 }
 /// Versions of a key.
 #[derive(Clone, PartialEq, ::prost::Message)]

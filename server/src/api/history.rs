@@ -1,11 +1,11 @@
 //! The `History` service: time and author of changes.
 
 use bytes::Bytes;
-use folkmoot_core::auth::{Call, Caller};
+use folkmoot_core::auth::{Auth, Call, Caller};
 use folkmoot_core::error::Failure;
 use folkmoot_core::limits::{VERSIONS_BYTES_MAX, VERSIONS_MAX};
 use folkmoot_core::mvcc::{KeyVersion, RangeRequest, Reader, RevisionAt, validate};
-use folkmoot_core::types::LeaseId;
+use folkmoot_core::types::{KeyRange, LeaseId};
 use folkmoot_proto::folkmootpb as pb;
 use tonic::Status;
 
@@ -55,12 +55,14 @@ impl History {
         let pb::VersionsRequest { key, max_revision, limit } = request;
         let newest = if max_revision > 0 { max_revision } else { i64::MAX };
         let count = if limit > 0 { VERSIONS_MAX.min(limit as usize) } else { VERSIONS_MAX };
+        let range = KeyRange::One(key.clone());
         let read = self.read("Versions", caller, key.clone(), move |reader| {
             let revision = reader.revision();
             Ok((revision, reader.versions(&key, newest.min(revision), count, VERSIONS_BYTES_MAX)?))
         });
         let (revision, (versions, more)) = read.await?;
-        let versions = versions.into_iter().map(to_wire).collect();
+        let auth = self.node.authenticator().load();
+        let versions = versions.into_iter().map(|version| to_wire(version, &range, &auth)).collect();
         Ok(pb::VersionsResponse { header: self.node.header(revision), versions, more })
     }
 
@@ -89,15 +91,18 @@ impl History {
     }
 }
 
-fn to_wire(KeyVersion { revision, value, lease, stamp }: KeyVersion) -> pb::Version {
+fn to_wire(version: KeyVersion, key: &KeyRange, auth: &Auth) -> pb::Version {
+    let KeyVersion { revision, value, lease, stamp } = version;
     let stamp = stamp.as_ref();
+    let user = stamp.and_then(|stamp| stamp.user.as_deref());
     pb::Version {
         revision,
         deleted: value.is_none(),
         value: value.unwrap_or_default(),
         lease: LeaseId::to_wire(lease),
         time_ms: stamp.map_or(0, |stamp| stamp.time_ms.cast_signed()),
-        user: stamp.and_then(|stamp| stamp.user.as_deref()).unwrap_or_default().to_owned(),
+        user: user.unwrap_or_default().to_owned(),
+        user_is_revoked: auth.is_enabled() && user.is_some_and(|user| !auth.may_write(user, key)),
         address: stamp.and_then(|stamp| stamp.address).map(|address| address.to_string()).unwrap_or_default(),
     }
 }
