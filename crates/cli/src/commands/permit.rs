@@ -20,6 +20,7 @@ use crate::failure::Result;
 Examples:
   folkmoot role permit api --register prod/api --discover prod --config api
   folkmoot role permit importer --lock locks/import --lead jobs/report
+  folkmoot role permit api --config-report api     config set --wait sees it
   folkmoot role permit deployer --publish users")]
 pub struct PermitArgs {
     /// Name
@@ -48,9 +49,12 @@ pub struct PermitArgs {
     /// Resolve, watch and balance instances
     #[arg(long, group = "uses", value_name = "NAMESPACE[/SERVICE]", value_parser = services)]
     discover: Vec<String>,
-    /// Read and watch this configuration, and report the release in use
+    /// Read and watch this configuration
     #[arg(long, group = "uses", value_name = "NAMESPACE", value_parser = name)]
     config: Vec<String>,
+    /// Like --config, and report the release in use; a rejection can roll a release back
+    #[arg(long, group = "uses", value_name = "NAMESPACE", value_parser = name)]
+    config_report: Vec<String>,
     /// Change this configuration
     #[arg(long, group = "uses", value_name = "NAMESPACE", value_parser = name)]
     publish: Vec<String>,
@@ -76,13 +80,14 @@ fn services(text: &str) -> std::result::Result<String, &'static str> {
 
 impl PermitArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        let reports: Vec<_> = self.config.iter().map(|name| format!("{name}/readers")).collect();
+        let reports: Vec<_> = self.config_report.iter().map(|name| format!("{name}/readers")).collect();
         let recorded = [&self.lead[..], &self.job, &self.queue, &self.shards].concat();
         // A later grant of the same range replaces an earlier one, so reads come first.
         let uses = [
             (&self.observe, "", Type::Read),
             (&self.discover, "services/", Type::Read),
             (&self.config, "config/", Type::Read),
+            (&self.config_report, "config/", Type::Read),
             (&reports, "config/", Type::Readwrite),
             (&self.lock, "", Type::Readwrite),
             (&recorded, "", Type::Readwrite),
