@@ -651,6 +651,7 @@ export interface PutsDone {
 
 export interface ReaderStatus {
   id: string
+  user: string
   process: string
   labels: Record<string, string>
   release: number
@@ -695,6 +696,7 @@ export interface Release {
   target: string
   timeMs?: number
   author: string
+  statedAuthor: string
   message: string
   paths: Array<string>
   revision: bigint

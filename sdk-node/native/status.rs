@@ -19,6 +19,7 @@ pub struct Release {
     pub target: String,
     pub time_ms: Option<i64>,
     pub author: String,
+    pub stated_author: String,
     pub message: String,
     pub paths: Vec<String>,
     pub revision: BigInt,
@@ -32,6 +33,7 @@ impl From<bridge::Release> for Release {
             target: one.target,
             time_ms: one.time_ms,
             author: one.author,
+            stated_author: one.stated_author,
             message: one.message,
             paths: one.paths,
             revision: one.revision.into(),
@@ -55,6 +57,7 @@ impl From<bridge::ItemChange> for ItemChange {
 #[napi(object, object_from_js = false)]
 pub struct ReaderStatus {
     pub id: String,
+    pub user: String,
     pub process: String,
     pub labels: BTreeMap<String, String>,
     pub release: i64,
@@ -67,6 +70,7 @@ impl From<bridge::ReaderStatus> for ReaderStatus {
     fn from(one: bridge::ReaderStatus) -> Self {
         Self {
             id: one.id,
+            user: one.user,
             process: one.process,
             labels: one.labels,
             release: one.release,

@@ -15,10 +15,12 @@ export interface Release {
   kind: ReleaseKind
   /** The readers of a rollout, such as `zone=eu 10%`, or the release that a rollback restored; else empty. */
   target: string
-  /** Time at the publisher, in milliseconds since 1970. A change from outside has none on etcd. */
+  /** Time of the release, in milliseconds since 1970. A change from outside has none on etcd. */
   timeMs?: number | undefined
-  /** `FOLKMOOT_AUTHOR` of the publisher, or else `user@host`. The store does not verify it. */
+  /** The user that the store has authenticated. Without a login, and on etcd, the stated author. */
   author: string
+  /** Beside an authenticated author: `FOLKMOOT_AUTHOR` of the publisher, or `user@host`. Else empty. */
+  statedAuthor: string
   /** The publisher's description. */
   message: string
   /** Paths of the changed items. */
@@ -39,6 +41,8 @@ export interface ItemChange {
 /** The report of a reader. */
 export interface ReaderStatus {
   id: string
+  /** The user that the store has authenticated; empty without a login, and on etcd. */
+  user: string
   /** Host name and process id, as `host:pid`. */
   process: string
   labels: Record<string, string>
@@ -77,7 +81,10 @@ export interface LockStatus {
   sinceMs?: number | undefined
   /** The other contenders, in the order of the queue. */
   waiters: Contender[]
-  /** `lock`, `election`, `read`, `write`, `semaphore`, `job`, `partition`, `message`, `barrier` or `blocked`. */
+  /**
+   * `lock`, `election`, `read`, `write`, `semaphore`, `job`, `partition`, `message`, `barrier`, `blocked` or
+   * `oversized`.
+   */
   kind: string
 }
 

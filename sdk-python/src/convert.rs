@@ -178,9 +178,9 @@ macro_rules! dataclasses {
 dataclasses! {
     ReleaseKind, ReaderState, RunState;
     Contender { key, owner, lease, revision }
-    Release { number, kind, target, time_ms, author, message, paths, revision }
+    Release { number, kind, target, time_ms, author, stated_author, message, paths, revision }
     ItemChange { path, before, after }
-    ReaderStatus { id, process, labels, release, state, reason }
+    ReaderStatus { id, user, process, labels, release, state, reason }
     KeyVersion { revision, value, lease, time_ms, user, address }
     LockStatus { name, holder, since_ms, waiters, kind }
     JobRun { tick_ms, attempt, runner, state, error, started_ms, ended_ms }

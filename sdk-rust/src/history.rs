@@ -44,9 +44,14 @@ pub struct RevisionAt {
     pub clock_step: Option<i64>,
 }
 
+/// Returns whether a call has failed because the store lacks Folkmoot's own services.
+pub(crate) fn is_from_etcd(error: &Error) -> bool {
+    error.message().starts_with("unknown service")
+}
+
 /// Explains the error of a store that lacks Folkmoot's own services.
 pub(crate) fn needs_folkmoot(error: Error) -> Error {
-    match error.message().starts_with("unknown service") {
+    match is_from_etcd(&error) {
         true => error.with_message(
             "member is etcd or an older Folkmoot, which records no times, authors or activity".into(),
         ),
@@ -73,24 +78,31 @@ impl Client {
         revision: i64,
         limit: u32,
     ) -> Result<Vec<KeyVersion>> {
+        self.all_versions(key.as_ref(), revision, limit, |value| value).await
+    }
+
+    /// As [`Client::history`], with all values emptied.
+    pub(crate) async fn history_without_values(&self, key: &[u8], limit: u32) -> Result<Vec<KeyVersion>> {
+        self.all_versions(key, 0, limit, |_| Bytes::new()).await
+    }
+
+    async fn all_versions(
+        &self,
+        key: &[u8],
+        revision: i64,
+        limit: u32,
+        keep: fn(Bytes) -> Bytes,
+    ) -> Result<Vec<KeyVersion>> {
         let limit = if limit == 0 { i64::MAX } else { limit.into() };
-        let mut request =
-            pb::VersionsRequest { key: self.keys().key(key.as_ref()), max_revision: revision, limit };
+        let mut request = pb::VersionsRequest { key: self.keys().key(key), max_revision: revision, limit };
         let mut versions = Vec::new();
         loop {
-            let rpc = |channel, request| async move {
-                HistoryClient::new(channel).max_decoding_message_size(usize::MAX).versions(request).await
-            };
-            let page = self
-                .connections()?
-                .unary(CallOptions::read(), request.clone(), rpc)
-                .await
-                .map_err(needs_folkmoot)?;
+            let page = self.versions_page(request.clone()).await.map_err(needs_folkmoot)?;
             request.limit -= page.versions.len() as i64;
             request.max_revision = page.versions.last().map_or(0, |last| last.revision - 1);
             versions.extend(page.versions.into_iter().map(|version| KeyVersion {
                 revision: version.revision,
-                value: (!version.deleted).then_some(version.value),
+                value: (!version.deleted).then_some(keep(version.value)),
                 lease: version.lease,
                 time_ms: Some(version.time_ms).filter(|time| *time != 0),
                 user: version.user,
@@ -100,6 +112,14 @@ impl Client {
                 return Ok(versions);
             }
         }
+    }
+
+    /// Reads one page of versions.
+    pub(crate) async fn versions_page(&self, request: pb::VersionsRequest) -> Result<pb::VersionsResponse> {
+        let rpc = |channel, request| async move {
+            HistoryClient::new(channel).max_decoding_message_size(usize::MAX).versions(request).await
+        };
+        self.connections()?.unary(CallOptions::read(), request, rpc).await
     }
 
     /// Finds the revision at a time, in milliseconds since 1970, for a read of `keys`.

@@ -162,11 +162,68 @@ def test_cf_17_rights_limit_reports_history_and_activity(stage):
     stage.cli("--user=root:pw", "config", "set", "shop", "rps", "2", "--wait")
     until(lambda: "rps=2" in stage.log("exec"))
     assert [one["user"] for one in read(stage, "--user=ann:pw", "history", "config/shop/items/rps")] == ["root", ""]
+    assert stage.log("exec").count("--config-report") == 1
     for words in ["history", "other"], ["get", "other", "--at=1s ago"], ["undo", "config/shop/items/rps"], ["top"]:
         assert "permission denied" in refusal(stage, "--user=ann:pw", *words)
-    stage.cli("--user=root:pw", "role", "permit", "ann", "--config=shop")
+    stage.cli("--user=root:pw", "role", "permit", "ann", "--config-report=shop")
     start(stage, "exec", "--user=ann:pw", "config", "exec", "shop", "--", "sleep", "600")
     until(lambda: read(stage, "--user=ann:pw", "config", "readers", "shop"))
+
+
+ROOT = "--user=root:pw"
+EVE = "--user=eve:pw"
+
+
+def add_eve(stage, *rights):
+    for words in "user add root:pw", "user add eve:pw", "role add eve", "user grant-role eve eve":
+        stage.cli(*words.split())
+    stage.cli("role", "permit", "eve", *rights)
+    stage.cli("auth", "enable")
+
+
+def test_a_right_to_read_grants_no_write(stage):
+    add_eve(stage, "--config=shop", "--discover=prod", "--observe=boss")
+    assert stage.cli(ROOT, "role", "get", "eve").endswith("KV Write:\n")
+
+
+@pytest.mark.parametrize("end", ["user delete eve", "user revoke-role eve eve"])
+def test_cf_18_a_report_names_its_user_and_ends_with_it(stage, end):
+    stage.cli("config", "set", "shop", "rps", "1")
+    add_eve(stage, "--config-report=shop")
+    lease = stage.cli(EVE, "lease", "grant", "600").split()[1]
+
+    def reject(revision):
+        report = {"id": "web-1", "user": "root", "labels": {}, "process": "", "release": 1, "rejection": "no"}
+        text = json.dumps({**report, "revision": revision})
+        stage.cli(EVE, "put", f"config/shop/readers/{lease}.json", text, f"--lease={lease}")
+
+    publish = [ROOT, "config", "set", "shop", "rps", "--rollback-on-reject"]
+    reject(1 << 60)
+    reject(read(stage, *publish, "2")["revision"])
+    readers = read(stage, ROOT, "config", "readers", "shop")
+    assert [(reader["user"], reader["state"]) for reader in readers] == [("eve", "rejected")]
+    assert 'lagging=["web-1"] users=["eve"]' in refusal(stage, *publish, "3", "--timeout=100ms")
+
+    stage.cli(ROOT, *end.split())
+    assert read(stage, ROOT, "config", "readers", "shop") == []
+    assert read(stage, *publish, "4")["release"] == 4
+
+
+def test_cf_19_the_author_is_the_authenticated_user_also_after_a_compaction(stage):
+    add_eve(stage, "--publish=shop")
+    stage.cli(ROOT, "put", "config/shop/items/rps", "0")
+    for value in "1", "2":
+        forged = ["env", "FOLKMOOT_AUTHOR=root", *stage.client, "--command-timeout=60s", EVE]
+        subprocess.run([*forged, "config", "set", "shop", "rps", value], check=True)
+    before = read(stage, EVE, "config", "history", "shop")
+    authors = [(release["author"].split("@")[0], release["stated_author"]) for release in before]
+    assert authors == [("eve", "root"), ("eve", "root"), ("root", "")]
+
+    stage.cli(ROOT, "compact", "--physical", str(before[0]["revision"]))
+    after = read(stage, EVE, "config", "history", "shop")
+    assert after[:2] == before[:2]
+    assert (after[2]["author"], after[2]["stated_author"]) == ("recorded by eve", before[2]["author"])
+    assert "eve (stated: root)" in stage.cli(ROOT, "config", "list")
 
 
 def test_the_past_of_a_key_survives_a_crash_and_ends_at_a_compaction(stage):

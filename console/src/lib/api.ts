@@ -74,7 +74,18 @@ export type Instance = {
 }
 export type Lock = {
   name: string
-  kind: 'lock' | 'election' | 'read' | 'write' | 'semaphore' | 'job' | 'partition' | 'message' | 'barrier' | 'blocked'
+  kind:
+    | 'lock'
+    | 'election'
+    | 'read'
+    | 'write'
+    | 'semaphore'
+    | 'job'
+    | 'partition'
+    | 'message'
+    | 'barrier'
+    | 'blocked'
+    | 'oversized'
   key: Key
   holder: string
   /** 0 without a holder: a job is idle, or a barrier is not full. */
@@ -100,11 +111,13 @@ export type Release = {
   target: string
   time_ms: number | null
   author: string
+  stated_author: string
   message: string
   paths: string[]
 }
 export type Reader = {
   id: string
+  user: string
   process: string
   labels: Record<string, string>
   release: number

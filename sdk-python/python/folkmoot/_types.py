@@ -430,9 +430,11 @@ class Release:
     """The readers of a rollout, such as ``zone=eu 10%``, or the release that a rollback restored; else
     empty."""
     time_ms: int | None
-    """Time at the publisher, in milliseconds since 1970. A change from outside has none on etcd."""
+    """Time of the release, in milliseconds since 1970. A change from outside has none on etcd."""
     author: str
-    """``FOLKMOOT_AUTHOR`` of the publisher, or else ``user@host``. The store does not verify it."""
+    """The user that the store has authenticated. Without a login, and on etcd, the stated author."""
+    stated_author: str
+    """Beside an authenticated author: ``FOLKMOOT_AUTHOR`` of the publisher, or ``user@host``. Else empty."""
     message: str
     """The publisher's description."""
     paths: tuple[str, ...]
@@ -457,6 +459,8 @@ class ReaderStatus:
     """The report of a reader."""
 
     id: str
+    user: str
+    """The user that the store has authenticated; empty without a login, and on etcd."""
     process: str
     """Host name and process id, as ``host:pid``."""
     labels: Mapping[str, str]
@@ -498,7 +502,7 @@ class LockStatus:
     waiters: tuple[Contender, ...]
     """The other contenders, in the order of the queue."""
     kind: str
-    """``lock``, ``election``, ``blocked``, ``read``, ``write``, ``semaphore``, ``job``, ``partition``,
+    """``lock``, ``election``, ``blocked``, ``oversized``, ``read``, ``write``, ``semaphore``, ``job``, ``partition``,
     ``message`` or ``barrier``."""
 
 

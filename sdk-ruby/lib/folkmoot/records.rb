@@ -61,11 +61,11 @@ module Folkmoot
   ConfigItems = record(%i[items revision])
   # One numbered change of a configuration. +kind+ is one of +:publish+, +:rollback+, +:rollout+, +:promote+, +:abort+,
   # +:schema+, +:outside+.
-  Release = record(%i[number kind target time_ms author message paths revision])
+  Release = record(%i[number kind target time_ms author stated_author message paths revision])
   # An item that differs between two releases. If only hidden parts differ, both texts are equal.
   ItemChange = record(%i[path before after])
   # The report of a reader. +state+ is one of +:current+, +:lagging+, +:rejected+, +:gone+.
-  ReaderStatus = record(%i[id process labels release state reason])
+  ReaderStatus = record(%i[id user process labels release state reason])
   # One change of a key.
   KeyVersion = record(%i[revision value lease time_ms user address])
   # One holder. +kind+ is "lock" (also for a leader), "read", "write", "semaphore", "job", "partition", "message" or

@@ -99,11 +99,11 @@
       <section class="card">
         <Table
           label="Readers"
-          titles={['Reader', 'State', 'Runs', 'Labels', 'Process', 'Reason']}
+          titles={['Reader', 'State', 'Runs', 'Labels', 'User', 'Process', 'Reason']}
           rows={readers.toSorted((a, b) => urgency.indexOf(a.state) - urgency.indexOf(b.state))}
-          id={({ id, process }) => id + process}
+          id={({ id, user, process }) => id + user + process}
         >
-          {#snippet cells({ id, state, release, labels, process, reason })}
+          {#snippet cells({ id, state, release, labels, user, process, reason })}
             <td><strong>{id}</strong></td><td><Status tone={tones[state]} text={capital(state)} /></td>
             <td>
               {#if release}<a href={here({ tab: 'releases', release })}>release {release}</a>{:else}–{/if}
@@ -111,14 +111,14 @@
             <td>
               {#each Object.entries(labels).slice(0, 20) as [name, value]}<span class="tag">{name}={value}</span>{/each}
             </td>
-            <td class="mono">{process}</td><td class="wrap">{reason || '–'}</td>
+            <td>{user || '–'}</td><td class="mono">{process}</td><td class="wrap">{reason || '–'}</td>
           {/snippet}
         </Table>
       </section>
     {:else}
       <Empty
         title="No readers"
-        text="A program reports the release that it runs, or its reason to reject one."
+        text="A program reports the release that it runs, or its reason to reject one. With a login, its role needs --config-report."
         commands={[
           sh`folkmoot config exec ${namespace} -- ./server`,
           `config = client.config(${JSON.stringify(namespace)}).typed(Settings)`,

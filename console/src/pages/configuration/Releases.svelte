@@ -63,7 +63,11 @@
         </span>
       </td>
       <td title={release.message} class={{ muted: !release.message }}>{release.message || release.paths.join(', ')}</td>
-      <td>{release.author || '–'}</td><td><Time ms={release.time_ms} /></td>
+      <td>
+        {release.author || '–'}
+        {#if release.stated_author}<span class="muted">(stated: {release.stated_author})</span>{/if}
+      </td>
+      <td><Time ms={release.time_ms} /></td>
       <td class="end">{config.readers.filter((reader) => reader.release === release.number).length || '–'}</td>
       <td class="end">
         {#if mayPublish && release.number !== newest && release.kind !== 'rollout'}<button

@@ -193,7 +193,7 @@ pub async fn conclude(
     Conclude { namespace, seen, message, action }: Conclude,
 ) -> Result<Release> {
     let config = caller.store()?.config(namespace);
-    if state(&config.items().await?.0, &config.history().await?) != seen {
+    if state(&config.items().await?.0, &config.newest_releases(1).await?) != seen {
         return Err(superseded());
     }
     Ok(match action {

@@ -7,11 +7,15 @@ use serde::{Deserialize, Serialize};
 
 use super::layer::items_of;
 use super::ledger::{self, Changes, HEAD, Head, Ledger, Manifest, RECORDS, Record, SCHEMA, STAGED, VALUES};
+use super::limits::record_bytes;
 use super::secrets::Secrets;
 use super::tree::Items;
+use super::writer::{Writer, writers};
 use super::{Config, items_prefix};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Get, KeyValue, Txn};
+use crate::pages::too_large;
+use crate::table::ENTRY_BYTES;
 
 /// Most items whose time and author are looked up for one change from outside.
 const OUTSIDE_LOOKUPS_MAX: usize = 8;
@@ -48,10 +52,12 @@ pub struct Release {
     pub kind: ReleaseKind,
     /// The readers of a rollout, such as `zone=eu 10%`, or the release that a rollback restored; else empty.
     pub target: String,
-    /// Time at the publisher, in milliseconds since 1970. A change from outside has none on etcd.
+    /// Time of the release, in milliseconds since 1970. A change from outside has none on etcd.
     pub time_ms: Option<i64>,
-    /// `FOLKMOOT_AUTHOR` of the publisher, or else `user@host`. The store does not verify it.
+    /// The user that the store has authenticated. Without a login, and on etcd, the stated author.
     pub author: String,
+    /// Beside an authenticated author: `FOLKMOOT_AUTHOR` of the publisher, or `user@host`. Else empty.
+    pub stated_author: String,
     /// The publisher's description.
     pub message: String,
     /// Paths of the changed items.
@@ -69,10 +75,16 @@ impl Release {
             target,
             time_ms,
             author,
+            stated_author: String::new(),
             message,
             paths: changes.into_keys().collect(),
             revision,
         }
+    }
+
+    /// Sets the author, and keeps the one from the record as the stated author.
+    pub(super) fn replace_author(&mut self, author: String) {
+        self.stated_author = std::mem::replace(&mut self.author, author);
     }
 }
 
@@ -147,14 +159,57 @@ impl Config {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn history(&self) -> Result<Vec<Release>> {
-        let Snapshot { mut ledger, head, .. } = self.snapshot().await?;
-        Ok(ledger
-            .0
-            .split_off(&head.oldest)
-            .into_iter()
-            .rev()
-            .map(|(number, record)| Release::of(number, record))
-            .collect())
+        self.newest_releases(usize::MAX).await
+    }
+
+    /// Returns the first `count` releases of [`Config::history`]. The author of each costs a request.
+    #[doc(hidden)]
+    pub async fn newest_releases(&self, count: usize) -> Result<Vec<Release>> {
+        let Snapshot { mut ledger, head, outside, .. } = self.snapshot().await?;
+        let records = ledger.0.split_off(&head.oldest).into_iter().rev().take(count);
+        let mut releases: Vec<_> = records.map(|(number, record)| Release::of(number, record)).collect();
+
+        // The newest changes from outside have no record yet. Their authors already come from the store.
+        let unrecorded = usize::from(!outside.is_empty()).min(releases.len());
+        self.verify_authors(&mut releases[unrecorded..]).await?;
+        Ok(releases)
+    }
+
+    /// Replaces the stated times and authors of stored releases with those that the store has recorded (CF-19).
+    pub(super) async fn verify_authors(&self, releases: &mut [Release]) -> Result<()> {
+        let mut puts = Vec::new();
+        for release in releases.iter() {
+            puts.push((self.numbered_key(RECORDS, release.number)?.into(), release.revision));
+        }
+        let writers = writers(&self.client, &puts).await?;
+
+        for (release, writer) in releases.iter_mut().zip(writers) {
+            match writer {
+                Writer::Anonymous => {}
+                Writer::Unknown => release.replace_author(String::new()),
+                // The next publisher records a change from outside, and is not its author.
+                Writer::User { name, .. } if release.kind == ReleaseKind::Outside => {
+                    if !self.items_confirm(release).await {
+                        release.replace_author(format!("recorded by {name}"));
+                    }
+                }
+                Writer::User { name, time_ms, .. } => {
+                    release.replace_author(name);
+                    release.time_ms = Some(time_ms);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the history of the items still shows the time and the authors of a change from outside.
+    async fn items_confirm(&self, release: &Release) -> bool {
+        if !(1..=OUTSIDE_LOOKUPS_MAX).contains(&release.paths.len()) {
+            return false;
+        }
+        let changes: Changes = release.paths.iter().map(|path| (path.clone(), None)).collect();
+        let found = self.outside_record(&changes, release.revision).await;
+        found.author == release.author && found.time_ms == release.time_ms
     }
 
     /// Returns the items that differ between two releases. By default, `after` is the newest release, and `before` the
@@ -196,9 +251,15 @@ impl Config {
             .and_then(Get::new(self.own_key(SCHEMA)?))
             .and_then(Get::prefix(items_prefix(&self.namespace)))
             .and_then(Get::prefix(&records));
-        let response = self.client.commit(reads).await?;
+        let response = self.client.bounded(self.own_key("")?.as_bytes(), self.client.commit(reads)).await?;
         let [head, staged, schema, item_kvs, record_kvs]: [&[KeyValue]; 5] =
             std::array::from_fn(|index| response.get(index).map_or(&[][..], |read| &read.kvs));
+        let bytes_max = self.client.view_bytes_max()?;
+        let records_bytes: usize = record_kvs.iter().map(|kv| record_bytes(&kv.value)).sum();
+        if records_bytes + item_kvs.len() * ENTRY_BYTES > bytes_max {
+            return Err(too_large(self.own_key("")?.as_bytes(), bytes_max));
+        }
+
         let mut ledger = Ledger::default();
         for kv in record_kvs {
             let number: u32 = kv.key_text()[records.len()..].parse().map_err(|_| ledger::damaged(kv))?;
@@ -269,11 +330,18 @@ impl Config {
     /// Reads the values of a release, as far as they differ from the current ones.
     pub(super) async fn values(&self, snapshot: &Snapshot, manifest: Manifest<'_>) -> Result<Items> {
         let (mut items, mut stored) = (Items::new(), BTreeMap::new());
+        let bytes_max = self.client.view_bytes_max()? / 2;
+        let mut bytes = 0;
+
+        // In this order, the values of only one release are in memory at a time.
+        let mut manifest = Vec::from_iter(manifest);
+        manifest.sort_by_key(|(_, (_, number))| *number);
         for (path, (digest, number)) in manifest {
             let matches = |value: &&Bytes| ledger::digest(value) == digest;
             let current = snapshot.items.get(path).filter(matches);
             if current.is_none() && !stored.contains_key(&number) {
                 let response = self.client.get(self.numbered_key(VALUES, number)?).await?;
+                stored.clear();
                 stored.insert(
                     number,
                     response.first().map(ledger::decode_values).transpose()?.unwrap_or_default(),
@@ -285,7 +353,12 @@ impl Config {
                 );
                 return Err(Error::new(ErrorKind::NotFound, text));
             };
-            items.insert(path.to_owned(), value.clone());
+
+            bytes += ENTRY_BYTES + value.len();
+            if bytes > bytes_max {
+                return Err(too_large(self.own_key(VALUES)?.as_bytes(), bytes_max));
+            }
+            items.insert(path.to_owned(), current.cloned().unwrap_or_else(|| Bytes::copy_from_slice(value)));
         }
         Ok(items)
     }

@@ -23,6 +23,7 @@ mod formats;
 mod history;
 mod layer;
 mod ledger;
+mod limits;
 mod model;
 mod properties;
 mod publish;
@@ -35,6 +36,7 @@ mod secrets;
 mod task;
 mod tree;
 mod watcher;
+mod writer;
 
 pub use history::{ItemChange, Release, ReleaseKind};
 pub use publish::Publish;
@@ -153,7 +155,7 @@ impl Config {
     pub async fn items(&self) -> Result<(Vec<(String, Bytes)>, i64)> {
         check_namespace(&self.namespace)?;
         let prefix = items_prefix(&self.namespace);
-        let response = self.client.get(Get::prefix(&prefix)).await?;
+        let response = self.client.get_bounded(Get::prefix(&prefix)).await?;
         let path = |key: &Bytes| String::from_utf8_lossy(&key[prefix.len()..]).into_owned();
         let items = response.kvs.into_iter().map(|kv| (path(&kv.key), kv.value)).collect();
         Ok((items, response.header.revision))

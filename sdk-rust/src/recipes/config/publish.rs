@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::history::{ItemChange, Release, ReleaseKind, Snapshot};
 use super::ledger::{self, Changes, HEAD, Head, RECORDS, Record, Rollout, SCHEMA, STAGED, VALUES};
+use super::limits::CHANGE_BYTES_MAX;
 use super::secrets::Secrets;
 use super::tree::Items;
 use super::{Config, formats, items_prefix, schema, tree};
@@ -15,8 +16,6 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Get, Is, Keys, Op, Put, Txn};
 use crate::{environment, runtime};
 
-/// Size of the changed items of a release. Its request holds them twice, and a store accepts 1.5 MiB by default.
-const CHANGE_BYTES_MAX: usize = 700 << 10;
 /// A store accepts 128 operations by default, and a release needs some for itself.
 const ITEMS_MAX: usize = 120;
 /// Size of the values in one record of a change from outside. A larger value is not kept.
@@ -311,7 +310,13 @@ impl Publish {
 
     /// Like [`Publish::commit`], but returns the release; `None` if nothing has changed.
     pub async fn release(self) -> Result<Option<Release>> {
-        Ok(self.run().await?.1)
+        let Some(mut release) = self.run().await?.1 else { return Ok(None) };
+        // The release is published, so the call must not fail any more.
+        if let Err(error) = self.config.verify_authors(std::slice::from_mut(&mut release)).await {
+            tracing::debug!(%error, "author of the release could not be read");
+            release.replace_author(String::new());
+        }
+        Ok(Some(release))
     }
 
     /// Makes all checks of [`Publish::commit`], and returns the items that would change. Writes nothing.

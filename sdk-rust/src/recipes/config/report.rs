@@ -1,22 +1,45 @@
 //! The task that reports a reader's release on a lease (CF-17). Its failures never affect the configuration.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch};
 
 use super::ledger::{self, READERS};
+use super::limits::record_bytes;
 use super::{is_plain, key_of};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::Put;
+use crate::kv::{KeyValue, Put};
+use crate::selection::{Selection, Verdict};
 use crate::session::Session;
 
 /// Time for which the report of a dead reader remains.
 const TTL: Duration = Duration::from_secs(10);
+/// Publishers skip a larger report. The next two limits keep a reader below it, also with escapes.
+const REPORT_BYTES_MAX: usize = 20 << 10;
+const IDENTITY_BYTES_MAX: usize = 4 << 10;
+const REJECTION_CHARS_MAX: usize = 2500;
+
+/// Selects the reports below a prefix of this length.
+#[derive(Debug)]
+pub(super) struct Reports(pub usize);
+
+impl Selection for Reports {
+    fn prefix_bytes(&self) -> usize {
+        self.0
+    }
+
+    fn judge(&self, kv: &KeyValue) -> Verdict {
+        if kv.value.len() > REPORT_BYTES_MAX {
+            return Verdict::Skip;
+        }
+        Verdict::Keep { extra_bytes: record_bytes(&kv.value) }
+    }
+}
 
 /// The properties by which a rollout selects a reader.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -34,10 +57,15 @@ impl Identity {
             let (name, value) = label.trim().split_once('=').ok_or_else(invalid)?;
             labels.entry(name.to_owned()).or_insert_with(|| value.to_owned());
         }
-        Ok(Self {
-            id: id.or_else(|| environment::variable("READER_ID")).unwrap_or_else(environment::host),
-            labels,
-        })
+        let id = id.or_else(|| environment::variable("READER_ID")).unwrap_or_else(environment::host);
+        let identity = Self { id, labels };
+
+        let bytes = ledger::encode(&identity).len();
+        if bytes > IDENTITY_BYTES_MAX {
+            let text = "id and labels of the reader are too long, shorten them";
+            return Err(Error::invalid(format!("{text} bytes={bytes} limit={IDENTITY_BYTES_MAX}")));
+        }
+        Ok(identity)
     }
 }
 
@@ -68,19 +96,35 @@ pub(super) struct Progress {
     pub is_withdrawn: bool,
 }
 
+async fn put_report(client: &Client, key: &str, lease: i64, report: &mut Report) -> Result<()> {
+    let put = |report: &Report| Put::new(key, ledger::encode(report)).lease(lease);
+    let written_at = client.put_with(put(report)).await?.header.revision;
+
+    // The store was restored to an earlier revision, and publishers ignore a report about the future (CF-18).
+    if report.revision >= written_at {
+        report.revision = written_at;
+        client.put_with(put(report)).await?;
+    }
+    Ok(())
+}
+
 pub(super) struct Reporter {
     client: Client,
     namespaces: Vec<String>,
     /// One for each namespace.
     reports: Vec<Report>,
     session: Option<Session>,
+    /// Shows a warning to a person.
+    warn: fn(&str),
+    /// The namespaces for which the missing right has caused a warning.
+    denied: BTreeSet<String>,
 }
 
 impl Reporter {
-    pub fn new(client: Client, namespaces: Vec<String>, identity: Identity) -> Self {
+    pub fn new(client: Client, namespaces: Vec<String>, identity: Identity, warn: fn(&str)) -> Self {
         let reports =
             vec![Report { identity, process: environment::process(), ..Report::default() }; namespaces.len()];
-        Self { client, namespaces, reports, session: None }
+        Self { client, namespaces, reports, session: None, warn, denied: BTreeSet::new() }
     }
 
     /// Reports until the reader ends. Drops `started` after the first attempt.
@@ -121,8 +165,9 @@ impl Reporter {
         let Progress { revisions, releases, rejection, awaited, confirmed: (confirmed, failure), .. } =
             progress;
         for (index, report) in self.reports.iter_mut().enumerate().filter(|_| awaited == confirmed) {
-            (report.revision, report.rejection) =
-                (revisions[index], rejection.clone().or_else(|| failure.clone()));
+            let reason = rejection.as_ref().or(failure.as_ref());
+            report.rejection = reason.map(|reason| reason.chars().take(REJECTION_CHARS_MAX).collect());
+            report.revision = revisions[index];
             report.release = *releases.get(index).filter(|_| failure.is_none()).unwrap_or(&report.release);
         }
         let session = match self.session.take().filter(|session| session.check().is_ok()) {
@@ -131,15 +176,20 @@ impl Reporter {
         };
         let (lease, mut is_permitted) = (self.session.insert(session).lease(), false);
         for (namespace, report) in
-            self.namespaces.iter().zip(&self.reports).filter(|(name, _)| !is_plain(name))
+            self.namespaces.iter().zip(&mut self.reports).filter(|(name, _)| !is_plain(name))
         {
             // A key that ends with a slash and its lease would count as a lock.
             let key = key_of(namespace, &format!("{READERS}{lease:x}.json"));
-            match self.client.put_with(Put::new(key, ledger::encode(report)).lease(lease)).await {
+            match put_report(&self.client, &key, lease, report).await {
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                    tracing::debug!(%error, "release is not reported")
+                    if self.denied.insert(namespace.clone()) {
+                        (self.warn)(&format!(
+                            "user may not report its release, so publishers do not wait for this reader; \
+                             grant role permit --config-report namespace={namespace:?}"
+                        ));
+                    }
                 }
-                result => is_permitted = result.map(|_| true)?,
+                result => is_permitted = result.map(|()| true)?,
             }
         }
         self.session.take_if(|_| !is_permitted);

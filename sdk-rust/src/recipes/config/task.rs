@@ -25,8 +25,9 @@ use super::watcher::{Rejection, Source};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
+use crate::pages::is_too_large;
 use crate::runtime;
-use crate::view::{PrefixView, ViewEvent};
+use crate::view::{PrefixView, REREAD_PAUSE, ViewEvent};
 
 /// Numbers the rejections. A forked child continues the sequence that its readers have seen.
 static REJECTIONS: AtomicU64 = AtomicU64::new(1);
@@ -45,6 +46,12 @@ fn report_stale<T>(state: &watch::Sender<State<T>>, is_stale: bool) {
     });
 }
 
+fn report_rejection<T>(state: &watch::Sender<State<T>>, rejection: Rejection) {
+    tracing::warn!(error = %rejection.error, "configuration rejected, keeping the last valid one");
+    let number = REJECTIONS.fetch_add(1, Ordering::Relaxed);
+    state.send_modify(|state| state.rejected = Some((number, rejection)));
+}
+
 /// The background task that watches the namespaces and rebuilds the configuration when they change.
 pub(super) struct ConfigTask<T> {
     pub client: Client,
@@ -56,6 +63,7 @@ pub(super) struct ConfigTask<T> {
     /// `None` for a passive reader.
     pub identity: Option<Identity>,
     pub confirms_manually: bool,
+    pub warn_unreported: fn(&str),
     pub views: Vec<PrefixView>,
 }
 
@@ -69,6 +77,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             debounce: self.debounce,
             identity: self.identity.clone(),
             confirms_manually: self.confirms_manually,
+            warn_unreported: self.warn_unreported,
             views: Vec::new(),
         }
     }
@@ -85,7 +94,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         }
         let (started, reported) = oneshot::channel();
         if let Some(identity) = self.identity.clone() {
-            let reporter = Reporter::new(self.client.clone(), self.namespaces.clone(), identity);
+            let reporter =
+                Reporter::new(self.client.clone(), self.namespaces.clone(), identity, self.warn_unreported);
             handle.spawn(reporter.run(progress.subscribe(), started));
         }
         let task = handle.spawn(self.run(state, progress.clone(), current, loaded)).abort_handle();
@@ -111,7 +121,10 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
     pub async fn connect(&mut self) -> Result<()> {
         self.views.clear();
         for namespace in &self.namespaces {
-            self.views.push(layer::open(&self.client, namespace).await?);
+            match layer::open(&self.client, namespace).await {
+                Err(error) if is_too_large(&error) => return Err(error.with_kind(ErrorKind::InvalidConfig)),
+                view => self.views.push(view?),
+            }
         }
         Ok(())
     }
@@ -244,10 +257,20 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
                     }
                 }
             }
+            let mut is_size_reported = false;
             while self.views.len() != self.namespaces.len() {
                 match self.connect().await {
                     Ok(()) => backoff.reset(),
                     Err(error) if error.kind() == ErrorKind::Closed => return,
+                    Err(error) if is_too_large(&error) => {
+                        refused = None;
+                        self.views.clear();
+                        if !std::mem::replace(&mut is_size_reported, true) {
+                            // The revision that made it too large is unknown.
+                            report_rejection(&state, Rejection { revision: loaded.revision, error });
+                        }
+                        tokio::time::sleep(REREAD_PAUSE + backoff.next()).await;
+                    }
                     Err(error) => {
                         // Report the configuration as stale even if the store was reachable but rejected the request:
                         // either way, the latest configuration is unknown.
@@ -282,11 +305,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
                     let layers = self.layers();
                     if refused.as_ref() != Some(&layers) {
                         refused = Some(layers);
-                        tracing::warn!(%error, "configuration rejected, keeping the last valid one");
                         let revision = self.views.iter().map(PrefixView::revision).max().unwrap_or(0);
-                        let rejection =
-                            (REJECTIONS.fetch_add(1, Ordering::Relaxed), Rejection { revision, error });
-                        state.send_modify(|state| state.rejected = Some(rejection));
+                        report_rejection(&state, Rejection { revision, error });
                     }
                 }
             }

@@ -99,6 +99,7 @@ pub struct ConfigBuilder<T> {
     options: ConfigOptions,
     is_passive: bool,
     confirms_manually: bool,
+    warn_unreported: fn(&str),
 }
 
 impl<T> std::fmt::Debug for ConfigBuilder<T> {
@@ -125,6 +126,7 @@ impl Config {
             options: ConfigOptions::default(),
             is_passive: false,
             confirms_manually: false,
+            warn_unreported: |text| tracing::warn!("{text}"),
         }
     }
 }
@@ -240,6 +242,13 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         self
     }
 
+    /// Receives the warning that the user lacks the right to report, for a program that has no log.
+    #[doc(hidden)]
+    pub fn warn_unreported(mut self, warn: fn(&str)) -> Self {
+        self.warn_unreported = warn;
+        self
+    }
+
     /// Reads the configuration and starts watching it for changes.
     ///
     /// # Errors
@@ -268,6 +277,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         let mut driver = ConfigTask {
             identity: reports.then(|| Identity::new(id, labels)).transpose()?,
             confirms_manually: self.confirms_manually,
+            warn_unreported: self.warn_unreported,
             client: self.client,
             namespaces,
             validate: self.validate,

@@ -95,8 +95,8 @@ pub struct ReaderArgs {
 impl ReaderArgs {
     /// Returns a reader that reports each change after the command has confirmed it.
     pub fn builder(&self, store: &Client, namespace: &str) -> ConfigBuilder<Value> {
-        let builder =
-            self.id.iter().fold(store.config(namespace).typed().confirm_manually(), ConfigBuilder::id);
+        let builder = store.config(namespace).typed().confirm_manually().warn_unreported(note);
+        let builder = self.id.iter().fold(builder, ConfigBuilder::id);
         self.label.iter().fold(builder, |builder, (name, value)| builder.label(name, value))
     }
 }

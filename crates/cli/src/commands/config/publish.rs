@@ -342,7 +342,9 @@ impl ReleaseArgs {
                 .map(|reader| &reader.id)
                 .collect();
             match readers.len() - gone.len() {
-                0 => note("no reader has confirmed it"),
+                0 => {
+                    note("no reader has confirmed it; with a login, readers need role permit --config-report")
+                }
                 count => note(&format!("all readers run it; count={count}")),
             }
             if !gone.is_empty() {

@@ -17,12 +17,15 @@ pub(super) enum StatusCommand {
     /// List the releases of a namespace, newest first
     ///
     /// Plain puts and deletions of items appear as releases of the kind "outside".
+    /// The author is the authenticated user. Without a login, and on etcd, the publisher states it.
     #[command(after_help = "Examples:\n  folkmoot config history gateway")]
     History {
         /// Namespace
         namespace: String,
     },
     /// List the programs that read a namespace, with the release that each one runs or has rejected
+    ///
+    /// With a login, a program appears only while its user has `role permit --config-report`.
     #[command(after_help = "Examples:\n  folkmoot config readers gateway")]
     Readers {
         /// Namespace
@@ -46,11 +49,12 @@ impl StatusCommand {
                     .print(|| list::draw(titles, releases.iter().map(release_row)), || json!(releases))
             }
             Self::Readers { namespace } => {
+                crate::commands::log_warnings()?;
                 let readers = store.config(namespace).readers().await?;
                 if readers.is_empty() {
                     note_missing(&store, "readers that report").await;
                 }
-                let titles = ["ID", "PROCESS", "LABELS", "RELEASE", "STATE", "REASON"];
+                let titles = ["ID", "USER", "PROCESS", "LABELS", "RELEASE", "STATE", "REASON"];
                 context
                     .printer
                     .print(|| list::draw(titles, readers.iter().map(reader_row)), || json!(readers))
@@ -64,8 +68,15 @@ async fn namespaces(context: &Context, store: &Client) -> Result<()> {
     for name in store.configs().await? {
         let config = store.config(&name);
         // One damaged namespace must not hide the others.
-        let releases = config.history().await.inspect_err(|error| note(error.message())).unwrap_or_default();
-        let readers = config.readers().await?;
+        let releases =
+            config.newest_releases(1).await.inspect_err(|error| note(error.message())).unwrap_or_default();
+        let readers = match config.readers().await {
+            Err(error) if error.kind() == folkmoot_client::ErrorKind::ResourceExhausted => {
+                note(error.message());
+                Vec::new()
+            }
+            readers => readers?,
+        };
         let current = readers.iter().filter(|reader| reader.state == ReaderState::Current).count();
         documents.push(json!({ "name": name, "release": releases.first(), "readers": readers.len(), "current": current }));
         let [number, time, author, kind, ..] = releases.first().map(release_row).unwrap_or_default();
@@ -87,19 +98,20 @@ pub(super) fn kind(release: &Release) -> String {
 }
 
 fn release_row(release: &Release) -> [String; 6] {
-    let Release { number, time_ms, author, paths, message, .. } = release;
+    let Release { number, time_ms, author, stated_author, paths, message, .. } = release;
+    let states_another = !stated_author.is_empty() && stated_author != author;
     [
         number.to_string(),
         list::time(*time_ms),
-        author.clone(),
+        if states_another { format!("{author} (stated: {stated_author})") } else { author.clone() },
         kind(release),
         list::short(&paths.join(" ")),
         message.clone(),
     ]
 }
 
-fn reader_row(reader: &ReaderStatus) -> [String; 6] {
-    let ReaderStatus { id, process, labels, release, state, reason } = reader.clone();
+fn reader_row(reader: &ReaderStatus) -> [String; 7] {
+    let ReaderStatus { id, user, process, labels, release, state, reason } = reader.clone();
     let labels: Vec<_> = labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    [id, process, labels.join(","), release.to_string(), format!("{state:?}").to_lowercase(), reason]
+    [id, user, process, labels.join(","), release.to_string(), format!("{state:?}").to_lowercase(), reason]
 }

@@ -130,13 +130,14 @@ private fun of(it: RawOpResponse): OpResponse = when (it) {
 private fun of(it: RawContender): Contender = Contender(of(it.key), of(it.owner), it.lease, it.revision)
 
 private fun of(it: RawRelease): Release = Release(
-    it.number, ReleaseKind.valueOf(it.kind.name), it.target, it.timeMs, it.author, it.message, it.paths, it.revision,
+    it.number, ReleaseKind.valueOf(it.kind.name), it.target, it.timeMs, it.author, it.statedAuthor, it.message,
+    it.paths, it.revision,
 )
 
 private fun of(it: RawItemChange): ItemChange = ItemChange(it.path, it.before, it.after)
 
 private fun of(it: RawReaderStatus): ReaderStatus =
-    ReaderStatus(it.id, it.process, it.labels, it.release, ReaderState.valueOf(it.state.name), it.reason)
+    ReaderStatus(it.id, it.user, it.process, it.labels, it.release, ReaderState.valueOf(it.state.name), it.reason)
 
 private fun of(it: RawKeyVersion): KeyVersion =
     KeyVersion(it.revision, it.value?.let(::of), it.lease, it.timeMs, it.user, it.address)
