@@ -38,6 +38,8 @@ struct Shared {
 pub struct Client {
     shared: Arc<Shared>,
     namespace: Namespace,
+    /// Replaces the limit of a view in the options.
+    pub(crate) view_limit: Option<usize>,
 }
 
 impl Client {
@@ -61,7 +63,13 @@ impl Client {
     ///
     /// The prefix is appended to that of this client, so namespaces can be nested.
     pub fn namespace(&self, prefix: impl AsRef<[u8]>) -> Self {
-        Self { shared: self.shared.clone(), namespace: self.namespace.nested(prefix.as_ref()) }
+        Self { namespace: self.namespace.nested(prefix.as_ref()), ..self.clone() }
+    }
+
+    /// Returns a client with the same connections, whose views each hold at most `bytes`.
+    #[doc(hidden)]
+    pub fn with_view_limit(&self, bytes: usize) -> Self {
+        Self { view_limit: Some(bytes), ..self.clone() }
     }
 
     /// Returns the id of the cluster, or 0 before a member has answered.
@@ -156,6 +164,7 @@ impl Default for ClientBuilder {
             zone: environment::variable("ZONE"),
             bind_leases: None,
             runtime: None,
+            view_bytes_max: crate::pages::VIEW_BYTES_DEFAULT,
             sockets: None,
             author: None,
         };
@@ -308,6 +317,7 @@ impl ClientBuilder {
         if options.bind_leases.is_none() {
             options.bind_leases = environment::bind_leases()?;
         }
+        options.view_bytes_max = environment::view_bytes_max()?.unwrap_or(options.view_bytes_max);
         let tls = options.tls.is_some();
         let endpoints = endpoints_or(endpoints, || std::env::var(ENDPOINTS_VARIABLE).ok())?;
         // All are checked first, because a comma in a password splits its endpoint.
@@ -326,7 +336,11 @@ impl ClientBuilder {
             return Err(Error::invalid(format!("auto_sync must be at least 1 s auto_sync={interval:?}")));
         }
         let connections = ArcSwap::new(Connections::start(options)?);
-        Ok(Client { shared: Arc::new(Shared { connections }), namespace: Namespace::new(namespace) })
+        Ok(Client {
+            shared: Arc::new(Shared { connections }),
+            namespace: Namespace::new(namespace),
+            view_limit: None,
+        })
     }
 
     /// Creates the client, logs in, and waits until a member answers.

@@ -48,6 +48,11 @@ pub fn is_over_limit(error: &Error) -> bool {
     error.message() == OVER_LIMIT
 }
 
+/// Returns whether the current task runs within [`limit_reads`].
+pub(crate) fn has_limit() -> bool {
+    BYTES_LEFT.try_with(Cell::get).is_ok()
+}
+
 /// Counts a response against the limit of the current task, if it has one.
 pub(crate) fn count_read(bytes: usize) -> Result<(), Status> {
     match BYTES_LEFT.try_with(|left| left.get().checked_sub(bytes).map(|rest| left.set(rest))) {

@@ -49,6 +49,17 @@ pub(crate) fn bind_leases() -> Result<Option<BindLeases>> {
     }
 }
 
+pub(crate) fn view_bytes_max() -> Result<Option<usize>> {
+    const BYTES_MIN: usize = 1 << 20;
+    let Some(text) = variable("MAX_VIEW_BYTES") else { return Ok(None) };
+    match text.parse::<usize>() {
+        Ok(bytes) if bytes >= BYTES_MIN => Ok(Some(bytes)),
+        _ => Err(Error::invalid(format!(
+            "invalid FOLKMOOT_MAX_VIEW_BYTES, expected a number from {BYTES_MIN} value={text:?}"
+        ))),
+    }
+}
+
 pub(crate) fn tls(variable: impl Fn(&str) -> Option<String>) -> Result<Option<Tls>> {
     let is_required = matches!(
         variable("INSECURE_TRANSPORT").as_deref(),

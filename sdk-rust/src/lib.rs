@@ -59,11 +59,13 @@ mod namespace;
 #[cfg(unix)]
 mod os;
 mod outage;
+mod pages;
 pub mod recipes;
 mod runtime;
 mod selection;
 pub mod session;
 mod stream;
+mod table;
 #[cfg(test)]
 mod test_support;
 mod transport;
@@ -104,8 +106,8 @@ pub use transport::tls::Tls;
 pub use watch::{WatchBatch, WatchBuilder, Watcher, WhenFull};
 #[doc(hidden)]
 pub use {
-    environment::host, recipes::catalog::CATALOG_PREFIX, recipes::claim::Claim, recipes::claim::ClaimInfo,
-    recipes::claims::Claims, recipes::lead::Candidate, recipes::lead::LeaderRun,
+    environment::host, pages::Pages, recipes::catalog::CATALOG_PREFIX, recipes::claim::Claim,
+    recipes::claim::ClaimInfo, recipes::claims::Claims, recipes::lead::Candidate, recipes::lead::LeaderRun,
     recipes::queue::WITHDRAWAL_MAX, recipes::shared_lock::LockMode, transport::endpoint::dial,
     view::PrefixView, view::ViewEvent,
 };

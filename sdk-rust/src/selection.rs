@@ -1,61 +1,104 @@
-//! Reads of a few keys that lie among many unrelated ones.
+//! Selects the records of a range, and reads them into a [`Table`].
 
 use std::fmt::Debug;
+use std::sync::Arc;
 
 use crate::client::Client;
 use crate::error::{ErrorKind, Result};
-use crate::kv::{Get, KeyValue, Keys, Txn};
+use crate::kv::{Get, GetOptions, KeyValue, Keys, Txn};
+use crate::pages::Pages;
+use crate::table::Table;
 
-/// Number of keys, without values, in one response.
-const PAGE_KEYS: i64 = 5000;
-/// Number of values in one response. Each can be as large as a request.
+/// Number of values in one response of a sparse selection. Each can be as large as a request.
 const BATCH_VALUES: usize = 32;
 
-/// Selects some keys of a range.
-pub(crate) trait Selection: Debug + Send + Sync {
-    /// Returns whether the value of this key must be read.
-    fn accepts_key(&self, key: &[u8]) -> bool;
-
-    /// Returns whether this key is selected while it has this value.
-    fn accepts(&self, kv: &KeyValue) -> bool;
+/// The decision about one key with its value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// A record. Its decoded form takes this many bytes more than its value.
+    Keep { extra_bytes: usize },
+    /// An invalid or oversized record, which is reported.
+    Skip,
+    /// A key of another program.
+    Ignore,
 }
 
-/// Returns the current revision, and the selected keys of a range at that revision. `None` selects all keys.
+/// Describes a range of independent records, of which a reader may miss some.
+pub(crate) trait Selection: Debug + Send + Sync {
+    /// Returns the length of the range's prefix. The folders directly below it share the reader's limit.
+    fn prefix_bytes(&self) -> usize;
+
+    fn judge(&self, kv: &KeyValue) -> Verdict;
+
+    /// Returns whether the records lie among many unrelated keys, whose values should not be read.
+    fn is_sparse(&self) -> bool {
+        false
+    }
+
+    /// Returns whether a sparse selection needs the value of this key.
+    fn accepts_key(&self, _key: &[u8]) -> bool {
+        true
+    }
+}
+
+/// Selects the keys below a prefix whose values have a limited size.
+#[derive(Debug)]
+pub(crate) struct SmallValues {
+    pub prefix_bytes: usize,
+    pub value_bytes_max: usize,
+}
+
+impl Selection for SmallValues {
+    fn prefix_bytes(&self) -> usize {
+        self.prefix_bytes
+    }
+
+    fn judge(&self, kv: &KeyValue) -> Verdict {
+        if kv.value.len() <= self.value_bytes_max { Verdict::Keep { extra_bytes: 0 } } else { Verdict::Skip }
+    }
+}
+
+/// Reads a range at a revision, or with 0 at the current one. Without a selection, all keys must fit.
 pub(crate) async fn get(
     client: &Client,
     keys: &Keys,
-    selection: Option<&dyn Selection>,
-) -> Result<(i64, Vec<KeyValue>)> {
-    let Some(selection) = selection else {
-        return client.get(keys.clone()).await.map(|response| (response.header.revision, response.kvs));
-    };
+    selection: Option<Arc<dyn Selection>>,
+    revision: i64,
+) -> Result<Table> {
     loop {
-        match Box::pin(scan(client, keys.clone(), selection)).await {
-            Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => {}
+        match Box::pin(scan(client, keys.clone(), selection.clone(), revision)).await {
+            Err(error) if revision == 0 && matches!(error.kind(), ErrorKind::Compacted { .. }) => {}
             outcome => return outcome,
         }
     }
 }
 
-async fn scan(client: &Client, mut keys: Keys, selection: &dyn Selection) -> Result<(i64, Vec<KeyValue>)> {
-    let (mut revision, mut selected) = (0, Vec::new());
-    loop {
-        let page =
-            client.get(Get::new(keys.clone()).keys_only().limit(PAGE_KEYS).at_revision(revision)).await?;
-        if revision == 0 {
-            revision = page.header.revision;
-        }
-        let candidates: Vec<_> = page.kvs.iter().filter(|kv| selection.accepts_key(&kv.key)).collect();
+async fn scan(
+    client: &Client,
+    keys: Keys,
+    selection: Option<Arc<dyn Selection>>,
+    revision: i64,
+) -> Result<Table> {
+    let sparse = selection.clone().filter(|selection| selection.is_sparse());
+    let options = GetOptions { revision, keys_only: sparse.is_some(), ..GetOptions::default() };
+    let mut pages = Pages::new(client, keys, options);
+    let mut table = Table::new(selection, client.view_bytes_max()?);
+
+    while let Some(page) = pages.next().await? {
+        let Some(sparse) = &sparse else {
+            page.kvs.iter().try_for_each(|kv| table.load(kv))?;
+            continue;
+        };
+        let candidates: Vec<_> = page.kvs.iter().filter(|kv| sparse.accepts_key(&kv.key)).collect();
         for batch in candidates.chunks(BATCH_VALUES) {
             let txn = batch
                 .iter()
-                .map(|kv| Get::new(kv.key.clone()).at_revision(revision))
+                .map(|kv| Get::new(kv.key.clone()).at_revision(pages.revision()))
                 .fold(Txn::new(), Txn::and_then);
             let response = client.commit(txn).await?;
-            let kvs = (0..batch.len()).filter_map(|at| response.get(at)?.first());
-            selected.extend(kvs.filter(|kv| selection.accepts(kv)).map(KeyValue::detached));
+            (0..batch.len()).filter_map(|at| response.get(at)?.first()).try_for_each(|kv| table.load(kv))?;
         }
-        let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok((revision, selected)) };
-        keys.key = [&last.key[..], b"\0"].concat().into();
     }
+    table.revision = pages.revision();
+    Ok(table)
 }

@@ -4,38 +4,26 @@
 //! returns the difference, so compaction never ends a view. Changes stay in the bounded queue of the watch until the
 //! consumer requests them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
 
-use bytes::Bytes;
+use tokio::time::Instant;
 
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Event, EventKind, KeyValue, Keys};
+use crate::kv::{KeyValue, Keys};
 use crate::runtime;
-use crate::selection::{self, Selection};
+use crate::selection::{self, Selection, SmallValues};
+use crate::table::{Change, Table};
 use crate::watch::{Delivery, Watcher};
 
-/// Changed keys.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
-pub struct Change {
-    /// Revision that the view has reached.
-    pub revision: i64,
-    /// Keys that were put, with their new values.
-    pub put: Vec<KeyValue>,
-    /// Keys that were deleted, with their last values.
-    pub gone: Vec<KeyValue>,
-    /// Whether this change is a diff between two snapshots, rather than the events of one revision.
-    pub resync: bool,
-}
-
-impl Change {
-    pub fn is_empty(&self) -> bool {
-        self.put.is_empty() && self.gone.is_empty()
-    }
-}
+/// Pause before keys that have exceeded a limit are read again.
+pub(crate) const REREAD_PAUSE: Duration = Duration::from_secs(2);
+/// A view waits this many times the duration of a snapshot, before it reads another one for displaced records.
+const REREAD_FACTOR: u32 = 10;
 
 /// Event of a view.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,40 +38,6 @@ pub enum ViewEvent {
     Reset,
 }
 
-/// The keys under a prefix, with their values.
-#[derive(Debug, Default)]
-struct Table {
-    map: BTreeMap<Bytes, KeyValue>,
-    /// Other keys count as absent.
-    selection: Option<Box<dyn Selection>>,
-}
-
-impl Table {
-    fn apply(&mut self, revision: i64, events: Vec<Event>) -> Change {
-        let mut change = Change { revision, ..Change::default() };
-        for event in events {
-            match event.kind {
-                EventKind::Put if self.selection.as_ref().is_none_or(|only| only.accepts(&event.kv)) => {
-                    let kv = event.kv.detached();
-                    self.map.insert(kv.key.clone(), kv.clone());
-                    change.put.push(kv);
-                }
-                EventKind::Put | EventKind::Delete => change.gone.extend(self.map.remove(&event.kv.key)),
-            }
-        }
-        change
-    }
-
-    /// Replaces the content with a snapshot, and returns the difference.
-    fn replace(&mut self, revision: i64, kvs: Vec<KeyValue>) -> Change {
-        let fresh: BTreeMap<Bytes, KeyValue> = kvs.into_iter().map(|kv| (kv.key.clone(), kv)).collect();
-        let old = std::mem::replace(&mut self.map, fresh);
-        let put = self.map.values().filter(|kv| old.get(&kv.key) != Some(kv)).cloned().collect();
-        let gone = old.into_values().filter(|kv| !self.map.contains_key(&kv.key)).collect();
-        Change { revision, put, gone, resync: true }
-    }
-}
-
 /// A view of all keys with a prefix.
 #[derive(Debug)]
 #[doc(hidden)]
@@ -91,7 +45,8 @@ pub struct PrefixView {
     client: Client,
     keys: Keys,
     table: Table,
-    revision: i64,
+    /// Earliest time of a snapshot that brings displaced records back.
+    reread_at: Instant,
     watcher: Option<Watcher>,
     ready: VecDeque<ViewEvent>,
     stale: bool,
@@ -103,7 +58,21 @@ impl PrefixView {
         Self::of_keys(client, Keys::prefix(prefix.into())).await
     }
 
+    /// Like [`Self::open`], for keys that do not depend on each other. Larger values are skipped. If the rest exceeds the
+    /// limit of a view, the heaviest folder below the prefix loses its newest keys.
+    pub async fn open_shared(
+        client: &Client,
+        prefix: impl Into<String>,
+        value_bytes_max: usize,
+    ) -> Result<Self> {
+        let prefix: String = prefix.into();
+        let selection = SmallValues { prefix_bytes: prefix.len(), value_bytes_max };
+        Self::of_selection(client, Keys::prefix(prefix), Some(Arc::new(selection))).await
+    }
+
     /// Reads any range and starts to watch it.
+    ///
+    /// This call and [`Self::next`] fail with `ResourceExhausted` while the keys exceed the limit of a view.
     pub async fn of_keys(client: &Client, keys: Keys) -> Result<Self> {
         Self::of_selection(client, keys, None).await
     }
@@ -112,13 +81,13 @@ impl PrefixView {
     pub(crate) async fn of_selection(
         client: &Client,
         keys: Keys,
-        selection: Option<Box<dyn Selection>>,
+        selection: Option<Arc<dyn Selection>>,
     ) -> Result<Self> {
         let mut view = Self {
             client: client.clone(),
             keys,
-            table: Table { selection, ..Table::default() },
-            revision: 0,
+            table: Table::new(selection, 0),
+            reread_at: Instant::now(),
             watcher: None,
             ready: VecDeque::new(),
             stale: false,
@@ -128,7 +97,17 @@ impl PrefixView {
     }
 
     pub fn revision(&self) -> i64 {
-        self.revision
+        self.table.revision
+    }
+
+    /// Returns how many records were invalid, too large or without room. A new snapshot counts them again.
+    pub fn skipped(&self) -> u64 {
+        self.table.skipped
+    }
+
+    /// Returns whether valid records may be missing for lack of room.
+    pub fn is_partial(&self) -> bool {
+        self.table.is_partial
     }
 
     /// Returns whether the connection to the store is lost.
@@ -137,26 +116,27 @@ impl PrefixView {
         self.stale
     }
 
+    /// Makes the view report [`ViewEvent::Fresh`] when its next watch has started.
+    pub(crate) fn set_stale(&mut self) {
+        self.stale = true;
+        self.ready.retain(|event| *event != ViewEvent::Fresh);
+    }
+
     pub fn get(&self, key: &[u8]) -> Option<&KeyValue> {
-        self.table.map.get(key)
+        self.table.get(key)
     }
 
     pub fn values(&self) -> impl Iterator<Item = &KeyValue> {
-        self.table.map.values()
+        self.table.values()
     }
 
     /// Returns the keys with a longer prefix.
     pub(crate) fn below(&self, prefix: String) -> impl Iterator<Item = &KeyValue> {
-        let prefix = Bytes::from(prefix);
-        self.table
-            .map
-            .range(prefix.clone()..)
-            .map(|(_, kv)| kv)
-            .take_while(move |kv| kv.key.starts_with(&prefix))
+        self.table.below(prefix.into())
     }
 
     /// Waits for the next event, but at most for `limit`. The read of a new snapshot is not interrupted.
-    pub(crate) async fn next_within(&mut self, limit: std::time::Duration) -> Result<()> {
+    pub(crate) async fn next_within(&mut self, limit: Duration) -> Result<()> {
         if self.watcher.is_none() && self.ready.is_empty() {
             return self.resync().await;
         }
@@ -164,14 +144,14 @@ impl PrefixView {
     }
 
     async fn snapshot(&mut self) -> Result<Change> {
-        let (revision, kvs) =
-            selection::get(&self.client, &self.keys, self.table.selection.as_deref()).await?;
+        let start = Instant::now();
+        let snapshot = selection::get(&self.client, &self.keys, self.table.selection.clone(), 0).await?;
         let keys = self.keys.clone();
-        let watcher = self.client.watch(keys).report_connection().open_at(revision + 1)?;
+        let watcher = self.client.watch(keys).report_connection().open_at(snapshot.revision + 1)?;
         // Do not await below this point, so that cancellation cannot leave the state half updated.
         self.watcher = Some(watcher);
-        self.revision = revision;
-        Ok(self.table.replace(revision, kvs))
+        self.reread_at = Instant::now() + REREAD_PAUSE.max(start.elapsed() * REREAD_FACTOR);
+        Ok(self.table.replace(snapshot))
     }
 
     /// Waits for the next event.
@@ -187,12 +167,25 @@ impl PrefixView {
                 self.resync().await?;
                 continue;
             };
-            match poll_fn(|cx| watcher.poll_delivery(cx)).await {
+            let reread = async {
+                let handle = self.client.connections()?.handle.clone();
+                runtime::within(&handle, async { tokio::time::sleep_until(self.reread_at).await }).await;
+                Ok::<_, Error>(())
+            };
+            let delivery = tokio::select! {
+                biased;
+                Ok(()) = reread, if self.table.has_room_again => {
+                    self.watcher = None;
+                    continue;
+                }
+                delivery = poll_fn(|cx| watcher.poll_delivery(cx)) => delivery,
+            };
+            match delivery {
                 Some(Ok(Delivery::Connected(connected))) => self.report_connection(connected),
                 Some(Ok(Delivery::Batch(batch))) => {
                     self.report_connection(true);
-                    self.revision = batch.revision;
-                    let change = self.table.apply(batch.revision, batch.events);
+                    let applied = self.table.apply(batch.revision, &batch.events);
+                    let change = applied.inspect_err(|_| self.watcher = None)?;
                     if !change.is_empty() {
                         return Ok(ViewEvent::Change(change));
                     }
@@ -241,36 +234,5 @@ impl PrefixView {
                 Err(error) => return Err(error),
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn kv(key: &str, value: &str, revision: i64) -> KeyValue {
-        KeyValue {
-            key: key.to_owned().into(),
-            value: value.to_owned().into(),
-            mod_revision: revision,
-            ..KeyValue::default()
-        }
-    }
-
-    #[test]
-    fn w_6_a_new_snapshot_is_reported_as_a_diff() {
-        let mut table = Table::default();
-        table.replace(5, vec![kv("a", "1", 1), kv("b", "1", 2), kv("c", "1", 3)]);
-        let change = table.replace(9, vec![kv("a", "1", 1), kv("b", "2", 8), kv("d", "1", 9)]);
-        assert_eq!(change.put, [kv("b", "2", 8), kv("d", "1", 9)]);
-        assert_eq!(change.gone, [kv("c", "1", 3)]);
-        assert!(change.resync);
-    }
-
-    #[test]
-    fn the_deletion_of_an_unknown_key_is_no_change() {
-        let mut table = Table::default();
-        let event = Event { kind: EventKind::Delete, kv: kv("a", "", 3), prev: None };
-        assert!(table.apply(3, vec![event]).is_empty());
     }
 }

@@ -15,6 +15,8 @@ use folkmoot_proto::etcdserverpb::kv_client::KvClient;
 
 use crate::client::Client;
 use crate::error::Result;
+use crate::pages::{Pages, too_large};
+use crate::table::ENTRY_BYTES;
 use crate::transport::{CallOptions, Consistency, Method, Safety};
 
 impl Client {
@@ -106,8 +108,9 @@ impl Client {
 
     /// Reads several ranges at one revision.
     pub(crate) async fn get_together<const N: usize>(&self, gets: [Get; N]) -> Result<[GetResponse; N]> {
-        let TxnResponse { header, responses, .. } =
-            self.commit(gets.into_iter().fold(Txn::new(), Txn::and_then)).await?;
+        let key = gets.first().map(Get::first_key).unwrap_or_default();
+        let reads = gets.into_iter().fold(Txn::new(), Txn::and_then);
+        let TxnResponse { header, responses, .. } = self.bounded(&key, self.commit(reads)).await?;
         let ranges = responses.into_iter().filter_map(|response| match response {
             OpResponse::Get(range) => Some(GetResponse { header, ..range }),
             _ => None,
@@ -147,13 +150,25 @@ impl Client {
         let folder_end = |key: &[u8]| {
             key[prefix.len()..].iter().position(|byte| *byte == b'/').map(|at| prefix.len() + at)
         };
+        let bytes_max = self.view_bytes_max()?;
+        let mut bytes = 0;
         loop {
-            let page = self.get(Get::new(keys.clone()).keys_only().limit(500)).await?;
+            let options = GetOptions { keys_only: true, ..GetOptions::default() };
+            let page =
+                Pages::new(self, keys.clone(), options).next().await?.expect("a range has a first page");
             let folders = page
                 .kvs
                 .iter()
                 .filter_map(|kv| std::str::from_utf8(&kv.key[prefix.len()..folder_end(&kv.key)?]).ok());
-            names.extend(folders.map(str::to_owned));
+            for folder in folders {
+                if names.insert(folder.to_owned()) {
+                    bytes += ENTRY_BYTES + folder.len();
+                }
+            }
+            if bytes > bytes_max {
+                return Err(too_large(prefix.as_bytes(), bytes_max));
+            }
+
             let Some(last) = page.kvs.last().filter(|_| page.more) else {
                 return Ok(names.into_iter().collect());
             };

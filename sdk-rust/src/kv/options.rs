@@ -253,6 +253,10 @@ impl Get {
         self
     }
 
+    pub(crate) fn first_key(&self) -> Bytes {
+        self.keys.key.clone()
+    }
+
     pub(crate) fn is_serializable(&self) -> bool {
         self.options.serializable
     }

@@ -3,12 +3,15 @@
 //! A record is the empty key `.folkmoot/recipes/<name>/<kind>`. No recipe depends on its record, so a client without the
 //! right to write it still works.
 
+use std::sync::Arc;
+
 use super::retry::commit_with_retry;
 use super::waiter::Waiter;
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::kv::{Compare, Get, Put, Txn};
+use crate::kv::{Compare, Keys, Put, Txn};
 use crate::outage::is_outage;
+use crate::selection::{self, SmallValues};
 use crate::session::Session;
 
 /// The reserved prefix, within the namespace of a client.
@@ -16,6 +19,8 @@ use crate::session::Session;
 pub const CATALOG_PREFIX: &str = ".folkmoot/recipes/";
 /// Most records that a client remembers. If there are more, it forgets all.
 const REMEMBERED_MAX: usize = 1024;
+/// A record is empty, but a later version may give it a value.
+const RECORD_BYTES_MAX: usize = 1024;
 
 /// A kind of recipe that records its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,8 +119,10 @@ impl Client {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn recipes(&self, prefix: &str) -> Result<Vec<(String, RecipeKind)>> {
-        let records = self.get(Get::prefix(format!("{CATALOG_PREFIX}{prefix}")).keys_only()).await?;
-        let recipes = records.kvs.iter().filter_map(|kv| parse(&kv.key));
+        let keys = Keys::prefix(format!("{CATALOG_PREFIX}{prefix}"));
+        let small = SmallValues { prefix_bytes: CATALOG_PREFIX.len(), value_bytes_max: RECORD_BYTES_MAX };
+        let records = selection::get(self, &keys, Some(Arc::new(small)), 0).await?;
+        let recipes = records.values().filter_map(|kv| parse(&kv.key));
         Ok(recipes
             .filter(|(name, _)| name.starts_with(prefix) && super::keys::check_name(name).is_ok())
             .collect())

@@ -47,13 +47,15 @@ impl Group {
         loop {
             let mut txn = put.clone();
             if let Some(what) = agreed {
-                txn = txn.when(match session.client().get(Get::new(members.clone())).await?.kvs.as_slice() {
-                    [] => Compare::absent(members.clone()),
-                    others => match others.iter().find(|other| other.value != value) {
-                        Some(other) => return Err(disagreement(what, name, value, other)),
-                        None => Compare::value(members.clone(), Is::Equal, value),
+                txn = txn.when(
+                    match session.client().get_bounded(Get::new(members.clone())).await?.kvs.as_slice() {
+                        [] => Compare::absent(members.clone()),
+                        others => match others.iter().find(|other| other.value != value) {
+                            Some(other) => return Err(disagreement(what, name, value, other)),
+                            None => Compare::value(members.clone(), Is::Equal, value),
+                        },
                     },
-                });
+                );
             }
             if commit_with_retry(&session, &txn).await?.succeeded {
                 let view = PrefixView::open(session.client(), prefix(name)).await?;

@@ -11,11 +11,19 @@ use super::catalog::{self, RecipeKind};
 use super::keys;
 use super::mutex::Contender;
 use crate::client::Client;
+use crate::embedding::{is_over_limit, limit_reads};
 use crate::error::Result;
-use crate::kv::{Get, Keys};
+use crate::kv::{Get, GetOptions, KeyValue, Keys};
+use crate::pages::{Pages, too_large};
+use crate::table::ENTRY_BYTES;
 
-const PAGE_KEYS: i64 = 10_000;
-const CONCURRENT_READS: usize = 16;
+const CONCURRENT_READS: usize = 8;
+/// Most bytes that are read for one name: about 20,000 waiters.
+const QUEUE_BYTES_MAX: usize = 2 << 20;
+/// A list shows this much of a contender's value.
+const OWNER_BYTES_MAX: usize = 4096;
+/// Each holder of a shared lock repeats its waiters. Those after the first together repeat at most this many bytes.
+const REPEATED_BYTES_MAX: usize = 4 << 20;
 /// Most earlier waiters whose departure is looked up, and most versions of each.
 const LOOKUPS_MAX: u32 = 16;
 
@@ -42,6 +50,20 @@ fn status(kind: &str, name: &str, holder: Option<Contender>, waiters: &[Contende
     let holder =
         holder.unwrap_or(Contender { key: Bytes::new(), owner: Bytes::new(), lease: 0, revision: 0 });
     LockStatus { name: name.into(), holder, since_ms: None, waiters: waiters.into(), kind: kind.into() }
+}
+
+/// Copies a contender out of its response, which a slice would keep alive.
+fn contender(mut kv: KeyValue) -> Contender {
+    kv.value.truncate(OWNER_BYTES_MAX);
+    kv.detached().into()
+}
+
+fn contender_bytes(contender: &Contender) -> usize {
+    ENTRY_BYTES + contender.key.len() + contender.owner.len()
+}
+
+fn status_bytes(lock: &LockStatus) -> usize {
+    lock.name.len() + lock.waiters.iter().chain([&lock.holder]).map(contender_bytes).sum::<usize>()
 }
 
 /// Splits a key into its folder and its last segment.
@@ -79,13 +101,18 @@ fn is_admitted(name: &str, own: &Contender, ahead: &[Contender]) -> bool {
 }
 
 fn admitted(name: &str, queue: &[Contender]) -> Vec<LockStatus> {
-    let count = (0..queue.len()).take_while(|&at| is_admitted(name, &queue[at], &queue[..at])).count();
+    // A contender behind one that waits also waits.
+    let positions = Vec::from_iter(0..queue.len());
+    let count = positions.partition_point(|&at| is_admitted(name, &queue[at], &queue[..at]));
     let (holders, waiters) = queue.split_at(count);
-    let describe = |holder: &Contender| {
+
+    let waiters_bytes: usize = waiters.iter().map(contender_bytes).sum();
+    let repeats_max = REPEATED_BYTES_MAX / waiters_bytes.max(1);
+    let describe = |(index, holder): (usize, &Contender)| {
         let kind = split(&holder.key).map_or("lock", |(folder, _)| lock_of(folder).1);
-        status(kind, name, Some(holder.clone()), waiters)
+        status(kind, name, Some(holder.clone()), if index <= repeats_max { waiters } else { &[] })
     };
-    holders.iter().map(describe).collect()
+    holders.iter().enumerate().map(describe).collect()
 }
 
 /// Reports a queue whose first contender waits for one of the `others`, the keys that are no contenders.
@@ -105,11 +132,40 @@ struct Scan {
     folders: BTreeSet<String>,
     /// The keys of the records of elections, by name. They may lie in any namespace.
     elections: HashMap<String, Bytes>,
+    /// The names with a folder `claims`. They are queues if a folder `items` follows.
+    with_claims: HashSet<String>,
+}
+
+impl Scan {
+    /// Notes the recipe of a key. Returns whether that took memory.
+    fn add(&mut self, kv: &KeyValue, is_alive: impl Fn(i64) -> bool) -> bool {
+        let Some((folder, _)) = split(&kv.key) else { return false };
+        let mut has_grown = false;
+        if lease_in(&kv.key).is_some_and(|lease| kv.lease == lease || is_alive(lease)) {
+            has_grown |= self.folders.insert(lock_of(folder).0.to_owned());
+        }
+        if let Some((name, RecipeKind::Election)) = catalog::parse(&kv.key) {
+            has_grown |= self.elections.insert(name, Bytes::copy_from_slice(&kv.key)).is_none();
+        }
+
+        // The claims of a queue sort before its items.
+        if let Some(name) = folder.strip_suffix("/claims") {
+            has_grown |= self.with_claims.insert(name.to_owned());
+        }
+        let queue = folder.strip_suffix("/items").and_then(|name| self.with_claims.take(name));
+        self.folders.extend(queue.map(|name| format!("{name}/claims")));
+        has_grown
+    }
 }
 
 impl Client {
     /// Returns each holder of a lock, election, semaphore, job, partition, message or double barrier whose name begins
     /// with `prefix`. Reads the names of all keys with it.
+    ///
+    /// A name with more than 2 MiB of keys has one row of the kind `oversized`, without holder and waiters.
+    ///
+    /// # Errors
+    /// [`ResourceExhausted`](crate::ErrorKind::ResourceExhausted) if the list exceeds 32 MiB.
     ///
     /// # Cancel safety
     /// Dropping the future has no effect.
@@ -120,11 +176,15 @@ impl Client {
     /// As [`Client::locks`], for the first `limit` holders with keys in `ranges`.
     #[doc(hidden)]
     pub async fn locks_in(&self, ranges: Vec<Keys>, limit: usize) -> Result<Vec<LockStatus>> {
-        let Scan { folders, elections } = self.scan(ranges).await?;
+        let Scan { folders, elections, .. } = self.scan(ranges).await?;
         let mut reads =
-            stream::iter(folders).map(|folder| self.holders_in(folder)).buffered(CONCURRENT_READS);
+            stream::iter(folders).map(|folder| self.holders_within_limit(folder)).buffered(CONCURRENT_READS);
         let mut locks = Vec::new();
+        let mut bytes = 0;
         while let Some(found) = reads.try_next().await? {
+            for lock in &found {
+                self.count_listed(&mut bytes, status_bytes(lock), lock.name.as_bytes())?;
+            }
             locks.extend(found);
             if locks.len() >= limit {
                 break;
@@ -136,9 +196,23 @@ impl Client {
         Ok(stream::iter(locks).map(complete).buffered(CONCURRENT_READS).collect().await)
     }
 
+    /// Adds `bytes` to the size of a list, and fails if that exceeds half the limit of a view.
+    fn count_listed(&self, total: &mut usize, bytes: usize, key: &[u8]) -> Result<()> {
+        let bytes_max = self.view_bytes_max()? / 2;
+        *total += bytes;
+        if *total > bytes_max { Err(too_large(key, bytes_max)) } else { Ok(()) }
+    }
+
+    async fn holders_within_limit(&self, folder: String) -> Result<Vec<LockStatus>> {
+        match limit_reads(QUEUE_BYTES_MAX, self.holders_in(folder.clone())).await {
+            Err(error) if is_over_limit(&error) => Ok(vec![status("oversized", &folder, None, &[])]),
+            outcome => outcome,
+        }
+    }
+
     /// Adds the start of a holder, and recognises an election by its record.
     async fn complete(&self, mut lock: LockStatus, elections: &HashMap<String, Bytes>) -> LockStatus {
-        lock.since_ms = self.held_since(&lock).await;
+        lock.since_ms = limit_reads(QUEUE_BYTES_MAX, self.held_since(&lock)).await;
         if lock.holder.key == keys::key_of(&lock.name, lock.holder.lease) {
             let record = elections.get(&lock.name).cloned();
             let record = record.unwrap_or_else(|| RecipeKind::Election.key(&lock.name).into());
@@ -151,30 +225,22 @@ impl Client {
         lock
     }
 
-    async fn scan(&self, mut ranges: Vec<Keys>) -> Result<Scan> {
+    async fn scan(&self, ranges: Vec<Keys>) -> Result<Scan> {
         // Newer stores omit the leases from a list of keys. Without the right to list leases, each name is a candidate.
         let leases = self.leases().await.ok().map(HashSet::<i64>::from_iter);
         let is_alive = |lease: i64| leases.as_ref().is_none_or(|leases| leases.contains(&lease));
         let mut scan = Scan::default();
-        let mut with_claims = HashSet::new();
-        while let Some(mut keys) = ranges.pop() {
-            let page = self.get(Get::new(keys.clone()).keys_only().limit(PAGE_KEYS)).await?;
-            for kv in &page.kvs {
-                let Some((folder, _)) = split(&kv.key) else { continue };
-                if lease_in(&kv.key).is_some_and(|lease| kv.lease == lease || is_alive(lease)) {
-                    scan.folders.insert(lock_of(folder).0.to_owned());
+        let mut bytes = 0;
+        for keys in ranges {
+            let mut pages = Pages::new(self, keys, GetOptions { keys_only: true, ..GetOptions::default() });
+            while let Some(page) = pages.next().await? {
+                pages.unpin();
+                for kv in &page.kvs {
+                    if scan.add(kv, is_alive) {
+                        self.count_listed(&mut bytes, ENTRY_BYTES + kv.key.len(), &kv.key)?;
+                    }
                 }
-                if let Some((name, RecipeKind::Election)) = catalog::parse(&kv.key) {
-                    scan.elections.insert(name, Bytes::copy_from_slice(&kv.key));
-                }
-                // The claims of a queue sort before its items.
-                with_claims.extend(folder.strip_suffix("/claims").map(str::to_owned));
-                let queue = folder.strip_suffix("/items").and_then(|name| with_claims.take(name));
-                scan.folders.extend(queue.map(|name| format!("{name}/claims")));
             }
-            let Some(last) = page.kvs.last().filter(|_| page.more) else { continue };
-            keys.key = [&last.key[..], b"\0"].concat().into();
-            ranges.push(keys);
         }
         Ok(scan)
     }
@@ -183,14 +249,14 @@ impl Client {
     async fn leased_keys(&self, get: Get) -> Result<Vec<Contender>> {
         let mut kvs = self.get(get).await?.kvs;
         kvs.sort_by_key(|kv| kv.create_revision);
-        Ok(kvs.into_iter().filter(|kv| kv.lease != 0).map(Contender::from).collect())
+        Ok(kvs.into_iter().filter(|kv| kv.lease != 0).map(contender).collect())
     }
 
     async fn holders_in(&self, folder: String) -> Result<Vec<LockStatus>> {
         let mut kvs = self.get(Get::prefix(keys::prefix(&folder))).await?.kvs;
         kvs.sort_by_key(|kv| kv.create_revision);
         let (mut queue, others): (Vec<_>, Vec<_>) =
-            kvs.into_iter().map(Contender::from).partition(|one| lease_in(&one.key) == Some(one.lease));
+            kvs.into_iter().map(contender).partition(|one| lease_in(&one.key) == Some(one.lease));
         let value =
             queue.first().map(|one| String::from_utf8_lossy(&one.owner).into_owned()).unwrap_or_default();
         Ok(match folder.rsplit_once('/') {
@@ -243,7 +309,7 @@ impl Client {
         }
         let mut departures = Vec::new();
         for earlier in ahead.iter().rev().take(LOOKUPS_MAX as usize) {
-            let versions = self.history(&earlier.key, LOOKUPS_MAX).await.ok()?;
+            let versions = self.history_without_values(&earlier.key, LOOKUPS_MAX).await.ok()?;
             let left = versions
                 .iter()
                 .rfind(|version| version.revision > holder.revision && version.value.is_none());

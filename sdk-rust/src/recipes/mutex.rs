@@ -243,7 +243,7 @@ impl Mutex {
         keys::check_name(&self.name)?;
         self.withdrawn().await;
         let all = Get::prefix(keys::prefix(&self.name)).sort(SortBy::Create, Order::Ascending);
-        let response = self.session.client().get(all).await?;
+        let response = self.session.client().get_bounded(all).await?;
         Ok(response.kvs.into_iter().map(Contender::from).collect())
     }
 

@@ -6,6 +6,7 @@ use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Get, GetResponse, Txn, TxnResponse};
 use crate::outage::is_outage;
+use crate::pages::is_too_large;
 use crate::session::{LostReason, Session};
 
 /// Returns whether the error is temporary, so that a retry makes sense while the session lives.
@@ -18,7 +19,7 @@ pub(super) async fn through_outages<T, F: Future<Output = Result<T>>>(read: impl
     let mut backoff = Backoff::default();
     loop {
         match read().await {
-            Err(error) if is_outage(&error) => backoff.wait().await,
+            Err(error) if is_outage(&error) && !is_too_large(&error) => backoff.wait().await,
             result => return result,
         }
     }

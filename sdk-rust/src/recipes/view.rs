@@ -10,8 +10,9 @@ use super::acquire::in_time;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::kv::{KeyValue, Keys};
+use crate::pages::is_too_large;
 use crate::runtime;
-use crate::view::{PrefixView, ViewEvent};
+use crate::view::{PrefixView, REREAD_PAUSE, ViewEvent};
 
 /// The content of a [`View`] at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +46,10 @@ pub struct View {
 impl Client {
     /// Reads all keys with `prefix`, and keeps them current, also through outages and compactions.
     ///
+    /// # Errors
+    /// [`ResourceExhausted`](crate::ErrorKind::ResourceExhausted) if the keys exceed 64 MiB, or
+    /// `FOLKMOOT_MAX_VIEW_BYTES`. If they do so later, the view is stale until they fit again.
+    ///
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn view(&self, prefix: impl AsRef<[u8]>) -> Result<View> {
@@ -64,6 +69,16 @@ async fn follow(mut source: PrefixView, state: watch::Sender<State>) {
             _ = changes.wait_for(|state| state.end.is_some()) => return,
             event = source.next() => event,
         };
+        if let Err(error) = &event
+            && is_too_large(error)
+        {
+            if state.send_if_modified(|state| !std::mem::replace(&mut state.stale, true)) {
+                tracing::warn!(%error, "view is stale until its keys fit again");
+            }
+            source.set_stale();
+            tokio::time::sleep(REREAD_PAUSE).await;
+            continue;
+        }
         state.send_modify(|state| {
             state.revision = source.revision();
             match event {

@@ -219,7 +219,8 @@ impl Waiter {
             .when(self.fence())
             .and_then(Get::prefix(&prefix).max_create_revision(self.created - 1));
         loop {
-            let response = commit_with_retry(&self.session, &read).await?;
+            let reading = commit_with_retry(&self.session, &read);
+            let response = self.session.client().bounded(self.name.as_bytes(), reading).await?;
             let ahead = &response.get(0).ok_or_else(|| self.missing_key())?.kvs;
             if let Some(kv) = ahead.iter().find(|kv| kv.lease == 0) {
                 return Err(blocked_by(&kv.key));

@@ -49,6 +49,8 @@ pub(crate) struct Options {
     pub zone: Option<String>,
     /// Leases that are bound to their connection; `None` means the default.
     pub bind_leases: Option<BindLeases>,
+    /// Most bytes that one view or list holds.
+    pub view_bytes_max: usize,
     /// A caller-supplied runtime to use instead of this crate's own.
     pub runtime: Option<tokio::runtime::Handle>,
     /// Replaces the connections to the one endpoint.

@@ -5,6 +5,8 @@
 
 use folkmoot_proto::mvccpb;
 
+use super::queue::prost_len;
+
 /// All changes of one revision.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct RawBatch {
@@ -19,6 +21,7 @@ pub(crate) struct Cursor {
     next: i64,
     /// Events of a revision that may still be incomplete.
     open: Vec<mvccpb::Event>,
+    open_bytes: usize,
     /// Whether the last message was a fragment.
     in_pieces: bool,
 }
@@ -29,7 +32,7 @@ fn revision_of(event: &mvccpb::Event) -> i64 {
 
 impl Cursor {
     pub fn new(next: i64) -> Self {
-        Self { next, open: Vec::new(), in_pieces: false }
+        Self { next, open: Vec::new(), open_bytes: 0, in_pieces: false }
     }
 
     /// Returns the revision at which the watch must be restarted.
@@ -37,9 +40,15 @@ impl Cursor {
         self.next
     }
 
+    /// Returns the incomplete revision, if its events take more than `bytes_max`.
+    pub fn oversized(&self, bytes_max: usize) -> Option<i64> {
+        self.open.first().filter(|_| self.open_bytes > bytes_max).map(revision_of)
+    }
+
     /// Discards an incomplete revision after the connection was lost.
     pub fn disconnected(&mut self) {
         self.open.clear();
+        self.open_bytes = 0;
         self.in_pieces = false;
     }
 
@@ -64,6 +73,7 @@ impl Cursor {
                     continue;
                 }
             }
+            self.open_bytes += prost_len(&event);
             self.open.push(event);
         }
         self.in_pieces = fragment;
@@ -77,6 +87,7 @@ impl Cursor {
         if let Some(first) = self.open.first() {
             let revision = revision_of(first);
             self.next = revision + 1;
+            self.open_bytes = 0;
             batches.push(RawBatch { revision, events: std::mem::take(&mut self.open) });
         }
     }

@@ -20,6 +20,8 @@ pub(crate) struct Spec {
     pub key: Bytes,
     pub end: Bytes,
     pub options: WatchOptions,
+    /// A revision with more bytes of events ends the watch as compacted.
+    pub revision_bytes_max: usize,
 }
 
 /// The stream's side of a watch.

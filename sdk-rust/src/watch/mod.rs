@@ -19,6 +19,8 @@ use crate::namespace::Namespace;
 
 const BATCHES_MAX: usize = 1024;
 const BYTES_MAX: usize = 64 << 20;
+/// Limits both the buffer of a recipe's watch and a single revision in it.
+const RECIPE_BYTES_MAX: usize = 16 << 20;
 
 /// All changes of the watched keys at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -186,13 +188,18 @@ impl WatchBuilder {
             // would have no revision to resume from.
             None => self.client.revision(&self.keys).await? + 1,
         };
-        self.open_at(next)
+        self.start(next, usize::MAX)
     }
 
+    /// Starts the watch of a recipe. A huge revision counts as compacted, so that the recipe reads its keys again.
     pub(crate) fn open_at(self, next: i64) -> Result<Watcher> {
+        self.buffer(BATCHES_MAX, RECIPE_BYTES_MAX).start(next, RECIPE_BYTES_MAX)
+    }
+
+    fn start(self, next: i64, revision_bytes_max: usize) -> Result<Watcher> {
         let connections = self.client.connections()?;
         let (key, end) = self.keys.wire(self.client.keys());
-        let spec = Spec { key, end, options: self.options };
+        let spec = Spec { key, end, options: self.options, revision_bytes_max };
         let (batches_max, bytes_max) = self.options.buffer.unwrap_or((BATCHES_MAX, BYTES_MAX));
         let queue = Queue::new(batches_max, bytes_max, self.connected);
         let subscription = hub::subscribe(&connections, spec, next, queue);

@@ -143,7 +143,7 @@ impl Queue {
 }
 
 /// Returns the approximate size of an event in memory, in bytes.
-fn prost_len(event: &folkmoot_proto::mvccpb::Event) -> usize {
+pub(super) fn prost_len(event: &folkmoot_proto::mvccpb::Event) -> usize {
     let of = |kv: &folkmoot_proto::mvccpb::KeyValue| kv.key.len() + kv.value.len();
     let kv = event.kv.as_ref().map_or(0, of) + event.prev_kv.as_ref().map_or(0, of);
     kv + size_of_val(event)

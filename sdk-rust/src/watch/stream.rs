@@ -473,6 +473,14 @@ impl Stream {
             }
             return Next::GoOn;
         }
+        if let Some(revision) = watch.entry.cursor.oversized(watch.entry.spec.revision_bytes_max) {
+            let kind = ErrorKind::Compacted { compact_revision: revision + 1 };
+            self.end(
+                id,
+                Error::new(kind, format!("revision is too large for this watch revision={revision}")),
+            );
+            return Next::GoOn;
+        }
         watch.has_event = true;
         for batch in watch.entry.cursor.on_events(response.events, response.fragment) {
             let revision = batch.revision;

@@ -10,6 +10,7 @@ mod config;
 mod faults;
 mod figures;
 mod kv;
+mod limits;
 mod locks;
 mod login;
 mod promises;

@@ -6,6 +6,7 @@ use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 use serde_saphyr::Spanned;
 
+use super::limits::{TREE_BYTES_MAX, TreeSize, YAML_NODES_MAX, check_document};
 use super::properties;
 use crate::error::{Error, ErrorKind, Result};
 
@@ -278,9 +279,17 @@ fn insert(map: &mut Map<String, Value>, key: String, value: Value) -> Result<(),
 }
 
 fn yaml(text: &str, reading: Reading) -> Result<Value, String> {
+    // The parser counts the content of an anchor again for each alias.
+    let budget = serde_saphyr::budget! {
+        max_nodes: YAML_NODES_MAX,
+        max_recorded_anchor_events: 2 * YAML_NODES_MAX,
+        max_total_scalar_bytes: TREE_BYTES_MAX,
+        max_recorded_anchor_bytes: TREE_BYTES_MAX,
+    };
     // In YAML 1.2, only `true` and `false` are booleans; `no`, `on` and `y` are strings.
-    let options =
-        serde_saphyr::options! { strict_booleans: true, reject_unsupported_tags: true, with_snippet: false };
+    let options = serde_saphyr::options! {
+        strict_booleans: true, reject_unsupported_tags: true, with_snippet: false, budget: budget
+    };
     let documents = serde_saphyr::from_multiple_with_options::<SpannedYaml>(text, options);
     let mut documents = documents.map_err(|error| match error {
         serde_saphyr::Error::UnsupportedTag { tag, location } => {
@@ -295,6 +304,10 @@ fn yaml(text: &str, reading: Reading) -> Result<Value, String> {
                 "number is not finite; to store it as a string, put it in quotes line={}",
                 location.line()
             )
+        }
+        // Within an alias, the parser wraps this error in another one.
+        error if error.to_string().starts_with("budget breached") => {
+            format!("document is too large with its aliases expanded, split it: {error}")
         }
         error => error.to_string(),
     })?;
@@ -326,11 +339,11 @@ pub(crate) fn parse(path: &str, bytes: &[u8], reading: Reading) -> Result<(Strin
     let text = whole.strip_prefix('\u{feff}').unwrap_or(whole);
     let (place, suffix) = path.rsplit_once('.').unwrap_or((path, ""));
     let value = match &*suffix.to_ascii_lowercase() {
-        "json" => json(text),
-        "toml" => toml(text),
-        "yaml" | "yml" => yaml(text, reading),
-        "properties" => properties::java(text, reading),
-        "env" => properties::dotenv(text, reading),
+        "json" => check_document(text, "{[").and_then(|()| json(text)),
+        "toml" => check_document(text, "{[.").and_then(|()| toml(text)),
+        "yaml" | "yml" => check_document(text, "{[").and_then(|()| yaml(text, reading)),
+        "properties" => check_document(text, "[.").and_then(|()| properties::java(text, reading)),
+        "env" => check_document(text, "").and_then(|()| properties::dotenv(text, reading)),
         "txt" => Ok(whole.into()),
         _ => {
             // `echo` and editors end a single line with a line break.
@@ -338,7 +351,9 @@ pub(crate) fn parse(path: &str, bytes: &[u8], reading: Reading) -> Result<(Strin
             return Ok((path.to_owned(), scalar(line.unwrap_or(text), reading)));
         }
     };
-    Ok((place.to_owned(), value.map_err(refuse)?))
+    let value = value.map_err(refuse)?;
+    TreeSize::default().add(path, bytes, &value)?;
+    Ok((place.to_owned(), value))
 }
 
 #[cfg(test)]

@@ -13,6 +13,9 @@ use super::tree;
 use crate::error::{Error, ErrorKind, Result};
 
 const VALIDATE_MAX: Duration = Duration::from_secs(5);
+/// Time for trying other readings. Each attempt may mend a single value, and converts all of them.
+const READINGS_TIME_MAX: Duration = Duration::from_secs(10);
+const UNUSED_NAMES_MAX: usize = 100;
 const PATH_MARK: &str = " path=\"";
 
 /// Why the callback of a language binding rejected a configuration. That callback both builds the typed value and
@@ -48,6 +51,7 @@ pub(super) async fn accept<T: DeserializeOwned>(
     let hide = |why: &str, tree: &Value| {
         redact(why, [tree, alternative].into_iter().chain(old.map(|old| &old.tree)))
     };
+    let start = tokio::time::Instant::now();
     loop {
         let why = match attempt(tree, old.map(|old| old.value.clone()), validate).await {
             Ok(value) => return Ok(value),
@@ -58,7 +62,8 @@ pub(super) async fn accept<T: DeserializeOwned>(
             }
         };
         let paths = why.lines().filter_map(split_path);
-        if paths.filter(|(_, path)| tree::copy_value(tree, alternative, path)).count() == 0 {
+        let is_late = start.elapsed() > READINGS_TIME_MAX;
+        if is_late || paths.filter(|(_, path)| tree::copy_value(tree, alternative, path)).count() == 0 {
             let faults = why.lines().take(10).map(|line| match split_path(line) {
                 Some((fault, path)) => format!("{} path={path:?}", hide(fault, tree)),
                 None => hide(line, tree),
@@ -88,6 +93,7 @@ async fn attempt<T: DeserializeOwned>(
         .map_err(|error| {
             Refusal::Misfit(format!("{}{PATH_MARK}{}\"", error.inner(), place_of(error.path())))
         })?;
+    unused.truncate(UNUSED_NAMES_MAX);
     if !unused.is_empty() {
         tracing::warn!(
             unused = unused.join(","),

@@ -10,6 +10,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
 use super::formats::Reading;
+use super::limits::expanded_bytes;
 use super::tree::{self, Items};
 use crate::error::{Error, ErrorKind, Result};
 
@@ -23,6 +24,14 @@ const TIME_MAX: Duration = Duration::from_secs(5);
 const STACK_BYTES: usize = 256 << 20;
 const FAULTS_MAX: usize = 20;
 const FAULT_CHARS_MAX: usize = 300;
+/// Memory of all compiled patterns of a schema, and of one.
+const PATTERNS_BYTES_MAX: usize = 64 << 20;
+const PATTERN_BYTES_MAX: usize = 8 << 20;
+/// Most patterns in a schema. One with several counted repetitions counts once for each.
+const PATTERNS_MAX: usize = 2000;
+/// Memory that the library may take for a list of faults, and that it takes for one without its details.
+const FAULTS_BYTES_MAX: usize = 128 << 20;
+const FAULT_BYTES: usize = 256;
 
 fn too_slow() -> Error {
     Error::invalid("schema takes too long to evaluate, simplify its references and patterns")
@@ -52,17 +61,56 @@ pub(super) fn parse(text: &[u8]) -> Result<Value> {
             pending.push(inner);
         }
     }
+    if count_patterns(&schema) > PATTERNS_MAX {
+        return Err(too_slow());
+    }
     Ok(schema)
+}
+
+/// Counts the patterns of a schema. Each counted repetition, as in `.{5000}`, may be compiled on its own.
+fn count_patterns(schema: &Value) -> usize {
+    let names = schema["patternProperties"].as_object().into_iter().flat_map(|patterns| patterns.keys());
+    let own = names.map(String::as_str).chain(schema["pattern"].as_str());
+    let own: usize = own.map(|pattern| pattern.matches('{').count().max(1)).sum();
+
+    let fields = schema.as_object().into_iter().flat_map(|fields| fields.values());
+    let inner = fields.chain(schema.as_array().into_iter().flatten());
+    own + inner.map(count_patterns).sum::<usize>()
+}
+
+/// Returns the memory that each pattern of a schema may take.
+fn pattern_bytes_max(schema: &Value) -> usize {
+    PATTERN_BYTES_MAX.min(PATTERNS_BYTES_MAX / count_patterns(schema).max(1))
+}
+
+/// Returns about the memory of the faults of one subschema, if the value at `at` violates all of it.
+fn fault_bytes(schema: &Value, at: &str) -> usize {
+    // Each fault has a copy of its rule, and each missing name is a fault.
+    let copied = ["enum", "const", "not", "pattern", "required", "dependentRequired", "dependencies"];
+    let rules = copied.iter().filter_map(|keyword| schema.get(keyword));
+    rules.map(|rule| expanded_bytes(rule, at.len())).fold(FAULT_BYTES + at.len(), usize::saturating_add)
 }
 
 fn resolve<'a>(root: &'a Value, reference: &str) -> Option<&'a Value> {
     root.pointer(&percent_decode_str(reference.strip_prefix('#')?).decode_utf8_lossy())
 }
 
-fn compile(schema: &Value) -> Result<Validator> {
-    let patterns = PatternOptions::fancy_regex().backtrack_limit(BACKTRACKS_MAX);
+fn compile(schema: &Value, pattern_bytes_max: usize) -> Result<Validator> {
+    let patterns = PatternOptions::fancy_regex()
+        .backtrack_limit(BACKTRACKS_MAX)
+        .size_limit(pattern_bytes_max)
+        .dfa_size_limit(pattern_bytes_max);
     let built = jsonschema::options().offline().with_pattern_options(patterns).build(schema);
-    built.map_err(|error| Error::invalid(format!("invalid schema: {}", describe(&error))))
+    built.map_err(|error| {
+        // The library reports a pattern that is too large as one that is invalid.
+        let hint = match error.kind() {
+            Kind::Format { format } if format == "regex" => {
+                "; if it is one, use fewer or smaller repetitions"
+            }
+            _ => "",
+        };
+        Error::invalid(format!("invalid schema: {}{hint}", describe(&error)))
+    })
 }
 
 /// Checks that the schema is valid, and that each of `states` matches it.
@@ -79,12 +127,22 @@ pub(super) async fn check(schema: Bytes, states: Vec<Items>) -> Result<()> {
 fn check_now(schema: &[u8], states: &[Items]) -> Result<()> {
     let schema = parse(schema)?;
     Walk::default().secrets(&schema, &json!({}))?;
-    let validator = compile(&schema)?;
+    let validator = compile(&schema, pattern_bytes_max(&schema))?;
+    let start = std::time::Instant::now();
     for items in states {
         let (mut tree, alternative) =
             (tree::build(items, Reading::Default)?, tree::build(items, Reading::Alternative)?);
-        let secrets = Walk::default().secrets(&schema, &tree)?;
+        let mut walk = Walk::default();
+        let secrets = walk.secrets(&schema, &tree)?;
+        if walk.fault_bytes > FAULTS_BYTES_MAX && !validator.is_valid(&tree) {
+            let text =
+                "configuration violates the schema, and is too large to list its faults; validate it locally";
+            return Err(Error::new(ErrorKind::InvalidConfig, text));
+        }
         loop {
+            if start.elapsed() > TIME_MAX {
+                return Err(too_slow());
+            }
             let (mut faults, mut mistyped) = (BTreeSet::new(), Vec::new());
             validator
                 .iter_errors(&tree)
@@ -170,6 +228,8 @@ pub(super) fn is_secret(schema: &Value) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct Walk {
     steps: usize,
+    /// Estimate of the memory of a validation in which everything fails.
+    fault_bytes: usize,
     patterns: HashMap<String, Option<Validator>>,
     found: BTreeSet<String>,
 }
@@ -190,6 +250,9 @@ impl Walk {
         self.step()?;
         if depth > DEPTH_MAX {
             return Err(too_slow());
+        }
+        if self.fault_bytes <= FAULTS_BYTES_MAX {
+            self.fault_bytes = self.fault_bytes.saturating_add(fault_bytes(schema, at));
         }
         if is_secret(schema) {
             self.found.insert(at.to_owned());
@@ -217,7 +280,7 @@ impl Walk {
                 let pattern = self
                     .patterns
                     .entry(pattern.clone())
-                    .or_insert_with(|| compile(&json!({ "pattern": pattern })).ok());
+                    .or_insert_with(|| compile(&json!({ "pattern": pattern }), pattern_bytes_max(root)).ok());
                 inner.extend(
                     pattern.as_ref().is_none_or(|pattern| pattern.is_valid(&json!(name))).then_some(matching),
                 );
@@ -288,6 +351,19 @@ mod tests {
             let text = fault(&schema, &[("db.json", r#"{"hunter2": "x"}"#)]);
             assert!(text.contains(r#"path="db""#) && !text.contains("hunter2"), "{text}");
         }
+    }
+
+    #[test]
+    fn cf_15_patterns_and_faults_have_a_limit_of_memory() {
+        let patterns = |count: usize| json!({ "allOf": vec![json!({ "pattern": ".{2000}" }); count] });
+        assert_eq!(fault(&patterns(1), &[]), "");
+        assert!(fault(&patterns(1000), &[]).contains("invalid schema"));
+        assert!(fault(&patterns(3000), &[]).contains("takes too long"));
+
+        let schema = json!({ "properties": { "a": { "items": { "enum": [1, "x".repeat(200_000)] } } } });
+        let list = |element: u8| json!(vec![element; 1000]).to_string();
+        assert_eq!(fault(&schema, &[("a.json", &list(1))]), "");
+        assert!(fault(&schema, &[("a.json", &list(2))]).contains("too large to list"));
     }
 
     #[test]

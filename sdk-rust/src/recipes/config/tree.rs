@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde_json::{Map, Value};
 
 use super::formats::{Reading, parse};
+use super::limits::TreeSize;
 use crate::error::{Error, ErrorKind, Result};
 
 /// Items by path.
@@ -32,7 +33,12 @@ pub(crate) fn overlay(base: &mut Value, over: Value) {
 fn overrides(base: &Value, over: &Value) -> bool {
     match (base, over) {
         (Value::Object(base), Value::Object(over)) => {
-            over.iter().any(|(key, over)| base.get(key).is_some_and(|base| overrides(base, over)))
+            // One large item may be compared with thousands of small ones.
+            let smaller = if base.len() < over.len() { base } else { over };
+            smaller
+                .keys()
+                .filter_map(|key| base.get(key).zip(over.get(key)))
+                .any(|(base, over)| overrides(base, over))
         }
         _ => !base.is_null(),
     }
@@ -99,21 +105,37 @@ impl ItemConflict {
 /// Parsed items: path, place in the tree and value.
 type Parsed<'a> = Vec<(&'a str, String, Value)>;
 
-fn assemble(items: &Parsed<'_>) -> Result<Value, ItemConflict> {
-    let nothing = || Value::Object(Map::new());
-    let mut root = nothing();
+/// Returns the tree that has only this item; `None` if the item is invalid by itself.
+fn alone(at: &str, value: &Value) -> Option<Value> {
+    let mut tree = Value::Object(Map::new());
+    place(&mut tree, at, value.clone()).then_some(tree)
+}
+
+/// Fails at the first conflict, or with `changed` at the first that involves one of those items.
+fn assemble(items: &Parsed<'_>, changed: Option<&[&str]>) -> Result<Value, ItemConflict> {
+    let mut root = Value::Object(Map::new());
+    let mut changed_trees = Vec::new();
     for (index, (path, at, value)) in items.iter().enumerate() {
-        if !place(&mut root, at, value.clone()) {
-            let contradicts = |(_, other_at, other): &&(&str, String, Value)| {
-                let mut pair = nothing();
-                place(&mut pair, other_at, other.clone()) && !place(&mut pair, at, value.clone())
-            };
-            let is_alone = !place(&mut nothing(), at, value.clone());
-            let other = if is_alone { None } else { items[..index].iter().find(contradicts) };
-            return Err(ItemConflict {
-                path: (*path).to_owned(),
-                other: other.map(|(other, ..)| (*other).to_owned()),
-            });
+        let is_changed = changed.is_some_and(|changed| changed.contains(path));
+        if place(&mut root, at, value.clone()) {
+            if is_changed {
+                changed_trees.extend(alone(at, value).map(|tree| (*path, tree)));
+            }
+            continue;
+        }
+
+        let own = alone(at, value);
+        let contradicts = |other: &Value| own.as_ref().is_some_and(|own| overrides(other, own));
+        let conflict =
+            |other: Option<&str>| ItemConflict { path: (*path).to_owned(), other: other.map(str::to_owned) };
+        if changed.is_none() || is_changed {
+            let other = items[..index]
+                .iter()
+                .find(|(_, at, value)| alone(at, value).as_ref().is_some_and(contradicts));
+            return Err(conflict(other.map(|(other, ..)| *other)));
+        }
+        if let Some((other, _)) = changed_trees.iter().find(|(_, tree)| contradicts(tree)) {
+            return Err(conflict(Some(other)));
         }
     }
     Ok(root)
@@ -122,30 +144,34 @@ fn assemble(items: &Parsed<'_>) -> Result<Value, ItemConflict> {
 /// Builds the tree of one namespace.
 pub(crate) fn build(items: &Items, reading: Reading) -> Result<Value> {
     let mut parsed = Parsed::new();
+    let mut size = TreeSize::default();
     for (path, bytes) in items {
         let (place, value) = parse(path, bytes, reading)?;
+        size.add(path, bytes, &value)?;
         parsed.push((path, place, value));
     }
-    assemble(&parsed).map_err(ItemConflict::into_error)
+    assemble(&parsed, None).map_err(ItemConflict::into_error)
 }
 
-/// Fails if one of the `changed` items conflicts with another item. Problems that involve only unchanged items are
-/// ignored, because this change did not cause them.
+/// Fails if one of the `changed` items conflicts with another item, or if the namespace is too large. Other problems of
+/// unchanged items are ignored, because this change did not cause them.
 pub(crate) fn check(items: &Items, changed: &[&str]) -> Result<()> {
+    // Removals must be able to shrink a namespace that is too large.
+    if !changed.iter().any(|path| items.contains_key(*path)) {
+        return Ok(());
+    }
+
     let mut parsed = Parsed::new();
+    let mut size = TreeSize::default();
+    let mut alternative_size = TreeSize::default();
     for (path, bytes) in items {
-        if let Ok((place, value)) = parse(path, bytes, Reading::Default) {
-            parsed.push((path, place, value));
-        }
+        let Ok((place, value)) = parse(path, bytes, Reading::Default) else { continue };
+        size.add(path, bytes, &value)?;
+        // A reader builds a tree for each reading.
+        alternative_size.add(path, bytes, &parse(path, bytes, Reading::Alternative)?.1)?;
+        parsed.push((path, place, value));
     }
-    while let Err(clash) = assemble(&parsed) {
-        let is_changed = |path: &str| changed.contains(&path);
-        if is_changed(&clash.path) || clash.other.as_deref().is_some_and(is_changed) {
-            return Err(clash.into_error());
-        }
-        parsed.retain(|(path, ..)| *path != clash.path);
-    }
-    Ok(())
+    assemble(&parsed, Some(changed)).map(drop).map_err(ItemConflict::into_error)
 }
 
 /// Returns the paths at which two trees differ.

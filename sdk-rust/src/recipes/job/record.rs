@@ -7,6 +7,8 @@ use crate::kv::{KeyValue, Put};
 
 /// Number of runs that a job keeps, including the last one.
 pub(super) const RUNS_KEPT: u64 = 20;
+/// A runner writes far less. The parser keeps unknown fields, at many times their size.
+const RECORD_BYTES_MAX: usize = 64 << 10;
 
 /// The keys below the name of a job.
 #[derive(Debug)]
@@ -89,7 +91,8 @@ pub(super) struct Record {
 
 impl Record {
     pub fn parse(kv: &KeyValue) -> Result<Option<Self>> {
-        serde_json::from_slice(&kv.value).map_err(|_| {
+        let parsed = (kv.value.len() <= RECORD_BYTES_MAX).then(|| serde_json::from_slice(&kv.value).ok());
+        parsed.flatten().ok_or_else(|| {
             let text = "key holds no record of a job, delete it or choose another name";
             Error::new(ErrorKind::Conflict, format!("{text} key={:?}", kv.key_text()))
         })

@@ -162,7 +162,7 @@ impl Client {
 
     async fn oldest_ids(&self, folder: &Folder, limit: u32) -> Result<Vec<Bytes>> {
         let oldest = folder.all().keys_only().sort(SortBy::Mod, Order::Ascending).limit(limit.into());
-        Ok(self.get(oldest).await?.kvs.iter().map(|kv| folder.id(kv)).collect())
+        Ok(self.get_bounded(oldest).await?.kvs.iter().map(|kv| folder.id(kv)).collect())
     }
 
     async fn stored_message(&self, keys: &QueueKeys, id: &[u8]) -> Result<Stored> {

@@ -4,7 +4,7 @@
 //! repeated failures are skipped, and the policy picks among the rest. If fewer than half of the instances are usable,
 //! health is ignored so that the few healthy ones are not overloaded.
 
-use std::collections::HashMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::{Rng, RngExt as _};
@@ -121,19 +121,34 @@ impl Picker {
 
     /// Replaces the instances. An instance that was already known keeps its statistics, unless it has restarted.
     pub fn set(&mut self, instances: impl IntoIterator<Item = Instance>) {
-        let mut old: HashMap<String, InstanceStats> =
-            self.hosts.drain(..).map(|host| (host.instance.id.clone(), host)).collect();
-        self.hosts = instances
-            .into_iter()
-            .map(|instance| match old.remove(&instance.id) {
-                Some(host) if host.instance.incarnation == instance.incarnation => {
-                    InstanceStats { instance, ..host }
+        let instances = Vec::from_iter(instances);
+        let ids: BTreeSet<_> = instances.iter().map(|instance| instance.id.clone()).collect();
+        self.hosts.retain(|host| ids.contains(&host.instance.id));
+        self.update(instances, &[]);
+    }
+
+    /// Applies a change. It copies no other instance, so that a flood of registrations stays cheap.
+    pub fn update(&mut self, put: impl IntoIterator<Item = Instance>, removed: &[Instance]) {
+        if !removed.is_empty() {
+            let ids: BTreeSet<_> = removed.iter().map(|instance| &instance.id).collect();
+            self.hosts.retain(|host| !ids.contains(&host.instance.id));
+        }
+
+        let mut added = Vec::new();
+        for instance in put {
+            match self.hosts.binary_search_by(|host| host.instance.id.cmp(&instance.id)) {
+                Ok(at) if self.hosts[at].instance.incarnation == instance.incarnation => {
+                    self.hosts[at].instance = instance;
                 }
-                _ => InstanceStats::new(instance),
-            })
-            .collect();
-        // Round robin follows this order, so it must not depend on the order of the input.
-        self.hosts.sort_by(|a, b| a.instance.id.cmp(&b.instance.id));
+                Ok(at) => self.hosts[at] = InstanceStats::new(instance),
+                Err(_) => added.push(InstanceStats::new(instance)),
+            }
+        }
+        if !added.is_empty() {
+            self.hosts.append(&mut added);
+            // Round robin follows this order, so it must not depend on the order of the input.
+            self.hosts.sort_by(|a, b| a.instance.id.cmp(&b.instance.id));
+        }
     }
 
     fn by_health(&self) -> Vec<usize> {

@@ -9,12 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use super::instance::{Health, Instance, unique};
-use super::{Registry, segment};
+use super::{Registry, limits, segment};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
@@ -72,7 +72,7 @@ impl RegistrationGroup {
     /// attempts are repeated.
     ///
     /// # Errors
-    /// [`InvalidArgument`](ErrorKind::InvalidArgument) if a name or the host is invalid; nothing is queued then.
+    /// [`InvalidArgument`](ErrorKind::InvalidArgument) if the instance is invalid or too large; nothing is queued then.
     /// [`AlreadyRegistered`](ErrorKind::AlreadyRegistered) while a later process has taken the id over.
     pub fn put(&self, mut instance: Instance) -> impl Future<Output = Result<()>> + Send + use<> {
         self.registry.layout.namespace().clone_into(&mut instance.namespace);
@@ -164,7 +164,7 @@ impl Entry {
 
 /// Returns the health that a group has given a record.
 pub(super) fn reported_health(record: &[u8]) -> Option<Health> {
-    let record: Value = serde_json::from_slice(record).ok()?;
+    let record = limits::parse(record)?;
     serde::Deserialize::deserialize(&record["Metadata"]["reported"]).ok()
 }
 

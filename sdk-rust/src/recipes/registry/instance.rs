@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::address::{is_callable, split};
+use super::limits;
 use crate::error::{Error, Result};
 use crate::kv::KeyValue;
 
@@ -199,11 +200,11 @@ impl Instance {
         }
         match self.ports.iter().find(|(_, port)| **port == 0) {
             Some((name, _)) => Err(Error::invalid(format!("named port must not be 0 name={name:?}"))),
-            None => Ok(()),
+            None => limits::check_written(self),
         }
     }
 
-    /// Checks the names and the address for a [`RegistrationGroup`](super::RegistrationGroup), where the port is
+    /// Checks the names, the address and the size for a [`RegistrationGroup`](super::RegistrationGroup), where the port is
     /// optional.
     #[doc(hidden)]
     pub fn check_for_group(&self) -> Result<()> {
@@ -218,7 +219,7 @@ impl Instance {
     ///
     /// Other clients store metadata in their own formats, so each field is read on its own.
     pub(crate) fn decode(namespace: &str, service: &str, id: &str, bytes: &[u8]) -> Option<Self> {
-        let record: Value = serde_json::from_slice(bytes).ok()?;
+        let record = limits::parse(bytes)?;
         let fields = &record["Metadata"];
         let (host, port) = match record["Addr"].as_str() {
             None | Some("") => (text(&fields["addr"]), or_default(&fields["port"])),
@@ -254,12 +255,17 @@ impl Instance {
 
     /// Returns the health that an encoded record states, if any.
     pub(crate) fn stated_health(record: &[u8]) -> Option<Health> {
-        health(&serde_json::from_slice::<Value>(record).ok()?["Metadata"])
+        health(&limits::parse(record)?["Metadata"])
     }
 
     /// Decodes a key for the callers of a service. An orphaned record is never healthy.
     pub(crate) fn read(namespace: &str, service: &str, id: &str, kv: &KeyValue) -> Option<Self> {
+        if !limits::is_readable(kv) {
+            return None;
+        }
         let mut instance = Self::decode(namespace, service, id, &kv.value)?;
+        limits::check_decoded(&instance).ok()?;
+
         if instance.is_orphaned(kv.lease) && matches!(instance.health, Health::Up | Health::Degraded) {
             instance.health = Health::Down;
         }
@@ -274,7 +280,7 @@ impl Instance {
     /// Returns a copy of an encoded record with only its health changed. Returns `None` if the record or its metadata
     /// is not a JSON object. Missing or null metadata counts as an empty object.
     pub(crate) fn with_health(record: &[u8], health: Health) -> Option<Vec<u8>> {
-        let mut value: Value = serde_json::from_slice(record).ok()?;
+        let mut value = limits::parse(record)?;
         let metadata = value.as_object_mut()?.entry("Metadata").or_insert(Value::Null);
         if metadata.is_null() {
             *metadata = json!({});

@@ -1,16 +1,17 @@
 //! The keys and the record format of a namespace. The form `FORMAT:[PREFIX]` selects those of a framework.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde_json::Value;
 
 use super::address::split;
 use super::instance::{Instance, text};
-use super::segment;
+use super::{limits, segment};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::kv::{KeyValue, Keys};
-use crate::selection::{self, Selection};
+use crate::selection::{self, Selection, Verdict};
 use crate::view::PrefixView;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,15 +91,24 @@ impl Layout {
 
     /// Follows the records of one service, or of all.
     pub async fn view(&self, client: &Client, service: Option<&str>) -> Result<PrefixView> {
-        let selection = self.is_foreign().then(|| Box::new(self.clone()) as Box<dyn Selection>);
-        PrefixView::of_selection(client, self.keys(service)?, selection).await
+        PrefixView::of_selection(client, self.keys(service)?, Some(Arc::new(self.clone()))).await
     }
 
     /// Reads the instances of one service, or of all.
     pub(super) async fn get(&self, client: &Client, service: Option<&str>) -> Result<Vec<Instance>> {
-        let selection = self.is_foreign().then_some(self as &dyn Selection);
-        let (_, kvs) = selection::get(client, &self.keys(service)?, selection).await?;
-        Ok(kvs.iter().filter_map(|kv| self.read(kv)).collect())
+        Ok(self.get_at(client, service, 0).await?.1)
+    }
+
+    /// Reads the instances at a revision, or with 0 at the current one. Also returns that revision.
+    pub async fn get_at(
+        &self,
+        client: &Client,
+        service: Option<&str>,
+        revision: i64,
+    ) -> Result<(i64, Vec<Instance>)> {
+        let records =
+            selection::get(client, &self.keys(service)?, Some(Arc::new(self.clone())), revision).await?;
+        Ok((records.revision, records.values().filter_map(|kv| self.read(kv)).collect()))
     }
 
     /// Returns the service and the id, if this can be the key of a record.
@@ -112,9 +122,9 @@ impl Layout {
         (is_id && !service.is_empty()).then_some((service, id))
     }
 
-    /// Decodes a record.
+    /// Decodes a record. Returns `None` if it is invalid or exceeds the limits of a registration.
     pub fn read(&self, kv: &KeyValue) -> Option<Instance> {
-        let (service, id) = self.names(&kv.key)?;
+        let (service, id) = self.names(&kv.key).filter(|_| limits::is_readable(kv))?;
         let mut instance = match self.format {
             Format::Native => return Instance::read(&self.namespace, service, id, kv),
             Format::GoZero => go_zero(service, id, kv)?,
@@ -130,8 +140,22 @@ impl Selection for Layout {
         self.names(key).is_some()
     }
 
-    fn accepts(&self, kv: &KeyValue) -> bool {
-        self.read(kv).is_some()
+    fn is_sparse(&self) -> bool {
+        self.is_foreign()
+    }
+
+    fn prefix_bytes(&self) -> usize {
+        self.prefix.len()
+    }
+
+    fn judge(&self, kv: &KeyValue) -> Verdict {
+        let is_oversized = || self.accepts_key(&kv.key) && !limits::is_readable(kv);
+        match self.read(kv) {
+            Some(instance) => Verdict::Keep { extra_bytes: limits::extra_bytes(&instance, &kv.value) },
+            // A framework shares its prefix with other programs.
+            None if self.is_foreign() && !is_oversized() => Verdict::Ignore,
+            None => Verdict::Skip,
+        }
     }
 }
 
@@ -145,7 +169,7 @@ fn go_zero(service: &str, id: &str, kv: &KeyValue) -> Option<Instance> {
 
 /// Kratos stores JSON with `id`, `name`, `version`, `metadata`, and one URL for each server in `endpoints`.
 fn kratos(service: &str, protocol: &str, value: &[u8]) -> Option<Instance> {
-    let record = serde_json::from_slice::<Value>(value).ok().filter(|record| record["name"] == service)?;
+    let record = limits::parse(value).filter(|record| record["name"] == service)?;
     let mut addresses = BTreeMap::new();
     for (scheme, address) in record["endpoints"].as_array()?.iter().filter_map(endpoint) {
         addresses.entry(scheme).or_insert(address);

@@ -23,6 +23,7 @@ mod group;
 mod health;
 mod instance;
 mod layout;
+mod limits;
 mod registration;
 mod registration_task;
 mod subscribe;

@@ -65,8 +65,6 @@ pub struct Subscription {
     layout: Layout,
     filter: Predicate,
     known: BTreeMap<Bytes, Box<Instance>>,
-    /// Number of values that could not be decoded as instances.
-    skipped: u64,
     ready: VecDeque<ServiceEvent>,
 }
 
@@ -81,7 +79,6 @@ impl Subscription {
             layout,
             filter: Predicate(Box::new(filter)),
             known: BTreeMap::new(),
-            skipped: 0,
             ready: VecDeque::new(),
         };
         let all: Vec<KeyValue> = subscription.view.values().cloned().collect();
@@ -96,10 +93,8 @@ impl Subscription {
     }
 
     /// Decodes the instance stored under a key. Returns `None` if it is invalid or the filter rejects it.
-    fn read(&mut self, kv: &KeyValue) -> Option<Instance> {
-        let instance = self.layout.read(kv);
-        self.skipped += u64::from(instance.is_none());
-        instance.filter(|instance| (self.filter.0)(instance))
+    fn read(&self, kv: &KeyValue) -> Option<Instance> {
+        self.layout.read(kv).filter(|instance| (self.filter.0)(instance))
     }
 
     /// Returns the last known instances.
@@ -107,9 +102,9 @@ impl Subscription {
         self.known.values().map(|instance| Instance::clone(instance)).collect()
     }
 
-    /// Returns how many values were skipped because they could not be decoded as instances.
+    /// Returns how many records were skipped: invalid ones, and those beyond the limits in `docs/limits.md`.
     pub fn skipped(&self) -> u64 {
-        self.skipped
+        self.view.skipped()
     }
 
     /// Returns the revision of the store that this subscription has reached.
@@ -135,7 +130,7 @@ impl Subscription {
             let (mut added, mut updated, mut removed) = (Vec::new(), Vec::new(), Vec::new());
             for kv in &change.put {
                 let Some(instance) = self.read(kv) else {
-                    // The instance has become invalid, or the filter no longer accepts it.
+                    // The filter no longer accepts the instance.
                     removed.extend(self.known.remove(&kv.key).map(|old| *old));
                     continue;
                 };
@@ -225,8 +220,8 @@ impl Balancer {
                 match subscription.next().await {
                     Ok(event) => {
                         backoff.reset();
-                        if let ServiceEvent::Delta { revision, .. } = event {
-                            follower.engine.lock().set(subscription.instances());
+                        if let ServiceEvent::Delta { added, updated, removed, revision, .. } = event {
+                            follower.engine.lock().update(added.into_iter().chain(updated), &removed);
                             follower.revision.store(revision, std::sync::atomic::Ordering::Relaxed);
                         }
                     }

@@ -1,0 +1,121 @@
+//! Reads of ranges whose size other clients decide (decision 51).
+//!
+//! The protocol limits a response by keys, not by bytes. A response announces its length, so one that is too large is
+//! refused before it is received.
+
+use crate::client::Client;
+use crate::embedding::{has_limit, is_over_limit, limit_reads};
+use crate::error::{Error, ErrorKind, Result};
+use crate::kv::{Get, GetOptions, GetResponse, Keys};
+
+/// Default of `FOLKMOOT_MAX_VIEW_BYTES`.
+pub(crate) const VIEW_BYTES_DEFAULT: usize = 64 << 20;
+/// The size that a page should have.
+const PAGE_BYTES: usize = 2 << 20;
+/// A larger page is requested again with fewer keys.
+const PAGE_BYTES_MAX: usize = 16 << 20;
+/// The first page is short, because a store loads all values of a page, whatever their size.
+const FIRST_KEYS: usize = 128;
+const KEYS_MAX: usize = 10_000;
+/// Factor by which the number of keys grows after a small page, and shrinks after a refused one.
+const STEP: usize = 16;
+const TOO_LARGE: &str =
+    "keys exceed the limit of one reader, delete some, select fewer or raise FOLKMOOT_MAX_VIEW_BYTES";
+
+/// Returns the error of a reader that needs all of its keys. `key` shows where they are.
+pub(crate) fn too_large(key: &[u8], bytes_max: usize) -> Error {
+    Error::new(ErrorKind::ResourceExhausted, format!("{TOO_LARGE} key={:?} limit={bytes_max}", short(key)))
+}
+
+/// Returns whether [`too_large`] has made this error.
+pub(crate) fn is_too_large(error: &Error) -> bool {
+    error.message().starts_with(TOO_LARGE)
+}
+
+/// Returns the start of a key, for a message.
+pub(crate) fn short(key: &[u8]) -> std::borrow::Cow<'_, str> {
+    const BYTES_MAX: usize = 200;
+    String::from_utf8_lossy(&key[..key.len().min(BYTES_MAX)])
+}
+
+impl Client {
+    /// Returns the most bytes that one view or list may hold.
+    pub(crate) fn view_bytes_max(&self) -> Result<usize> {
+        Ok(self.view_limit.unwrap_or(self.connections()?.options.view_bytes_max))
+    }
+
+    /// Runs a read that cannot be split into pages. It gets half the limit of a view, because a response exists both
+    /// encoded and decoded. `key` is named in the error.
+    pub(crate) async fn bounded<T>(&self, key: &[u8], read: impl Future<Output = Result<T>>) -> Result<T> {
+        // The console sets a smaller limit for a whole call.
+        if has_limit() {
+            return read.await;
+        }
+        let bytes_max = self.view_bytes_max()? / 2;
+        let outcome = limit_reads(bytes_max, read).await;
+        outcome.map_err(|error| if is_over_limit(&error) { too_large(key, bytes_max) } else { error })
+    }
+
+    /// As [`Client::get`], but fails with `ResourceExhausted` if the response exceeds half the limit of a view.
+    #[doc(hidden)]
+    pub async fn get_bounded(&self, get: impl Into<Get>) -> Result<GetResponse> {
+        let get: Get = get.into();
+        self.bounded(&get.first_key(), self.get(get)).await
+    }
+}
+
+/// A cursor that reads a range at one revision, in pages of at most 16 MiB or one key.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Pages<'a> {
+    client: &'a Client,
+    /// `None` after the last page.
+    rest: Option<Keys>,
+    options: GetOptions,
+    page_keys: usize,
+}
+
+impl<'a> Pages<'a> {
+    /// `options` must not sort. With the revision 0, the first page decides the revision.
+    pub fn new(client: &'a Client, keys: Keys, options: GetOptions) -> Self {
+        Self { client, rest: Some(keys), options, page_keys: FIRST_KEYS }
+    }
+
+    /// Returns the revision of the pages.
+    pub fn revision(&self) -> i64 {
+        self.options.revision
+    }
+
+    /// Lets the next page come from the newest revision, so that no compaction can fail it.
+    pub fn unpin(&mut self) {
+        self.options.revision = 0;
+    }
+
+    /// Returns the next page, or `None` after the last. An empty range has one empty page.
+    pub async fn next(&mut self) -> Result<Option<GetResponse>> {
+        let Some(rest) = &mut self.rest else { return Ok(None) };
+        let page = loop {
+            let get = Get::new(rest.clone()).options(self.options).limit(self.page_keys as i64);
+            // The store's limit on requests bounds a single key.
+            let bytes_max = if self.page_keys == 1 { usize::MAX } else { PAGE_BYTES_MAX };
+            match limit_reads(bytes_max, self.client.get(get)).await {
+                Err(error) if is_over_limit(&error) => self.page_keys = self.page_keys.div_ceil(STEP),
+                page => break page?,
+            }
+        };
+
+        match page.kvs.last().filter(|_| page.more) {
+            Some(last) => rest.key = [&last.key[..], b"\0"].concat().into(),
+            None => self.rest = None,
+        }
+        if self.options.revision == 0 {
+            self.options.revision = page.header.revision;
+        }
+
+        let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+        let bytes_per_key = bytes / page.kvs.len().max(1);
+        let fitting = PAGE_BYTES.div_ceil(bytes_per_key.max(1));
+        self.page_keys = fitting.min(STEP * self.page_keys).min(KEYS_MAX);
+        Ok(Some(page))
+    }
+}

@@ -1,0 +1,105 @@
+//! The limits of a record. A registration beyond them fails, and a reader skips such a record.
+
+use serde_json::Value;
+
+use super::instance::Instance;
+use crate::error::{Error, Result};
+use crate::kv::KeyValue;
+
+const RECORD_BYTES_MAX: usize = 64 << 10;
+/// A writer leaves room for a longer health, and for a suffix of the id.
+const WRITTEN_BYTES_MAX: usize = 63 << 10;
+const KEY_BYTES_MAX: usize = 1 << 10;
+/// Length of a namespace, a service and an id.
+const NAME_BYTES_MAX: usize = 255;
+/// Number of tags, of attributes and of ports.
+const LABELS_MAX: usize = 256;
+const CHECKS_MAX: usize = 32;
+/// Memory of a decoded instance, and of each element of its lists and maps, without their texts.
+const INSTANCE_BYTES: usize = 256;
+const LABEL_BYTES: usize = 64;
+
+/// Returns whether a stored record is small enough to be parsed.
+pub(super) fn is_readable(kv: &KeyValue) -> bool {
+    kv.key.len() <= KEY_BYTES_MAX && kv.value.len() <= RECORD_BYTES_MAX
+}
+
+/// Parses a stored record, unless it is too large: JSON can take a hundred times its size.
+pub(super) fn parse(record: &[u8]) -> Option<Value> {
+    if record.len() > RECORD_BYTES_MAX {
+        return None;
+    }
+    serde_json::from_slice(record).ok()
+}
+
+fn at_most(what: &str, size: usize, limit: usize) -> Result<()> {
+    if size > limit {
+        return Err(Error::invalid(format!("instance is too large, shorten it {what}={size} limit={limit}")));
+    }
+    Ok(())
+}
+
+/// Checks the limits on a decoded instance.
+pub(super) fn check_decoded(instance: &Instance) -> Result<()> {
+    at_most("tags", instance.tags.len(), LABELS_MAX)?;
+    at_most("attrs", instance.attrs.len(), LABELS_MAX)?;
+    at_most("ports", instance.ports.len(), LABELS_MAX)?;
+    at_most("checks", instance.checks.len(), CHECKS_MAX)?;
+    at_most("bytes", text_bytes(instance), RECORD_BYTES_MAX)
+}
+
+/// Checks that readers will accept the record of an instance.
+pub(super) fn check_written(instance: &Instance) -> Result<()> {
+    check_decoded(instance)?;
+    at_most("namespace_bytes", instance.namespace.len(), NAME_BYTES_MAX)?;
+    at_most("service_bytes", instance.service.len(), NAME_BYTES_MAX)?;
+    at_most("id_bytes", instance.id.len(), NAME_BYTES_MAX)?;
+    at_most("bytes", instance.encode().len(), WRITTEN_BYTES_MAX)
+}
+
+/// Returns the size of the fields that turn any JSON into a text. A number such as `1e15` grows by that.
+fn text_bytes(instance: &Instance) -> usize {
+    let single = [&instance.version, &instance.zone, &instance.incarnation, &instance.node];
+    single.into_iter().chain(&instance.tags).chain(instance.attrs.values()).map(String::len).sum()
+}
+
+/// Returns how much more memory an instance takes than its record.
+pub(super) fn extra_bytes(instance: &Instance, record: &[u8]) -> usize {
+    let labels = instance.tags.len() + instance.attrs.len() + instance.ports.len() + instance.checks.len();
+    INSTANCE_BYTES + labels * LABEL_BYTES + text_bytes(instance).saturating_sub(record.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::super::{Health, read};
+    use super::*;
+
+    fn around(limit: usize) -> impl Strategy<Value = usize> {
+        prop_oneof![3 => 1..3_usize, 1 => limit - 1..limit + 2]
+    }
+
+    proptest! {
+        #[test]
+        fn readers_accept_each_record_that_a_writer_accepts_and_none_beyond_the_limits(
+            tags in around(LABELS_MAX),
+            attrs in around(LABELS_MAX),
+            ports in around(LABELS_MAX),
+            id_bytes in prop_oneof![around(NAME_BYTES_MAX), around(KEY_BYTES_MAX)],
+            zone_bytes in prop_oneof![0..9_usize, 60_000..70_000_usize],
+        ) {
+            let mut instance = Instance::new("s", "h:1").id("i".repeat(id_bytes)).zone("z".repeat(zone_bytes));
+            instance.tags = vec![String::new(); tags];
+            instance.attrs = (0..attrs).map(|name| (name.to_string(), String::new())).collect();
+            instance.ports = (0..ports).map(|name| (name.to_string(), 1)).collect();
+            let key = format!("services/n/s/{}", instance.id).into();
+            let value = instance.clone().health(Health::Maintenance).encode().into();
+            let kv = KeyValue { key, value, ..KeyValue::default() };
+
+            let fits = tags.max(attrs).max(ports) <= 256 && kv.key.len() <= 1024 && kv.value.len() <= 65_536;
+            prop_assert_eq!(read(&kv).is_some(), fits);
+            prop_assert!(fits || instance.check().is_err());
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Tests of readers against content that no recipe would write.
+
+use folkmoot_client::recipes::registry::{Instance, Subscription};
+use folkmoot_client::{Client, Delete, ErrorKind, Put, Txn};
+use serde_json::json;
+
+use crate::support::{eventually, soon};
+
+const SMALL: &str = r#"{"Addr":"h:1"}"#;
+
+async fn until_known(subscription: &mut Subscription, id: &str) {
+    while !subscription.instances().iter().any(|instance| instance.id == id) {
+        soon("the instance", subscription.next()).await.unwrap();
+    }
+}
+
+async fn fill(client: &Client, prefix: &str, count: usize, value: &str) {
+    for index in 0..count {
+        client.put(format!("{prefix}{index:03}"), value).await.unwrap();
+    }
+}
+
+on_each! {
+    async fn oversized_records_are_skipped_in_a_snapshot_a_change_and_one_huge_revision(server) {
+        let client = server.client().await;
+        let registry = client.registry("n");
+        let mut early = registry.subscribe_all().await.unwrap();
+        let record = json!({ "Addr": "h:1", "Metadata": { "tags": vec![0; 700_000] } }).to_string();
+        fill(&client, "services/n/s/", 16, &record).await;
+        client.put("services/n/s/one", SMALL).await.unwrap();
+        until_known(&mut early, "one").await;
+        for subscription in [&early, &registry.subscribe("s").await.unwrap()] {
+            assert_eq!((subscription.instances().len(), subscription.skipped()), (1, 16));
+        }
+
+        let rewrites = (0..16).map(|index| Put::new(format!("services/n/s/{index:03}"), "").keep_value());
+        let txn = rewrites.fold(Txn::new(), Txn::and_then).and_then(Put::new("services/n/s/two", SMALL));
+        client.commit(txn).await.unwrap();
+        until_known(&mut early, "two").await;
+
+        let large = Instance::new("s", "h:1").attr("a", record);
+        assert_eq!(registry.register(large).open().await.unwrap_err().kind(), ErrorKind::InvalidArgument);
+    }
+
+    async fn a_crowded_service_displaces_only_its_own_records_and_they_return(server) {
+        let client = server.client().await;
+        let mut subscription = client.registry("n").subscribe_all().await.unwrap();
+        let record = json!({ "Addr": "h:1", "Metadata": { "tags": vec![0; 256] } }).to_string();
+        for batch in 0..10 {
+            let puts = (0..100).map(|index| Put::new(format!("services/n/a/x{batch}-{index}"), &record));
+            client.commit(puts.fold(Txn::new(), Txn::and_then)).await.unwrap();
+        }
+        client.put("services/n/a/x-displaced", &record).await.unwrap();
+        client.put("services/n/b/neighbour", &record).await.unwrap();
+        until_known(&mut subscription, "neighbour").await;
+        assert!(subscription.instances().iter().all(|instance| instance.id != "x-displaced"));
+        assert_eq!(subscription.instances().len() as u64 + subscription.skipped(), 1002);
+
+        for prefix in ["services/n/a/x0", "services/n/a/x1"] {
+            client.delete(Delete::prefix(prefix)).await.unwrap();
+        }
+        until_known(&mut subscription, "x-displaced").await;
+    }
+
+    async fn readers_that_need_all_keys_reject_too_many_and_recover(server) {
+        let client = server.client().await;
+        let _guards = [client.lock("big").await.unwrap(), client.lock("small").await.unwrap()];
+        let view = client.view("big/").await.unwrap();
+        fill(&client, "big/x", 46, &"x".repeat(1_500_000)).await;
+
+        eventually("a stale view", async || view.snapshot().unwrap().stale.then_some(())).await;
+        assert_eq!(client.observe("big").await.unwrap_err().kind(), ErrorKind::ResourceExhausted);
+        let kinds = Vec::from_iter(client.locks("").await.unwrap().into_iter().map(|lock| lock.kind));
+        assert_eq!(kinds, ["oversized", "lock"]);
+
+        client.delete(Delete::prefix("big/x")).await.unwrap();
+        let fresh = eventually("a fresh view", async || view.snapshot().ok().filter(|now| !now.stale)).await;
+        assert_eq!(fresh.kvs.len(), 1);
+    }
+}
