@@ -13,6 +13,7 @@ use crate::output::{list, plain};
 /// The kinds are lock, election, read, write, semaphore, job, partition, message and barrier.
 /// A job has no holder between its runs, and shows the schedules of its idle replicas as waiters.
 /// With the kind blocked, the waiters wait for another key below the name, which is shown as the holder.
+/// With the kind oversized, the keys below the name exceed 2 MiB.
 ///
 /// Includes those of etcdctl and of Go's client. A holder without a name is shown by its lease. The start
 /// is not available on etcd. Reads the names of all keys, so pass a prefix or --recorded in a large store.
@@ -93,6 +94,7 @@ impl LocksArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let store = context.store().await?;
         let locks = if self.recorded {
+            super::log_warnings()?;
             let recipes = store.recipes(&self.prefix).await?;
             let ranges = recipes.iter().map(|(name, _)| Keys::prefix(format!("{name}/"))).collect();
             store.locks_in(ranges, usize::MAX).await?

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use folkmoot_client::{Client, Delete, Event, EventKind, Get, KeyValue, Keys, Op, Put, Txn};
+use folkmoot_client::kv::GetOptions;
+use folkmoot_client::{Client, Delete, Event, EventKind, Get, KeyValue, Keys, Op, Pages, Put, Txn};
 use futures_util::StreamExt as _;
 use serde_json::json as value;
 use tokio::sync::Mutex;
@@ -20,8 +21,6 @@ use crate::output::plain;
 use crate::password;
 use crate::signals::StopRequests;
 
-/// Keys per read.
-const PAGE_KEYS: i64 = 256;
 /// Maximum total size of the keys and values in one transaction. Members reject requests of more than 1.5 MiB, and a
 /// single key-value pair may come close to that by itself.
 const TXN_BYTES_MAX: usize = 1 << 20;
@@ -198,30 +197,35 @@ impl MakeMirrorArgs {
 
     /// Copies all keys as of one revision. Returns the key count and that revision.
     async fn copy(&self, source: &Client, destination: &Client) -> Result<(usize, i64)> {
-        let (mut from, mut copied, mut revision) = (Bound::Unbounded, 0, 0);
-        loop {
-            let rest = Keys::range((from.clone(), Bound::Unbounded));
-            let page = source.get(Get::new(rest).limit(PAGE_KEYS).at_revision(revision)).await?;
-            if revision == 0 {
-                revision = page.header.revision;
-            }
+        let mut pages = Pages::new(source, Keys::all(), GetOptions::default());
+        let mut from = Bound::Unbounded;
+        let mut copied = 0;
+        while let Some(page) = pages.next().await? {
             let last = page.kvs.last().map(|kv| kv.key.clone()).filter(|_| page.more);
-            let mut changes = Vec::new();
             if self.delete {
                 let to = last.clone().map_or(Bound::Unbounded, Bound::Included);
-                let there = destination.get(Get::new(Keys::range((from, to))).keys_only()).await?;
-                let here: HashSet<&Bytes> = page.kvs.iter().map(|kv| &kv.key).collect();
-                let surplus = there.kvs.into_iter().filter(|kv| !here.contains(&kv.key));
-                changes.extend(surplus.map(|kv| Change::Delete(kv.key)));
+                self.delete_surplus(destination, Keys::range((from, to)), &page.kvs).await?;
             }
+            from = last.map_or(Bound::Unbounded, Bound::Excluded);
+
             copied += page.kvs.len();
-            changes.extend(page.kvs.into_iter().map(Change::Put));
-            self.write(destination, changes).await?;
-            match last {
-                Some(last) => from = Bound::Excluded(last),
-                None => return Ok((copied, revision)),
-            }
+            self.write(destination, page.kvs.into_iter().map(Change::Put).collect()).await?;
         }
+        Ok((copied, pages.revision()))
+    }
+
+    /// Deletes the keys of a range that are not among the `wanted` ones.
+    async fn delete_surplus(&self, destination: &Client, keys: Keys, wanted: &[KeyValue]) -> Result<()> {
+        let wanted: HashSet<&Bytes> = wanted.iter().map(|kv| &kv.key).collect();
+        let mut pages =
+            Pages::new(destination, keys, GetOptions { keys_only: true, ..GetOptions::default() });
+        while let Some(page) = pages.next().await? {
+            pages.unpin();
+            let surplus = page.kvs.into_iter().filter(|kv| !wanted.contains(&kv.key));
+            let deletions = surplus.map(|kv| Change::Delete(kv.key)).collect();
+            self.write(destination, deletions).await?;
+        }
+        Ok(())
     }
 
     /// Writes the changes in as few transactions as the destination allows.

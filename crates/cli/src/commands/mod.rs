@@ -164,6 +164,7 @@ async fn recipe_names(
     prefix: &str,
     kind: RecipeKind,
 ) -> Result<Vec<String>> {
+    log_warnings()?;
     let recipes = store.recipes(prefix).await?.into_iter();
     Ok(recipes.filter(|(_, recorded)| *recorded == kind).map(|(name, _)| name).collect())
 }

@@ -185,6 +185,7 @@ impl RegistryArgs {
                 args.keep(context, registration, &mut stop_requests).await
             }
             RegistryCommand::List { service: None } => {
+                super::log_warnings()?;
                 let names = registry.await?.services().await?;
                 if names.is_empty() {
                     note_no_services(context, &namespace).await?;

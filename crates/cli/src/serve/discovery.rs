@@ -181,7 +181,7 @@ impl Registry {
                 )));
             }
         };
-        let found = client.get(Get::prefix(format!("{}/members/", self.folder))).await?;
+        let found = client.get_bounded(Get::prefix(format!("{}/members/", self.folder))).await?;
         let mut members: Vec<_> = found.kvs.iter().filter(|member| member.value.contains(&b'=')).collect();
         members.sort_by_key(|member| member.create_revision);
         members.truncate(size);

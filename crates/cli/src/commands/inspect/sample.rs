@@ -1,15 +1,18 @@
 //! Measures the space that keys use, by reading a bounded number of keys in pages.
 
 use std::collections::HashMap;
-use std::ops::{AddAssign, Bound};
+use std::ops::AddAssign;
 use std::time::{Duration, Instant};
 
-use folkmoot_client::{Client, Get, KeyValue, Keys};
+use folkmoot_client::kv::GetOptions;
+use folkmoot_client::{Client, KeyValue, Keys, Pages};
 
 use crate::failure::Result;
 
-/// Keys per range request. Kept small, because a single value may exceed a megabyte.
-const PAGE_KEYS: u64 = 256;
+/// The sample ends when its prefixes take this much memory.
+const PREFIXES_BYTES_MAX: usize = 64 << 20;
+/// Memory of a prefix besides its name.
+const PREFIX_BYTES: usize = 128;
 /// Maximum number of path segments in a prefix. `/registry/pods/` has two.
 const NAMES_MAX: usize = 2;
 
@@ -52,6 +55,8 @@ pub struct Sample {
     pub read: Usage,
     /// Usage of the keys that were read, grouped by prefix.
     pub prefixes: HashMap<Vec<u8>, Usage>,
+    /// Memory of `prefixes`.
+    pub prefixes_bytes: usize,
     /// The largest values as pairs of value size and key, largest first.
     pub largest: Vec<(u64, Vec<u8>)>,
 }
@@ -76,7 +81,11 @@ impl Sample {
             let usage =
                 Usage { keys: 1, bytes: key_bytes + value_bytes, puts: kv.version.max(0).unsigned_abs() };
             self.read += usage;
-            *self.prefixes.entry([common, directory(&kv.key)].concat()).or_default() += usage;
+            let prefix = [common, directory(&kv.key)].concat();
+            if !self.prefixes.contains_key(&prefix) {
+                self.prefixes_bytes += PREFIX_BYTES + prefix.len();
+            }
+            *self.prefixes.entry(prefix).or_default() += usage;
             self.largest.push((value_bytes, [common, &kv.key].concat()));
         }
         self.largest.sort_unstable_by(|one, other| other.0.cmp(&one.0).then(one.1.cmp(&other.1)));
@@ -102,25 +111,23 @@ fn directory(key: &[u8]) -> &[u8] {
 pub async fn read(store: &Client, prefix: &str, revision: i64, limits: Limits) -> Result<Sample> {
     let store = store.namespace(prefix);
     let begun = Instant::now();
-    let (mut sample, mut from) = (Sample::default(), Bound::Unbounded);
-    loop {
-        let limit = PAGE_KEYS.min(limits.keys - sample.read.keys);
-        if limit == 0 || begun.elapsed() >= limits.time {
-            return Ok(sample);
-        }
-        let rest = Get::new(Keys::range((from, Bound::Unbounded)));
-        // A serializable read is enough, because all members return the same data at a fixed revision.
-        let page = rest.limit(limit.cast_signed()).at_revision(revision).serializable();
-        let page = store.get(page).await?;
+    // A serializable read is enough, because all members return the same data at a fixed revision.
+    let options = GetOptions { revision, serializable: true, ..GetOptions::default() };
+    let mut pages = Pages::new(&store, Keys::all(), options);
+
+    let mut sample = Sample::default();
+    while sample.read.keys < limits.keys
+        && sample.prefixes_bytes < PREFIXES_BYTES_MAX
+        && begun.elapsed() < limits.time
+        && let Some(mut page) = pages.next().await?
+    {
         if sample.read.keys == 0 {
             sample.total = page.count.max(0).unsigned_abs();
         }
+        page.kvs.truncate(usize::try_from(limits.keys - sample.read.keys).unwrap_or(usize::MAX));
         sample.add(prefix.as_bytes(), &page.kvs, limits.largest);
-        match page.kvs.last().filter(|_| page.more) {
-            Some(last) => from = Bound::Excluded(last.key.clone()),
-            None => return Ok(sample),
-        }
     }
+    Ok(sample)
 }
 
 #[cfg(test)]

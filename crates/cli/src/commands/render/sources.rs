@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use folkmoot_client::recipes::config::{ConfigChange, ConfigEvent, ConfigWatch};
-use folkmoot_client::recipes::registry::{self, Health};
+use folkmoot_client::recipes::registry::{Health, Layout};
 use folkmoot_client::{Client, Get, Keys, PrefixView, ViewEvent};
 use futures_util::future::{join_all, select_all};
 use serde_json::Value;
@@ -29,6 +29,19 @@ pub type Source = (Kind, String);
 
 fn keys_of((kind, name): &Source) -> Keys {
     if *kind == Kind::Key { Keys::one(name) } else { Keys::prefix(name) }
+}
+
+/// Returns the namespace and the service, if a source reads the registry.
+fn registry_of((kind, name): &Source) -> Option<(Layout, Option<&str>)> {
+    let names = name.strip_prefix("services/").filter(|_| matches!(kind, Kind::Service | Kind::Services))?;
+    let (namespace, service) = names.split_once('/')?;
+    Some((Layout::of(namespace), service.strip_suffix('/')))
+}
+
+fn note_skipped(count: u64) {
+    if count > 0 {
+        note(&format!("invalid instance records skipped; count={count}"));
+    }
 }
 
 enum Feed {
@@ -66,36 +79,47 @@ impl<'a> Sources<'a> {
             return Ok(current.new.as_object().filter(|tree| !tree.is_empty()).cloned().into());
         }
         // The watches advance one by one, so their contents could show half a transaction.
-        let response = self.store.get(Get::new(keys_of(source)).at_revision(self.revision)).await?;
+        if let Some((layout, service)) = registry_of(source) {
+            return self.registered(&layout, service).await;
+        }
+        let response = self.store.get_bounded(Get::new(keys_of(source)).at_revision(self.revision)).await?;
         if self.revision == 0 {
             self.revision = response.header.revision;
         }
         let mut kvs = response.kvs.iter();
         Ok(match source {
-            (Kind::Service, _) => {
-                let instances: Vec<_> = kvs.filter_map(registry::read).filter(|one| one.weight > 0).collect();
-                let best = if instances.iter().any(|one| one.health == Health::Up) {
-                    Health::Up
-                } else {
-                    Health::Degraded
-                };
-                instances.iter().filter(|one| one.health == best).map(document).collect()
-            }
-            (Kind::Services, _) => Value::from_iter(
-                kvs.filter_map(registry::read).map(|one| one.service).collect::<BTreeSet<_>>(),
-            ),
             (Kind::Keys, prefix) => {
                 kvs.map(|kv| (String::from_utf8_lossy(&kv.key[prefix.len()..]), kv.value_text())).collect()
             }
-            (Kind::Key | Kind::Config, _) => kvs.next().map(|kv| kv.value_text()).into(),
+            _ => kvs.next().map(|kv| kv.value_text()).into(),
         })
     }
 
+    /// Returns the usable instances of a service, or the names of all services.
+    async fn registered(&mut self, layout: &Layout, service: Option<&str>) -> Result<Value> {
+        let (revision, mut instances) = layout.get_at(&self.store, service, self.revision).await?;
+        self.revision = revision;
+        if service.is_none() {
+            let names: BTreeSet<_> = instances.into_iter().map(|one| one.service).collect();
+            return Ok(Value::from_iter(names));
+        }
+
+        instances.retain(|one| one.weight > 0);
+        let is_any_up = instances.iter().any(|one| one.health == Health::Up);
+        let best = if is_any_up { Health::Up } else { Health::Degraded };
+        Ok(instances.iter().filter(|one| one.health == best).map(document).collect())
+    }
+
     async fn open(&self, source @ (kind, name): &Source) -> Result<Feed> {
-        if matches!(kind, Kind::Service | Kind::Services)
-            && name.strip_prefix("services/").is_some_and(|rest| registry::Layout::of(rest).is_foreign())
-        {
-            return Err(Failure::new("templates cannot read the namespace of a framework, use the agent"));
+        if let Some((layout, service)) = registry_of(source) {
+            if layout.is_foreign() {
+                return Err(Failure::new(
+                    "templates cannot read the namespace of a framework, use the agent",
+                ));
+            }
+            let view = layout.view(&self.store, service).await?;
+            note_skipped(view.skipped());
+            return Ok(Feed::Keys(Box::new(view)));
         }
         if *kind == Kind::Config {
             let mut config = self.reader.builder(&self.store, name).open().await?;
@@ -148,7 +172,7 @@ impl Feed {
                     other => other.map(|event| note_event(&event)),
                 },
                 Self::Keys(view) => match view.next().await {
-                    Ok(ViewEvent::Change(_)) => return,
+                    Ok(ViewEvent::Change(change)) => return note_skipped(change.skipped),
                     other => other.map(drop),
                 },
             };
