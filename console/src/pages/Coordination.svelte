@@ -56,6 +56,8 @@
               <td class="end">{lock.token}</td>
             {:else if lock.kind === 'blocked'}
               <td colspan="3">by the key {lock.holder}</td>
+            {:else if lock.kind === 'oversized'}
+              <td colspan="3">not read, because its keys exceed 2 MiB</td>
             {:else}
               <td class="muted" colspan="3">{lock.kind === 'job' ? 'idle' : 'not full yet'}</td>
             {/if}

@@ -85,7 +85,7 @@
     {/if}
     {#if is_partial}<Status
         tone="warn"
-        text="The registry is too large for the console. Later services are missing."
+        text="The registry is too large for the console. Some instances or services are missing."
       />{/if}
     {#if unreadable}<p class="muted">{count(unreadable, 'key')} below services/ without a readable instance.</p>{/if}
   {/snippet}

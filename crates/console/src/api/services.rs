@@ -2,20 +2,23 @@
 
 use std::collections::BTreeSet;
 
-use folkmoot_client::KeyValue;
 use folkmoot_client::recipes::registry::{self, Health, Instance};
 use serde::{Deserialize, Serialize};
 
 use super::short;
 use crate::caller::Caller;
 use crate::error::Result;
+use crate::key::Range;
 use crate::scan::{Readable, Scan};
 
-/// A larger record counts as unreadable, because its parsed form can take a hundred times its size.
-const RECORD_BYTES_MAX: usize = 64 << 10;
 /// A list ends after this many bytes of records.
 const SERVICES_BYTES_MAX: usize = 32 << 20;
 const INSTANCES_BYTES_MAX: usize = 4 << 20;
+/// A list continues with the next service after this many keys or bytes of one, valid or not.
+const SERVICE_KEYS_MAX: usize = 20_000;
+const SERVICE_BYTES_MAX: usize = 8 << 20;
+/// An unreadable record counts with this part of its size: a 16th.
+const UNREADABLE_DIVISOR: usize = 16;
 const ROWS_MAX: usize = 10_000;
 const NAMES_BYTES_MAX: usize = 1 << 20;
 /// Most versions and zones in the summary of a service.
@@ -42,8 +45,17 @@ pub struct Service {
     zones: BTreeSet<String>,
 }
 
-fn read(kv: &KeyValue) -> Option<Instance> {
-    (kv.key.len() + kv.value.len() <= RECORD_BYTES_MAX).then(|| registry::read(kv))?
+/// Returns the prefix `services/<namespace>/<service>/` of a key, or all of a shorter key.
+fn service_prefix(key: &[u8]) -> &[u8] {
+    memchr::memchr_iter(b'/', key).nth(2).map_or(key, |slash| &key[..=slash])
+}
+
+/// The part of a list that one service has taken.
+#[derive(Default)]
+struct Share {
+    prefix: Vec<u8>,
+    keys: usize,
+    bytes: usize,
 }
 
 /// Passes the instances of a scan to `add`, until it returns false or a limit is reached.
@@ -52,21 +64,41 @@ async fn collect<T>(
     bytes_max: usize,
     mut add: impl FnMut(&mut Vec<T>, Instance) -> bool,
 ) -> Result<Rows<T>> {
-    let (mut list, mut bytes) = (Rows { rows: Vec::new(), unreadable: 0, is_partial: true }, 0);
+    let mut list = Rows { rows: Vec::new(), unreadable: 0, is_partial: false };
+    let mut bytes = 0;
+    let mut share = Share::default();
     while let Some(page) = scan.next().await? {
         for kv in &page {
-            bytes += kv.key.len() + kv.value.len();
-            let instance = read(kv);
+            let prefix = service_prefix(&kv.key);
+            if share.prefix != prefix {
+                share = Share { prefix: prefix.to_vec(), ..Share::default() };
+            }
+            if share.keys >= SERVICE_KEYS_MAX || share.bytes >= SERVICE_BYTES_MAX {
+                list.is_partial = true;
+                if let Some(end) = Range::prefix(prefix).end {
+                    scan.seek(end);
+                }
+                continue;
+            }
+
+            let record_bytes = kv.key.len() + kv.value.len();
+            let instance = registry::read(kv);
+            // An unreadable record takes no memory, but time.
+            let charged = if instance.is_some() { record_bytes } else { record_bytes / UNREADABLE_DIVISOR };
+            share.keys += 1;
+            share.bytes += charged;
+            bytes += charged;
+
             list.unreadable += usize::from(instance.is_none());
             if bytes > bytes_max
                 || list.rows.len() == ROWS_MAX
                 || instance.is_some_and(|one| !add(&mut list.rows, one))
             {
-                return Ok(list);
+                return Ok(Rows { is_partial: true, ..list });
             }
         }
     }
-    Ok(Rows { is_partial: false, ..list })
+    Ok(list)
 }
 
 #[derive(Deserialize)]
@@ -93,7 +125,8 @@ pub async fn list(caller: &Caller, List { readable }: List) -> Result<Rows<Servi
             _ => &mut service.paused,
         } += 1;
         for (labels, label) in [(&mut service.versions, version), (&mut service.zones, zone)] {
-            if !label.is_empty() && labels.len() < LABELS_MAX && labels.insert(short(label.as_bytes())) {
+            let label = short(label.as_bytes());
+            if !label.is_empty() && labels.len() < LABELS_MAX && labels.insert(label.clone()) {
                 bytes += label.len();
             }
         }
