@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use folkmoot_core::limits;
+use folkmoot_shares::{Connection, evictions};
 use folkmoot_storage::{EngineOptions, machine};
 use parking_lot::Mutex;
 
@@ -163,45 +164,29 @@ impl ConnectionTable {
 
     /// Closes a batch of connections to make room. Returns whether any connection was selected.
     ///
-    /// Unused connections go first: those that never made a call or, if `login_required` is set, never authenticated.
-    /// Idle ones go next, and those younger than `NEW_FOR` last. Within each group, the owner with the most connections
-    /// loses its oldest. While these groups are smaller than the reserve, the owner with the most active connections
-    /// loses its newest instead. [`Shares`] cannot decide this in advance, because a new connection has no user yet.
+    /// [`Shares`] cannot decide this in advance, because a new connection has no user yet.
     fn evict(&self, now: Instant, login_required: bool) -> bool {
         let mut state = self.state.lock();
-        let (mut idle, mut idle_counts) = (Vec::new(), HashMap::<Owner, usize>::new());
-        let mut active = HashMap::<Owner, Vec<_>>::new();
+        let mut connections = Vec::new();
         for (number, Row { usage, opened, seen }) in &mut state.open {
             let calls = usage.calls.load(Relaxed);
             if calls != seen.0 || usage.open_calls() > 0 {
                 *seen = (calls, now);
             }
-            let is_used = calls > 0 && (!login_required || usage.user.get().is_some());
-            let owner = Owner::of(usage);
-            if !is_used || now.duration_since(seen.1) >= IDLE_AFTER {
-                *idle_counts.entry(owner.clone()).or_default() += 1;
-                idle.push(((now.duration_since(*opened) < NEW_FOR, is_used, owner, *number), usage));
-            } else {
-                active.entry(owner).or_default().push((*number, usage));
-            }
+            connections.push(Connection {
+                owner: Owner::of(usage),
+                number: *number,
+                is_new: now.duration_since(*opened) < NEW_FOR,
+                is_used: calls > 0 && (!login_required || usage.user.get().is_some()),
+                is_idle: now.duration_since(seen.1) >= IDLE_AFTER,
+            });
         }
-        // The reserve gives logins and health checks the time to finish.
-        let missing = (self.limits.connections / 16).max(2).saturating_sub(idle.len());
-        let mut most = active.into_values().max_by_key(Vec::len).unwrap_or_default();
-        if missing > 0 && most.len() > 1 {
-            most.sort_unstable_by_key(|(number, _)| Reverse(*number));
-            most.iter().take(missing.min(most.len() / 2)).for_each(|(_, usage)| usage.close());
-            return true;
+
+        let selected = evictions(&connections, self.limits.connections);
+        for &at in &selected {
+            state.open[&connections[at].number].usage.close();
         }
-        idle.sort_by_cached_key(|((is_new, is_used, owner, number), _)| {
-            (*is_new, *is_used, Reverse(idle_counts[owner]), *number)
-        });
-        // Close several at once, so that a connection flood does not trigger one scan per connection.
-        let old = idle.iter().filter(|((is_new, ..), _)| !is_new).count();
-        for (_, usage) in idle.iter().take(old.clamp(1, self.limits.connections.div_ceil(32))) {
-            usage.close();
-        }
-        !idle.is_empty()
+        !selected.is_empty()
     }
 
     /// Closes the heaviest connections to free `excess_bytes`, but leaves `kept_bytes` to the others. Returns whether

@@ -1,14 +1,11 @@
-//! Keeps one client from taking all of a counted resource, such as watches, leases or places in a queue.
-//!
-//! The first seven eighths of a resource go to any client, and are not attributed. Of the last eighth, an [`Owner`] may
-//! take only as much as it leaves free (the dynamic threshold of Choudhury and Hahne, 1998). The last 64th is reserved
-//! for `root`.
+//! The owners among which a member shares its watches, leases and queues. `folkmoot-shares` has the rules.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use folkmoot_core::auth::ROOT;
+use folkmoot_shares::Holder;
+pub use folkmoot_shares::network_of;
 
 use super::context::RequestContext;
 use super::usage::Usage;
@@ -36,47 +33,14 @@ impl Owner {
     }
 }
 
-/// Reduces an IPv6 address to its /64 network, because one machine can use the whole network.
-pub fn network_of(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
-        address => address,
+impl Holder for Owner {
+    fn may_use_reserve(&self) -> bool {
+        matches!(self, Self::User(name) if &**name == ROOT)
     }
 }
 
-/// The units that each owner has taken since a resource became scarce.
-#[derive(Default)]
-pub struct Shares(BTreeMap<Owner, usize>);
-
-impl Shares {
-    /// Creates the shares of an unused resource.
-    pub const fn new() -> Self {
-        Self(BTreeMap::new())
-    }
-
-    /// Grants `owner` one more unit, unless that exceeds its share. `used` of `capacity` units are in use.
-    pub fn take(&mut self, owner: &Owner, used: usize, capacity: usize) -> bool {
-        let Some(scarce) = used.checked_sub(capacity - capacity / 8) else {
-            self.0.clear();
-            return true;
-        };
-        // Units can return without a release, as leases do.
-        let taken = self.0.get(owner).map_or(0, |taken| scarce.min(*taken));
-        let is_root = matches!(owner, Owner::User(name) if &**name == ROOT);
-        let is_granted = used + taken + if is_root { 0 } else { capacity / 64 } < capacity;
-        if is_granted {
-            self.0.insert(owner.clone(), taken + 1);
-        }
-        is_granted
-    }
-
-    /// Records that `owner` has returned a unit.
-    pub fn release(&mut self, owner: &Owner) {
-        if let Some((owner, taken @ 2..)) = self.0.remove_entry(owner) {
-            self.0.insert(owner, taken - 1);
-        }
-    }
-}
+/// The units that each [`Owner`] has taken since a resource became scarce.
+pub type Shares = folkmoot_shares::Shares<Owner>;
 
 #[cfg(test)]
 mod tests {

@@ -3,7 +3,6 @@
 //! Memory that a client causes is a [`Charge`] on its account. The rest of the resident memory is the member's own. The
 //! accounts decide which connections are closed, and the resident memory decides how many (decision 30).
 
-use std::collections::{BinaryHeap, HashMap};
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -167,32 +166,14 @@ impl Usage {
 
 /// Selects connections to close, each time the heaviest one of the heaviest [`Owner`]. Stops once `excess_bytes` will be
 /// freed, or once the remaining connections use at most `kept_bytes`.
-pub(super) fn heaviest(accounts: &[Arc<Usage>], mut excess_bytes: usize, kept_bytes: usize) -> Vec<&Usage> {
-    let mut owners = HashMap::<Owner, BinaryHeap<_>>::new();
-    for (index, usage) in accounts.iter().enumerate() {
-        match usage.is_closing() {
-            true => excess_bytes = excess_bytes.saturating_sub(usage.memory_bytes()),
-            false => owners.entry(Owner::of(usage)).or_default().push((usage.memory_bytes(), index)),
-        }
-    }
-    // A connection ranks by the memory that its owner has left when its turn comes.
-    let (mut ranked, mut total) = (BinaryHeap::new(), 0_usize);
-    for connections in owners.into_values() {
-        let mut left = 0;
-        for (bytes, index) in connections.into_sorted_vec() {
-            left += bytes;
-            ranked.push((left, bytes, index));
-        }
-        total += left;
-    }
-    let (goal, mut selected) = (total.saturating_sub(excess_bytes).max(kept_bytes), Vec::new());
-    while total > goal
-        && let Some((_, bytes, index)) = ranked.pop()
-    {
-        total -= bytes;
-        selected.push(&*accounts[index]);
-    }
-    selected
+pub(super) fn heaviest(accounts: &[Arc<Usage>], excess_bytes: usize, kept_bytes: usize) -> Vec<&Usage> {
+    let (closing, open): (Vec<&Usage>, Vec<&Usage>) =
+        accounts.iter().map(Arc::as_ref).partition(|usage| usage.is_closing());
+    let closing_bytes = closing.iter().map(|usage| usage.memory_bytes()).sum();
+
+    let weights = open.iter().map(|usage| (Owner::of(usage), usage.memory_bytes()));
+    let selected = folkmoot_shares::heaviest(weights, excess_bytes.saturating_sub(closing_bytes), kept_bytes);
+    selected.into_iter().map(|at| open[at]).collect()
 }
 
 /// Memory charged to a connection until this value is dropped.

@@ -1,0 +1,91 @@
+//! Selects the connections to close.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap};
+use std::hash::Hash;
+
+/// The state of an open connection, for [`evictions`].
+pub struct Connection<O> {
+    /// Its user, or its address.
+    pub owner: O,
+    /// Grows with each accepted connection.
+    pub number: u64,
+    /// Whether it is within the grace period for its handshake and its first call.
+    pub is_new: bool,
+    /// Whether it has made a call, and has authenticated if it must.
+    pub is_used: bool,
+    /// Whether it has had no open call for long.
+    pub is_idle: bool,
+}
+
+/// Returns the positions of a batch of connections to close, when all `capacity` slots are taken.
+///
+/// Unused connections go first, idle ones next, and new ones last. Within each group, the owner with the most
+/// connections loses its oldest. While these groups are smaller than a 16th of the slots, the owner with the most active
+/// connections loses its newest instead. The batch is empty if all are active and no owner has two.
+pub fn evictions<O: Hash + Eq>(connections: &[Connection<O>], capacity: usize) -> Vec<usize> {
+    let mut inactive = Vec::new();
+    let mut inactive_counts = HashMap::<&O, usize>::new();
+    let mut active = HashMap::<&O, Vec<usize>>::new();
+    for (at, connection) in connections.iter().enumerate() {
+        if !connection.is_used || connection.is_idle {
+            *inactive_counts.entry(&connection.owner).or_default() += 1;
+            inactive.push(at);
+        } else {
+            active.entry(&connection.owner).or_default().push(at);
+        }
+    }
+
+    // The reserve gives logins and health checks the time to finish.
+    let missing = (capacity / 16).max(2).saturating_sub(inactive.len());
+    let mut most = active.into_values().max_by_key(Vec::len).unwrap_or_default();
+    if missing > 0 && most.len() > 1 {
+        most.sort_unstable_by_key(|&at| Reverse(connections[at].number));
+        most.truncate(missing.min(most.len() / 2));
+        return most;
+    }
+
+    inactive.sort_by_cached_key(|&at| {
+        let Connection { owner, number, is_new, is_used, .. } = &connections[at];
+        (*is_new, *is_used, Reverse(inactive_counts[owner]), *number)
+    });
+    // Close several at once, so that a connection flood does not trigger one scan per connection.
+    let old = inactive.iter().filter(|&&at| !connections[at].is_new).count();
+    inactive.truncate(old.min(capacity.div_ceil(32)).max(1));
+    inactive
+}
+
+/// Returns the positions of the accounts to close, each time the heaviest one of the heaviest owner. An account is its
+/// owner and its bytes. Stops once `excess_bytes` will be freed, or once the others use at most `kept_bytes`.
+pub fn heaviest<O: Hash + Eq>(
+    accounts: impl Iterator<Item = (O, usize)>,
+    excess_bytes: usize,
+    kept_bytes: usize,
+) -> Vec<usize> {
+    let mut owners = HashMap::<O, BinaryHeap<_>>::new();
+    for (at, (owner, bytes)) in accounts.enumerate() {
+        owners.entry(owner).or_default().push((bytes, at));
+    }
+
+    // An account ranks by the memory that its owner has left when its turn comes.
+    let mut ranked = BinaryHeap::new();
+    let mut total = 0_usize;
+    for accounts in owners.into_values() {
+        let mut left = 0;
+        for (bytes, at) in accounts.into_sorted_vec() {
+            left += bytes;
+            ranked.push((left, bytes, at));
+        }
+        total += left;
+    }
+
+    let goal = total.saturating_sub(excess_bytes).max(kept_bytes);
+    let mut selected = Vec::new();
+    while total > goal
+        && let Some((_, bytes, at)) = ranked.pop()
+    {
+        total -= bytes;
+        selected.push(at);
+    }
+    selected
+}

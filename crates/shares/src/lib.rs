@@ -1,0 +1,97 @@
+//! The rules by which a member and an agent share their resources among *owners*, such as users or addresses.
+//!
+//! - [`Shares`] refuses a resource that cannot be taken back, such as leases or registrations.
+//! - [`evictions`] selects the connections to close when there are too many.
+//! - [`heaviest`] selects the connections to close when they use too much memory.
+//!
+//! This crate performs no I/O and reads no clock. Its callers keep the tables.
+
+mod closing;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+pub use closing::{Connection, evictions, heaviest};
+
+/// The holder of a share.
+pub trait Holder: Ord + Clone {
+    /// Returns whether this owner may use the last 64th of a resource.
+    fn may_use_reserve(&self) -> bool;
+}
+
+/// Reduces an IPv6 address to its /64 network, because one machine can use the whole network.
+pub fn network_of(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
+        address => address,
+    }
+}
+
+/// The units that each owner has taken since a resource became scarce.
+///
+/// The first seven eighths of a resource go to any client, and are not attributed. Of the last eighth, an owner may take
+/// only as much as it leaves free (the dynamic threshold of Choudhury and Hahne, 1998). The last 64th is a reserve.
+pub struct Shares<O>(BTreeMap<O, usize>);
+
+impl<O: Holder> Default for Shares<O> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl<O: Holder> Shares<O> {
+    /// Creates the shares of an unused resource.
+    pub const fn new() -> Self {
+        Self(BTreeMap::new())
+    }
+
+    /// Grants `owner` one more unit, unless that exceeds its share. `used` of `capacity` units are in use.
+    pub fn take(&mut self, owner: &O, used: usize, capacity: usize) -> bool {
+        let is_granted = self.allows(owner, 1, used, capacity);
+        if is_granted {
+            self.record(owner, 1, used, capacity);
+        }
+        is_granted
+    }
+
+    /// Returns whether `units` more are within the share of `owner`.
+    pub fn allows(&self, owner: &O, units: usize, used: usize, capacity: usize) -> bool {
+        let taken = self.taken_after(owner, units, used, capacity);
+        let reserve = if owner.may_use_reserve() { 0 } else { capacity / 64 };
+        taken == 0 || used + units + (taken - 1) + reserve <= capacity
+    }
+
+    /// Records that `owner` takes `units` more, also beyond its share.
+    pub fn record(&mut self, owner: &O, units: usize, used: usize, capacity: usize) {
+        if scarce(used + units, capacity) == 0 {
+            self.0.clear();
+        } else {
+            self.0.insert(owner.clone(), self.taken_after(owner, units, used, capacity));
+        }
+    }
+
+    fn taken_after(&self, owner: &O, units: usize, used: usize, capacity: usize) -> usize {
+        let taken = self.0.get(owner).copied().unwrap_or(0);
+        // Units can return without a release, as leases do.
+        scarce(used + units, capacity).min(taken + units)
+    }
+
+    /// Records that `owner` has returned a unit.
+    pub fn release(&mut self, owner: &O) {
+        self.release_many(owner, 1);
+    }
+
+    /// Records that `owner` has returned `units`.
+    pub fn release_many(&mut self, owner: &O, units: usize) {
+        if let Some((owner, taken)) = self.0.remove_entry(owner)
+            && taken > units
+        {
+            self.0.insert(owner, taken - units);
+        }
+    }
+}
+
+/// Returns the used units of the last eighth.
+fn scarce(used: usize, capacity: usize) -> usize {
+    used.saturating_sub(capacity - capacity / 8)
+}
