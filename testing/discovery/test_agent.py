@@ -148,10 +148,11 @@ def test_dig_finds_all_usable_instances_beside_damaged_records(stage):
         stage.register(Name="api", ID=str(number), Address=f"10.0.0.{number}", Port=80)
     until(lambda: len(stage.addresses("api")) == 101)
     put(stage, "wide/1", "10.0.0.1:1", tags=["t"] * 999, checks=[{"id": "", "name": "", "status": "UP"}] * 999)
-    assert until(lambda: stage.statuses("wide")) == ["passing"]
+    until(lambda: stage.metric("invalid_records_total") == 2)
+    assert stage.statuses("wide") == []
     for options in ["+noedns"], ["+tcp"], ["+bufsize=8192", "+ignore"]:
         assert stage.dig("api.service.folkmoot", "SRV", "+short", *options).count("1 25600 ") == 102
-    assert (stage.metric("invalid_records_total"), stage.metric("unresolved_instances")) == (1, 1)
+    assert (stage.metric("invalid_records_total"), stage.metric("unresolved_instances")) == (2, 1)
 
 
 def test_a_record_that_becomes_invalid_is_removed(stage):

@@ -8,7 +8,10 @@ use folkmoot_tls::{Acceptor, TlsOptions, TlsProtocol};
 use ipnet::IpNet;
 
 use crate::catalog::parse_namespace;
+use crate::limits::Budget;
 use crate::{Error, Result, dns};
+
+const MEMORY_BYTES_MIN: u64 = 64 << 20;
 
 /// The settings of an agent.
 #[derive(Args, Clone, Debug)]
@@ -22,6 +25,10 @@ pub struct Config {
     /// follow the colon, and the name to export may come first, as in shop=kratos-grpc:/shop.
     #[arg(long = "namespace", value_name = "NAME", default_value = "default")]
     pub namespaces: Vec<String>,
+    /// Memory to divide among listeners, views and registrations; at least 64 MiB
+    #[arg(long, value_name = "BYTES", default_value_t = 512 << 20,
+        value_parser = clap::value_parser!(u64).range(MEMORY_BYTES_MIN..))]
+    max_memory_bytes: u64,
 
     /// Address for DNS over UDP and TCP, or off
     #[arg(long, help_heading = "DNS", value_name = "IP:PORT", default_value = "127.0.0.1:8600", value_parser = listen)]
@@ -162,6 +169,10 @@ impl Config {
             .into_iter()
             .find(|(is_broken, _)| *is_broken)
             .map_or(Ok(()), |(_, text)| Err(Error::invalid(text)))
+    }
+
+    pub(crate) fn budget(&self) -> Budget {
+        Budget::new(usize::try_from(self.max_memory_bytes).unwrap_or(usize::MAX), self.namespaces.len())
     }
 
     /// Returns the acceptors of HTTP and of xDS.

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::checks::{HttpProbe, Probe, Schedule, TlsProbe};
+use crate::limits::Owner;
 use crate::{Error, Result};
 
 const NAME_BYTES_MAX: usize = 255;
@@ -38,6 +39,9 @@ pub struct Definition {
     /// The worst status is the health of the instance.
     pub checks: Vec<Check>,
     pub(crate) origin: Origin,
+    /// The token or the other host that has registered the instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) client: Option<Owner>,
 }
 
 /// A check of a local instance.
@@ -208,7 +212,8 @@ impl Definition {
         sample.check_for_group()?;
         let checks = fields.objects("Check", "Checks")?;
         fields.finish(&["EnableTagOverride"])?;
-        let (count, mut definition) = (checks.len(), Self { instance, checks: Vec::new(), origin });
+        let (count, mut definition) =
+            (checks.len(), Self { instance, checks: Vec::new(), origin, client: None });
         for (fields, number) in checks.into_iter().zip(1..) {
             let Instance { id, service, .. } = &definition.instance;
             let default_id =
@@ -216,6 +221,11 @@ impl Definition {
             definition.add(Check::read(fields, default_id, format!("Service '{service}' check"), origin)?)?;
         }
         Ok(definition)
+    }
+
+    /// Returns the owner whose shares the instance and its probes use.
+    pub(crate) fn owner(&self) -> Owner {
+        self.client.clone().unwrap_or_else(|| Owner::Service(self.instance.service.clone()))
     }
 
     pub(crate) fn add(&mut self, check: Check) -> Result<()> {

@@ -7,6 +7,7 @@
 //! - Without a view, every interface reports an error or waits. None reports an empty list.
 //! - The last view stays in use while the store is unreachable, also after a restart.
 //! - One bad record does not affect the other instances of its service.
+//! - Every listener and table has a limit, and one owner cannot use it up.
 //! - A check that keeps its status causes no write.
 //! - A request over the network never runs a command, and never learns the response to a check.
 
@@ -19,6 +20,7 @@ mod config;
 mod disk;
 mod error;
 mod http;
+mod limits;
 mod listener;
 mod local;
 mod metrics;
@@ -60,9 +62,11 @@ impl Agent {
     pub async fn start(config: Config, client: Client) -> Result<Self> {
         config.check()?;
         let (http_tls, xds_tls) = config.acceptors()?;
-        let dns = config.dns_listen.0.map(dns::bind).transpose()?;
-        let http = config.http_listen.0.map(|at| Listener::bind("--http-listen", at)).transpose()?;
-        let xds = config.xds_listen.0.map(|at| Listener::bind("--xds-listen", at)).transpose()?;
+        let budget = config.budget();
+        let dns = config.dns_listen.0.map(|at| dns::bind(at, budget.dns)).transpose()?;
+        let http =
+            config.http_listen.0.map(|at| Listener::bind("--http-listen", at, budget.http)).transpose()?;
+        let xds = config.xds_listen.0.map(|at| Listener::bind("--xds-listen", at, budget.xds)).transpose()?;
         let addresses = [dns.as_ref().map(|(tcp, _)| tcp), http.as_ref(), xds.as_ref()]
             .map(|listener| listener.map(|listener| listener.address));
         let targets = Targets::Restricted {
@@ -70,7 +74,7 @@ impl Agent {
             own_ports: addresses.iter().flatten().map(SocketAddr::port).collect(),
         };
         let disk = DataDir::open(&config.data_dir)?;
-        let catalog = Catalog::new(&config.namespaces);
+        let catalog = Catalog::within(&config.namespaces, budget.view_bytes);
         let local = LocalServices::new(&config, &client, &catalog, &disk, targets)?;
         let api = Arc::new(http::Api::new(config, client.clone(), catalog.clone(), local)?);
         let mut tasks = JoinSet::new();

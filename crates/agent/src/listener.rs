@@ -1,22 +1,22 @@
 //! Accepts the TCP connections of all three interfaces.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use folkmoot_tls::{Acceptor, Stream};
-use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpSocket};
-use tokio::sync::Semaphore;
 
+use crate::limits::{Account, Capacity, ConnectionTable};
 use crate::metrics::REFUSED_CONNECTIONS;
 use crate::{Error, Result, os};
 
-/// Limit of one listener. Further connections are closed at once. Prometheus needs one for each service.
-const CONNECTIONS_MAX: u64 = 20_000;
+/// Bounds the kernel's memory for requests that the agent has not read.
+const RECEIVE_BUFFER_BYTES: u32 = 32 << 10;
 
 pub struct Listener {
     socket: TcpListener,
+    connections: Arc<ConnectionTable>,
     pub address: SocketAddr,
 }
 
@@ -25,52 +25,59 @@ pub fn bind_error(flag: &str, address: SocketAddr, error: &std::io::Error) -> Er
 }
 
 impl Listener {
-    pub fn bind(flag: &str, address: SocketAddr) -> Result<Self> {
+    pub fn bind(flag: &'static str, address: SocketAddr, capacity: Capacity) -> Result<Self> {
         let bind = || {
             let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
             socket.set_reuseaddr(true)?;
+            socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
             socket.bind(address)?;
-            Ok(Self { address: socket.local_addr()?, socket: socket.listen(4096)? })
+            let connections = ConnectionTable::new(flag, capacity);
+            Ok(Self { address: socket.local_addr()?, socket: socket.listen(4096)?, connections })
         };
         bind().map_err(|error| bind_error(flag, address, &error))
     }
 
-    /// Runs `serve` for each connection, in a task of its own. The connections get `eighths` of the limit of open
-    /// files. One eighth must remain for the checks and the store.
+    /// Runs `serve` for each connection, in a task of its own. Drops its future if the connection must give way.
     pub async fn serve<F>(
         self,
-        eighths: u64,
         acceptor: Acceptor,
-        serve: impl FnOnce(Stream, IpAddr) -> F + Clone + Send + 'static,
+        serve: impl FnOnce(Stream, Account) -> F + Clone + Send + 'static,
     ) where
         F: Future<Output = ()> + Send + 'static,
     {
-        let share = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 8 * eighths;
-        let permits = Arc::new(Semaphore::new(share.min(CONNECTIONS_MAX) as usize));
         loop {
             let Ok((socket, client)) = self.socket.accept().await else {
                 // The system lacks a resource, so the next call would fail at once too.
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             };
-            let (Ok(permit), Ok(())) = (permits.clone().try_acquire_owned(), os::detect_dead_client(&socket))
-            else {
+            let admitted = self.connections.admit(client.ip().to_canonical()).await;
+            let Some(admitted) = admitted.filter(|_| os::limit_client(&socket).is_ok()) else {
                 REFUSED_CONNECTIONS.add(1);
                 continue;
             };
-            let (acceptor, serve) = (acceptor.clone(), serve.clone());
+
+            let acceptor = acceptor.clone();
+            let serve = serve.clone();
             tokio::spawn(async move {
-                match Box::pin(acceptor.accept(socket)).await {
-                    Ok(stream) => serve(stream, client.ip().to_canonical()).await,
-                    Err(error) if error.is_notable() => {
-                        if REFUSED_CONNECTIONS.is_worth_a_log_line() {
+                let connection = async {
+                    match Box::pin(acceptor.accept(socket)).await {
+                        Ok(stream) => serve(stream, admitted.account.clone()).await,
+                        Err(error) if error.is_notable() && REFUSED_CONNECTIONS.is_worth_a_log_line() => {
                             tracing::warn!(%error, %client, "connection refused");
                         }
+                        Err(_) => {}
                     }
-                    Err(_) => {}
+                };
+                tokio::select! {
+                    // A request that has arrived still gets a response that is ready at once.
+                    biased;
+                    () = connection => {}
+                    () = tokio::task::coop::unconstrained(admitted.must_close()) => {}
                 }
-                drop(permit);
             });
+            // Without this pause, a flood could displace a connection before its request is read.
+            tokio::task::yield_now().await;
         }
     }
 }

@@ -15,6 +15,10 @@ impl Metric {
         self.0.fetch_add(count, Ordering::Relaxed);
     }
 
+    pub fn subtract(&self, count: u64) {
+        self.0.fetch_sub(count, Ordering::Relaxed);
+    }
+
     /// Counts an event. Returns true ever more rarely, so that a client cannot flood the log.
     pub fn is_worth_a_log_line(&self) -> bool {
         let count = self.0.fetch_add(1, Ordering::Relaxed);
@@ -29,7 +33,7 @@ impl Metric {
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.0.0.fetch_sub(1, Ordering::Relaxed);
+        self.0.subtract(1);
     }
 }
 
@@ -43,6 +47,7 @@ macro_rules! metrics {
 metrics! {
     DNS_QUERIES "dns_queries_total" "DNS queries from allowed networks.";
     DNS_DROPPED "dns_dropped_total" "DNS queries and connections from other networks.";
+    DNS_SHED "dns_shed_total" "DNS queries for large services that were dropped, because too many waited.";
     DNS_TRUNCATED "dns_truncated_total" "DNS answers that lacked instances.";
     HTTP_REQUESTS "http_requests_total" "HTTP requests.";
     HTTP_ERRORS "http_errors_total" "HTTP requests that were rejected or failed.";
@@ -50,17 +55,25 @@ metrics! {
     XDS_STREAMS "xds_streams" "Open xDS streams.";
     XDS_REJECTIONS "xds_rejections_total" "xDS responses that a client rejected.";
     REFUSED_CONNECTIONS "refused_connections_total" "Connections beyond the limit, or with a failed TLS handshake.";
+    CONNECTIONS "connections" "Open connections of clients.";
+    CONNECTION_BYTES "connection_bytes" "Estimated memory of these connections, with their requests and responses.";
+    EVICTED_CONNECTIONS "evicted_connections_total" "Connections that were closed to make room for others.";
+    WAITING_TASKS "waiting_tasks" "Probes, registrations and large reads that wait for their turn.";
+    REFUSED_REGISTRATIONS "refused_registrations_total" "Registrations beyond the share of their owner.";
+    UNNAMED_SERVICES "services_without_dns_name_total" "New services whose name is not a DNS label.";
     LOCAL_SERVICES "local_services" "Instances that this agent registers.";
     PROBES "probes_total" "Runs of health checks.";
     CHECK_CHANGES "check_changes_total" "Changes of the status of a health check.";
     INVALID_RECORDS "invalid_records_total" "Records of the registry that were skipped.";
+    SKIPPED_KEYS "skipped_keys_total" "Keys below --kv-prefix that were skipped for their size or for lack of room.";
 }
 
 type Measure = fn(&View) -> u64;
 
-const OF_NAMESPACE: [(&str, &str, Measure); 5] = [
+const OF_NAMESPACE: [(&str, &str, Measure); 6] = [
     ("view_ready", "1 if the agent has a view to answer from.", |view| view.is_ready.into()),
     ("view_stale", "1 while the view does not follow the store.", |view| view.stale_since.is_some().into()),
+    ("view_partial", "1 while valid records are skipped for lack of room.", |view| view.is_partial.into()),
     ("view_age_seconds", "Time since the view last followed the store.", |view| view.age().as_secs()),
     ("instances", "Instances in the view.", |view| view.entries().count() as u64),
     ("unresolved_instances", "Instances whose host name has no address.", |view| {

@@ -47,10 +47,16 @@ pub async fn lookup(host: &str) -> io::Result<Vec<IpAddr>> {
     Ok(found.map(|address| address.ip().to_canonical()).collect())
 }
 
-/// Makes the kernel close a connection whose client has vanished or, on Linux, has stopped reading.
-pub fn detect_dead_client(socket: &TcpStream) -> io::Result<()> {
+/// Makes the kernel close a connection whose client has vanished or, on Linux, has stopped reading. On Linux, an unread
+/// response also stays in the agent, where it is charged, instead of in megabytes of the kernel's buffers.
+pub fn limit_client(socket: &TcpStream) -> io::Result<()> {
     let (socket, limit) = (SockRef::from(socket), Duration::from_secs(30));
     #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(Some(limit))?;
+    {
+        const UNSENT_BYTES_MAX: u32 = 16 << 10;
+        socket.set_tcp_user_timeout(Some(limit))?;
+        // Some sandboxes lack this option, and clients work without it.
+        let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+    }
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(limit))
 }

@@ -5,11 +5,13 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use folkmoot_client::recipes::registry::{Instance, Registry, ServiceEvent};
-use folkmoot_client::{Client, KeyValue, ViewEvent};
+use folkmoot_client::recipes::registry::Instance;
+use folkmoot_client::{Client, KeyValue, PrefixView, ViewEvent};
 use futures_util::{StreamExt as _, stream};
+use rand::seq::SliceRandom as _;
 use serde::{Deserialize, Serialize, Serializer};
-use tokio::time::{sleep, timeout};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, sleep_until, timeout};
 
 use super::{Entry, Namespace, Service, View};
 use crate::Result;
@@ -19,6 +21,14 @@ use crate::metrics::INVALID_RECORDS;
 const SECOND: Duration = Duration::from_secs(1);
 const RESOLVE_EVERY: Duration = Duration::from_secs(10);
 const LOOKUPS_MAX: usize = 16;
+/// A round starts no lookup after this time, so that one service's slow names do not delay the next round.
+const LOOKUP_ROUND: Duration = Duration::from_secs(2);
+/// After a change that took this long to apply, further changes are collected for as long, and applied together.
+const SLOW_CHANGE: Duration = Duration::from_millis(2);
+/// A cache can be this many times larger than the records of its view, because of escapes and default values.
+const CACHE_GROWTH_MAX: usize = 3;
+/// No record within the limits of the registry has a larger entry.
+const ENTRY_BYTES_MAX: usize = 4 << 20;
 
 /// The file of a namespace.
 #[derive(Serialize, Deserialize)]
@@ -29,6 +39,22 @@ struct Cache<S> {
     names_index: u64,
     absent_index: u64,
     services: Vec<S>,
+}
+
+/// An entry of the cache. One beyond the limits is dropped before the next is read.
+#[derive(Deserialize)]
+#[serde(from = "Entry")]
+struct CachedEntry(Option<Box<Entry>>);
+
+impl From<Entry> for CachedEntry {
+    fn from(Entry { instance, index, ip, .. }: Entry) -> Self {
+        let entry = Entry::new(instance, index, ip);
+        let fits = entry.bytes <= ENTRY_BYTES_MAX;
+        if !fits && INVALID_RECORDS.is_worth_a_log_line() {
+            tracing::warn!(service = ?entry.instance.service, "cached record too large, skipped");
+        }
+        Self(fits.then(|| Box::new(entry)))
+    }
 }
 
 /// Writes name, index and entries without copying them.
@@ -49,7 +75,18 @@ impl Namespace {
     }
 
     pub(crate) fn load(&self, disk: &DataDir) {
-        let cache = disk::read::<Cache<(String, u64, Vec<Entry>)>>(&disk.views.file(self.layout.namespace()));
+        let path = disk.views.file(self.layout.namespace());
+        let limit_bytes = self.bytes_max.saturating_mul(CACHE_GROWTH_MAX) as u64;
+        if path.metadata().is_ok_and(|file| file.len() > limit_bytes) {
+            tracing::warn!(
+                ?path,
+                limit_bytes,
+                "cache too large for --max-memory-bytes, waiting for the store"
+            );
+            return;
+        }
+
+        let cache = disk::read::<Cache<(String, u64, Vec<CachedEntry>)>>(&path);
         let Some(Cache { current_at, index, names_index, absent_index, services }) = cache else { return };
         let mut view = View {
             index,
@@ -61,11 +98,12 @@ impl Namespace {
             ..View::default()
         };
         let services = services.into_iter().map(|(name, index, entries)| {
-            let emptied = entries.is_empty().then(Instant::now);
-            let entries = entries
+            let entries: Vec<_> = entries
                 .into_iter()
-                .map(|entry| Arc::new(Entry { instance: self.exported(entry.instance), ..entry }))
+                .filter_map(|cached| cached.0)
+                .map(|entry| Arc::new(Entry { instance: self.exported(entry.instance), ..*entry }))
                 .collect();
+            let emptied = entries.is_empty().then(Instant::now);
             (name.to_ascii_lowercase(), Service { name, entries, index, emptied, ..Service::default() })
         });
         view.publish(services.collect());
@@ -129,34 +167,43 @@ impl Namespace {
 
     /// Uses the keys directly, because a subscription would keep a second copy of each instance.
     async fn follow(&self, client: &Client) -> folkmoot_client::Result<Infallible> {
-        let read = |kv: &KeyValue| {
-            let instance = self.layout.read(kv).map(|instance| self.exported(instance));
-            INVALID_RECORDS.add(instance.is_none().into());
-            instance
-        };
-        let names = |kv: &KeyValue| {
-            let (service, id) = self.layout.names(&kv.key)?;
-            Some((service.to_owned(), id.to_owned()))
-        };
-        let mut keys = self.layout.view(client, None).await?;
-        let (put, removed) = self.view.borrow().difference(keys.values().filter_map(read));
-        self.view.send_modify(|view| view.apply(keys.revision(), put, &removed));
+        let mut keys = self.layout.view(&client.with_view_limit(self.bytes_max), None).await?;
+        INVALID_RECORDS.add(keys.skipped());
+        let (put, removed) = self.view.borrow().difference(keys.values().filter_map(|kv| self.read(kv)));
+        self.view.send_modify(|view| {
+            view.apply(keys.revision(), put, &removed);
+            view.is_partial = keys.is_partial();
+        });
+        drop(removed);
         if !self.view.borrow().is_ready {
             let _ = timeout(2 * SECOND, self.resolve(Entry::has_host_name)).await;
         }
         self.view.send_modify(|view| (view.is_ready, view.stale_since) = (true, None));
+
+        // A change costs time in proportion to its service, so a large and busy one would make the view fall behind.
+        let mut changed = BTreeSet::new();
+        let mut next_apply = Instant::now();
         loop {
-            match keys.next().await? {
+            let start = Instant::now();
+            if !changed.is_empty() && start >= next_apply {
+                self.apply(&keys, std::mem::take(&mut changed));
+                if start.elapsed() >= SLOW_CHANGE {
+                    next_apply = Instant::now() + start.elapsed();
+                }
+            }
+            let event = tokio::select! {
+                event = keys.next() => event?,
+                () = sleep_until(next_apply.into()), if !changed.is_empty() => continue,
+            };
+            self.view.send_if_modified(|view| {
+                view.is_partial = keys.is_partial();
+                false
+            });
+
+            match event {
                 ViewEvent::Change(change) => {
-                    let mut put = Vec::new();
-                    let mut removed: Vec<_> = change.gone.iter().filter_map(names).collect();
-                    for kv in &change.put {
-                        match read(kv) {
-                            Some(instance) => put.push(instance),
-                            None => removed.extend(names(kv)),
-                        }
-                    }
-                    self.view.send_modify(|view| view.apply(change.revision, put, &removed));
+                    INVALID_RECORDS.add(change.skipped);
+                    changed.extend(change.put.iter().chain(&change.gone).map(|kv| kv.key.to_vec()));
                 }
                 ViewEvent::Reset => {}
                 ViewEvent::Stale => {
@@ -169,6 +216,25 @@ impl Namespace {
                 }
             }
         }
+    }
+
+    fn read(&self, kv: &KeyValue) -> Option<Instance> {
+        self.layout.read(kv).map(|instance| self.exported(instance))
+    }
+
+    /// Copies the current state of the changed keys into the view.
+    fn apply(&self, keys: &PrefixView, changed: BTreeSet<Vec<u8>>) {
+        let mut put = Vec::new();
+        let mut removed = Vec::new();
+        for key in changed {
+            match keys.get(&key).and_then(|kv| self.read(kv)) {
+                Some(instance) => put.push(instance),
+                None => {
+                    removed.extend(self.layout.names(&key).map(|(service, id)| (service.into(), id.into())))
+                }
+            }
+        }
+        self.view.send_modify(|view| view.apply(keys.revision(), put, &removed));
     }
 
     /// Returns whether this was a change.
@@ -197,28 +263,54 @@ impl Namespace {
                 self.view.send_if_modified(|view| view.set_ip(&service, &host, ip));
             }
         };
-        stream::iter(services_by_host).for_each_concurrent(LOOKUPS_MAX, lookup).await;
+
+        // Services take turns. The order within each is random, so that later rounds reach the remaining names.
+        let mut hosts: Vec<_> = services_by_host.into_iter().collect();
+        hosts.shuffle(&mut rand::rng());
+        let mut counts = BTreeMap::<_, usize>::new();
+        hosts.sort_by_cached_key(|(_, services)| {
+            let ranks = services
+                .iter()
+                .map(|name| *counts.entry(name.clone()).and_modify(|count| *count += 1).or_default());
+            ranks.min()
+        });
+
+        let end = Instant::now() + LOOKUP_ROUND;
+        let mut hosts = hosts.into_iter();
+        let in_time = std::iter::from_fn(|| hosts.next().filter(|_| Instant::now() < end));
+        stream::iter(in_time).for_each_concurrent(LOOKUPS_MAX, lookup).await;
     }
 
     /// Waits until one service, or all, are at least as new in the view as they are in the store now.
-    pub(crate) async fn catch_up(&self, registry: &Registry, service: Option<&str>) -> Result<()> {
+    pub(crate) async fn catch_up(&self, client: &Client, service: Option<&str>) -> Result<()> {
+        // Each holds two more copies of its view.
+        static WHOLE_READS: Semaphore = Semaphore::const_new(1);
+        let _permit = if service.is_none() { WHOLE_READS.acquire().await.ok() } else { None };
+
         let spelling =
             service.map(|name| self.view.borrow().service(name).map_or(name, |known| &known.name).to_owned());
-        let snapshot = match &spelling {
-            Some(service) => registry.subscribe(service).await?.next().await?,
-            None => registry.subscribe_all().await?.next().await?,
-        };
-        let ServiceEvent::Snapshot { instances, revision } = snapshot else { unreachable!("R-5") };
-        let instances: Vec<_> = instances.into_iter().map(|instance| self.exported(instance)).collect();
+        let stored = self.layout.view(&client.with_view_limit(self.bytes_max), spelling.as_deref()).await?;
+        let revision = stored.revision();
+        let instances: Vec<_> = stored.values().filter_map(|kv| self.read(kv)).collect();
+        drop(stored);
+
         // The view's revision advances only with a change in its namespace, so equal content must count too.
         let is_current = |view: &View| {
-            let is_covered =
-                |entry: &&Arc<Entry>| spelling.as_ref().is_none_or(|name| *name == entry.instance.service);
+            let is_covered = |instance: &&Instance| match &spelling {
+                Some(name) => *name == instance.service,
+                None => !self.may_lack_records(view, &instance.service),
+            };
             let has = |instance: &Instance| view.instance(&instance.service, &instance.id) == Some(instance);
-            view.revision >= revision
-                || (instances.iter().all(has) && view.entries().filter(is_covered).count() == instances.len())
+            let own = view.entries().map(|entry| &entry.instance).filter(is_covered);
+            let stored = instances.iter().filter(is_covered);
+            view.revision >= revision || (stored.clone().all(has) && own.count() == stored.count())
         };
         let _ = self.view.subscribe().wait_for(is_current).await;
         Ok(())
+    }
+
+    /// Two readers can skip different records of such a service. It must not fail the consistent reads of all others.
+    fn may_lack_records(&self, view: &View, service: &str) -> bool {
+        view.is_partial && view.service(service).is_some_and(|service| service.bytes > self.bytes_max / 64)
     }
 }

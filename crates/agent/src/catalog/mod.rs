@@ -12,8 +12,16 @@ use folkmoot_client::recipes::registry::{Health, Instance, Layout};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::limits::STRING_BYTES;
+use crate::metrics::UNNAMED_SERVICES;
+
 /// How long a service without instances stays known. Envoy answers differently once a cluster is gone.
 const EMPTY_SERVICE_TIME: Duration = Duration::from_secs(600);
+/// Limit of such services. Beyond it, the newest are forgotten at once, so a flood of names displaces no older one.
+const EMPTY_SERVICES_MAX: usize = 1024;
+/// Size of an instance and of a check in a response, without their texts.
+const INSTANCE_BYTES: usize = 512;
+const CHECK_BYTES: usize = 192;
 
 /// The exported namespaces. Clones share them.
 #[derive(Clone)]
@@ -23,6 +31,8 @@ pub struct Catalog(Arc<[Arc<Namespace>]>);
 pub struct Namespace {
     pub(crate) name: String,
     pub(crate) layout: Layout,
+    /// Limit of the records, which the services share.
+    bytes_max: usize,
     /// The current state. Each change notifies the receivers.
     pub view: watch::Sender<View>,
 }
@@ -39,6 +49,11 @@ pub(crate) fn parse_namespace(text: &str) -> (&str, Layout) {
 impl Catalog {
     /// Returns a catalog without views. There must be a namespace, and the first is the default.
     pub fn new(namespaces: &[String]) -> Self {
+        Self::within(namespaces, usize::MAX)
+    }
+
+    /// Like [`Self::new`], with a limit for the records of each namespace.
+    pub(crate) fn within(namespaces: &[String], bytes_max: usize) -> Self {
         let namespace = |text: &String| {
             let (name, layout) = parse_namespace(text);
             let view = View {
@@ -49,7 +64,7 @@ impl Catalog {
                 stale_since: Some(SystemTime::now()),
                 ..View::default()
             };
-            Arc::new(Namespace { name: name.to_owned(), layout, view: watch::Sender::new(view) })
+            Arc::new(Namespace { name: name.to_owned(), layout, bytes_max, view: watch::Sender::new(view) })
         };
         Self(namespaces.iter().map(namespace).collect())
     }
@@ -76,9 +91,31 @@ pub(crate) struct Entry {
     pub index: u64,
     /// The host, or the last address that its name resolved to.
     pub ip: Option<IpAddr>,
+    /// Estimated size in a response.
+    #[serde(skip)]
+    bytes: usize,
+}
+
+/// Returns the bytes that all but one of `checks` add to a response, in which each repeats the tags and the names.
+pub(crate) fn repeated_bytes(instance: &Instance, checks: usize) -> usize {
+    if checks <= 1 {
+        return 0;
+    }
+    let repeated = (&instance.tags, &instance.id, &instance.service, &instance.node, &instance.host);
+    (checks - 1) * (CHECK_BYTES + serde_json::to_vec(&repeated).map_or(0, |json| json.len()))
 }
 
 impl Entry {
+    fn new(instance: Instance, index: u64, ip: Option<IpAddr>) -> Self {
+        let Instance { id, service, host, node, zone, version, tags, attrs, ports, checks, .. } = &instance;
+        let name_bytes: usize = [id, service, host, node, zone, version].map(String::len).iter().sum();
+        let labels = tags.iter().chain(attrs.keys()).chain(attrs.values()).chain(ports.keys());
+        let labels = labels.chain(checks.iter().flat_map(|check| [&check.id, &check.name]));
+        let label_bytes: usize = labels.map(|label| STRING_BYTES + label.len()).sum();
+        let bytes = INSTANCE_BYTES + name_bytes + label_bytes + repeated_bytes(&instance, checks.len());
+        Self { instance, index, ip, bytes }
+    }
+
     /// Returns whether Consul's API shows the instance. Some gateways also call `critical` ones, so a drain hides it.
     pub fn is_listed(&self) -> bool {
         self.instance.health != Health::Draining && self.instance.weight != 0
@@ -106,6 +143,8 @@ pub(crate) struct Service {
     pub generation: u64,
     /// The encoded endpoints, once a stream has needed them.
     pub xds_endpoints: OnceLock<Bytes>,
+    /// Estimated size of all entries in a response.
+    pub bytes: usize,
     emptied: Option<Instant>,
 }
 
@@ -143,6 +182,11 @@ pub struct View {
     /// Number of changes of `services` in this process.
     generation: u64,
     pub(crate) stale_since: Option<SystemTime>,
+    /// Whether valid records are missing for lack of room.
+    pub(crate) is_partial: bool,
+    /// Sum of [`Service::bytes`].
+    pub(crate) bytes: usize,
+    empty_services: usize,
 }
 
 impl View {
@@ -214,7 +258,7 @@ impl View {
             };
             let ip = instance.host.parse().ok().as_ref().map(IpAddr::to_canonical).or_else(known_ip);
             let at = service.position(&instance.service, &instance.id);
-            let entry = Arc::new(Entry { instance, index, ip });
+            let entry = Arc::new(Entry::new(instance, index, ip));
             match at {
                 Ok(at) => service.entries[at] = entry,
                 Err(at) => service.entries.insert(at, entry),
@@ -236,7 +280,7 @@ impl View {
     fn draft<'a>(&self, drafts: &'a mut BTreeMap<String, Service>, name: &str) -> &'a mut Service {
         drafts.entry(name.to_ascii_lowercase()).or_insert_with_key(|key| {
             self.services.get(key).map(|service| Service::clone(service)).unwrap_or_else(|| {
-                if !self.is_dns_name(name) {
+                if !self.is_dns_name(name) && UNNAMED_SERVICES.is_worth_a_log_line() {
                     tracing::warn!(service = ?name, "service is absent from DNS, because its name is not a DNS label");
                 }
                 Service::default()
@@ -250,11 +294,23 @@ impl View {
             return false;
         }
         self.generation += 1;
-        for (key, service) in drafts {
-            self.services.insert(
-                key,
-                Arc::new(Service { generation: self.generation, xds_endpoints: OnceLock::new(), ..service }),
-            );
+        for (key, mut service) in drafts {
+            if let Some(old) = self.services.remove(&key) {
+                self.bytes -= old.bytes;
+                self.empty_services -= usize::from(old.entries.is_empty());
+            }
+            if service.entries.is_empty() && self.empty_services == EMPTY_SERVICES_MAX {
+                self.absent_index = self.absent_index.max(service.index);
+                continue;
+            }
+
+            service.entries.shrink_to_fit();
+            service.generation = self.generation;
+            service.xds_endpoints = OnceLock::new();
+            service.bytes = service.entries.iter().map(|entry| entry.bytes).sum();
+            self.bytes += service.bytes;
+            self.empty_services += usize::from(service.entries.is_empty());
+            self.services.insert(key, Arc::new(service));
         }
         true
     }
@@ -277,6 +333,7 @@ impl View {
         self.services.retain(|_, service| {
             let stays = service.emptied.is_none_or(|since| now < since + EMPTY_SERVICE_TIME);
             if !stays {
+                self.empty_services -= 1;
                 self.absent_index = self.absent_index.max(service.index);
             }
             stays
@@ -318,6 +375,17 @@ pub(crate) mod tests {
             view.is_ready = true;
         });
         catalog
+    }
+
+    #[test]
+    fn a_flood_of_short_lived_services_leaves_a_bounded_number_of_names() {
+        let mut view = View::default();
+        for number in 0..EMPTY_SERVICES_MAX + 10 {
+            view.apply(1, [Instance::new(number.to_string(), "10.0.0.1:1").id("1")], &[]);
+            view.apply(1, [], &[(number.to_string(), "1".into())]);
+        }
+        assert_eq!((view.services.len(), view.bytes, view.absent_index), (EMPTY_SERVICES_MAX, 0, view.index));
+        assert!(view.service("0").is_some());
     }
 
     proptest! {

@@ -97,15 +97,29 @@ pub async fn run(
     schedule: Schedule,
     targets: &Targets,
     initial: Health,
+    report: impl FnMut(Report),
+) -> Infallible {
+    run_in_turns(probe, schedule, targets, initial, || std::future::ready(()), report).await
+}
+
+/// Like [`run`], but each probe holds the result of `take_turn`. The wait for it is no failure of the instance.
+pub(crate) async fn run_in_turns<T: Future>(
+    probe: &Probe,
+    schedule: Schedule,
+    targets: &Targets,
+    initial: Health,
+    take_turn: impl Fn() -> T,
     mut report: impl FnMut(Report),
 ) -> Infallible {
     let mut damper = Damper::new(schedule, initial);
     let (interval, mut is_spread, mut runs) = (schedule.interval.max(INTERVAL_MIN), false, 0u64);
     loop {
+        let turn = take_turn().await;
         let (start, before) = (Instant::now(), damper.status);
         let result = timeout(schedule.timeout, Box::pin(probe.run(targets)))
             .await
             .unwrap_or_else(|_| Err("timed out".into()));
+        drop(turn);
         let (health, output) = result.unwrap_or_else(|error| (Health::Down, error.to_string()));
         PROBES.add(1);
         runs += 1;

@@ -8,18 +8,25 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use folkmoot_shares::{Holder, Shares, network_of};
 use folkmoot_tls::{Acceptor, Stream};
 use ipnet::IpNet;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
 pub use self::zone::{Transport, Zone};
 use crate::Result;
+use crate::limits::{Account, Capacity, LIGHT_BYTES, Owner, Turns, Width};
 use crate::listener::{Listener, bind_error};
-use crate::metrics::DNS_DROPPED;
+use crate::metrics::{DNS_DROPPED, DNS_QUERIES, DNS_SHED};
 
 const QUERY_BYTES_MAX: usize = 4096;
+/// Limit of the UDP queries for large services that wait. Those beyond their share are dropped.
+const WAITING_MAX: usize = 256;
+/// Lets the kernel keep a burst of UDP queries. It may grant less.
+const UDP_BUFFER_BYTES: usize = 1 << 20;
 const TCP_IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// Returns whether a name can be one label of a host name.
@@ -28,29 +35,59 @@ pub(crate) fn is_label(name: &str) -> bool {
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
-pub(crate) fn bind(address: SocketAddr) -> Result<(Listener, UdpSocket)> {
-    let tcp = Listener::bind("--dns-listen", address)?;
+pub(crate) fn bind(address: SocketAddr, capacity: Capacity) -> Result<(Listener, UdpSocket)> {
+    let tcp = Listener::bind("--dns-listen", address, capacity)?;
     let udp = std::net::UdpSocket::bind(tcp.address).and_then(|socket| {
         socket.set_nonblocking(true)?;
+        let _ = socket2::SockRef::from(&socket).set_recv_buffer_size(UDP_BUFFER_BYTES);
         UdpSocket::from_std(socket)
     });
     Ok((tcp, udp.map_err(|error| bind_error("--dns-listen", address, &error))?))
 }
 
 pub(crate) fn serve(zone: Zone, networks: &[IpNet], tcp: Listener, udp: UdpSocket, tasks: &mut JoinSet<()>) {
-    let server = Arc::new(Server { zone, networks: networks.to_vec() });
-    tasks.spawn(server.clone().serve_udp(udp));
-    tasks.spawn(tcp.serve(1, Acceptor::plain(), |mut stream, client| async move {
-        while server.admits(client)
-            && let Ok(Ok(())) = tokio::time::timeout(TCP_IDLE_MAX, server.exchange(&mut stream, client)).await
-        {
-        }
+    let server = Arc::new(Server {
+        zone,
+        networks: networks.to_vec(),
+        udp,
+        turns: Turns::new(Width::ONE),
+        waiting: Mutex::default(),
+    });
+    tasks.spawn(server.clone().serve_udp());
+    tasks.spawn(tcp.serve(Acceptor::plain(), |mut stream, account: Account| async move {
+        while server.admits(account.address)
+            && let Ok(Ok(())) =
+                tokio::time::timeout(TCP_IDLE_MAX, server.exchange(&mut stream, &account)).await
+        {}
     }));
 }
 
 struct Server {
     zone: Zone,
     networks: Vec<IpNet>,
+    udp: UdpSocket,
+    /// For answers about large services, which take up to milliseconds.
+    turns: Turns,
+    /// The number of UDP queries that wait for a turn, and their shares.
+    waiting: Mutex<(usize, Shares<Flow>)>,
+}
+
+/// The queries of one client for one large service.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Flow {
+    owner: Owner,
+    service: String,
+}
+
+impl Holder for Flow {
+    fn may_use_reserve(&self) -> bool {
+        false
+    }
+}
+
+enum Answer {
+    Ready(Option<Vec<u8>>),
+    NeedsTurn(Flow),
 }
 
 impl Server {
@@ -62,29 +99,95 @@ impl Server {
         is_allowed
     }
 
-    async fn serve_udp(self: Arc<Self>, socket: UdpSocket) {
-        let mut query = vec![0; QUERY_BYTES_MAX];
+    fn answer(&self, query: &[u8], client: IpAddr, transport: Transport) -> Answer {
+        DNS_QUERIES.add(1);
+        let mut large = None;
+        let response = self.zone.respond_if(query, client, transport, &mut |service| {
+            large = (service.bytes > LIGHT_BYTES).then(|| service.name.clone());
+            large.is_none()
+        });
+        match large {
+            Some(service) => Answer::NeedsTurn(Flow { owner: Owner::Address(network_of(client)), service }),
+            None => Answer::Ready(response),
+        }
+    }
+
+    async fn answer_in_turn(
+        self: &Arc<Self>,
+        flow: &Flow,
+        query: Vec<u8>,
+        client: IpAddr,
+        transport: Transport,
+    ) -> Option<Vec<u8>> {
+        let server = self.clone();
+        self.turns
+            .run(&flow.owner, &flow.service, move || server.zone.respond(&query, client, transport))
+            .await?
+    }
+
+    async fn serve_udp(self: Arc<Self>) {
+        let mut buffer = vec![0; QUERY_BYTES_MAX];
         loop {
-            let Ok((length, source)) = socket.recv_from(&mut query).await else { continue };
+            let Ok((length, source)) = self.udp.recv_from(&mut buffer).await else { continue };
             let client = source.ip().to_canonical();
-            if self.admits(client)
-                && let Some(response) = self.zone.respond(&query[..length], client, Transport::Udp)
-            {
-                // The client repeats a query whose response is lost.
-                let _ = socket.send_to(&response, source).await;
+            if !self.admits(client) {
+                continue;
+            }
+            let query = &buffer[..length];
+            match self.answer(query, client, Transport::Udp) {
+                Answer::Ready(response) => self.send(response, source).await,
+                Answer::NeedsTurn(flow) => self.defer(flow, query.to_vec(), source),
             }
         }
     }
 
-    async fn exchange(&self, stream: &mut Stream, client: IpAddr) -> io::Result<()> {
+    async fn send(&self, response: Option<Vec<u8>>, target: SocketAddr) {
+        if let Some(response) = response {
+            // The client repeats a query whose response is lost.
+            let _ = self.udp.send_to(&response, target).await;
+        }
+    }
+
+    fn defer(self: &Arc<Self>, flow: Flow, query: Vec<u8>, source: SocketAddr) {
+        let (count, shares) = &mut *self.waiting.lock();
+        if !shares.take(&flow, *count, WAITING_MAX) {
+            if DNS_SHED.is_worth_a_log_line() {
+                tracing::warn!(client = %source, service = flow.service, "limit reached, DNS query dropped");
+            }
+            return;
+        }
+        *count += 1;
+
+        let server = self.clone();
+        tokio::spawn(async move {
+            let response =
+                server.answer_in_turn(&flow, query, source.ip().to_canonical(), Transport::Udp).await;
+            server.send(response, source).await;
+            let (count, shares) = &mut *server.waiting.lock();
+            *count -= 1;
+            shares.release(&flow);
+        });
+    }
+
+    async fn exchange(self: &Arc<Self>, stream: &mut Stream, account: &Account) -> io::Result<()> {
         let length = usize::from(stream.read_u16().await?);
         if length > QUERY_BYTES_MAX {
             return Err(io::ErrorKind::InvalidData.into());
         }
         let mut query = vec![0; length];
         stream.read_exact(&mut query).await?;
-        let response = self.zone.respond(&query, client, Transport::Tcp).ok_or(io::ErrorKind::InvalidData)?;
-        stream.write_all(&[&(response.len() as u16).to_be_bytes(), &response[..]].concat()).await?;
+
+        let _call = account.call();
+        let response = match self.answer(&query, account.address, Transport::Tcp) {
+            Answer::Ready(response) => response,
+            Answer::NeedsTurn(flow) => {
+                self.answer_in_turn(&flow, query, account.address, Transport::Tcp).await
+            }
+        };
+        let mut response = response.ok_or(io::ErrorKind::InvalidData)?;
+        response.splice(..0, (response.len() as u16).to_be_bytes());
+        stream.write_all(&account.charged(response)).await?;
+
         // A client that sends many queries at once must not delay the others.
         tokio::task::yield_now().await;
         Ok(())

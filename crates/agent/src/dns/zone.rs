@@ -11,8 +11,8 @@ use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder};
 
 use super::is_label;
 use super::response::{HEADER_BYTES, PAYLOAD_MAX, QUESTION_NAME, Response, Section, TTL, encode_name};
-use crate::catalog::{Catalog, Entry};
-use crate::metrics::{DNS_QUERIES, DNS_TRUNCATED};
+use crate::catalog::{Catalog, Entry, Service};
+use crate::metrics::DNS_TRUNCATED;
 
 /// The protocol of a query, which limits the size of its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,17 @@ impl Zone {
 
     /// Returns the response to any bytes, or `None` if they are not a query.
     pub fn respond(&self, request: &[u8], client: IpAddr, transport: Transport) -> Option<Vec<u8>> {
-        DNS_QUERIES.add(1);
+        self.respond_if(request, client, transport, &mut |_| true)
+    }
+
+    /// Like [`Self::respond`], but responds with `SERVFAIL` if `admits` rejects the service that is asked for.
+    pub(crate) fn respond_if(
+        &self,
+        request: &[u8],
+        client: IpAddr,
+        transport: Transport,
+        admits: &mut dyn FnMut(&Service) -> bool,
+    ) -> Option<Vec<u8>> {
         let Header { metadata, counts } = Header::from_bytes(request).ok()?;
         if metadata.message_type != MessageType::Query {
             return None;
@@ -57,7 +67,7 @@ impl Zone {
             if transport == Transport::Udp { message.max_payload().min(PAYLOAD_MAX) } else { u16::MAX };
         let mut response = Response::new(&metadata, question, limit, message.edns.is_some());
         let code = match message.version() {
-            0 => self.answer(&message.queries[0], client, &mut response),
+            0 => self.answer(&message.queries[0], client, &mut response, admits),
             _ => ResponseCode::BADVERS,
         };
         response.metadata.response_code = code;
@@ -71,7 +81,13 @@ impl Zone {
         Some(response.finish())
     }
 
-    fn answer(&self, query: &Query, client: IpAddr, response: &mut Response) -> ResponseCode {
+    fn answer(
+        &self,
+        query: &Query,
+        client: IpAddr,
+        response: &mut Response,
+        admits: &mut dyn FnMut(&Service) -> bool,
+    ) -> ResponseCode {
         let (name, kind) = (query.name.to_lowercase(), query.query_type);
         let mut labels: Vec<&str> =
             name.iter().map(|label| str::from_utf8(label).unwrap_or_default()).collect();
@@ -125,6 +141,9 @@ impl Zone {
             let is_parent = has_dotted_names && namespace.view.borrow().services.keys().any(is_below);
             return exists(is_parent || matches!(labels, [tag] if is_marked(tag)));
         };
+        if !admits(&service) {
+            return ResponseCode::ServFail;
+        }
         let port = |entry: &Entry| match port_name {
             Some(name) => entry
                 .instance

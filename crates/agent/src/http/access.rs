@@ -11,12 +11,15 @@ use http::uri::Authority;
 use parking_lot::RwLock;
 use sha2::{Digest as _, Sha256};
 
+use crate::limits::Owner;
 use crate::{Config, Error, Result};
 
 const TOKEN_BYTES_MIN: usize = 16;
 
 #[derive(Default)]
 pub struct Scopes {
+    /// `None` on an agent without tokens.
+    pub owner: Option<Owner>,
     may_read: bool,
     /// Prefixes of the services that may be registered.
     register: Vec<String>,
@@ -62,7 +65,9 @@ impl Access {
                 |reason| Error::invalid(format!("invalid --http-token-file: {reason}; line={number}"));
             let mut words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
             let Some(token) = words.next() else { continue };
-            let mut scopes = Scopes::default();
+            let hash: [u8; 32] = Sha256::digest(token).into();
+            let owner = hash.first_chunk().map(|start| Owner::Token(u32::from_be_bytes(*start)));
+            let mut scopes = Scopes { owner, ..Scopes::default() };
             for word in words {
                 match word.strip_prefix("register:") {
                     Some("*") => scopes.register.push(String::new()),
@@ -79,7 +84,7 @@ impl Access {
             }
             // A line whose token was an unset variable begins with a scope.
             let is_weak = token.len() < TOKEN_BYTES_MIN || token.starts_with("register:");
-            if is_weak || tokens.insert(Sha256::digest(token).into(), Arc::new(scopes)).is_some() {
+            if is_weak || tokens.insert(hash, Arc::new(scopes)).is_some() {
                 return Err(invalid("a token must be unique and have at least 16 characters"));
             }
         }
@@ -99,7 +104,7 @@ impl Access {
                     "unknown Host header, use an address or add the name to --http-host",
                 ));
             }
-            return Ok(Arc::new(Scopes { may_read: true, register: vec![String::new()] }));
+            return Ok(Arc::new(Scopes { owner: None, may_read: true, register: vec![String::new()] }));
         }
         let bearer = header(AUTHORIZATION.as_str()).and_then(|value| value.split_once(' '));
         let bearer =

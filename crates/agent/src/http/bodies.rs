@@ -1,46 +1,31 @@
-//! Encodes a result once for all requests that want it, and bounds the memory of responses.
+//! Encodes a result once for all requests that want it. Large results take turns.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::limits::{Account, Buffer, LIGHT_BYTES, Turns, Width};
 use crate::{Error, Result};
 
-/// Limit of all large bodies that clients have not read yet. Further requests for such bodies get status 503.
-const LARGE_BYTES_MAX: usize = 256 << 20;
-const LARGE_BYTES: usize = 32 << 10;
-/// Results with more items are encoded on another thread, one at a time.
-const INLINE_ITEMS_MAX: usize = 100;
+/// The index of a result, and its body.
+pub type Encoded = (u64, Arc<Buffer>);
 
 pub struct Bodies {
     slots: Mutex<HashMap<String, Weak<Slot>>>,
-    free_bytes: Arc<Semaphore>,
-    encoder: Arc<Semaphore>,
+    encoder: Turns,
 }
 
 /// The newest body of one query. It exists while a request for that query waits or is being answered.
 pub struct Slot {
     bodies: Arc<Bodies>,
     key: String,
-    newest: tokio::sync::Mutex<Option<(u64, Bytes)>>,
-}
-
-/// Bytes that keep something alive until they are sent.
-struct Holding<T>(Bytes, T);
-
-impl<T> AsRef<[u8]> for Holding<T> {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
+    newest: tokio::sync::Mutex<Option<Encoded>>,
 }
 
 impl Bodies {
     pub fn new() -> Arc<Self> {
-        let [free_bytes, encoder] = [LARGE_BYTES_MAX, 1].map(|permits| Arc::new(Semaphore::new(permits)));
-        Arc::new(Self { slots: Mutex::default(), free_bytes, encoder })
+        Arc::new(Self { slots: Mutex::default(), encoder: Turns::new(Width::ONE) })
     }
 
     /// `key` must determine the body together with the index.
@@ -53,42 +38,37 @@ impl Bodies {
         })
     }
 
-    pub async fn encode(
+    /// Encodes a result of about `bytes`. `encode` must select the records itself, so that a waiting request holds none.
+    pub async fn encode<T: Send + 'static>(
         &self,
-        items: usize,
-        encode: impl FnOnce() -> Vec<u8> + Send + 'static,
-    ) -> Result<Bytes> {
-        let body = if items <= INLINE_ITEMS_MAX {
+        account: &Account,
+        subject: &str,
+        bytes: usize,
+        encode: impl FnOnce() -> (T, Vec<u8>) + Send + 'static,
+    ) -> Result<(T, Arc<Buffer>)> {
+        let (head, body) = if bytes <= LIGHT_BYTES {
             encode()
         } else {
-            let permit = self.encoder.clone().acquire_owned().await;
-            let encoded = tokio::task::spawn_blocking(move || (encode(), permit).0).await;
-            encoded.map_err(|_| Error::internal("cannot encode the result"))?
+            let encoded = self.encoder.run(&account.owner(), subject, encode).await;
+            encoded.ok_or_else(|| Error::internal("cannot encode the result"))?
         };
-        let reserved = self.reserve(if body.len() < LARGE_BYTES { 0 } else { body.len() });
-        let reserved =
-            reserved.ok_or_else(|| Error::unavailable("too many large responses are unread, try again"))?;
-        Ok(Bytes::from_owner(Holding(body.into_boxed_slice().into(), reserved)))
-    }
-
-    fn reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        self.free_bytes.clone().try_acquire_many_owned(bytes.try_into().ok()?).ok()
+        Ok((head, Buffer::new(body)))
     }
 }
 
 impl Slot {
-    /// Returns the index and the body of the result at `index` or later. Awaits `encode` only if there is none yet.
+    /// Returns the result at `index` or later. Awaits `encode` only if there is none yet.
     pub async fn body(
         self: Arc<Self>,
         index: u64,
-        encode: impl Future<Output = Result<(u64, Bytes)>>,
-    ) -> Result<(u64, Bytes)> {
+        encode: impl Future<Output = Result<Encoded>>,
+    ) -> Result<Encoded> {
         let mut newest = self.newest.lock().await;
-        let (index, body) = match &*newest {
-            Some(known) if known.0 >= index => known.clone(),
-            _ => newest.insert(encode.await?).clone(),
-        };
-        Ok((index, Bytes::from_owner(Holding(body, self.clone()))))
+        newest.take_if(|(known, _)| *known < index);
+        Ok(match &*newest {
+            Some(known) => known.clone(),
+            None => newest.insert(encode.await?).clone(),
+        })
     }
 }
 

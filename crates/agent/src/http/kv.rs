@@ -7,13 +7,20 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
-use folkmoot_client::{Get, KeyValue, PrefixView, ViewEvent};
+use folkmoot_client::{KeyValue, PrefixView, ViewEvent};
 use http::StatusCode;
 use serde_json::json;
 
 use super::query::{Blocking, Params};
 use super::{Api, JSON, Response, indexed, render, respond};
+use crate::limits::{Account, LIGHT_BYTES};
+use crate::metrics::SKIPPED_KEYS;
 use crate::{Error, Result};
+
+/// Consul's limit. Larger values are skipped.
+const VALUE_BYTES_MAX: usize = 512 << 10;
+/// Size of a key in a response, without its name and its value.
+const ROW_BYTES: usize = 128;
 
 /// The keys without their prefix.
 #[derive(Default)]
@@ -49,6 +56,12 @@ impl Keys {
         later.take_while(move |(name, _)| if is_prefix { name.starts_with(key) } else { *name == key })
     }
 
+    /// Returns the estimated size of a result. Stops counting once it is large.
+    fn bytes_of(&self, key: &str, is_prefix: bool) -> usize {
+        let rows = self.select(key, is_prefix).take(LIGHT_BYTES / ROW_BYTES + 1);
+        rows.map(|(name, (_, value))| ROW_BYTES + name.len() + value.len()).sum()
+    }
+
     fn index_of(&self, key: &str, is_prefix: bool) -> u64 {
         match self.select(key, is_prefix).map(|(_, (index, _))| *index).max() {
             Some(index) if !is_prefix => index,
@@ -73,8 +86,14 @@ impl Api {
         }
     }
 
+    async fn open_keys(&self, prefix: &str) -> folkmoot_client::Result<PrefixView> {
+        let client = self.client.with_view_limit(self.config.budget().keys_bytes);
+        PrefixView::open_shared(&client, prefix, VALUE_BYTES_MAX).await
+    }
+
     async fn watch_keys(&self, prefix: &str) -> folkmoot_client::Result<Infallible> {
-        let mut view = PrefixView::open(&self.client, prefix).await?;
+        let mut view = self.open_keys(prefix).await?;
+        SKIPPED_KEYS.add(view.skipped());
         self.keys.send_modify(|keys| {
             keys.values.clear();
             keys.apply(prefix, view.revision(), view.values(), &[]);
@@ -82,6 +101,7 @@ impl Api {
         });
         loop {
             if let ViewEvent::Change(change) = view.next().await? {
+                SKIPPED_KEYS.add(change.skipped);
                 self.keys
                     .send_modify(|keys| keys.apply(prefix, change.revision, change.put.iter(), &change.gone));
             }
@@ -90,54 +110,64 @@ impl Api {
 
     async fn catch_up_keys(&self, prefix: &str, key: &str, is_prefix: bool) -> Result<()> {
         let full = format!("{prefix}{key}");
-        let stored = self.client.get(if is_prefix { Get::prefix(full) } else { Get::new(full) }).await?;
+        let (revision, stored) = if is_prefix {
+            let view = self.open_keys(&full).await?;
+            (view.revision(), view.values().cloned().collect())
+        } else {
+            let mut response = self.client.get(full).await?;
+            response.kvs.retain(|kv| kv.value.len() <= VALUE_BYTES_MAX);
+            (response.header.revision, response.kvs)
+        };
         let is_current = |keys: &Keys| {
             let own = keys.select(key, is_prefix).map(|(name, (_, value))| (name.as_bytes(), value));
-            keys.revision >= stored.header.revision
-                || own.eq(stored.kvs.iter().map(|kv| (&kv.key[prefix.len()..], &kv.value)))
+            keys.revision >= revision || own.eq(stored.iter().map(|kv| (&kv.key[prefix.len()..], &kv.value)))
         };
         let _ = self.keys.subscribe().wait_for(is_current).await;
         Ok(())
     }
 
-    pub(super) async fn read_keys(&self, key: &str, params: &Params) -> Result<Response> {
+    pub(super) async fn read_keys(&self, key: &str, params: &Params, account: &Account) -> Result<Response> {
         let (blocking, only_names) = (Blocking::parse(params)?, params.flag("keys")?);
         let is_prefix = only_names || params.flag("recurse")?;
         let is_raw = params.flag("raw")? && !is_prefix;
         if !self.keys.borrow().is_ready {
             return Err(Error::unavailable("the agent has not read the keys from the store yet"));
         }
+        let folder = format!("/kv/{}", key.split('/').next().unwrap_or_default());
         if let Some(prefix) = self.config.kv_prefix.as_ref().filter(|_| blocking.is_consistent) {
-            self.consult_store(self.catch_up_keys(prefix, key, is_prefix)).await?;
+            self.consult_store(account, &folder, Box::pin(self.catch_up_keys(prefix, key, is_prefix)))
+                .await?;
         }
         blocking.wait(&self.keys, |keys| keys.index_of(key, is_prefix)).await;
-        let (index, found): (_, Vec<_>) = {
-            let keys = self.keys.borrow();
-            (
-                keys.index_of(key, is_prefix),
-                keys.select(key, is_prefix).map(|(name, row)| (name.clone(), row.clone())).collect(),
-            )
+
+        let bytes = self.keys.borrow().bytes_of(key, is_prefix);
+        let keys = self.keys.subscribe();
+        let key = key.to_owned();
+        let separator = params.get("separator").map(String::from);
+        let encode = move || {
+            let keys = keys.borrow();
+            let index = keys.index_of(&key, is_prefix);
+            let found: Vec<_> =
+                keys.select(&key, is_prefix).map(|(name, row)| (name.clone(), row.clone())).collect();
+            drop(keys);
+
+            let body = match &found[..] {
+                [] => return ((StatusCode::NOT_FOUND, index), Vec::new()),
+                [(_, (_, value))] if is_raw => value.to_vec(),
+                _ if only_names => names(&found, key.len(), separator.as_deref()),
+                _ => render::list(found.iter().map(|(name, (index, value))| row(name, *index, value))),
+            };
+            ((StatusCode::OK, index), body)
         };
-        let (start, separator) = (key.len(), params.get("separator").map(String::from));
-        let response = match &found[..] {
-            [] => respond(StatusCode::NOT_FOUND, JSON, ""),
-            [(_, (_, value))] if is_raw => respond(StatusCode::OK, "text/plain", value.clone()),
-            _ => {
-                let kibibytes = found.iter().map(|(_, (_, value))| 1 + value.len() / 1024).sum();
-                let encode = move || {
-                    match only_names {
-                    true => names(&found, start, separator.as_deref()),
-                    false => render::list(found.iter().map(|(name, (index, value))| {
-                        let value = (!value.is_empty()).then(|| BASE64_STANDARD.encode(value));
-                        json!({"Key": name, "Value": value, "Flags": 0, "LockIndex": 0, "CreateIndex": index, "ModifyIndex": index})
-                    })),
-                }
-                };
-                respond(StatusCode::OK, JSON, self.bodies.encode(kibibytes, encode).await?)
-            }
-        };
+        let ((status, index), body) = self.bodies.encode(account, &folder, bytes, encode).await?;
+        let response = respond(status, if is_raw { "text/plain" } else { JSON }, account.send(body));
         Ok(indexed(response, index, self.catalog.default_namespace()))
     }
+}
+
+fn row(name: &str, index: u64, value: &[u8]) -> serde_json::Value {
+    let value = (!value.is_empty()).then(|| BASE64_STANDARD.encode(value));
+    json!({"Key": name, "Value": value, "Flags": 0, "LockIndex": 0, "CreateIndex": index, "ModifyIndex": index})
 }
 
 /// Lists the names, each up to the first separator after `start`.

@@ -7,6 +7,7 @@ mod query;
 mod render;
 
 use std::convert::Infallible;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::json;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use self::access::{Access, Scopes};
@@ -30,6 +31,7 @@ use self::query::{Blocking, Params};
 use self::render::{Format, Read};
 use crate::catalog::{Catalog, Namespace};
 use crate::definition::{Check, Definition, Fields};
+use crate::limits::{Account, Charge, Owner, STRING_BYTES, Turns, Width};
 use crate::listener::Listener;
 use crate::local::LocalServices;
 use crate::metrics::{self, HTTP_ERRORS, HTTP_REQUESTS};
@@ -41,7 +43,12 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 const IDLE_MAX: Duration = Duration::from_secs(120);
 /// Limit for receiving a body, and for a consistent read.
 const STEP_TIME_MAX: Duration = Duration::from_secs(10);
-const CONSISTENT_READS_MAX: usize = 4;
+/// A request keeps its target up to this often: as received, decoded, and escaped in the keys of its slots.
+const TARGET_COPIES: usize = 8;
+/// Each can load a whole namespace.
+const CONSISTENT_READS: Width = Width { subject: 1, owner: 2, all: 2 };
+/// Changes of registrations in progress. They wait for one disk.
+const CHANGES: Width = Width { subject: 16, owner: 32, all: 64 };
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -55,7 +62,8 @@ pub struct Api {
     client: Client,
     keys: watch::Sender<kv::Keys>,
     bodies: Arc<Bodies>,
-    consistent_reads: Semaphore,
+    consistent_reads: Turns,
+    changes: Turns,
 }
 
 fn respond(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response {
@@ -94,7 +102,7 @@ fn unknown(path: &[&str]) -> Error {
     }
 }
 
-async fn read_body(mut body: Incoming) -> Result<Vec<u8>> {
+async fn read_body(mut body: Incoming, charge: &mut Charge) -> Result<Vec<u8>> {
     let (mut bytes, mut length) = (Vec::new(), 0);
     // A large body is read to its end, because the client would otherwise get a reset instead of the error.
     let read = async {
@@ -102,6 +110,7 @@ async fn read_body(mut body: Incoming) -> Result<Vec<u8>> {
             let data = frame.ok()?.into_data().unwrap_or_default();
             length += data.len();
             bytes.extend_from_slice(if length <= BODY_BYTES_MAX { &data } else { &[] });
+            charge.set(bytes.capacity());
         }
         Some(())
     };
@@ -117,7 +126,7 @@ async fn read_body(mut body: Incoming) -> Result<Vec<u8>> {
 
 impl Api {
     pub fn new(config: Config, client: Client, catalog: Catalog, local: Arc<LocalServices>) -> Result<Self> {
-        let (access, consistent_reads) = (Access::new(&config)?, Semaphore::new(CONSISTENT_READS_MAX));
+        let access = Access::new(&config)?;
         Ok(Self {
             config,
             catalog,
@@ -126,14 +135,15 @@ impl Api {
             client,
             keys: watch::Sender::default(),
             bodies: Bodies::new(),
-            consistent_reads,
+            consistent_reads: Turns::new(CONSISTENT_READS),
+            changes: Turns::new(CHANGES),
         })
     }
 
     pub async fn serve(self: Arc<Self>, listener: Listener, acceptor: Acceptor) {
         let api = self.clone();
-        let connection = |stream, _| async move {
-            let service = hyper::service::service_fn(|request| api.clone().handle(request));
+        let connection = |stream, account: Account| async move {
+            let service = hyper::service::service_fn(|request| api.clone().handle(request, account.clone()));
             let mut builder = http1::Builder::new();
             builder
                 .timer(TokioTimer::new())
@@ -142,27 +152,37 @@ impl Api {
                 .title_case_headers(true);
             let _ = builder.serve_connection(TokioIo::new(stream), service).await;
         };
-        tokio::join!(self.follow_keys(), listener.serve(4, acceptor, connection));
+        tokio::join!(self.follow_keys(), listener.serve(acceptor, connection));
     }
 
     async fn handle(
         self: Arc<Self>,
         request: Request<Incoming>,
+        account: Account,
     ) -> std::result::Result<Response, Infallible> {
         HTTP_REQUESTS.add(1);
-        Ok(self.route(request).await.unwrap_or_else(|error| {
+        let target_bytes = request.uri().path_and_query().map_or(0, |target| target.as_str().len());
+        let header_bytes: usize = request
+            .headers()
+            .iter()
+            .map(|(name, value)| 2 * STRING_BYTES + name.as_str().len() + value.len())
+            .sum();
+        let _head = account.charge(TARGET_COPIES * target_bytes + header_bytes);
+
+        Ok(self.route(request, &account).await.unwrap_or_else(|error| {
             HTTP_ERRORS.add(1);
-            respond(error.status, TEXT, format!("{error}\n"))
+            respond(error.status, TEXT, account.charged(format!("{error}\n").into()))
         }))
     }
 
-    async fn route(self: Arc<Self>, request: Request<Incoming>) -> Result<Response> {
+    async fn route(self: Arc<Self>, request: Request<Incoming>, account: &Account) -> Result<Response> {
         let (head, body) = request.into_parts();
         let path =
             percent_encoding::percent_decode_str(head.uri.path().trim_start_matches('/')).decode_utf8_lossy();
         // The last part can be an id with slashes.
         let parts: Vec<_> = path.splitn(5, '/').collect();
         if let [probe @ ("livez" | "readyz")] = parts[..] {
+            let _call = account.call();
             self.catalog
                 .namespaces()
                 .iter()
@@ -177,27 +197,33 @@ impl Api {
             ["v1", "agent", "check", ..]
                 | ["v1", "agent", "service", "register" | "deregister" | "maintenance", ..]
         );
+        let granted = scopes()?;
+        if let Some(owner) = &granted.owner {
+            account.set_owner(owner.clone());
+        }
+
         // A web page cannot send PUT without a preflight, which fails here.
-        match (&head.method, is_write, scopes()?) {
-            (&Method::GET | &Method::HEAD, false, before) => {
-                before.read()?;
-                let response = self.get(&parts, &params).await;
+        match (&head.method, is_write) {
+            (&Method::GET | &Method::HEAD, false) => {
+                granted.read()?;
+                let _call = account.call();
+                let response = self.get(&parts, &params, account).await;
                 // The token may have been revoked during a blocking query.
                 scopes()?.read().and(response)
             }
-            (&Method::PUT, true, scopes) => {
-                let (path, body) = (parts[2..].join("/"), read_body(body).await?);
-                // A change must end, or be undone, even if the client disconnects.
-                let change = tokio::spawn(async move { self.put(&path, &params, &body, &scopes).await });
-                change.await.map_err(|_| Error::internal("the change failed"))??;
+            (&Method::PUT, true) => {
+                let mut charge = account.charge(0);
+                let body = read_body(body, &mut charge).await?;
+                let _call = account.write_call();
+                Box::pin(self.write(parts[2..].join("/"), params, body, granted, account.owner())).await?;
                 Ok(respond(StatusCode::OK, TEXT, ""))
             }
-            (_, true, _) => Err(Error::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed, use PUT")),
+            (_, true) => Err(Error::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed, use PUT")),
             _ => Err(unknown(&parts)),
         }
     }
 
-    async fn get(&self, path: &[&str], params: &Params) -> Result<Response> {
+    async fn get(&self, path: &[&str], params: &Params, account: &Account) -> Result<Response> {
         let namespace = match params.get("dc").or(params.get("namespace")) {
             None => self.catalog.default_namespace(),
             Some(name) => self.catalog.find(name).ok_or_else(|| {
@@ -210,7 +236,7 @@ impl Api {
                 return Ok(respond(
                     StatusCode::OK,
                     "text/plain; version=0.0.4",
-                    metrics::render(&self.catalog),
+                    account.charged(metrics::render(&self.catalog).into()),
                 ));
             }
             ["prometheus", "targets"] => {
@@ -232,39 +258,63 @@ impl Api {
             ["v1", "health", "state", ..] => {
                 return Err(Error::invalid("expected the state any, passing, warning or critical"));
             }
-            ["v1", "kv", ref key @ ..] => return Box::pin(self.read_keys(&key.join("/"), params)).await,
-            _ => return document(self.describe_agent(path).await?),
+            ["v1", "kv", ref key @ ..] => {
+                return Box::pin(self.read_keys(&key.join("/"), params, account)).await;
+            }
+            _ => return document(self.describe_agent(path, account).await?),
         };
         let (service, tags) = (service.map(String::from), params.all("tag").map(String::from).collect());
         let read = Read { format, service, tags, with_weight_tag: self.config.traefik_weight_tags };
-        self.read(namespace, read, Blocking::parse(params)?).await
+        self.read(namespace, read, Blocking::parse(params)?, account).await
     }
 
-    async fn read(&self, namespace: &Namespace, read: Read, blocking: Blocking) -> Result<Response> {
+    async fn read(
+        &self,
+        namespace: &Namespace,
+        read: Read,
+        blocking: Blocking,
+        account: &Account,
+    ) -> Result<Response> {
         require_view(namespace)?;
+        let subject = read.service.as_deref().unwrap_or_default().to_ascii_lowercase();
         if blocking.is_consistent {
-            let registry = self.client.registry(namespace.layout.namespace());
-            self.consult_store(Box::pin(namespace.catch_up(&registry, read.service.as_deref()))).await?;
+            let catch_up = Box::pin(namespace.catch_up(&self.client, read.service.as_deref()));
+            self.consult_store(account, &subject, catch_up).await?;
         }
-        let slot = self.bodies.slot(format!("{}/{read:?}", namespace.name));
+
+        // Requests that wait for one change share a slot that stays empty until then, so a waiting request holds no body.
+        let key = format!("{}/{read:?}", namespace.name);
+        let before = read.index(&namespace.view.borrow());
+        let mut slot = self.bodies.slot(format!("{key}/after/{before}"));
         blocking.wait(&namespace.view, |view| read.index(view)).await;
         let index = read.index(&namespace.view.borrow());
-        let encode = async {
-            let (index, services) = {
-                let view = namespace.view.borrow();
-                (read.index(&view), read.select(&view))
-            };
-            let items = services.iter().map(|service| service.entries.len()).sum();
-            Ok((index, self.bodies.encode(items, move || read.encode(&services)).await?))
+        if index == before {
+            slot = self.bodies.slot(key);
+        }
+
+        let bytes = read.bytes(&namespace.view.borrow());
+        let view = namespace.view.subscribe();
+        let encode = move || {
+            let view = view.borrow();
+            let index = read.index(&view);
+            let services = read.select(&view);
+            drop(view);
+            (index, read.encode(&services))
         };
-        let (index, body) = slot.body(index, encode).await?;
-        Ok(indexed(respond(StatusCode::OK, JSON, body), index, namespace))
+        let (index, body) =
+            slot.body(index, Box::pin(self.bodies.encode(account, &subject, bytes, encode))).await?;
+        Ok(indexed(respond(StatusCode::OK, JSON, account.send(body)), index, namespace))
     }
 
-    /// Runs a consistent read. Few run at a time, because each can load a whole namespace.
-    async fn consult_store(&self, read: impl Future<Output = Result<()>>) -> Result<()> {
+    /// Runs a consistent read in its turn.
+    async fn consult_store(
+        &self,
+        account: &Account,
+        subject: &str,
+        read: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
         let limited = async {
-            let _permit = self.consistent_reads.acquire().await;
+            let _turn = self.consistent_reads.take(&account.owner(), subject).await;
             read.await
         };
         timeout(STEP_TIME_MAX, limited)
@@ -272,7 +322,7 @@ impl Api {
             .map_err(|_| Error::unavailable("store not reached for a consistent read"))?
     }
 
-    async fn describe_agent(&self, path: &[&str]) -> Result<Bytes> {
+    async fn describe_agent(&self, path: &[&str], account: &Account) -> Result<Bytes> {
         let LocalServices { node, address, .. } = &*self.local;
         let document = match *path {
             // Clients only test that there is a leader, and discovery works without one.
@@ -295,27 +345,60 @@ impl Api {
                 )
             }
             ["v1", "agent", list @ ("services" | "checks")] => {
-                let (local, ids, lists_checks) = (self.local.clone(), self.local.ids(), list == "checks");
-                let items = ids.len();
-                let rows = ids.into_iter().filter_map(move |id| local.instance(&id)).flat_map(move |one| {
-                    match lists_checks {
-                        true => render::checks(&one, 0).take(one.checks.len()).collect(),
+                let local = self.local.clone();
+                let lists_checks = list == "checks";
+                let encode = move || {
+                    let instances = local.ids().into_iter().filter_map(|id| local.instance(&id));
+                    let rows = instances.flat_map(|one| match lists_checks {
+                        true => render::checks(&one, 0, true).take(one.checks.len()).collect(),
                         false => vec![render::service(&one, 0)],
-                    }
-                });
-                let id = if lists_checks { "CheckID" } else { "ID" };
-                return self
-                    .bodies
-                    .encode(items, move || render::object(rows.map(|row| (row[id].clone(), row))))
-                    .await;
+                    });
+                    let id = if lists_checks { "CheckID" } else { "ID" };
+                    ((), render::object(rows.map(|row| (row[id].clone(), row))))
+                };
+                let ((), body) = self.bodies.encode(account, "/agent", self.local.bytes(), encode).await?;
+                return Ok(account.send(body));
             }
             _ => return Err(unknown(path)),
         };
-        Ok(document.to_string().into())
+        Ok(account.charged(document.to_string().into()))
     }
 
-    /// `path` is the part after `/v1/agent/`.
-    async fn put(&self, path: &str, params: &Params, body: &[u8], scopes: &Scopes) -> Result<()> {
+    /// Runs a heartbeat at once, and any other change in its turn. `path` is the part after `/v1/agent/`.
+    async fn write(
+        self: Arc<Self>,
+        path: String,
+        params: Params,
+        body: Vec<u8>,
+        scopes: Arc<Scopes>,
+        owner: Owner,
+    ) -> Result<()> {
+        let service = match path.splitn(3, '/').collect::<Vec<_>>()[..] {
+            ["check", "pass" | "warn" | "fail" | "update", _] => {
+                return self.put(&path, &params, &body, &scopes, owner).await;
+            }
+            // Only the name is kept while the request waits, because a definition can be much larger than its JSON.
+            ["service", "register"] => Definition::from_request(&body)?.instance.service,
+            _ => String::new(),
+        };
+        let turn = self.changes.take(&owner, &service).await;
+
+        // A change must end, or be undone, even if the client disconnects.
+        let change = tokio::spawn(async move {
+            let _turn = turn;
+            self.put(&path, &params, &body, &scopes, owner).await
+        });
+        change.await.map_err(|_| Error::internal("the change failed"))?
+    }
+
+    async fn put(
+        &self,
+        path: &str,
+        params: &Params,
+        body: &[u8],
+        scopes: &Scopes,
+        owner: Owner,
+    ) -> Result<()> {
         let (local, authorize) = (&self.local, &|service: &str| scopes.register(service));
         if params
             .get("dc")
@@ -325,13 +408,12 @@ impl Api {
         }
         match path.splitn(3, '/').collect::<Vec<_>>()[..] {
             ["service", "register"] => {
-                local
-                    .register(
-                        Definition::from_request(body)?,
-                        params.flag("replace-existing-checks")?,
-                        authorize,
-                    )
-                    .await
+                let mut definition = Definition::from_request(body)?;
+                // All programs of this host have the same address. The network of `::1` is `::`.
+                let is_this_host =
+                    matches!(owner, Owner::Address(ip) if ip == Ipv4Addr::LOCALHOST || ip.is_unspecified());
+                definition.client = (!is_this_host).then_some(owner);
+                local.register(definition, params.flag("replace-existing-checks")?, authorize).await
             }
             ["service", "deregister", id] => local.deregister(id, authorize).await,
             ["service", "maintenance", id] => {

@@ -1,16 +1,17 @@
 //! The results of reads, in the JSON of Consul and of Prometheus. Performs no I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use folkmoot_client::recipes::registry::{CheckStatus, Health, Instance};
 use serde::{Serialize, Serializer as _};
 use serde_json::{Value, json};
 
-use crate::catalog::{Entry, Service, View};
+use crate::catalog::{Entry, Service, View, repeated_bytes};
 use crate::local::{local_id, maintenance_check, worst};
 
-const CHECKS_BYTES_MAX: usize = 128 << 10;
+/// Limit of the [`repeated_bytes`] in one response. Beyond it, the heaviest services show one check for each instance.
+const REPEATED_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Debug, PartialEq)]
 pub enum Format {
@@ -45,6 +46,14 @@ impl Read {
         }
     }
 
+    /// Returns the estimated size of the result.
+    pub fn bytes(&self, view: &View) -> usize {
+        match &self.service {
+            Some(name) => view.service(name).map_or(0, |service| service.bytes),
+            None => view.bytes,
+        }
+    }
+
     pub fn select(&self, view: &View) -> Vec<Arc<Service>> {
         match &self.service {
             Some(name) => view.service(name).cloned().into_iter().collect(),
@@ -56,6 +65,8 @@ impl Read {
         let all = services.iter().flat_map(|service| &service.entries).map(Arc::as_ref);
         let all = all.filter(|entry| self.tags.iter().all(|tag| entry.has_tag(tag)));
         let listed = all.clone().filter(|entry| entry.is_listed());
+        let abridged = std::cell::LazyCell::new(|| abridged(services));
+        let lists_all = |entry: &Entry| !abridged.contains(&entry.instance.service);
         match &self.format {
             Format::Names => object(services.iter().filter_map(|service| service.summary())),
             Format::Catalog => list(listed.map(|entry| {
@@ -70,7 +81,7 @@ impl Read {
             })),
             Format::Health { only_passing } => list(
                 listed.filter(|entry| !only_passing || entry.instance.health == Health::Up).map(|entry| {
-                    let checks = checks(&entry.instance, entry.index).collect();
+                    let checks = checks(&entry.instance, entry.index, lists_all(entry)).collect();
                     BTreeMap::from([
                         ("Node", node(&entry.instance)),
                         ("Service", self.service_of(entry)),
@@ -79,7 +90,7 @@ impl Read {
                 }),
             ),
             Format::Checks(state) => {
-                let checks = listed.flat_map(|entry| checks(&entry.instance, entry.index));
+                let checks = listed.flat_map(|entry| checks(&entry.instance, entry.index, lists_all(entry)));
                 list(checks.filter(|check| state == "any" || check["Status"] == *state))
             }
             Format::Targets(port) => list(all.filter_map(|entry| target(&entry.instance, port.as_deref()))),
@@ -97,6 +108,18 @@ impl Read {
         }
         service
     }
+}
+
+/// Returns the services whose checks do not fit into a response.
+fn abridged(services: &[Arc<Service>]) -> BTreeSet<&String> {
+    let mut sizes = BTreeMap::<_, usize>::new();
+    for entry in services.iter().flat_map(|service| &service.entries) {
+        *sizes.entry(&entry.instance.service).or_default() +=
+            repeated_bytes(&entry.instance, entry.instance.checks.len());
+    }
+    let names: Vec<_> = sizes.keys().copied().collect();
+    let heaviest = folkmoot_shares::heaviest(sizes.into_iter(), usize::MAX, REPEATED_BYTES_MAX);
+    heaviest.into_iter().map(|at| names[at]).collect()
 }
 
 /// Encodes item by item, so that a large result is never in memory as a tree.
@@ -147,14 +170,10 @@ pub fn service(instance: &Instance, index: u64) -> Value {
 }
 
 /// Returns at least one check, and the worst is the instance's health. Traefik notices only changes of checks.
-pub fn checks(instance: &Instance, index: u64) -> impl Iterator<Item = Value> {
+pub fn checks(instance: &Instance, index: u64, lists_all: bool) -> impl Iterator<Item = Value> {
     let id = local_id(instance);
-    // Each check repeats the tags and the names, so a record of another client could multiply its size.
-    let texts = instance.tags.iter().chain([&instance.id, &instance.service, &instance.node]);
-    let is_small =
-        instance.checks.len() * texts.map(|text| text.len() + 64).sum::<usize>() <= CHECKS_BYTES_MAX;
     let checks = match instance.health {
-        health if is_small && worst(&instance.checks) == Some(health) => instance.checks.clone(),
+        health if lists_all && worst(&instance.checks) == Some(health) => instance.checks.clone(),
         Health::Maintenance => vec![maintenance_check(&id)],
         status => {
             vec![CheckStatus { id: format!("service:{id}"), name: "Health in the registry".into(), status }]

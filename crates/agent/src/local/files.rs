@@ -4,28 +4,39 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use folkmoot_client::recipes::registry::Health;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared};
 
 use super::LocalServices;
 use super::table::{Local, Saved, Table};
 use crate::definition::{Definition, Origin};
 use crate::{Error, Result, disk};
 
+/// The outcome of a write, for all changes that it covers.
+pub(super) type Write = Shared<BoxFuture<'static, Result<()>>>;
+
 impl LocalServices {
-    /// Starts to write or delete the file of an instance. The future may be dropped.
-    pub(super) fn save(self: &Arc<Self>, id: &str) -> impl Future<Output = Result<()>> + use<> {
+    /// Starts to write or delete the file of an instance. The future may be dropped. Each instance has at most one write
+    /// in the queue, however often it changes.
+    pub(super) fn save(self: &Arc<Self>, id: &str) -> Write {
+        self.queued_writes.lock().entry(id.to_owned()).or_insert_with(|| self.queue_write(id)).clone()
+    }
+
+    fn queue_write(self: &Arc<Self>, id: &str) -> Write {
         let (this, id) = (self.clone(), id.to_owned());
         self.unsaved.lock().insert(id.clone());
         let task = tokio::spawn(async move {
             let (reader, name) = (this.clone(), id.clone());
             let content = move || {
                 reader.unsaved.lock().remove(&name);
+                reader.queued_writes.lock().remove(&name);
                 reader.table.lock().get(&name).map(Local::to_saved)
             };
             let written = this.folder.write(&id, content).await;
             this.unsaved.lock().extend(written.is_err().then_some(id));
             written
         });
-        async { task.await.map_err(|_| Error::unavailable("the agent is stopping"))? }
+        async { task.await.map_err(|_| Error::unavailable("the agent is stopping"))? }.boxed().shared()
     }
 
     /// Repeats the writes that have failed, and waits for queued ones. Ends at the first failure.
@@ -95,8 +106,12 @@ impl LocalServices {
         wanted.sort_by_key(|(_, new)| new.as_ref().map(|new| new.definition.origin == Origin::Api));
         let mut seen = BTreeSet::new();
         for (id, new) in &mut wanted {
-            let Some(Local { definition, .. }) = new else { continue };
+            let Some(local) = new else { continue };
+            let definition = &local.definition;
             self.check_registrable(definition)?;
+            if definition.origin == Origin::File {
+                self.check_record(local)?;
+            }
             let Some(check) = definition.checks.iter().find(|check| !seen.insert(check.id.clone())) else {
                 continue;
             };

@@ -3,7 +3,7 @@
 mod files;
 mod table;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use folkmoot_client::recipes::registry::{Health, Instance, RegistrationGroup};
 use folkmoot_client::{Client, ErrorKind};
+use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -21,6 +22,7 @@ use crate::catalog::{Catalog, Namespace, View};
 use crate::checks::{self, Report, Targets};
 use crate::definition::{Check, CheckKind, Definition, Origin};
 use crate::disk::{DataDir, Folder};
+use crate::limits::{Owner, Turns};
 use crate::metrics::CHECK_CHANGES;
 use crate::{Config, Error, Result, os};
 
@@ -38,7 +40,11 @@ pub struct LocalServices {
     id_locks: [tokio::sync::Mutex<()>; ID_LOCKS],
     /// The ids whose file is behind the table.
     unsaved: Mutex<BTreeSet<String>>,
+    /// The writes that have not started yet, by id.
+    queued_writes: Mutex<HashMap<String, files::Write>>,
     table: Mutex<Table>,
+    /// For checks from the HTTP API. Each running probe needs a socket.
+    probes: Turns,
     /// `None` in a read-only namespace, where the table stays empty.
     group: Option<RegistrationGroup>,
     namespace: Arc<Namespace>,
@@ -71,7 +77,9 @@ impl LocalServices {
             address: address.unwrap_or_default(),
             id_locks: [const { tokio::sync::Mutex::const_new(()) }; ID_LOCKS],
             unsaved: Mutex::default(),
-            table: Mutex::default(),
+            queued_writes: Mutex::default(),
+            table: Mutex::new(Table::new(config.budget().definition_bytes)),
+            probes: Turns::new(config.budget().probes),
             group: (!namespace.layout.is_foreign()).then(group).transpose()?,
             namespace,
             folder: disk.services.clone(),
@@ -82,6 +90,11 @@ impl LocalServices {
 
     pub fn instance(&self, id: &str) -> Option<Instance> {
         self.table.lock().get(id).map(|local| local.instance(&self.node, &self.address))
+    }
+
+    /// Returns the size of all definitions.
+    pub fn bytes(&self) -> usize {
+        self.table.lock().bytes
     }
 
     pub fn ids(&self) -> Vec<String> {
@@ -191,6 +204,12 @@ impl LocalServices {
         Ok(())
     }
 
+    /// Fails if readers would skip the record of an instance, now or in maintenance.
+    fn check_record(&self, local: &Local) -> Result<()> {
+        let largest = Local { in_maintenance: true, ..local.clone() };
+        Ok(largest.instance(&self.node, &self.address).check_for_group()?)
+    }
+
     /// Reports a forbidden target early. Each connection checks it again.
     async fn check_targets(&self, checks: &[Check]) -> Result<()> {
         for check in checks {
@@ -219,6 +238,7 @@ impl LocalServices {
             let old = table.get(id).cloned();
             old.iter().try_for_each(|old| authorize(&old.definition.instance.service))?;
             let new = edit(old.as_ref())?;
+            new.iter().try_for_each(|new| self.check_record(new))?;
             new.iter().try_for_each(|new| table.admit(&new.definition))?;
             // A program that has just restarted gets the full time to recover.
             table.forget_failures(id);
@@ -244,7 +264,7 @@ impl LocalServices {
     ) -> impl Future<Output = Result<()>> + use<> {
         let instance = |local: &Local| local.instance(&self.node, &self.address);
         let (before, after) = (table.get(id).map(instance), new.as_ref().map(instance));
-        table.set(id, new, |check, origin, status| self.start_check(check, origin, status));
+        table.set(id, new, |check, definition, status| self.start_check(check, definition, status));
         let key = after
             .as_ref()
             .or(before.as_ref())
@@ -309,11 +329,21 @@ impl LocalServices {
         Some(self.set(table, &id, Some(new)))
     }
 
-    fn start_check(self: &Arc<Self>, check: &Check, origin: Origin, initial: Health) -> AbortHandle {
-        tokio::spawn(self.clone().run_check(check.clone(), origin, initial)).abort_handle()
+    fn start_check(self: &Arc<Self>, check: &Check, definition: &Definition, initial: Health) -> AbortHandle {
+        let service = definition.instance.service.clone();
+        let run =
+            self.clone().run_check(check.clone(), definition.origin, definition.owner(), service, initial);
+        tokio::spawn(run).abort_handle()
     }
 
-    async fn run_check(self: Arc<Self>, check: Check, origin: Origin, initial: Health) {
+    async fn run_check(
+        self: Arc<Self>,
+        check: Check,
+        origin: Origin,
+        owner: Owner,
+        service: String,
+        initial: Health,
+    ) {
         // A task that was just aborted must not report for its successor.
         let is_current = |table: &mut Table| {
             table.check(&check.id).is_ok_and(|(.., run)| run.task.id() == tokio::task::id())
@@ -321,7 +351,12 @@ impl LocalServices {
         match &check.kind {
             CheckKind::Probe(probe, schedule) => {
                 let targets = if origin == Origin::File { &Targets::Any } else { &self.targets };
-                checks::run(probe, *schedule, targets, initial, |report| {
+                let turn = || {
+                    OptionFuture::from(
+                        (origin == Origin::Api).then(|| Box::pin(self.probes.take(&owner, &service))),
+                    )
+                };
+                checks::run_in_turns(probe, *schedule, targets, initial, turn, |report| {
                     if let Report { status: Health::Starting, output: Some(output), .. } = report {
                         tracing::info!(check = check.id, output, "check has not passed yet");
                     }

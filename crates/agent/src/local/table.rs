@@ -5,18 +5,21 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use folkmoot_client::recipes::registry::{CheckStatus, Health, Instance};
+use folkmoot_shares::Shares;
 use http::StatusCode;
 use percent_encoding::percent_decode_str;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
+use crate::catalog::repeated_bytes;
 use crate::checks::severity;
 use crate::definition::{Check, Definition, MAINTENANCE_PREFIX, Origin};
-use crate::metrics::{Counted, LOCAL_SERVICES};
+use crate::limits::Owner;
+use crate::metrics::{Counted, LOCAL_SERVICES, REFUSED_REGISTRATIONS};
 use crate::{Error, Result};
 
-/// Limit of all definitions, as JSON: about 30,000 small instances without checks, or 15,000 with one.
-const DEFINITION_BYTES_MAX: usize = 8 << 20;
+/// Added for each element of a definition, because a short one takes far more memory than JSON.
+const ELEMENT_BYTES: usize = 4;
 
 /// The file of a [`Local`].
 pub type Saved = (Definition, Vec<Health>, bool);
@@ -128,14 +131,24 @@ pub struct Table {
     instances: BTreeMap<String, (Local, Counted)>,
     /// By the id of the check.
     runs: HashMap<String, Run>,
-    bytes: usize,
+    /// Sum of the [`size`] of all definitions.
+    pub bytes: usize,
+    bytes_max: usize,
+    shares: Shares<Owner>,
 }
 
+/// Returns the size of a definition as JSON, with what it expands to in memory and in the list of checks.
 fn size(definition: &Definition) -> usize {
-    serde_json::to_vec(definition).map_or(0, |json| json.len())
+    let json = serde_json::to_vec(definition).unwrap_or_default();
+    let elements = json.iter().filter(|byte| **byte == b',').count();
+    json.len() + ELEMENT_BYTES * elements + repeated_bytes(&definition.instance, definition.checks.len())
 }
 
 impl Table {
+    pub fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, ..Self::default() }
+    }
+
     pub fn get(&self, id: &str) -> Option<&Local> {
         self.instances.get(id).map(|(local, _)| local)
     }
@@ -166,15 +179,32 @@ impl Table {
         if let Some(check) = new.checks.iter().find(is_taken) {
             return Err(Error::invalid(format!("check id belongs to another instance id={:?}", check.id)));
         }
+
         let growth =
             size(new).saturating_sub(self.get(&new.instance.id).map_or(0, |old| size(&old.definition)));
-        if growth > DEFINITION_BYTES_MAX.saturating_sub(self.bytes) {
-            let text = format!(
-                "too many registrations on this agent, deregister some limit_bytes={DEFINITION_BYTES_MAX}"
-            );
+        if growth > 0 && !self.shares.allows(&new.owner(), growth, self.bytes, self.bytes_max) {
+            let text = "too many registrations on this agent, deregister some or raise --max-memory-bytes";
+            if REFUSED_REGISTRATIONS.is_worth_a_log_line() {
+                tracing::warn!(service = new.instance.service, "{text}");
+            }
+            let text = format!("{text} limit_bytes={}", self.bytes_max);
             return Err(Error::new(StatusCode::INSUFFICIENT_STORAGE, text));
         }
         Ok(())
+    }
+
+    /// Charges the growth of an instance to its owner, or returns the bytes that it frees.
+    fn account_for(&mut self, id: &str, new: Option<&Local>) {
+        let old = self.get(id);
+        let Some(owner) = new.or(old).map(|local| local.definition.owner()) else { return };
+        let before = old.map_or(0, |old| size(&old.definition));
+        let after = new.map_or(0, |new| size(&new.definition));
+        if after > before {
+            self.shares.record(&owner, after - before, self.bytes, self.bytes_max);
+        } else {
+            self.shares.release_many(&owner, before - after);
+        }
+        self.bytes = self.bytes - before + after;
     }
 
     /// Replaces or removes an instance. Unchanged checks keep running, and `start` starts the others.
@@ -182,10 +212,10 @@ impl Table {
         &mut self,
         id: &str,
         new: Option<Local>,
-        start: impl Fn(&Check, Origin, Health) -> AbortHandle,
+        start: impl Fn(&Check, &Definition, Health) -> AbortHandle,
     ) {
+        self.account_for(id, new.as_ref());
         if let Some((old, _)) = self.instances.remove(id) {
-            self.bytes -= size(&old.definition);
             for check in &old.definition.checks {
                 let stays = new.as_ref().is_some_and(|new| new.status_of(&old.definition, check).is_some());
                 // A reload of the files may have moved the check to another instance already.
@@ -197,13 +227,12 @@ impl Table {
         let Some(new) = new else { return };
         for (check, &status) in new.definition.checks.iter().zip(&new.statuses) {
             if self.runs.get(&check.id).is_none_or(|run| run.instance_id != id) {
-                let task = start(check, new.definition.origin, status);
+                let task = start(check, &new.definition, status);
                 let run =
                     Run { instance_id: id.into(), task, last_heartbeat: Instant::now(), failing_since: None };
                 self.runs.insert(check.id.clone(), run);
             }
         }
-        self.bytes += size(&new.definition);
         self.instances.insert(id.into(), (new, LOCAL_SERVICES.enter()));
     }
 }

@@ -1,100 +1,146 @@
 //! The aggregated discovery service of xDS, in the variant "state of the world".
 
+mod framing;
 mod messages;
 mod resources;
 mod subscriptions;
 
 use std::collections::HashSet;
 use std::convert::Infallible;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use folkmoot_tls::Acceptor;
 use futures_util::future::select_all;
-use futures_util::{Stream, stream};
-use hyper::body::Incoming;
+use futures_util::stream;
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, Request, Response};
+use http_body_util::StreamBody;
+use hyper::body::{Frame, Incoming};
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::sync::{Semaphore, SemaphorePermit};
-use tonic::{Status, Streaming};
+use tokio::sync::mpsc;
+use tonic::Status;
+use tonic::body::Body;
 
-use self::messages::{DiscoveryRequest, DiscoveryResponse};
+use self::framing::Requests;
 use self::subscriptions::Subscriptions;
 use crate::catalog::Catalog;
+use crate::limits::{Account, Turns, Width};
 use crate::listener::Listener;
 use crate::metrics::XDS_STREAMS;
 
 const METHOD: &str = "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources";
-const REQUEST_BYTES_MAX: usize = 1 << 20;
 const NAMES_MAX: usize = 10_000;
 const SPELLINGS_MAX: usize = 16;
-/// Budget for the largest request of each stream. A stream needs up to ten times as much memory.
-static NAME_BYTES: Semaphore = Semaphore::const_new(32 << 20);
 /// Limit of one connection. A client needs one stream.
 const STREAMS_MAX: u32 = 8;
+/// Estimated memory of a stream without names and messages.
+const STREAM_BYTES: usize = 8 << 10;
+/// Limit of the request bytes that HTTP/2 buffers for a connection.
+const WINDOW_BYTES: u32 = 64 << 10;
+
+struct Server {
+    catalog: Catalog,
+    /// For streams with many names, each of which is looked up after a change.
+    turns: Turns,
+}
 
 pub async fn serve(catalog: Catalog, listener: Listener, acceptor: Acceptor) {
-    let connection = |stream, _| async move {
-        let service = hyper::service::service_fn(|request| call(catalog.clone(), request));
+    let server = Arc::new(Server { catalog, turns: Turns::new(Width::ONE) });
+    let connection = |stream, account: Account| async move {
+        let service = hyper::service::service_fn(|request| {
+            std::future::ready(Ok::<_, Infallible>(server.clone().call(request, account.clone())))
+        });
         let mut builder = http2::Builder::new(TokioExecutor::new());
-        let _ =
-            builder.max_concurrent_streams(STREAMS_MAX).serve_connection(TokioIo::new(stream), service).await;
+        builder.max_concurrent_streams(STREAMS_MAX).initial_connection_window_size(WINDOW_BYTES);
+        let _ = builder.serve_connection(TokioIo::new(stream), service).await;
     };
-    listener.serve(2, acceptor, connection).await;
+    listener.serve(acceptor, connection).await;
 }
 
-async fn call(
-    catalog: Catalog,
-    request: http::Request<Incoming>,
-) -> Result<http::Response<tonic::body::Body>, Infallible> {
-    if request.uri().path() != METHOD {
-        return Ok(Status::unimplemented(
-            "only StreamAggregatedResources is served, use ADS with api_type GRPC",
-        )
-        .into_http());
+impl Server {
+    fn call(self: Arc<Self>, request: Request<Incoming>, account: Account) -> Response<Body> {
+        if request.uri().path() != METHOD {
+            let text = "only StreamAggregatedResources is served, use ADS with api_type GRPC";
+            return Status::unimplemented(text).into_http();
+        }
+
+        // A task of its own reads the requests also while the client reads nothing, so they do not pile up in HTTP/2.
+        let (sender, mut receiver) = mpsc::channel(1);
+        let requests = Requests::new(request.into_body(), account.charge(0));
+        tokio::spawn(async move {
+            let _charge = account.charge(STREAM_BYTES);
+            let outcome = tokio::select! {
+                outcome = self.exchange(requests, &sender, &account) => outcome,
+                () = sender.closed() => return,
+            };
+            let mut trailers = HeaderMap::new();
+            let _ = outcome.err().unwrap_or_else(|| Status::ok("")).add_header(&mut trailers);
+            let _ = sender.send(Frame::trailers(trailers)).await;
+        });
+
+        let frames =
+            stream::poll_fn(move |cx| receiver.poll_recv(cx).map(|frame| frame.map(Ok::<_, Status>)));
+        let mut response = Response::new(Body::new(StreamBody::new(frames)));
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        response
     }
-    let service = tower::service_fn(|request: tonic::Request<_>| {
-        std::future::ready(Ok(tonic::Response::new(responses(catalog.clone(), request.into_inner()))))
-    });
-    let grpc = tonic::server::Grpc::new(tonic_prost::ProstCodec::default());
-    Ok(grpc.max_decoding_message_size(REQUEST_BYTES_MAX).streaming(service, request).await)
+
+    /// Runs until the client ends its requests.
+    async fn exchange(
+        &self,
+        mut requests: Requests,
+        responses: &mpsc::Sender<Frame<Bytes>>,
+        account: &Account,
+    ) -> Result<(), Status> {
+        let _counted = XDS_STREAMS.enter();
+        let mut views: Vec<_> = self.catalog.namespaces().iter().map(|one| one.view.subscribe()).collect();
+        let mut subscriptions = Subscriptions::new(self.catalog.clone());
+        let mut names = account.charge(0);
+        let mut call = None;
+        loop {
+            tokio::select! {
+                biased;
+                room = responses.reserve(), if subscriptions.may_respond() => {
+                    let Ok(room) = room else { return Ok(()) };
+                    if let Some(response) = self.respond(&mut subscriptions, account).await {
+                        room.send(Frame::data(response));
+                        names.set(subscriptions.memory_bytes());
+                    }
+                }
+                request = requests.next() => {
+                    let Some(request) = request? else { return Ok(()) };
+                    call.get_or_insert_with(|| account.call());
+                    check_names(&request.resource_names)?;
+                    subscriptions.on_request(request);
+                    names.set(subscriptions.memory_bytes());
+                    // A client that sends many requests at once must not delay the others.
+                    tokio::task::yield_now().await;
+                }
+                _ = select_all(views.iter_mut().map(|view| Box::pin(view.changed()))) => subscriptions.on_change(),
+            }
+        }
+    }
+
+    async fn respond(&self, subscriptions: &mut Subscriptions, account: &Account) -> Option<Bytes> {
+        let _turn = if subscriptions.is_large() {
+            let turn = self.turns.take(&account.owner(), &account.number.to_string()).await;
+            // The runtime would otherwise run one turn after the other without looking at its sockets.
+            tokio::task::yield_now().await;
+            Some(turn)
+        } else {
+            None
+        };
+        subscriptions.next_response().map(|response| account.charged(framing::encode(&response)))
+    }
 }
 
-/// Checks the names of a request, and reserves their bytes for the stream.
-fn admit(names: &[String], share: &mut SemaphorePermit<'static>) -> Result<(), Status> {
+fn check_names(names: &[String]) -> Result<(), Status> {
     // Each spelling of a service gets its own copy of the endpoints.
     let distinct = || names.iter().map(|name| name.to_ascii_lowercase()).collect::<HashSet<_>>().len();
-    let bytes: usize = names.iter().map(|name| name.len() + 64).sum();
-    let more = NAME_BYTES.try_acquire_many(bytes.saturating_sub(share.num_permits()) as u32).ok();
-    let more = more.filter(|_| names.len() <= NAMES_MAX && names.len() <= distinct() + SPELLINGS_MAX);
-    share
-        .merge(more.ok_or_else(|| Status::resource_exhausted("too many resource names, see docs/agent.md"))?);
+    if names.len() > NAMES_MAX || names.len() > distinct() + SPELLINGS_MAX {
+        return Err(Status::resource_exhausted("too many resource names, see docs/agent.md"));
+    }
     Ok(())
-}
-
-fn responses(
-    catalog: Catalog,
-    requests: Streaming<DiscoveryRequest>,
-) -> impl Stream<Item = Result<DiscoveryResponse, Status>> {
-    let views: Vec<_> = catalog.namespaces().iter().map(|namespace| namespace.view.subscribe()).collect();
-    let share = NAME_BYTES.try_acquire_many(0).expect("it is never closed");
-    stream::try_unfold(
-        (Subscriptions::new(catalog), requests, views, share, XDS_STREAMS.enter()),
-        |mut state| async {
-            let (subscriptions, requests, views, share, _) = &mut state;
-            loop {
-                if let Some(response) = subscriptions.next_response() {
-                    return Ok(Some((response, state)));
-                }
-                tokio::select! {
-                    request = requests.message() => match request? {
-                        Some(request) => {
-                            admit(&request.resource_names, share)?;
-                            subscriptions.on_request(request);
-                        }
-                        None => return Ok(None),
-                    },
-                    _ = select_all(views.iter_mut().map(|view| Box::pin(view.changed()))) => subscriptions.on_change(),
-                }
-            }
-        },
-    )
 }

@@ -10,6 +10,8 @@ use prost::Message as _;
 use super::messages::*;
 use crate::catalog::{Entry, Service};
 
+const ZONE_BYTES_MAX: usize = 255;
+
 /// Returns the listener of a gRPC client, which routes all calls to the cluster of the same name.
 pub fn listener(name: &str) -> Any {
     let route = Route { r#match: RouteMatch::default(), route: RouteAction { cluster: name.into() } };
@@ -59,6 +61,14 @@ pub fn assignment(name: &str, service: Option<&Service>) -> Any {
     Any { type_url: ASSIGNMENT.into(), value: value.into() }
 }
 
+/// Replaces a very long zone by its hash. Each stream gets a copy, in one response with the other services.
+fn zone_name(zone: &str) -> String {
+    if zone.len() <= ZONE_BYTES_MAX {
+        return zone.to_owned();
+    }
+    format!("long-zone-{:016x}", xxhash_rust::xxh3::xxh3_64(zone.as_bytes()))
+}
+
 /// gRPC ignores the weights of endpoints, so each weight gets a locality of its own.
 fn localities(service: &Service) -> Vec<LocalityLbEndpoints> {
     let rank = |entry: &Entry| {
@@ -77,18 +87,17 @@ fn localities(service: &Service) -> Vec<LocalityLbEndpoints> {
     let total: u64 = endpoints.iter().map(|(.., entry)| u64::from(entry.instance.weight)).sum();
     let mut localities = BTreeMap::new();
     for (ip, port, entry) in endpoints {
-        let (health, zone) = (entry.instance.health, &entry.instance.zone);
+        let health = entry.instance.health;
+        let zone = zone_name(&entry.instance.zone);
         // The sum must fit Java's signed 32 bits.
         let weight = u64::from(entry.instance.weight).div_ceil(total.div_ceil(1 << 30)) as u32;
         let priority = u32::from(health == Health::Degraded && has_up);
-        let locality = localities.entry((priority, zone, weight)).or_insert_with(|| LocalityLbEndpoints {
-            locality: Locality {
-                zone: zone.clone(),
-                sub_zone: format!("priority-{priority}-weight-{weight}"),
-            },
-            priority,
-            ..LocalityLbEndpoints::default()
-        });
+        let locality =
+            localities.entry((priority, zone.clone(), weight)).or_insert_with(|| LocalityLbEndpoints {
+                locality: Locality { zone, sub_zone: format!("priority-{priority}-weight-{weight}") },
+                priority,
+                ..LocalityLbEndpoints::default()
+            });
         let is_healthy = health != Health::Down;
         locality.load_balancing_weight.value += u32::from(is_healthy) * weight;
         let socket_address = SocketAddress { address: ip.to_string(), port_value: port.into() };

@@ -8,10 +8,13 @@ use std::sync::Arc;
 use super::messages::{ASSIGNMENT, CLUSTER, DiscoveryRequest, DiscoveryResponse, LISTENER};
 use super::resources;
 use crate::catalog::{Catalog, Service};
+use crate::limits::STRING_BYTES;
 use crate::metrics::XDS_REJECTIONS;
 
 /// In the order in which clients need them.
 const TYPES: [&str; 3] = [CLUSTER, ASSIGNMENT, LISTENER];
+/// A stream with more names of one type is large.
+const FEW_NAMES: usize = 16;
 
 #[derive(Default)]
 struct Subscription {
@@ -59,6 +62,21 @@ impl Subscriptions {
 
     pub fn on_change(&mut self) {
         self.by_type.iter_mut().for_each(|subscription| subscription.may_differ = true);
+    }
+
+    /// Returns whether [`Self::next_response`] has anything to compare.
+    pub fn may_respond(&self) -> bool {
+        self.by_type.iter().any(|one| one.is_waiting && one.may_differ)
+    }
+
+    pub fn is_large(&self) -> bool {
+        self.by_type.iter().any(|one| one.is_wildcard || one.names.len() > FEW_NAMES)
+    }
+
+    /// Returns the estimated memory of all names, including those that a wildcard stands for.
+    pub fn memory_bytes(&self) -> usize {
+        let names = self.by_type.iter().flat_map(|one| one.names.iter().chain(one.sent.keys()));
+        names.map(|name| STRING_BYTES + name.len()).sum()
     }
 
     pub fn next_response(&mut self) -> Option<DiscoveryResponse> {

@@ -1,0 +1,79 @@
+//! Divides the agent's memory and open files among its parts, and each part among its owners (decision 50).
+
+mod connections;
+mod turns;
+
+use std::net::IpAddr;
+
+use rustix::process::{Resource, getrlimit};
+use serde::{Deserialize, Serialize};
+
+pub use self::connections::{Account, Buffer, Capacity, Charge, ConnectionTable};
+pub use self::turns::{Turns, Width};
+
+/// Work on at most this many bytes of records takes no turn.
+pub const LIGHT_BYTES: usize = 128 << 10;
+/// Estimated memory of a string in a list or a map, without its text.
+pub const STRING_BYTES: usize = 64;
+/// Estimated memory of a running probe.
+const PROBE_BYTES: usize = 64 << 10;
+/// Open files for the store, the data directory, lookups and the checks of service files.
+const RESERVED_FILES: usize = 64;
+const PROBES_MIN: usize = 8;
+
+/// The holder of a share.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Owner {
+    /// The clients with one token, by the start of its hash.
+    Token(u32),
+    /// The clients of one address that have sent no token.
+    Address(IpAddr),
+    /// The registrations of one service that have no other owner.
+    Service(String),
+}
+
+impl folkmoot_shares::Holder for Owner {
+    fn may_use_reserve(&self) -> bool {
+        false
+    }
+}
+
+/// The limits of all parts. No part can take memory or files from another.
+#[derive(Clone, Copy)]
+pub struct Budget {
+    pub dns: Capacity,
+    pub http: Capacity,
+    pub xds: Capacity,
+    /// The records of one namespace. They take about three times as much while the view is read again.
+    pub view_bytes: usize,
+    /// The keys below `--kv-prefix`.
+    pub keys_bytes: usize,
+    /// The definitions of local instances. With their records and tasks, they take up to eight times as much.
+    pub definition_bytes: usize,
+    /// The running probes of checks from the HTTP API.
+    pub probes: Width,
+}
+
+impl Budget {
+    pub fn new(memory_bytes: usize, namespaces: usize) -> Self {
+        let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
+        let files = files.unwrap_or(usize::MAX);
+        let listener = |bytes: usize, connection_bytes: usize, files: usize| {
+            // A quarter remains for requests and responses.
+            let connections = files.min(bytes / 4 * 3 / connection_bytes);
+            Capacity { connections, bytes, connection_bytes }
+        };
+
+        let probe_files = (files / 8).saturating_sub(RESERVED_FILES).max(PROBES_MIN);
+        let probes = probe_files.min(memory_bytes / 16 / PROBE_BYTES);
+        Self {
+            dns: listener(memory_bytes / 64, 8 << 10, files / 8),
+            http: listener(memory_bytes / 16 * 3, 24 << 10, files / 2),
+            xds: listener(memory_bytes / 8, 40 << 10, files / 4),
+            view_bytes: memory_bytes / 16 / namespaces,
+            keys_bytes: memory_bytes / 32,
+            definition_bytes: memory_bytes / 64,
+            probes: Width { subject: probes / 8, owner: probes / 2, all: probes },
+        }
+    }
+}
