@@ -1,7 +1,7 @@
 //! The keys that a reader holds, within a limit of bytes (decision 51). Performs no I/O.
 //!
-//! A table with a [`Selection`] holds independent records. If they do not fit, the heaviest folder loses its newest
-//! ones. A table without one is only meaningful as a whole, so it rejects a change that does not fit.
+//! A table with a [`Selection`] holds independent records. If they do not fit, the heaviest folder of the [`Crowd`] loses
+//! its newest ones. A table without one is only meaningful as a whole, so it rejects a change that does not fit.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -22,6 +22,10 @@ const FOLDER_BYTES: usize = 512;
 const FOLDER_DIVISOR: usize = 4;
 /// A new snapshot is worth its cost when this part of a limit is free again: an eighth.
 const ROOM_DIVISOR: usize = 8;
+/// The crowd is determined again when this part of the limit has been added or removed.
+const CROWD_CHANGE_DIVISOR: usize = 16;
+/// Bytes of the folders' names that can distinguish a crowd.
+const CROWD_NAME_BYTES_MAX: usize = 256;
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Changed keys.
@@ -61,6 +65,40 @@ struct Folder {
     was_full: bool,
 }
 
+/// The folders that fill a table: those below the longest prefix that holds more than one folder may.
+///
+/// Rights are granted by prefix, so a writer that spreads its records over many small folders displaces only its own.
+#[derive(Debug)]
+struct Crowd {
+    prefix: Vec<u8>,
+    folders_by_bytes: BTreeSet<(usize, Bytes)>,
+    /// Bytes that were added to the table or removed since the prefix was determined.
+    changed_bytes: usize,
+}
+
+impl Crowd {
+    /// Follows the heaviest branch of the names, which have `start` bytes in common, while it exceeds `share_bytes`.
+    fn find(folders_by_bytes: &BTreeSet<(usize, Bytes)>, start: usize, share_bytes: usize) -> Self {
+        let mut folders: Vec<_> = folders_by_bytes.iter().collect();
+        let mut prefix: &[u8] = &[];
+        for at in start..start + CROWD_NAME_BYTES_MAX {
+            let mut branches = BTreeMap::<u8, usize>::new();
+            for (bytes, name) in folders.iter().filter(|(_, name)| at < name.len()) {
+                *branches.entry(name[at]).or_default() += FOLDER_BYTES + bytes;
+            }
+            let heaviest = branches.into_iter().max_by_key(|(_, bytes)| *bytes);
+            let Some((letter, _)) = heaviest.filter(|(_, bytes)| *bytes > share_bytes) else { break };
+            folders.retain(|(_, name)| name.get(at) == Some(&letter));
+            prefix = &folders[0].1[..=at];
+        }
+        Self {
+            prefix: prefix.to_vec(),
+            folders_by_bytes: folders.into_iter().cloned().collect(),
+            changed_bytes: 0,
+        }
+    }
+}
+
 /// The keys of a range, with their values.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
@@ -79,6 +117,8 @@ pub(crate) struct Table {
     /// Empty without a selection.
     folders: HashMap<Bytes, Folder>,
     folders_by_bytes: BTreeSet<(usize, Bytes)>,
+    /// Present if the table has been full recently.
+    crowd: Option<Crowd>,
     warned: Option<Instant>,
 }
 
@@ -199,13 +239,22 @@ impl Table {
             self.bytes -= FOLDER_BYTES;
         }
 
+        let bytes_before = folder.bytes;
         update(&mut folder);
+        if let Some(crowd) = &mut self.crowd {
+            crowd.folders_by_bytes.remove(&(bytes_before, name.clone()));
+            crowd.changed_bytes += FOLDER_BYTES + folder.bytes.abs_diff(bytes_before);
+        }
+        self.crowd.take_if(|crowd| crowd.changed_bytes > self.bytes_max / CROWD_CHANGE_DIVISOR);
 
         // A slice of a removed key would keep all of that key alive.
         let Some(name) = folder.keys.first().map(|(_, oldest)| oldest.slice(..name.len())) else { return };
         folder.was_full |= folder.bytes > self.bytes_max / FOLDER_DIVISOR;
         self.bytes += FOLDER_BYTES;
         self.folders_by_bytes.insert((folder.bytes, name.clone()));
+        if let Some(crowd) = self.crowd.as_mut().filter(|crowd| name.starts_with(&crowd.prefix)) {
+            crowd.folders_by_bytes.insert((folder.bytes, name.clone()));
+        }
         self.folders.insert(name, folder);
     }
 
@@ -244,16 +293,22 @@ impl Table {
         Some(kv)
     }
 
-    /// Removes the newest record of the heaviest folder, if that folder or the table exceeds its limit.
+    /// Removes the newest record of a folder above its limit, or of the crowd's heaviest one if the table is too full.
     fn displace(&mut self) -> Option<KeyValue> {
-        let (folder_bytes, name) = self.folders_by_bytes.last()?;
-        if *folder_bytes <= self.bytes_max / FOLDER_DIVISOR {
+        let share_bytes = self.bytes_max / FOLDER_DIVISOR;
+        let mut heaviest = self.folders_by_bytes.last()?;
+        if heaviest.0 <= share_bytes {
             if self.bytes <= self.bytes_max {
                 return None;
             }
             self.was_full = true;
+            let start = self.selection.as_ref()?.prefix_bytes();
+            let crowd =
+                self.crowd.get_or_insert_with(|| Crowd::find(&self.folders_by_bytes, start, share_bytes));
+            heaviest = crowd.folders_by_bytes.last().unwrap_or(heaviest);
         }
 
+        let (_, name) = heaviest;
         let (_, newest) = self.folders.get(name)?.keys.last()?.clone();
         self.is_partial = true;
         self.report(
@@ -332,6 +387,21 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn many_small_folders_below_one_prefix_displace_no_larger_neighbour(
+            flood in vec("shop-[a-z0-9]{1,6}/1", 100),
+            neighbour in "pay|shop|shopping|web",
+        ) {
+            let selection = SmallValues { prefix_bytes: 0, value_bytes_max: VALUE_BYTES_MAX };
+            let mut table = Table::new(Some(Arc::new(selection)), BYTES_MAX);
+            for (revision, keys) in (1..).zip(flood.chunks(10)) {
+                table.apply(revision, &[event(&format!("{neighbour}/{revision}"), Some(100), revision)])?;
+                keys.iter().try_for_each(|key| table.load(&kv(key, "", revision)))?;
+            }
+            prop_assert!(table.is_partial && table.bytes <= BYTES_MAX);
+            prop_assert_eq!(table.below(format!("{neighbour}/").into()).count(), 10);
+        }
+
         #[test]
         fn a_light_folder_keeps_its_records_whatever_the_others_hold(revisions in revisions()) {
             let selection = SmallValues { prefix_bytes: 0, value_bytes_max: VALUE_BYTES_MAX };
