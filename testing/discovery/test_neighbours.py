@@ -114,7 +114,8 @@ def test_large_records_keys_and_unread_responses_displace_no_others(stage):
     assert_serves(stage)
 
 
-def test_a_service_that_fills_the_table_with_hanging_checks_leaves_room_and_probes_for_another(stage):
+@pytest.mark.parametrize("names", ["greedy", "greedy-{:x}0"])
+def test_a_client_that_fills_the_table_with_hanging_checks_leaves_room_and_probes_for_another(stage, names):
     start(stage)
     mute = stage.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
     hanging = {"HTTP": f"http://127.0.0.1:{mute}/{'x' * 600}", "Interval": "1s", "Timeout": "1h"}
@@ -122,8 +123,38 @@ def test_a_service_that_fills_the_table_with_hanging_checks_leaves_room_and_prob
     def register(name, number, checks):
         return stage.api("/v1/agent/service/register", {"Name": name, "ID": f"{name}{number}", "Checks": checks}).status
 
-    assert any(register("greedy", number, [hanging] * 16) == 507 for number in range(100))
+    assert any(register(names.format(number), number, [hanging] * 16) == 507 for number in range(100))
     assert register("modest", 1, [hanging] * 16) == 200
     assert register("probed", 1, [{"TCP": stage.store.endpoint, "Interval": "1s"}]) == 200
     until(lambda: stage.statuses("probed") == ["passing"])
     assert stage.metric("waiting_tasks") > 500
+
+
+def test_hanging_checks_of_many_owners_stall_no_other_check(stage):
+    start(stage)
+    backend, mute = (stage.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(2))
+    # This spelling of the address needs a lookup.
+    check = {"TCP": f"127.1:{backend.getsockname()[1]}", "Interval": "1s", "FailuresBeforeCritical": 1}
+    stage.register(Name="probed", Check=check)
+    until(lambda: stage.statuses("probed") == ["passing"])
+
+    hanging = {"HTTP": f"http://127.0.0.1:{mute.getsockname()[1]}/", "Interval": "1s", "Timeout": "1h"}
+    for name in "abcdefghijkl":
+        stage.register(Name=name, Checks=[hanging] * 16)
+    until(lambda: stage.metric("postponed_probes_total"))
+    assert stage.statuses("probed") == ["passing"]
+    backend.close()
+    until(lambda: stage.statuses("probed") == ["critical"])
+
+
+def test_blocking_queries_for_one_key_share_its_response(stage):
+    start(stage, "--kv-prefix=public/")
+    put(stage, "public/a/key", "old")
+    until(lambda: stage.api("/v1/kv/a/key").status == 200)
+    index = stage.api("/v1/kv/a/key").headers["X-Consul-Index"]
+    flood(stage, stage.http, 100, get(f"/v1/kv/a/key?index={index}"))
+    until(lambda: stage.metric("blocking_queries") == 100)
+
+    put(stage, "public/a/key", "v" * 400_000)
+    until(lambda: stage.metric("blocking_queries") == 0 and stage.metric("waiting_tasks") == 0)
+    assert stage.metric("evicted_connections_total") == 0

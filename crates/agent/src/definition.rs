@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::checks::{HttpProbe, Probe, Schedule, TlsProbe};
-use crate::limits::Owner;
+use crate::limits::{Owner, family};
 use crate::{Error, Result};
 
 const NAME_BYTES_MAX: usize = 255;
@@ -225,7 +225,7 @@ impl Definition {
 
     /// Returns the owner whose shares the instance and its probes use.
     pub(crate) fn owner(&self) -> Owner {
-        self.client.clone().unwrap_or_else(|| Owner::Service(self.instance.service.clone()))
+        self.client.clone().unwrap_or_else(|| Owner::Service(family(&self.instance.service).into()))
     }
 
     pub(crate) fn add(&mut self, check: Check) -> Result<()> {

@@ -63,6 +63,7 @@ metrics! {
     UNNAMED_SERVICES "services_without_dns_name_total" "New services whose name is not a DNS label.";
     LOCAL_SERVICES "local_services" "Instances that this agent registers.";
     PROBES "probes_total" "Runs of health checks.";
+    POSTPONED_PROBES "postponed_probes_total" "Probes without a result, because the agent lacked a turn, files or memory.";
     CHECK_CHANGES "check_changes_total" "Changes of the status of a health check.";
     INVALID_RECORDS "invalid_records_total" "Records of the registry that were skipped.";
     SKIPPED_KEYS "skipped_keys_total" "Keys below --kv-prefix that were skipped for their size or for lack of room.";

@@ -4,9 +4,9 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs as _, UdpSocket};
 use std::time::Duration;
 
+use rustix::io::Errno;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
 
 /// Returns the address from which this host would reach `target`. Sends no packet.
 fn source_address(target: IpAddr) -> Option<IpAddr> {
@@ -33,16 +33,29 @@ pub fn is_own_address(ip: IpAddr) -> bool {
     }
 }
 
-/// Resolves a host. A lookup cannot be cancelled, so few run at a time: a dead resolver must not use up all threads.
-pub async fn lookup(host: &str) -> io::Result<Vec<IpAddr>> {
-    static LOOKUPS: Semaphore = Semaphore::const_new(64);
-    if let Ok(ip) = host.parse() {
-        return Ok(vec![ip]);
+/// Returns whether an error means that this process or host lacks files, memory or processes.
+pub fn is_shortage(error: &io::Error) -> bool {
+    matches!(
+        Errno::from_io_error(error),
+        Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::NOBUFS | Errno::AGAIN)
+    )
+}
+
+/// Returns the addresses of a host that needs no lookup.
+pub fn fixed_addresses(host: &str) -> Option<Vec<IpAddr>> {
+    match host {
+        "localhost" => Some(vec![Ipv6Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()]),
+        _ => Some(vec![host.parse().ok()?]),
     }
-    if host == "localhost" {
-        return Ok(vec![Ipv6Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()]);
+}
+
+/// Resolves a host. A lookup cannot be cancelled, so it holds `permit` until it ends: a dead resolver must not use up
+/// all threads.
+pub async fn lookup(host: &str, permit: impl Send + 'static) -> io::Result<Vec<IpAddr>> {
+    if let Some(ips) = fixed_addresses(host) {
+        return Ok(ips);
     }
-    let (permit, host) = (LOOKUPS.acquire().await, host.to_owned());
+    let host = host.to_owned();
     let found = tokio::task::spawn_blocking(move || ((host, 0).to_socket_addrs(), permit).0).await??;
     Ok(found.map(|address| address.ip().to_canonical()).collect())
 }

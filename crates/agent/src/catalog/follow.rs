@@ -255,7 +255,8 @@ impl Namespace {
                 .insert(entry.instance.service.clone());
         }
         let lookup = |(host, services): (String, BTreeSet<String>)| async move {
-            let found = crate::os::lookup(&host).await;
+            static OF_ALL_VIEWS: Semaphore = Semaphore::const_new(4 * LOOKUPS_MAX);
+            let found = crate::os::lookup(&host, OF_ALL_VIEWS.acquire().await).await;
             // The lowest address is stable if the name server rotates them, and prefers IPv4.
             let ips = found.into_iter().flatten();
             let Some(ip) = ips.filter(|ip| !ip.is_unspecified()).min() else { return };

@@ -1,17 +1,22 @@
 //! Health checks: their definition, their schedule, and the status that follows from their results.
 
+mod lanes;
 mod probe;
 mod targets;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use folkmoot_client::recipes::registry::Health;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
+pub(crate) use self::lanes::Lanes;
+use self::lanes::Runner;
 pub use self::targets::Targets;
+use crate::limits::Owner;
 use crate::metrics::PROBES;
 
 /// A fall within this time of the last one doubles the successes needed.
@@ -19,6 +24,11 @@ const FLAP_WINDOW: Duration = Duration::from_secs(300);
 const FLAP_SUCCESSES_MAX: u32 = 16;
 /// The shortest interval. It also applies until the first success, so that a new instance is used soon.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// Running probes of checks from local files and flags. Only the limit of open files bounds them in practice.
+const LOCAL_PROBES_MAX: usize = 1 << 20;
+
+/// The lanes of checks from local files and flags, which no client can fill.
+pub(crate) static LOCAL_LANES: LazyLock<Lanes> = LazyLock::new(|| Lanes::new(LOCAL_PROBES_MAX));
 
 /// One way to test an instance.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -99,28 +109,28 @@ pub async fn run(
     initial: Health,
     report: impl FnMut(Report),
 ) -> Infallible {
-    run_in_turns(probe, schedule, targets, initial, || std::future::ready(()), report).await
+    let owner = Owner::Service(String::new());
+    run_in_turns(probe, schedule, targets, initial, LOCAL_LANES.runner(&owner, ""), report).await
 }
 
-/// Like [`run`], but each probe holds the result of `take_turn`. The wait for it is no failure of the instance.
-pub(crate) async fn run_in_turns<T: Future>(
+/// Like [`run`], in the turns of `runner`.
+pub(crate) async fn run_in_turns(
     probe: &Probe,
     schedule: Schedule,
     targets: &Targets,
     initial: Health,
-    take_turn: impl Fn() -> T,
+    mut runner: Runner<'_>,
     mut report: impl FnMut(Report),
 ) -> Infallible {
     let mut damper = Damper::new(schedule, initial);
     let (interval, mut is_spread, mut runs) = (schedule.interval.max(INTERVAL_MIN), false, 0u64);
     loop {
-        let turn = take_turn().await;
-        let (start, before) = (Instant::now(), damper.status);
-        let result = timeout(schedule.timeout, Box::pin(probe.run(targets)))
-            .await
-            .unwrap_or_else(|_| Err("timed out".into()));
-        drop(turn);
-        let (health, output) = result.unwrap_or_else(|error| (Health::Down, error.to_string()));
+        let start = Instant::now();
+        let before = damper.status;
+        let Some((health, output)) = Box::pin(runner.run(probe, targets, schedule.timeout)).await else {
+            sleep_until(start + INTERVAL_MIN).await;
+            continue;
+        };
         PROBES.add(1);
         runs += 1;
         damper.on_result(health, start);

@@ -1,5 +1,6 @@
 //! One run of a check. Its description never contains a URL, a header or a response, which can hold secrets.
 
+use std::net::IpAddr;
 use std::process::Stdio;
 use std::sync::OnceLock;
 
@@ -15,6 +16,7 @@ use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message as _;
 use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::net::TcpStream;
 
 use super::{HttpProbe, Probe, Targets, TlsProbe};
 use crate::{Error, Result};
@@ -22,7 +24,7 @@ use crate::{Error, Result};
 const BODY_BYTES_MAX: usize = 4096;
 const BODY_TIME_MAX: std::time::Duration = std::time::Duration::from_millis(100);
 
-type Attempt<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+pub(super) type Attempt<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 /// The parsed address of a probe.
 pub(crate) struct Target {
@@ -44,14 +46,13 @@ impl Target {
         (!host.is_empty()).then_some(Self { host, port, uri })
     }
 
-    async fn connect(
+    async fn handshake(
         &self,
-        targets: &Targets,
+        socket: TcpStream,
         tls: Option<&TlsProbe>,
         is_http2: bool,
     ) -> Attempt<TokioIo<Stream>> {
         static CONNECTORS: [[OnceLock<Connector>; 2]; 2] = [const { [const { OnceLock::new() }; 2] }; 2];
-        let socket = targets.connect(&self.host, self.port).await?;
         let Some(tls) = tls else { return Ok(TokioIo::new(Stream::plain(socket)?)) };
         let slot = &CONNECTORS[usize::from(tls.skip_verify)][usize::from(is_http2)];
         let connector = match slot.get() {
@@ -102,13 +103,16 @@ impl Probe {
         }
     }
 
-    /// Returns the result and its description. An error counts as down.
-    pub(super) async fn run(&self, targets: &Targets) -> Attempt<(Health, String)> {
+    /// Returns the result and its description. `ips` are the addresses of the target.
+    pub(super) async fn run(&self, targets: &Targets, ips: &[IpAddr]) -> Attempt<(Health, String)> {
+        let connect = |port| targets.connect(ips, port);
         match (self, self.target()) {
-            (Self::Http(probe), Some(target)) => probe.run(&target, targets).await,
-            (Self::Grpc(_, tls), Some(target)) => grpc(&target, tls.as_ref(), targets).await,
+            (Self::Http(probe), Some(target)) => probe.run(&target, connect(target.port).await?).await,
+            (Self::Grpc(_, tls), Some(target)) => {
+                grpc(&target, tls.as_ref(), connect(target.port).await?).await
+            }
             (Self::Tcp(_), Some(target)) => {
-                targets.connect(&target.host, target.port).await?;
+                connect(target.port).await?;
                 Ok((Health::Up, "connected".into()))
             }
             (Self::Command(words), _) if matches!(targets, Targets::Any) => command(words).await,
@@ -148,9 +152,9 @@ impl HttpProbe {
         Ok(request)
     }
 
-    async fn run(&self, target: &Target, targets: &Targets) -> Attempt<(Health, String)> {
+    async fn run(&self, target: &Target, socket: TcpStream) -> Attempt<(Health, String)> {
         let tls = (target.uri.scheme_str() == Some("https")).then_some(&self.tls);
-        let stream = target.connect(targets, tls, false).await?;
+        let stream = target.handshake(socket, tls, false).await?;
         let (mut sender, connection) = http1::Builder::new().max_buf_size(16 << 10).handshake(stream).await?;
         let request = self.request(target)?;
         let exchange = async {
@@ -169,7 +173,7 @@ impl HttpProbe {
     }
 }
 
-async fn grpc(target: &Target, tls: Option<&TlsProbe>, targets: &Targets) -> Attempt<(Health, String)> {
+async fn grpc(target: &Target, tls: Option<&TlsProbe>, socket: TcpStream) -> Attempt<(Health, String)> {
     let message = HealthCheckRequest { service: target.uri.path()[1..].into() }.encode_to_vec();
     let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
     let uri = http::uri::Builder::from(target.uri.clone())
@@ -177,7 +181,7 @@ async fn grpc(target: &Target, tls: Option<&TlsProbe>, targets: &Targets) -> Att
         .build()?;
     let request = Request::post(uri).header(CONTENT_TYPE, "application/grpc").header(TE, "trailers");
     let request = request.body(Full::<Bytes>::from(frame))?;
-    let stream = target.connect(targets, tls, true).await?;
+    let stream = target.handshake(socket, tls, true).await?;
     let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
     let exchange = async {
         let body = sender.send_request(request).await?.into_body();

@@ -43,13 +43,9 @@ impl Targets {
     }
 
     /// Returns the allowed addresses of a host. Fails with `PermissionDenied` if it has only others.
-    pub(crate) async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-        let allowed: Vec<_> = os::lookup(host)
-            .await?
-            .into_iter()
-            .map(|ip| SocketAddr::new(ip, port))
-            .filter(|one| self.allows(one))
-            .collect();
+    pub(crate) fn select(&self, ips: &[IpAddr], port: u16) -> io::Result<Vec<SocketAddr>> {
+        let allowed: Vec<_> =
+            ips.iter().map(|&ip| SocketAddr::new(ip, port)).filter(|one| self.allows(one)).collect();
         if allowed.is_empty() {
             let text = "check target not allowed: it must be on the agent's host or in --check-allow, and neither \
                         link-local nor a port of the agent";
@@ -59,8 +55,8 @@ impl Targets {
     }
 
     /// Connects to an address that was just checked, so a name that changes its address gains nothing.
-    pub(super) async fn connect(&self, host: &str, port: u16) -> io::Result<TcpStream> {
-        TcpStream::connect(&self.resolve(host, port).await?[..]).await
+    pub(super) async fn connect(&self, ips: &[IpAddr], port: u16) -> io::Result<TcpStream> {
+        TcpStream::connect(&self.select(ips, port)?[..]).await
     }
 }
 
@@ -72,15 +68,13 @@ mod tests {
     async fn no_spelling_reaches_a_link_local_address_or_the_agent() {
         let networks = vec!["0.0.0.0/0".parse().unwrap(), "::/0".parse().unwrap()];
         let targets = Targets::Restricted { networks, own_ports: vec![8500] };
+        let resolve = async |host, port| targets.select(&os::lookup(host, ()).await?, port);
         let own =
             "127.0.0.1 127.9.9.9 localhost 0.0.0.0 0 127.1 0x7f000001 2130706433 :: ::1 ::ffff:127.0.0.1";
         let special = "169.254.169.254 0xa9fea9fe 0251.0376.0251.0376 ::ffff:a9fe:a9fe fe80::1 fd00:ec2::254";
         for host in own.split(' ').chain(special.split(' ')) {
-            assert!(targets.resolve(host, 8500).await.is_err(), "{host}");
+            assert!(resolve(host, 8500).await.is_err(), "{host}");
         }
-        assert!(
-            targets.resolve("203.0.113.9", 8500).await.is_ok()
-                && targets.resolve("localhost", 80).await.is_ok()
-        );
+        assert!(resolve("203.0.113.9", 8500).await.is_ok() && resolve("localhost", 80).await.is_ok());
     }
 }

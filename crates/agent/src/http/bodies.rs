@@ -3,13 +3,16 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
+use http::StatusCode;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
+use super::query::Blocking;
 use crate::limits::{Account, Buffer, LIGHT_BYTES, Turns, Width};
 use crate::{Error, Result};
 
-/// The index of a result, and its body.
-pub type Encoded = (u64, Arc<Buffer>);
+/// The status and the index of a result, and its body.
+pub type Encoded = ((StatusCode, u64), Arc<Buffer>);
 
 pub struct Bodies {
     slots: Mutex<HashMap<String, Weak<Slot>>>,
@@ -28,8 +31,24 @@ impl Bodies {
         Arc::new(Self { slots: Mutex::default(), encoder: Turns::new(Width::ONE) })
     }
 
-    /// `key` must determine the body together with the index.
-    pub fn slot(self: &Arc<Self>, key: String) -> Arc<Slot> {
+    /// Waits for the change that a query asks for. Returns the current index, and the slot of the result. `key` must
+    /// determine the body together with the index.
+    pub async fn wait<T>(
+        self: &Arc<Self>,
+        key: String,
+        blocking: &Blocking,
+        state: &watch::Sender<T>,
+        index_of: impl Fn(&T) -> u64,
+    ) -> (u64, Arc<Slot>) {
+        // Requests that wait for one change share a slot that stays empty until then, so a waiting request holds no body.
+        let before = index_of(&state.borrow());
+        let after_change = self.slot(format!("{key}/after/{before}"));
+        blocking.wait(state, &index_of).await;
+        let index = index_of(&state.borrow());
+        (index, if index == before { self.slot(key) } else { after_change })
+    }
+
+    fn slot(self: &Arc<Self>, key: String) -> Arc<Slot> {
         let mut slots = self.slots.lock();
         slots.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
             let slot = Arc::new(Slot { bodies: self.clone(), key: key.clone(), newest: None.into() });
@@ -64,7 +83,7 @@ impl Slot {
         encode: impl Future<Output = Result<Encoded>>,
     ) -> Result<Encoded> {
         let mut newest = self.newest.lock().await;
-        newest.take_if(|(known, _)| *known < index);
+        newest.take_if(|((_, known), _)| *known < index);
         Ok(match &*newest {
             Some(known) => known.clone(),
             None => newest.insert(encode.await?).clone(),

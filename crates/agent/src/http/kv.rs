@@ -21,6 +21,8 @@ use crate::{Error, Result};
 const VALUE_BYTES_MAX: usize = 512 << 10;
 /// Size of a key in a response, without its name and its value.
 const ROW_BYTES: usize = 128;
+/// Each change makes every blocking query compute its index. A prefix with more keys has the index of its first folder.
+const SCANNED_KEYS_MAX: usize = 32;
 
 /// The keys without their prefix.
 #[derive(Default)]
@@ -30,6 +32,8 @@ pub struct Keys {
     /// The index of the last change, and of the last deletion. They grow like those of the catalog.
     index: u64,
     deletion_index: u64,
+    /// The index of each first folder that has changed since the last deletion.
+    folder_indexes: BTreeMap<String, u64>,
     values: BTreeMap<String, (u64, Bytes)>,
 }
 
@@ -46,9 +50,20 @@ impl Keys {
             (true, revision, revision.unsigned_abs().max(self.index + 1));
         for kv in gone {
             self.values.remove(&name(kv));
-            self.deletion_index = self.index;
+            self.note_deletion();
         }
-        self.values.extend(put.map(|kv| (name(kv), (self.index, kv.value.clone()))));
+        for kv in put {
+            let name = name(kv);
+            if let Some((folder, _)) = name.split_once('/') {
+                self.folder_indexes.insert(folder.into(), self.index);
+            }
+            self.values.insert(name, (self.index, kv.value.clone()));
+        }
+    }
+
+    fn note_deletion(&mut self) {
+        self.deletion_index = self.index;
+        self.folder_indexes.clear();
     }
 
     fn select(&self, key: &str, is_prefix: bool) -> impl Iterator<Item = (&String, &(u64, Bytes))> {
@@ -63,7 +78,15 @@ impl Keys {
     }
 
     fn index_of(&self, key: &str, is_prefix: bool) -> u64 {
-        match self.select(key, is_prefix).map(|(_, (index, _))| *index).max() {
+        let mut indexes = self.select(key, is_prefix).map(|(_, (index, _))| *index).fuse();
+        let mut newest = indexes.by_ref().take(SCANNED_KEYS_MAX).max();
+        if indexes.next().is_some() {
+            newest = match key.split_once('/') {
+                Some((folder, _)) => self.folder_indexes.get(folder).copied(),
+                None => Some(self.index),
+            };
+        }
+        match newest {
             Some(index) if !is_prefix => index,
             index => index.unwrap_or(1).max(self.deletion_index),
         }
@@ -97,7 +120,7 @@ impl Api {
         self.keys.send_modify(|keys| {
             keys.values.clear();
             keys.apply(prefix, view.revision(), view.values(), &[]);
-            keys.deletion_index = keys.index;
+            keys.note_deletion();
         });
         loop {
             if let ViewEvent::Change(change) = view.next().await? {
@@ -138,12 +161,14 @@ impl Api {
             self.consult_store(account, &folder, Box::pin(self.catch_up_keys(prefix, key, is_prefix)))
                 .await?;
         }
-        blocking.wait(&self.keys, |keys| keys.index_of(key, is_prefix)).await;
+        let separator = params.get("separator").map(String::from);
+        let query = format!("kv/{:?}", (key, is_prefix, is_raw, only_names, &separator));
+        let (index, slot) =
+            self.bodies.wait(query, &blocking, &self.keys, |keys| keys.index_of(key, is_prefix)).await;
 
         let bytes = self.keys.borrow().bytes_of(key, is_prefix);
         let keys = self.keys.subscribe();
         let key = key.to_owned();
-        let separator = params.get("separator").map(String::from);
         let encode = move || {
             let keys = keys.borrow();
             let index = keys.index_of(&key, is_prefix);
@@ -159,7 +184,8 @@ impl Api {
             };
             ((StatusCode::OK, index), body)
         };
-        let ((status, index), body) = self.bodies.encode(account, &folder, bytes, encode).await?;
+        let ((status, index), body) =
+            slot.body(index, Box::pin(self.bodies.encode(account, &folder, bytes, encode))).await?;
         let response = respond(status, if is_raw { "text/plain" } else { JSON }, account.send(body));
         Ok(indexed(response, index, self.catalog.default_namespace()))
     }
@@ -176,4 +202,34 @@ fn names<T>(found: &[(String, T)], start: usize, separator: Option<&str>) -> Vec
     let mut names: Vec<_> = found.iter().map(|(name, _)| &name[..end(name).unwrap_or(name.len())]).collect();
     names.dedup();
     render::list(names.into_iter())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn the_index_of_a_prefix_of_any_size_grows_with_its_keys_and_ignores_puts_in_other_folders(
+            steps in prop::collection::vec(("[ab]/x[0-9]{2}", prop::bool::weighted(0.9)), 150),
+            prefix in "|a|a/|a/x|a/x1",
+        ) {
+            let mut keys = Keys::default();
+            keys.apply("", 1, [].iter(), &[]);
+            for (name, is_put) in steps {
+                let before = keys.index_of(&prefix, true);
+                let changed = [KeyValue { key: name.clone().into(), ..KeyValue::default() }];
+                let (put, gone) = changed.split_at(is_put.into());
+                keys.apply("", 1, put.iter(), gone);
+
+                let after = keys.index_of(&prefix, true);
+                prop_assert!(after >= before + u64::from(name.starts_with(&prefix)));
+                if is_put && name.starts_with('b') && prefix.contains('/') {
+                    prop_assert_eq!(after, before);
+                }
+            }
+        }
+    }
 }

@@ -31,7 +31,7 @@ use self::query::{Blocking, Params};
 use self::render::{Format, Read};
 use crate::catalog::{Catalog, Namespace};
 use crate::definition::{Check, Definition, Fields};
-use crate::limits::{Account, Charge, Owner, STRING_BYTES, Turns, Width};
+use crate::limits::{Account, Charge, Owner, STRING_BYTES, Turns, Width, family};
 use crate::listener::Listener;
 use crate::local::LocalServices;
 use crate::metrics::{self, HTTP_ERRORS, HTTP_REQUESTS};
@@ -282,15 +282,8 @@ impl Api {
             self.consult_store(account, &subject, catch_up).await?;
         }
 
-        // Requests that wait for one change share a slot that stays empty until then, so a waiting request holds no body.
-        let key = format!("{}/{read:?}", namespace.name);
-        let before = read.index(&namespace.view.borrow());
-        let mut slot = self.bodies.slot(format!("{key}/after/{before}"));
-        blocking.wait(&namespace.view, |view| read.index(view)).await;
-        let index = read.index(&namespace.view.borrow());
-        if index == before {
-            slot = self.bodies.slot(key);
-        }
+        let key = format!("view/{}/{read:?}", namespace.name);
+        let (index, slot) = self.bodies.wait(key, &blocking, &namespace.view, |view| read.index(view)).await;
 
         let bytes = read.bytes(&namespace.view.borrow());
         let view = namespace.view.subscribe();
@@ -299,11 +292,11 @@ impl Api {
             let index = read.index(&view);
             let services = read.select(&view);
             drop(view);
-            (index, read.encode(&services))
+            ((StatusCode::OK, index), read.encode(&services))
         };
-        let (index, body) =
+        let ((status, index), body) =
             slot.body(index, Box::pin(self.bodies.encode(account, &subject, bytes, encode))).await?;
-        Ok(indexed(respond(StatusCode::OK, JSON, account.send(body)), index, namespace))
+        Ok(indexed(respond(status, JSON, account.send(body)), index, namespace))
     }
 
     /// Runs a consistent read in its turn.
@@ -381,7 +374,7 @@ impl Api {
             ["service", "register"] => Definition::from_request(&body)?.instance.service,
             _ => String::new(),
         };
-        let turn = self.changes.take(&owner, &service).await;
+        let turn = self.changes.take(&owner, family(&service)).await;
 
         // A change must end, or be undone, even if the client disconnects.
         let change = tokio::spawn(async move {

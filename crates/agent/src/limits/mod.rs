@@ -28,13 +28,22 @@ pub enum Owner {
     Token(u32),
     /// The clients of one address that have sent no token.
     Address(IpAddr),
-    /// The registrations of one service that have no other owner.
+    /// The registrations of one [`family`] of services that have no other owner.
     Service(String),
 }
 
 impl folkmoot_shares::Holder for Owner {
     fn may_use_reserve(&self) -> bool {
         false
+    }
+}
+
+/// Returns the name of a service up to its first number, which may be hexadecimal. A program that puts a counter, a
+/// time or a UUID into its names thus gets one share for all of them.
+pub fn family(service: &str) -> &str {
+    match service.split_once(|letter: char| letter.is_ascii_digit()) {
+        Some((start, _)) => start.trim_end_matches(|letter: char| letter.is_ascii_hexdigit()),
+        None => service,
     }
 }
 
@@ -51,7 +60,7 @@ pub struct Budget {
     /// The definitions of local instances. With their records and tasks, they take up to eight times as much.
     pub definition_bytes: usize,
     /// The running probes of checks from the HTTP API.
-    pub probes: Width,
+    pub probes: usize,
 }
 
 impl Budget {
@@ -73,7 +82,7 @@ impl Budget {
             view_bytes: memory_bytes / 16 / namespaces,
             keys_bytes: memory_bytes / 32,
             definition_bytes: memory_bytes / 64,
-            probes: Width { subject: probes / 8, owner: probes / 2, all: probes },
+            probes,
         }
     }
 }

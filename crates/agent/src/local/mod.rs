@@ -4,25 +4,23 @@ mod files;
 mod table;
 
 use std::collections::{BTreeSet, HashMap};
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use folkmoot_client::recipes::registry::{Health, Instance, RegistrationGroup};
 use folkmoot_client::{Client, ErrorKind};
-use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::table::{Local, Table};
 pub use self::table::{local_id, maintenance_check, worst};
 use crate::catalog::{Catalog, Namespace, View};
-use crate::checks::{self, Report, Targets};
+use crate::checks::{self, LOCAL_LANES, Lanes, Report, Targets};
 use crate::definition::{Check, CheckKind, Definition, Origin};
 use crate::disk::{DataDir, Folder};
-use crate::limits::{Owner, Turns};
+use crate::limits::Owner;
 use crate::metrics::CHECK_CHANGES;
 use crate::{Config, Error, Result, os};
 
@@ -44,7 +42,7 @@ pub struct LocalServices {
     queued_writes: Mutex<HashMap<String, files::Write>>,
     table: Mutex<Table>,
     /// For checks from the HTTP API. Each running probe needs a socket.
-    probes: Turns,
+    lanes: Lanes,
     /// `None` in a read-only namespace, where the table stays empty.
     group: Option<RegistrationGroup>,
     namespace: Arc<Namespace>,
@@ -79,7 +77,7 @@ impl LocalServices {
             unsaved: Mutex::default(),
             queued_writes: Mutex::default(),
             table: Mutex::new(Table::new(config.budget().definition_bytes)),
-            probes: Turns::new(config.budget().probes),
+            lanes: Lanes::new(config.budget().probes),
             group: (!namespace.layout.is_foreign()).then(group).transpose()?,
             namespace,
             folder: disk.services.clone(),
@@ -110,7 +108,7 @@ impl LocalServices {
     ) -> Result<()> {
         authorize(&new.instance.service)?;
         self.check_registrable(&new)?;
-        self.check_targets(&new.checks).await?;
+        self.check_targets(&new.checks, &new.owner()).await?;
         self.change(&new.instance.id.clone(), authorize, |old| {
             for check in old.map(Local::editable).transpose()?.into_iter().flat_map(|old| old.checks) {
                 if check.is_separate && !replaces_checks && new.checks.iter().all(|new| new.id != check.id) {
@@ -141,8 +139,9 @@ impl LocalServices {
         check: Check,
         authorize: Authorize<'_>,
     ) -> Result<()> {
-        authorize(&found(self.table.lock().get(id), id)?.definition.instance.service)?;
-        self.check_targets(std::slice::from_ref(&check)).await?;
+        let definition = found(self.table.lock().get(id), id)?.definition.clone();
+        authorize(&definition.instance.service)?;
+        self.check_targets(std::slice::from_ref(&check), &definition.owner()).await?;
         self.change(id, authorize, |old| {
             let mut new = found(old, id)?.editable()?;
             match new.checks.iter_mut().find(|old| old.id == check.id) {
@@ -211,12 +210,15 @@ impl LocalServices {
     }
 
     /// Reports a forbidden target early. Each connection checks it again.
-    async fn check_targets(&self, checks: &[Check]) -> Result<()> {
+    async fn check_targets(&self, checks: &[Check], owner: &Owner) -> Result<()> {
+        let runner = self.lanes.runner(owner, "");
+        // Other registrations wait for the turn of this one.
+        let deadline = Instant::now() + SECOND;
         for check in checks {
             if let CheckKind::Probe(probe, _) = &check.kind
                 && let Some(target) = probe.target()
-                && let Ok(Err(error)) = timeout(SECOND, self.targets.resolve(&target.host, target.port)).await
-                && error.kind() == io::ErrorKind::PermissionDenied
+                && let Ok((Ok(ips), _)) = timeout_at(deadline, runner.look_up(&target.host, SECOND)).await
+                && let Err(error) = self.targets.select(&ips, target.port)
             {
                 return Err(Error::forbidden(format!("{error}; check={:?}", check.id)));
             }
@@ -351,12 +353,9 @@ impl LocalServices {
         match &check.kind {
             CheckKind::Probe(probe, schedule) => {
                 let targets = if origin == Origin::File { &Targets::Any } else { &self.targets };
-                let turn = || {
-                    OptionFuture::from(
-                        (origin == Origin::Api).then(|| Box::pin(self.probes.take(&owner, &service))),
-                    )
-                };
-                checks::run_in_turns(probe, *schedule, targets, initial, turn, |report| {
+                let lanes = if origin == Origin::File { &LOCAL_LANES } else { &self.lanes };
+                let runner = lanes.runner(&owner, &service);
+                checks::run_in_turns(probe, *schedule, targets, initial, runner, |report| {
                     if let Report { status: Health::Starting, output: Some(output), .. } = report {
                         tracing::info!(check = check.id, output, "check has not passed yet");
                     }

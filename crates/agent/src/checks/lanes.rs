@@ -1,0 +1,193 @@
+//! Decides when a probe runs, so that checks that hang delay no check that responds.
+//!
+//! A check waits only in a lane whose turns end after a fixed time. Neither that wait nor any other shortage of the agent
+//! is a failure of the instance.
+
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use folkmoot_client::recipes::registry::Health;
+use futures_util::FutureExt as _;
+use tokio::time::{Instant, timeout};
+
+use super::probe::Attempt;
+use super::{Probe, Targets};
+use crate::limits::{Owner, Turns, Width};
+use crate::metrics::POSTPONED_PROBES;
+use crate::os;
+
+/// Length of a turn in the lanes of new and of prompt checks.
+const PROMPT_TURN: Duration = Duration::from_secs(1);
+/// Length of a turn in the lane of slow checks. Consul's default timeout is 10 s.
+const SLOW_TURN: Duration = Duration::from_secs(12);
+/// Lookups of each lane. The subject is the host name.
+const LOOKUPS: Width = Width { subject: 4, owner: 16, all: 32 };
+const TIMED_OUT: &str = "timed out";
+
+/// The lane of a check, which follows from the duration of its last probe.
+#[derive(Clone, Copy, PartialEq)]
+enum Pace {
+    New,
+    Prompt,
+    Slow,
+}
+
+/// The turns of a group of checks.
+pub struct Lanes {
+    /// By [`Pace`].
+    probes: [Turns; 3],
+    lookups: [Turns; 3],
+    /// For probes that outlast a slow turn. These turns have no limit, so no check waits for one.
+    overtime: Turns,
+}
+
+impl Lanes {
+    /// Creates lanes for this many running probes, at least 8.
+    pub fn new(probes: usize) -> Self {
+        let all = probes / 4;
+        let width = Width { subject: all / 2, owner: all * 3 / 4, all };
+        Self {
+            probes: [width; 3].map(Turns::new),
+            lookups: [LOOKUPS; 3].map(Turns::new),
+            overtime: Turns::new(width),
+        }
+    }
+
+    /// Returns the runner of a new check.
+    pub fn runner<'a>(&'a self, owner: &'a Owner, service: &'a str) -> Runner<'a> {
+        Runner { lanes: self, owner, service, pace: Pace::New }
+    }
+}
+
+/// Runs the probes of one check.
+pub struct Runner<'a> {
+    lanes: &'a Lanes,
+    owner: &'a Owner,
+    service: &'a str,
+    pace: Pace,
+}
+
+impl Runner<'_> {
+    /// Returns the result of a probe and its description, or `None` if the agent could not run it to its end.
+    pub async fn run(
+        &mut self,
+        probe: &Probe,
+        targets: &Targets,
+        limit: Duration,
+    ) -> Option<(Health, String)> {
+        let (found, lookup_time) = match probe.target() {
+            Some(target) => self.look_up(&target.host, limit).await,
+            None => (Ok(Vec::new()), Duration::ZERO),
+        };
+        let (result, probe_time) = match found {
+            Ok(ips) => {
+                let limited = async {
+                    let run = Box::pin(probe.run(targets, &ips));
+                    timeout(limit.saturating_sub(lookup_time), run).await.map_err(|_| TIMED_OUT)?
+                };
+                self.in_turn(limited).await
+            }
+            Err(error) => (Some(Err(error.into())), Duration::ZERO),
+        };
+        let is_prompt = lookup_time + probe_time < PROMPT_TURN.min(limit);
+        self.pace = if is_prompt { Pace::Prompt } else { Pace::Slow };
+
+        let verdict = result.and_then(verdict);
+        if verdict.is_none() && POSTPONED_PROBES.is_worth_a_log_line() {
+            tracing::warn!(
+                service = self.service,
+                "probe postponed, status kept; look for checks that hang, or raise --max-memory-bytes and ulimit -n"
+            );
+        }
+        verdict
+    }
+
+    /// Returns the addresses of a host, and the time that the lookup took. `limit` starts with its turn.
+    pub async fn look_up(&self, host: &str, limit: Duration) -> (io::Result<Vec<IpAddr>>, Duration) {
+        if let Some(ips) = os::fixed_addresses(host) {
+            return (Ok(ips), Duration::ZERO);
+        }
+        let turn = self.lanes.lookups[self.pace as usize].take(self.owner, host).await;
+        let start = Instant::now();
+        let found = timeout(limit, os::lookup(host, turn)).await;
+        (found.unwrap_or_else(|_| Err(io::Error::other(TIMED_OUT))), start.elapsed())
+    }
+
+    /// Returns the result of `work` and the time for which it ran. When its turn ends, it moves to a slower lane. If
+    /// that is full, it is dropped.
+    async fn in_turn<T>(&self, work: impl Future<Output = T>) -> (Option<T>, Duration) {
+        let Lanes { probes, overtime, .. } = self.lanes;
+        let mut turn = probes[self.pace as usize].take(self.owner, self.service).await;
+        let start = Instant::now();
+        let mut work = Box::pin(work);
+
+        let moves = [(PROMPT_TURN, &probes[Pace::Slow as usize]), (SLOW_TURN, overtime)];
+        for (length, next_lane) in moves.into_iter().skip(usize::from(self.pace == Pace::Slow)) {
+            if let Ok(result) = timeout(length, &mut work).await {
+                return (Some(result), start.elapsed());
+            }
+            drop(turn);
+            match next_lane.take(self.owner, self.service).now_or_never() {
+                Some(next) => turn = next,
+                None => return (None, start.elapsed()),
+            }
+        }
+        (Some(work.await), start.elapsed())
+    }
+}
+
+/// Returns what a result says about the instance.
+fn verdict(result: Attempt<(Health, String)>) -> Option<(Health, String)> {
+    match result {
+        Ok(verdict) => Some(verdict),
+        Err(error) if error.downcast_ref().is_some_and(os::is_shortage) => None,
+        Err(error) => Some((Health::Down, error.to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join_all;
+    use rustix::io::Errno;
+
+    use super::*;
+
+    const OWNER: &Owner = &Owner::Token(0);
+
+    #[tokio::test]
+    async fn hanging_probes_of_many_owners_give_way_without_a_result() {
+        let lanes = &Lanes::new(8);
+        let slow = &lanes.probes[Pace::Slow as usize];
+        let _full = (slow.take(&Owner::Token(1), "").await, slow.take(&Owner::Token(2), "").await);
+        let hang = |token| async move {
+            lanes.runner(&Owner::Token(token), "").in_turn(std::future::pending::<()>()).await.0
+        };
+        let mut flood = join_all([3, 4].map(hang));
+        assert!((&mut flood).now_or_never().is_none());
+
+        let mut runner = lanes.runner(OWNER, "");
+        assert!(runner.in_turn(async {}).now_or_never().is_none());
+        runner.pace = Pace::Prompt;
+        assert!(runner.in_turn(async {}).now_or_never().is_some());
+        assert_eq!(flood.await, [None, None]);
+    }
+
+    #[tokio::test]
+    async fn the_wait_for_a_lookup_is_no_failure() {
+        let lanes = Lanes::new(8);
+        let lookups = &lanes.lookups[Pace::New as usize];
+        let _hung = join_all((0..LOOKUPS.subject).map(|_| lookups.take(OWNER, "127.1"))).await;
+
+        let probe = Probe::Tcp("127.1:1".into());
+        let limit = Duration::from_millis(1);
+        let mut runner = lanes.runner(OWNER, "");
+        assert!(timeout(50 * limit, runner.run(&probe, &Targets::Any, limit)).await.is_err());
+    }
+
+    #[test]
+    fn a_lack_of_files_is_no_failure() {
+        let health = |errno| verdict(Err(io::Error::from(errno).into())).map(|(health, _)| health);
+        assert_eq!([Errno::MFILE, Errno::CONNREFUSED].map(health), [None, Some(Health::Down)]);
+    }
+}
