@@ -2,6 +2,7 @@
 package harness
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -28,7 +29,7 @@ const (
 	Etcd
 )
 
-// A Member is the only member of a cluster. Changes of its fields take effect at its next start.
+// A Member is a member of a cluster. Changes of its fields take effect at its next start.
 type Member struct {
 	Kind Kind
 	// Path of the program, or its name in PATH.
@@ -40,39 +41,19 @@ type Member struct {
 	PeerURL    string
 	// Further flags.
 	Flags []string
+	// Name of the member, and the value of --initial-cluster. Without them, it is the only member.
+	Name, InitialCluster string
 
-	process *os.Process
-	// Closed when the process has exited.
-	exited chan struct{}
+	Process
 }
 
 // Start starts the process on the existing data, and does not wait for it. It kills the previous process first.
 func (m *Member) Start() error {
-	m.Kill()
-
 	command, err := m.command()
 	if err != nil {
 		return err
 	}
-	log, err := os.OpenFile(m.logPath(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	defer log.Close()
-	command.Stdout = log
-	command.Stderr = log
-	if err := command.Start(); err != nil {
-		return err
-	}
-
-	exited := make(chan struct{})
-	go func() {
-		command.Wait()
-		close(exited)
-	}()
-	m.process = command.Process
-	m.exited = exited
-	return nil
+	return m.Launch(command, filepath.Join(m.Dir, "log"))
 }
 
 func (m *Member) command() (*exec.Cmd, error) {
@@ -97,8 +78,11 @@ func (m *Member) command() (*exec.Cmd, error) {
 		"--advertise-client-urls="+clientURLs,
 		"--listen-peer-urls="+m.PeerURL,
 		"--initial-advertise-peer-urls="+m.PeerURL,
-		"--initial-cluster=default="+m.PeerURL,
+		"--initial-cluster="+cmp.Or(m.InitialCluster, "default="+m.PeerURL),
 	)
+	if m.Name != "" {
+		args = append(args, "--name="+m.Name)
+	}
 
 	command := exec.Command(program, append(args, m.Flags...)...)
 	command.Dir = m.Dir
@@ -146,37 +130,6 @@ func (m *Member) Dial() (net.Conn, error) {
 		return net.Dial("unix", filepath.Join(m.Dir, address))
 	}
 	return net.Dial("tcp", address)
-}
-
-// Pid returns the id of the process, and false if no process runs.
-func (m *Member) Pid() (int, bool) {
-	if m.process == nil {
-		return 0, false
-	}
-	select {
-	case <-m.exited:
-		return 0, false
-	default:
-		return m.process.Pid, true
-	}
-}
-
-// Kill sends SIGKILL to the process, if there is one, and waits until it has exited.
-func (m *Member) Kill() {
-	if m.process != nil {
-		m.process.Kill()
-		<-m.exited
-	}
-}
-
-// LogTail returns the end of the log, which may come from earlier processes.
-func (m *Member) LogTail() string {
-	log, _ := os.ReadFile(m.logPath())
-	return string(log[max(0, len(log)-logTailBytes):])
-}
-
-func (m *Member) logPath() string {
-	return filepath.Join(m.Dir, "log")
 }
 
 // FreeAddresses returns distinct free addresses, as host:port.
