@@ -274,14 +274,16 @@ robustness-control: tools mutant-programs robustness-judge ## check that etcd's 
 attacks: build ## send requests of hostile clients, and measure how long other clients wait
 	cd testing/attacks && go run . $(abspath $(FOLKMOOT)) $(ARGS)
 
-GENERATE_ATTACKS = CGO_ENABLED=0 go run -C testing/attacks -trimpath . generate
+GENERATE_ATTACKS = CGO_ENABLED=0 go run -C testing/attacks -trimpath . generate -python $(PYTHON_ENV)/bin/python
 ATTACK_TIME ?= 1h
-attacks-generated: build ## attack members with generated clients for ATTACK_TIME=1h (or ATTACK_SEEDS='7 9')
+# ARGS='-family race,history' selects families.
+attacks-generated: build python-dev ## attack members, agents and readers for ATTACK_TIME=1h (or ATTACK_SEEDS=race:7)
 	$(GENERATE_ATTACKS) -start $(START) -duration $(ATTACK_TIME) $(ARGS) $(abspath $(FOLKMOOT)) $(ATTACK_SEEDS)
 
 # testing/README.md describes these seeds. The limit on latency only detects hangs, because other tests share the CPU.
-attacks-dose: setup-test tools
-	! command -v go >/dev/null || $(GENERATE_ATTACKS) -wait 60s -retry $(abspath $(FOLKMOOT)) 2785 540 38
+ATTACK_DOSE := 2785 540 38 history:479 content:3658 evidence:4546
+attacks-dose: setup-test tools python-dev
+	! command -v go >/dev/null || $(GENERATE_ATTACKS) -wait 60s -retry $(abspath $(FOLKMOOT)) $(ATTACK_DOSE)
 
 # Runs each fuzz target for FUZZ_SECONDS. ARGS selects targets by name; ARGS=--save updates the inputs that `make test`
 # replays.

@@ -21,13 +21,20 @@ const attackersCommand = "attackers"
 
 // An attackOrder holds all that the child needs to derive the scenario and to reach the member.
 type attackOrder struct {
-	Seed                  uint64
-	MemoryBytes           int
-	Endpoint, TLSEndpoint string
+	Seed        seed
+	MemoryBytes int
+	// The addresses of each member.
+	Endpoints, TLSEndpoints []string
+	Agent                   agentAddresses
 	// The token of each user.
 	Tokens map[string]string
 	// Pause before each group starts. It lets the watches of one group start before the writes of the next.
 	Stagger time.Duration
+}
+
+// A crowd is a plan whose attackers run in the child.
+type crowd interface {
+	prepare(attackOrder) []*clients
 }
 
 // groupTraffic shows whether the attack of a group has reached the member.
@@ -95,6 +102,33 @@ func (a *attackers) kill() {
 	a.process.Wait()
 }
 
+// runCrowd runs the attackers of a crowd, and measures the other clients. It calls meanwhile when all groups have
+// started, and ends the attack when that returns.
+func (s *stage) runCrowd(ctx context.Context, order attackOrder, groups int, meanwhile func()) error {
+	order.Seed = s.seed
+	order.MemoryBytes = s.memoryBytes
+	order.Stagger = s.length / 15
+	hostile, err := prepareAttackers(ctx, order)
+	if err != nil {
+		return err
+	}
+	defer hostile.kill()
+
+	return s.measure(ctx, func() error {
+		if err := hostile.start(); err != nil {
+			return err
+		}
+		pause(ctx, time.Duration(groups)*order.Stagger)
+		meanwhile()
+
+		traffic, err := hostile.stop()
+		for _, group := range traffic {
+			s.note("%d calls receive %d bytes", group.Calls, group.ReceivedBytes)
+		}
+		return err
+	})
+}
+
 // runAttackers is the main function of the child.
 func runAttackers() error {
 	input := json.NewDecoder(os.Stdin)
@@ -104,14 +138,7 @@ func runAttackers() error {
 		return err
 	}
 
-	var groups []*clients
-	for _, group := range newScenario(order.Seed, order.MemoryBytes).groups {
-		endpoint := order.Endpoint
-		if group.tls {
-			endpoint = order.TLSEndpoint
-		}
-		groups = append(groups, group.prepare(endpoint, order.Tokens[group.user]))
-	}
+	groups := order.Seed.plan(order.MemoryBytes).(crowd).prepare(order)
 	if err := output.Encode(true); err != nil {
 		return err
 	}

@@ -26,8 +26,11 @@ const preparedBytesMax = 16 << 20
 
 // clients are the connections of a group.
 type clients struct {
-	group
+	traffic
 	endpoint string
+	// The path of the method, and whether its requests form a stream.
+	path     string
+	isStream bool
 	fields   []hpack.HeaderField
 	bodies   [][]byte
 	// Counts of started calls and of received bytes. They show whether the attack reached the member.
@@ -36,7 +39,10 @@ type clients struct {
 
 // prepare encodes the requests in advance, so that the attack takes little CPU time from the member.
 func (g group) prepare(endpoint, token string) *clients {
-	c := &clients{group: g, endpoint: endpoint}
+	c := &clients{traffic: g.traffic, endpoint: endpoint, path: route(g.method), isStream: g.method.IsStreamingClient()}
+	if g.transport.isGRPC() {
+		c.path = fmt.Sprintf("/%s/%s", g.method.Parent().FullName(), g.method.Name())
+	}
 	add := func(name, value string) { c.fields = append(c.fields, hpack.HeaderField{Name: name, Value: value}) }
 	for i := range g.headers {
 		add(fmt.Sprint("x", i), "")
@@ -94,7 +100,7 @@ func textFrame(text []byte) []byte {
 // nextBody returns the bytes to send for a new call, and the length to announce.
 func (c *clients) nextBody() ([]byte, int) {
 	body := c.bodies[int(c.started.Add(1)-1)%len(c.bodies)]
-	if c.conduct == neverFinishes {
+	if c.conduct == neverFinishes && len(body) > 0 {
 		return body[:len(body)-1], len(body)
 	}
 	return body, len(body)
@@ -113,9 +119,15 @@ func (c *clients) run(ctx context.Context) {
 	running.Wait()
 }
 
+// Without a login, only the address distinguishes attackers from the other clients.
+var attackerIP = net.IPv4(127, 0, 0, 2)
+
 func (c *clients) round(ctx context.Context) {
-	// Without a login, only the address distinguishes attackers from the other clients.
-	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
+	if c.transport == overUDP {
+		c.playUDP(ctx)
+		return
+	}
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: attackerIP}}
 	socket, err := dialer.DialContext(ctx, "tcp", c.endpoint)
 	if err != nil {
 		return
@@ -127,6 +139,9 @@ func (c *clients) round(ctx context.Context) {
 	connection, protocol, play := socket, "http/1.1", c.playHTTP1
 	if c.transport.isGRPC() {
 		protocol, play = "h2", c.playHTTP2
+	}
+	if c.transport == overTCP {
+		play = c.playTCP
 	}
 	if c.tls {
 		connection = tls.Client(socket, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{protocol}})
@@ -159,6 +174,43 @@ func pause(ctx context.Context, duration time.Duration) {
 	}
 }
 
+// playUDP sends each call as a datagram, and reads no response.
+func (c *clients) playUDP(ctx context.Context) {
+	dialer := net.Dialer{LocalAddr: &net.UDPAddr{IP: attackerIP}}
+	socket, err := dialer.DialContext(ctx, "udp", c.endpoint)
+	if err != nil {
+		return
+	}
+	defer socket.Close()
+	for range c.calls {
+		body, _ := c.nextBody()
+		socket.Write(body)
+	}
+	pause(ctx, stay)
+}
+
+// Pause before playTCP replaces a closed connection. A flood of the kernel's queue is a matter for a firewall.
+const reconnectPause = time.Second
+
+// playTCP pipelines calls that are already encoded.
+func (c *clients) playTCP(ctx context.Context, out io.Writer, in *bufio.Reader) {
+	go func() {
+		for range c.calls {
+			body, _ := c.nextBody()
+			if _, err := out.Write(body); err != nil || c.conduct == neverFinishes {
+				return
+			}
+		}
+	}()
+	switch c.conduct {
+	case stalls, grantsNothing:
+		<-ctx.Done()
+	case reads, readsSlowly, neverFinishes:
+		io.Copy(io.Discard, in)
+	}
+	pause(ctx, reconnectPause)
+}
+
 // playHTTP1 pipelines the calls of one connection.
 func (c *clients) playHTTP1(ctx context.Context, out io.Writer, in *bufio.Reader) {
 	fields := fmt.Appendf(nil, "HTTP/1.1\r\nHost: %s\r\n", c.endpoint)
@@ -166,10 +218,9 @@ func (c *clients) playHTTP1(ctx context.Context, out io.Writer, in *bufio.Reader
 	for _, field := range c.fields[max(0, len(c.fields)-90):] {
 		fields = fmt.Appendf(fields, "%s: %s\r\n", field.Name, field.Value)
 	}
-	path := route(c.method)
 	if c.transport == overWebSocket {
 		fmt.Fprintf(out, "GET %s %sConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"+
-			"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n", path, fields)
+			"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n", c.path, fields)
 		if response, err := http.ReadResponse(in, nil); err != nil || response.StatusCode != http.StatusSwitchingProtocols {
 			return
 		}
@@ -183,7 +234,7 @@ func (c *clients) playHTTP1(ctx context.Context, out io.Writer, in *bufio.Reader
 					body = body[:len(body)-1]
 				}
 			} else if c.transport == overJSON {
-				fmt.Fprintf(out, "POST %s %sContent-Length: %d\r\n\r\n", path, fields, length)
+				fmt.Fprintf(out, "POST %s %sContent-Length: %d\r\n\r\n", c.path, fields, length)
 			}
 			if _, err := out.Write(body); err != nil || c.conduct == neverFinishes {
 				return
@@ -228,7 +279,7 @@ func (c *clients) playHTTP2(ctx context.Context, connection io.Writer, in *bufio
 	out.WriteString(http2.ClientPreface)
 	framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: granted})
 	framer.WriteWindowUpdate(0, 1<<31-1<<16)
-	fields := headers(c.endpoint, fmt.Sprintf("/%s/%s", c.method.Parent().FullName(), c.method.Name()), c.fields...)
+	fields := headers(c.endpoint, c.path, c.fields...)
 	open := map[uint32]*openCall{}
 	var sending []*openCall
 	for i := range c.calls {
@@ -237,7 +288,7 @@ func (c *clients) playHTTP2(ctx context.Context, connection io.Writer, in *bufio
 		open[call.id], sending = call, append(sending, call)
 		framer.WriteHeaders(http2.HeadersFrameParam{StreamID: call.id, BlockFragment: fields, EndHeaders: true})
 	}
-	ends := c.conduct != neverFinishes && !c.method.IsStreamingClient()
+	ends := c.conduct != neverFinishes && !c.isStream
 	window, initial := 65_535, 65_535
 	send := func(call *openCall) (done bool) {
 		for len(call.unsent) > 0 {

@@ -63,7 +63,11 @@ func main() {
 			os.Exit(2)
 		}
 	}
-	server, err := newServer(os.Args[1], memoryMax)
+	var server *server
+	free, err := harness.FreeAddresses(serverAddresses)
+	if err == nil {
+		server, err = newServer(os.Args[1], memoryMax, free)
+	}
 	if err == nil {
 		err = server.Run()
 	}
@@ -130,17 +134,16 @@ type server struct {
 	tlsEndpoint string
 }
 
-// newServer prepares a server on free ports, with the settings that it would pick in a container of memoryBytes.
-func newServer(program string, memoryBytes int, flags ...string) (*server, error) {
+// Number of addresses that a server listens on.
+const serverAddresses = 3
+
+// newServer prepares a server on free addresses, with the settings that it would pick in a container of memoryBytes.
+func newServer(program string, memoryBytes int, free []string, flags ...string) (*server, error) {
 	dir, err := os.MkdirTemp("", "folkmoot-attacks-")
 	if err != nil {
 		return nil, err
 	}
 	certificate, key, err := writeCertificate(dir)
-	if err != nil {
-		return nil, err
-	}
-	free, err := harness.FreeAddresses(3)
 	if err != nil {
 		return nil, err
 	}
@@ -169,12 +172,12 @@ func (s *server) memory() int {
 		// Writing 5 resets the peak; see proc(5).
 		defer os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", pid), []byte("5"), 0)
 	}
-	return s.peak()
+	return peakMemory(&s.Process)
 }
 
-// peak is like memory, but does not reset the peak.
-func (s *server) peak() (bytes int) {
-	pid, runs := s.Pid()
+// peakMemory returns the peak resident memory of a process, in bytes; 0 if it has exited.
+func peakMemory(process *harness.Process) (bytes int) {
+	pid, runs := process.Pid()
 	if !runs {
 		return 0
 	}

@@ -17,6 +17,7 @@ import (
 type others struct {
 	patience
 	ctx      context.Context
+	clients  []*clientv3.Client
 	stopping chan struct{}
 	running  sync.WaitGroup
 	lock     sync.Mutex
@@ -24,6 +25,8 @@ type others struct {
 	wait     time.Duration
 	// The last error of a call.
 	failure error
+	// Whether a call has returned the expected error.
+	sawExpected bool
 }
 
 // patience defines when a call of the others has failed.
@@ -47,11 +50,16 @@ func connect(endpoint string) *clientv3.Client {
 
 // connectUntil is like connect, for a client that ends with ctx.
 func connectUntil(ctx context.Context, endpoint string) *clientv3.Client {
+	return connectAs(ctx, endpoint, login)
+}
+
+// connectAs is like connectUntil, for a user whose password equals its name.
+func connectAs(ctx context.Context, endpoint, user string) *clientv3.Client {
 	for attempt := 1; ; attempt++ {
 		client, err := clientv3.New(clientv3.Config{
 			Context:            ctx,
-			Username:           login,
-			Password:           login,
+			Username:           user,
+			Password:           user,
 			Endpoints:          []string{endpoint},
 			DialTimeout:        10 * time.Second,
 			MaxCallRecvMsgSize: 1<<31 - 1,
@@ -100,7 +108,11 @@ func watchOthers(ctx context.Context, endpoint string, p patience) *others {
 		}
 		for {
 			select {
-			case response := <-events:
+			case response, isOpen := <-events:
+				if !isOpen || response.Canceled {
+					events = nil
+					return fmt.Errorf("cancelled: %v", response.Err())
+				}
 				for _, event := range response.Events {
 					if string(event.Kv.Value) == value {
 						return nil
@@ -114,10 +126,16 @@ func watchOthers(ctx context.Context, endpoint string, p patience) *others {
 	return o
 }
 
+// repeat is like poll, for a call with a client of its own.
 func (o *others) repeat(endpoint, name string, call func(context.Context, *clientv3.Client) error) {
 	client := connectUntil(o.ctx, endpoint)
+	o.clients = append(o.clients, client)
+	o.poll(name, func(ctx context.Context) error { return call(ctx, client) })
+}
+
+// poll repeats a call until stop, and records its latency and its errors.
+func (o *others) poll(name string, call func(context.Context) error) {
 	o.running.Go(func() {
-		defer client.Close()
 		for {
 			select {
 			case <-o.ctx.Done():
@@ -128,15 +146,17 @@ func (o *others) repeat(endpoint, name string, call func(context.Context, *clien
 			}
 			ctx, cancel := context.WithTimeout(o.ctx, o.timeout)
 			begun := time.Now()
-			err := call(ctx, client)
+			err := call(ctx)
 			for o.retry && o.failed(err) && ctx.Err() == nil {
 				pause(ctx, 20*time.Millisecond)
-				err = call(ctx, client)
+				err = call(ctx)
 			}
 			cancel()
 			o.lock.Lock()
 			if o.failed(err) {
 				o.failure = fmt.Errorf("%s: %w", name, err)
+			} else if err != nil {
+				o.sawExpected = true
 			}
 			if wait := time.Since(begun); wait > o.wait {
 				o.wait, o.slowest = wait, name
@@ -149,5 +169,8 @@ func (o *others) repeat(endpoint, name string, call func(context.Context, *clien
 func (o *others) stop() (string, time.Duration) {
 	close(o.stopping)
 	o.running.Wait()
+	for _, client := range o.clients {
+		client.Close()
+	}
 	return o.slowest, o.wait
 }

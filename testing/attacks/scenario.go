@@ -1,12 +1,14 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"google.golang.org/genproto/googleapis/api/annotations"
@@ -18,10 +20,10 @@ import (
 // Maximum number of calls that one group has open. It bounds the memory of the generator.
 const callsMax = 20_000
 
-// A scenario is a generated attack. It depends only on its seed and on the memory limit.
+// A scenario is a plan in which groups of clients send arbitrary requests to the members.
 type scenario struct {
-	seed   uint64
-	engine string
+	members int
+	engine  string
 	// Whether authentication is enabled.
 	users  bool
 	churn  churn
@@ -79,6 +81,9 @@ const (
 	overGzip      transport = "gzip"
 	overJSON      transport = "json"
 	overWebSocket transport = "websocket"
+	// These two send the prepared bytes as they are.
+	overTCP transport = "tcp"
+	overUDP transport = "udp"
 )
 
 func (t transport) isGRPC() bool { return t == overGRPC || t == overGzip }
@@ -131,7 +136,7 @@ func pick[T any](random *rand.Rand, choices ...T) T {
 func newScenario(seed uint64, memoryBytes int) scenario {
 	random := rand.New(rand.NewPCG(seed, 0))
 	// The memory engine is left out: its data must fit into the memory.
-	s := scenario{seed: seed, engine: pick(random, "rocksdb", "rocksdb", "rocksdb", "btree"), users: random.IntN(4) == 0}
+	s := scenario{members: 1, engine: pick(random, "rocksdb", "rocksdb", "rocksdb", "btree"), users: random.IntN(4) == 0}
 	s.state = state{
 		keyBytes:   pick(random, 10, 10, 100, 4000),
 		valueBytes: pick(random, 10, 2000, 100_000, 1_000_000, 1_000_000),
@@ -163,6 +168,68 @@ func newScenario(seed uint64, memoryBytes int) scenario {
 		s.churn = churn{memoryBytes / 2 / keyBytes, keyBytes, random.IntN(2) == 0, random.IntN(2) == 0}
 	}
 	return s
+}
+
+func newClusterScenario(seed uint64, memoryBytes int) scenario {
+	s := newScenario(seed, memoryBytes)
+	s.members = 3
+	return s
+}
+
+func (s scenario) play(ctx context.Context, stage *stage) error {
+	// Each key of the churn is stored four times, and two of these copies may be escaped to twice the size.
+	quota := fmt.Sprint("--quota-backend-bytes=", 2<<30+6*s.churn.keys*s.churn.keyBytes)
+	if err := stage.startCluster(ctx, cluster{s.engine, s.members}, quota); err != nil {
+		return err
+	}
+	client := stage.connect(ctx, "")
+	if err := s.churn.run(ctx, client); err != nil {
+		return err
+	}
+	if err := s.state.store(ctx, client); err != nil {
+		return err
+	}
+
+	order := attackOrder{Tokens: map[string]string{}}
+	for _, member := range stage.members {
+		order.Endpoints = append(order.Endpoints, member.endpoint)
+		order.TLSEndpoints = append(order.TLSEndpoints, member.tlsEndpoint)
+	}
+	if s.users {
+		if err := stage.addUsers(ctx, rights{guest: nil, tenant: {"grant-permission", "readwrite", "a", attackedEnd}}); err != nil {
+			return err
+		}
+		for _, user := range []string{guest, tenant} {
+			response, err := client.Authenticate(ctx, user, user)
+			if err != nil {
+				return err
+			}
+			order.Tokens[user] = response.Token
+		}
+		client = stage.connect(ctx, "root")
+	}
+
+	return stage.runCrowd(ctx, order, len(s.groups), func() {
+		attacking, leave := context.WithTimeout(ctx, stage.length)
+		defer leave()
+		if s.state.deletedLater {
+			pause(attacking, stage.length/2)
+			client.Delete(attacking, attackedStart, clientv3.WithPrefix())
+		}
+		<-attacking.Done()
+	})
+}
+
+// prepare spreads the groups over the members.
+func (s scenario) prepare(order attackOrder) (prepared []*clients) {
+	for number, group := range s.groups {
+		endpoints := order.Endpoints
+		if group.tls {
+			endpoints = order.TLSEndpoints
+		}
+		prepared = append(prepared, group.prepare(endpoints[number%len(endpoints)], order.Tokens[group.user]))
+	}
+	return prepared
 }
 
 func (s scenario) newGroup(random *rand.Rand, method protoreflect.MethodDescriptor) group {
@@ -199,7 +266,7 @@ func (s scenario) newGroup(random *rand.Rand, method protoreflect.MethodDescript
 }
 
 func (s scenario) String() string {
-	lines := []string{fmt.Sprintf("  %s users:%v %+v", s.engine, s.users, s.state)}
+	lines := []string{fmt.Sprintf("  %s members:%d users:%v %+v", s.engine, s.members, s.users, s.state)}
 	if s.churn.keys > 0 {
 		lines = append(lines, fmt.Sprintf("  churn %+v", s.churn))
 	}

@@ -22,6 +22,8 @@ const (
 	tenant = "tenant"
 	// The user without a role.
 	guest = "guest"
+	// The user of the well-behaved clients. It may use all keys, but lacks the reserves of root.
+	neighbour = "neighbour"
 )
 
 func (s state) key(number int) string {
@@ -136,31 +138,6 @@ func (h churn) run(ctx context.Context, c *clientv3.Client) error {
 		}
 	}
 	return nil
-}
-
-// addAttackers creates the users of the attack, enables authentication, and returns the token of each user.
-func addAttackers(ctx context.Context, c *clientv3.Client) (map[string]string, error) {
-	ctx, cancel := context.WithTimeout(ctx, hang)
-	defer cancel()
-	if err := errors.Join(
-		errorOf(c.UserAdd(ctx, guest, guest)),
-		errorOf(c.UserAdd(ctx, tenant, tenant)),
-		errorOf(c.RoleAdd(ctx, tenant)),
-		errorOf(c.RoleGrantPermission(ctx, tenant, "a", attackedEnd, clientv3.PermissionType(clientv3.PermReadWrite))),
-		errorOf(c.UserGrantRole(ctx, tenant, tenant)),
-	); err != nil {
-		return nil, err
-	}
-	enableUsers(ctx, c.Endpoints()[0])
-	tokens := map[string]string{}
-	for _, user := range []string{guest, tenant} {
-		response, err := c.Authenticate(ctx, user, user)
-		if err != nil {
-			return nil, err
-		}
-		tokens[user] = response.Token
-	}
-	return tokens, nil
 }
 
 func errorOf[T any](_ T, err error) error { return err }
