@@ -98,6 +98,10 @@ pub const DISCONNECTS_WITHIN: Duration = Duration::from_secs(2);
 pub const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Bytes charged against [`RESPONSE_BYTES_MAX`] per key, in addition to the sizes of the key and its value.
 pub const RESPONSE_KEY_BYTES: usize = 128;
+/// Most [work](crate::mvcc::work) of a command, and of all commands in a log entry.
+///
+/// This number and the two charges below belong to the entry format: a change would alter the results of existing logs.
+pub const WORK_BYTES_MAX: usize = 64 << 20;
 /// Bytes charged per key that a compare iterates over.
 pub const CONDITION_KEY_BYTES: usize = 16;
 /// Bytes charged per value that a compare reads, in addition to the value's size.
@@ -153,7 +157,7 @@ const _: () = assert!(REQUEST_BYTES_MAX_DEFAULT * 2 < WAL_SEGMENT_BYTES);
 const _: () = assert!(APPLY_BYTES_BUDGET >= ENTRY_BYTES_TARGET);
 const _: () = assert!(TAIL_BYTES_KEPT < PENDING_BYTES_MAX);
 // Two error messages contain this number.
-const _: () = assert!(RESPONSE_BYTES_MAX == 64 << 20);
+const _: () = assert!(RESPONSE_BYTES_MAX == 64 << 20 && WORK_BYTES_MAX == 64 << 20);
 
 /// Changes of role, term or leader that wait to be logged. Beyond this, the oldest is dropped.
 pub const ROLE_CHANGES_KEPT: usize = 256;

@@ -273,10 +273,12 @@ impl Machine {
                     Caller::User(identity) => Some(Arc::clone(&identity.name)),
                     Caller::Anonymous | Caller::Member => None,
                 };
+                let is_repeated = self.entry_format() >= crate::command::ENTRY_FORMAT_WITH_REPEATED_STAMPS;
                 self.store.set_stamp(time_ms.map(|time_ms| Stamp {
                     time_ms,
                     address: command.address,
                     user,
+                    is_repeated,
                 }));
                 let result = match self.execute(command, (entry.index, entry.term), awaited, effects) {
                     Ok(reply) => Ok(reply),
@@ -329,7 +331,8 @@ impl Machine {
         awaited: bool,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
-        let Command { kind, body, caller, .. } = command;
+        let Command { kind, body, caller, allowance_bytes, .. } = command;
+        self.store.set_allowance(allowance_bytes);
         match kind {
             Kind::Put => {
                 let mut request = codec::kv::decode_put(body)?;

@@ -8,6 +8,7 @@ use super::index::Live;
 use super::range::View;
 use super::request::{Compare, CompareOperand, RequestOp, TxnRequest, compare_result, compare_target};
 use super::store::Miss;
+use super::work::Allowance;
 use crate::error::Error;
 use crate::limits::TXN_DEPTH_MAX;
 use crate::types::KeyRange;
@@ -18,29 +19,40 @@ pub(super) type Path = Vec<bool>;
 
 /// Evaluates the conditions of a transaction and of all inner transactions that will run, against the state before the
 /// outer transaction starts. Inner conditions do not see the changes of outer operations.
-pub(super) fn choose(view: &View<'_>, request: &TxnRequest) -> Result<Path, Miss> {
+pub(super) fn choose(view: &View<'_>, request: &TxnRequest, allowance: &mut Allowance) -> Result<Path, Miss> {
     let mut path = Vec::new();
-    choose_at(view, request, 1, &mut path)?;
+    choose_at(view, request, 1, allowance, &mut path)?;
     Ok(path)
 }
 
-fn choose_at(view: &View<'_>, request: &TxnRequest, depth: usize, path: &mut Path) -> Result<(), Miss> {
+fn choose_at(
+    view: &View<'_>,
+    request: &TxnRequest,
+    depth: usize,
+    allowance: &mut Allowance,
+    path: &mut Path,
+) -> Result<(), Miss> {
     if depth > TXN_DEPTH_MAX {
         return Err(Error::TooManyOps.into());
     }
-    let succeeded = succeeds(view, request)?;
+    let succeeded = succeeds(view, request, allowance)?;
     path.push(succeeded);
     for op in branch(request, succeeded) {
         if let RequestOp::Txn(inner) = op {
-            choose_at(view, inner, depth + 1, path)?;
+            choose_at(view, inner, depth + 1, allowance, path)?;
         }
     }
     Ok(())
 }
 
 /// Returns whether all of the transaction's own conditions hold. Nested transactions are not evaluated.
-pub(super) fn succeeds(view: &View<'_>, request: &TxnRequest) -> Result<bool, Miss> {
+pub(super) fn succeeds(
+    view: &View<'_>,
+    request: &TxnRequest,
+    allowance: &mut Allowance,
+) -> Result<bool, Miss> {
     for compare in &request.compare {
+        allowance.charge_compare(view.tree, compare)?;
         if !holds(view, compare)? {
             return Ok(false);
         }

@@ -6,12 +6,12 @@
 use super::compare::{self, branch};
 use super::range::View;
 use super::reader::{Reader, Snapshot};
-use super::request::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, compare_target};
+use super::request::{PutRequest, RangeRequest, RequestOp, TxnRequest, compare_target};
 use super::response::spend;
 use super::store::Miss;
+use super::work::{Allowance, is_free};
 use crate::error::{Error, Failure};
-use crate::limits::{CONDITION_KEY_BYTES, CONDITION_VALUE_BYTES, RESPONSE_BYTES_MAX, TXN_DEPTH_MAX};
-use crate::types::KeyRange;
+use crate::limits::{CONDITION_KEY_BYTES, CONDITION_VALUE_BYTES, TXN_DEPTH_MAX, WORK_BYTES_MAX};
 
 /// Least work of a put with `ignore_value`, in bytes. The value can grow before the put is applied.
 const REWRITE_BYTES_MIN: usize = 32 << 10;
@@ -60,36 +60,30 @@ impl Reader {
     }
 
     /// Like [`Self::put_work_bytes`], for a transaction of bounded depth. Both branches count, because the conditions
-    /// can change. Reads only the index, and stops counting at [`RESPONSE_BYTES_MAX`].
+    /// can change. Reads only the index, and stops counting at [`WORK_BYTES_MAX`].
     ///
     /// Ranges are read after applying. A deletion costs no more than the puts that created its keys.
     pub fn txn_work_bytes(&self, txn: &TxnRequest) -> usize {
-        let mut left = RESPONSE_BYTES_MAX;
-        self.spend_on_txn(txn, &mut left);
-        RESPONSE_BYTES_MAX - left
+        let mut allowance = Allowance::new(Some(WORK_BYTES_MAX));
+        match self.charge_txn(txn, &mut allowance) {
+            Ok(()) => WORK_BYTES_MAX - allowance.left_bytes,
+            Err(_) => WORK_BYTES_MAX,
+        }
     }
 
-    fn spend_on_txn(&self, txn: &TxnRequest, left: &mut usize) -> bool {
-        txn.compare.iter().all(|compare| self.spend_on_compare(compare, left))
-            && txn.success.iter().chain(&txn.failure).all(|op| match op {
-                RequestOp::Put(put) => spend(left, self.put_work_bytes(put)),
-                RequestOp::Txn(inner) => self.spend_on_txn(inner, left),
-                _ => true,
-            })
-    }
-
-    fn spend_on_compare(&self, compare: &Compare, left: &mut usize) -> bool {
-        let reads_values = compare.target == compare_target::VALUE;
-        if !reads_values && compare.range_end.is_empty() {
-            return true;
+    fn charge_txn(&self, txn: &TxnRequest, allowance: &mut Allowance) -> Result<(), Error> {
+        // Most conditions are free, and need not wait for the lock.
+        for compare in txn.compare.iter().filter(|compare| !is_free(compare)) {
+            allowance.charge_compare(&self.shared.state.read().tree, compare)?;
         }
-        let keys = KeyRange::from_wire(compare.key.clone(), compare.range_end.clone());
-        let tree = &self.shared.state.read().tree;
-        if !reads_values {
-            return spend(left, tree.count(&keys) * CONDITION_KEY_BYTES);
+        for op in txn.success.iter().chain(&txn.failure) {
+            match op {
+                RequestOp::Put(put) => allowance.charge(self.put_work_bytes(put))?,
+                RequestOp::Txn(inner) => self.charge_txn(inner, allowance)?,
+                _ => {}
+            }
         }
-        spend(left, tree.count(&keys) * CONDITION_VALUE_BYTES)
-            && spend(left, tree.range(&keys).map(|live| live.value_bytes as usize).sum())
+        Ok(())
     }
 
     /// Rejects a transaction that would read more than `bytes_max` from this member's latest state. A read at a past
@@ -134,7 +128,7 @@ fn check(view: &View<'_>, request: &TxnRequest, depth: usize, left: &mut usize) 
             read(view, &request, left)?;
         }
     }
-    for op in branch(request, compare::succeeds(view, request)?) {
+    for op in branch(request, compare::succeeds(view, request, &mut Allowance::new(None))?) {
         match op {
             RequestOp::Range(range) => read(view, &RangeRequest { revision: 0, ..range.clone() }, left)?,
             RequestOp::Put(put) if put.prev_kv || put.ignore_value => {

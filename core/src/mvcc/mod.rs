@@ -37,12 +37,14 @@ mod reader;
 pub mod request;
 mod response;
 mod rows;
+mod space;
 mod store;
 mod txn;
 pub mod validate;
 mod value_sort;
 mod values;
 mod versions;
+pub mod work;
 
 mod compare;
 mod history;
@@ -59,6 +61,7 @@ pub use request::{
     RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
 };
 pub use response::{LazyDeleteRange, LazyResponse, LazyTxn};
+pub use space::{SpaceSurvey, Writer};
 pub use store::{Options, Store, StoreCounts};
 pub use txn::Txn;
 pub use versions::{KeyVersion, RevisionAt};

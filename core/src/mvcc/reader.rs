@@ -21,6 +21,7 @@ use super::response::spend;
 use super::rows;
 use super::store::{Miss, Shared, State, StoreCounts};
 use super::txn::check_txn_range;
+use super::work::Allowance;
 use crate::env::Engine;
 use crate::error::{Error, Failure};
 use crate::event::EventBatch;
@@ -199,7 +200,7 @@ impl Reader {
 }
 
 fn run(view: &View<'_>, request: &TxnRequest, mut bytes_left: usize) -> Result<TxnResponse, Miss> {
-    let path = compare::choose(view, request)?;
+    let path = compare::choose(view, request, &mut Allowance::new(None))?;
     let succeeded = path.first().copied().unwrap_or(true);
     let mut ranges = Vec::new();
     for op in branch(request, succeeded) {

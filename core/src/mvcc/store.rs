@@ -14,6 +14,7 @@ use super::pieces::{Deferred, Rows};
 use super::quota::Quotas;
 use super::range::View;
 use super::reader::Reader;
+use super::space::HistoryCharges;
 use super::txn::Txn;
 use super::values::Values;
 use super::versions::Clock;
@@ -136,6 +137,7 @@ impl State {
 pub(super) struct Shared {
     pub engine: Arc<dyn Engine>,
     pub state: RwLock<State>,
+    pub history_charges: HistoryCharges,
 }
 
 /// The keys and their history; owned by the thread that applies commands.
@@ -146,6 +148,8 @@ pub struct Store {
     pub(super) deferred: Deferred,
     /// Time and author of the current command.
     pub(super) stamp: Option<Stamp>,
+    /// Most work of the current command.
+    pub(super) allowance_bytes: Option<usize>,
     /// Whether a compaction must still be recorded by [`Self::record_compaction`].
     compaction_unrecorded: bool,
 }
@@ -186,12 +190,17 @@ impl Store {
             quotas: Mutex::default(),
             operations: StoreCounts::default(),
         };
-        let shared = Arc::new(Shared { engine, state: RwLock::new(state) });
+        let shared = Arc::new(Shared {
+            engine,
+            state: RwLock::new(state),
+            history_charges: HistoryCharges::default(),
+        });
         Ok(Self {
             shared,
             scratch: Vec::new(),
             deferred: Deferred::new(usize::MAX),
             stamp: None,
+            allowance_bytes: None,
             compaction_unrecorded: false,
         })
     }
@@ -272,6 +281,11 @@ impl Store {
     /// Sets the time and the author of the next commands.
     pub fn set_stamp(&mut self, stamp: Option<Stamp>) {
         self.stamp = stamp;
+    }
+
+    /// Limits the [work](super::work) of each of the next commands; `None` is no limit.
+    pub fn set_allowance(&mut self, bytes: Option<usize>) {
+        self.allowance_bytes = bytes;
     }
 
     /// If the leader's clock has stepped back since the last call, adds that to `rows`.

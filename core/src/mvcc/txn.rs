@@ -16,7 +16,9 @@ use super::range::View;
 use super::request::{DeleteRangeRequest, PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest};
 use super::response::{LazyDeleteRange, LazyTxn, PickedDeletion, PickedOp, PickedTxn, Picker};
 use super::rows::{self, Version};
+use super::space::{HistoryCharges, version_bytes};
 use super::store::{Miss, State, Store};
+use super::work::Allowance;
 use crate::env::{Engine, WriteBatch};
 use crate::error::{Error, Failure};
 use crate::event::{Event, EventBatch, EventKind, PrevVersion};
@@ -42,6 +44,9 @@ pub struct Txn<'a> {
     encoded_count: usize,
     /// Number of operations, for metrics.
     ops: u64,
+    /// History that the command has caused so far, by the rule of [`HistoryCharges`].
+    history_bytes: u64,
+    history_charges: &'a HistoryCharges,
 }
 
 impl Drop for Txn<'_> {
@@ -64,6 +69,8 @@ impl<'a> Txn<'a> {
             events: Vec::new(),
             encoded_count: 0,
             ops: 0,
+            history_bytes: 0,
+            history_charges: &shared.history_charges,
         }
     }
 
@@ -170,6 +177,13 @@ impl<'a> Txn<'a> {
             Some(prev) => state.ages.remove(prev.revision.main),
             None => state.key_bytes += key.len(),
         }
+
+        if lease.is_some() {
+            self.history_bytes += version_bytes(key.len(), value_bytes);
+        }
+        if let Some((PrevVersion { lease: None, .. }, prev_bytes)) = prev.as_ref().zip(prev_bytes) {
+            self.history_bytes += version_bytes(key.len(), prev_bytes);
+        }
         self.record(Event { kind: EventKind::Put, sub: revision.sub, kv, omitted_bytes, prev });
     }
 
@@ -224,6 +238,10 @@ impl<'a> Txn<'a> {
         state.key_bytes -= key.len();
         state.ages.remove(live.mod_main);
         state.quotas.get_mut().changed(key, Some(live.value_bytes), None);
+        if live.lease().is_none() {
+            self.history_bytes += version_bytes(key.len(), live.value_bytes);
+        }
+
         let prev = PrevVersion {
             revision: live.revision(),
             create_revision: live.create_revision,
@@ -263,6 +281,7 @@ impl<'a> Txn<'a> {
         let revision = self.state.revision;
         if let Some(stamp) = self.stamp {
             self.state.clock.observe(revision, stamp.time_ms);
+            self.history_charges.add(stamp, self.history_bytes);
         }
         let batch = Arc::new(EventBatch { revision, events, stamp: self.stamp.cloned() });
         self.deferred.push(self.rows, &batch, self.encoded_count);
@@ -290,6 +309,7 @@ impl<'a> Txn<'a> {
         request: &TxnRequest,
         path: &mut impl Iterator<Item = bool>,
         lease_exists: &dyn Fn(LeaseId) -> bool,
+        allowance: &mut Allowance,
     ) -> Result<(), Error> {
         for op in branch(request, next_branch(path)) {
             match op {
@@ -298,9 +318,10 @@ impl<'a> Txn<'a> {
                 RequestOp::Put(put) => {
                     Self::check_lease(put, lease_exists)?;
                     self.check_kept(put)?;
+                    allowance.charge_put(&self.state.tree, put)?;
                 }
                 RequestOp::DeleteRange(_) => {}
-                RequestOp::Txn(inner) => self.check_ops(inner, path, lease_exists)?,
+                RequestOp::Txn(inner) => self.check_ops(inner, path, lease_exists, allowance)?,
             }
         }
         Ok(())
@@ -363,7 +384,7 @@ impl Store {
     /// Applies a put and adds its rows to `rows`. `lease_exists` returns whether a lease exists.
     ///
     /// # Errors
-    /// `EmptyKey`, `LeaseNotFound`, `KeyNotFound`. The store is left unchanged.
+    /// `EmptyKey`, `LeaseNotFound`, `KeyNotFound`; `ResponseTooLarge` above the allowance. The store is left unchanged.
     pub fn apply_put(
         &mut self,
         request: PutRequest,
@@ -373,9 +394,12 @@ impl Store {
         if request.key.is_empty() {
             return Err(Error::EmptyKey.into());
         }
+        let mut allowance = Allowance::new(self.allowance_bytes);
         let mut txn = self.begin_whole(rows)?;
         Txn::check_lease(&request, lease_exists)?;
         txn.check_kept(&request)?;
+        allowance.charge_put(&txn.state.tree, &request)?;
+
         txn.events.reserve_exact(1);
         let response = txn.put(request)?;
         Ok((response, txn.commit()))
@@ -408,8 +432,8 @@ impl Store {
     /// needs are not collected.
     ///
     /// # Errors
-    /// `TooManyOps` if it nests too deep, `LeaseNotFound`, `KeyNotFound`, `FutureRev`, `Compacted`. The store is left
-    /// unchanged.
+    /// `TooManyOps` if it nests too deep, `LeaseNotFound`, `KeyNotFound`, `FutureRev`, `Compacted`; `ResponseTooLarge`
+    /// above the allowance. The store is left unchanged.
     pub fn apply_txn(
         &mut self,
         request: &TxnRequest,
@@ -418,9 +442,11 @@ impl Store {
         awaited: bool,
     ) -> Result<(LazyTxn, Option<Arc<EventBatch>>), Failure> {
         let shared = Arc::clone(&self.shared);
+        let mut allowance = Allowance::new(self.allowance_bytes);
         let mut txn = self.begin_whole(rows)?;
-        let path = compare::choose(&txn.view(), request).map_err(Miss::or_damaged)?;
-        txn.check_ops(request, &mut path.iter().copied(), lease_exists)?;
+        let path = compare::choose(&txn.view(), request, &mut allowance).map_err(Miss::or_damaged)?;
+        txn.check_ops(request, &mut path.iter().copied(), lease_exists, &mut allowance)?;
+
         let mut picker = Picker::new(awaited);
         let mut picked = txn.execute(request, &mut path.iter().copied(), &mut picker)?;
         picked.revision = txn.view().current();

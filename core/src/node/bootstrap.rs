@@ -24,8 +24,10 @@ pub struct Bootstrap {
 impl Bootstrap {
     /// Returns the first entry format. Another founder may run the previous build, if that can read rows of `schema`.
     fn entry_format(&self, schema: u8) -> u64 {
-        if self.members.len() == 1 || schema >= SCHEMA_WITH_STAMPS {
+        if self.members.len() == 1 {
             ENTRY_FORMAT
+        } else if schema >= SCHEMA_WITH_STAMPS {
+            ENTRY_FORMAT_WITH_STAMPS
         } else {
             ENTRY_FORMAT_WITH_STAMPS - 1
         }

@@ -559,3 +559,29 @@ fn the_state_does_not_depend_on_which_member_served_the_request() {
     same_everywhere(&cluster);
     assert_eq!(cluster.hosts[other].node().chain_hash().0, revision, "no write is lost");
 }
+
+#[test]
+fn a_command_above_its_allowance_fails_on_every_member_and_after_a_restart() {
+    let (mut cluster, leader) = settled();
+    let follower = (leader + 1) % 3;
+    cluster.put(leader, "k", "12345", 0);
+    let put = folkmoot_proto::etcdserverpb::PutRequest {
+        key: "k".into(),
+        ignore_value: true,
+        ..Default::default()
+    };
+    let mut rewrite = crate::codec::kv::put(&put);
+
+    rewrite.allowance_bytes = Some(4);
+    let slot = cluster.command(follower, rewrite.clone());
+    assert_eq!(cluster.reply(follower, slot), Some(&Err(Error::ResponseTooLarge)));
+
+    rewrite.allowance_bytes = Some(5);
+    let slot = cluster.command(follower, rewrite);
+    ok(cluster.reply(follower, slot));
+
+    cluster.crash(follower);
+    cluster.start(follower);
+    cluster.pass(SECOND);
+    same_everywhere(&cluster);
+}

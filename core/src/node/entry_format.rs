@@ -10,7 +10,9 @@ use super::Node;
 use super::message::Message;
 use crate::auth::Caller;
 use crate::codec;
-use crate::command::{Command, ENTRY_FORMAT, ENTRY_FORMAT_WITH_STAMPS, Kind, add_time};
+use crate::command::{
+    Command, ENTRY_FORMAT, ENTRY_FORMAT_WITH_ALLOWANCES, ENTRY_FORMAT_WITH_STAMPS, Kind, add_time,
+};
 use crate::error::Error;
 use crate::limits::USER_NAME_BYTES_MAX;
 use crate::raft::Role;
@@ -88,6 +90,9 @@ impl Node {
         }
         if self.machine.entry_format() < ENTRY_FORMAT_WITH_STAMPS {
             command.address = None;
+        }
+        if self.machine.entry_format() < ENTRY_FORMAT_WITH_ALLOWANCES {
+            command.allowance_bytes = None;
         }
         if !self.machine.auth().is_enabled() {
             return Ok(command.by(Caller::Anonymous));

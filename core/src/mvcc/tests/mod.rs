@@ -8,11 +8,13 @@ mod model_tests;
 mod quota;
 mod range;
 mod response;
+mod space;
 mod threads;
 mod txn;
 mod validate;
 mod values;
 mod versions;
+mod work;
 
 use std::collections::VecDeque;
 use std::sync::Arc;

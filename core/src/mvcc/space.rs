@@ -1,0 +1,135 @@
+//! Measures the history: its size by age, and its writers. Neither is part of the replicated state.
+//!
+//! All sizes are those of rows before an engine compresses them or divides them into pages.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::reader::Reader;
+use super::rows;
+use crate::env::{Family, ScanStep};
+use crate::error::Failure;
+use crate::stamp::Stamp;
+
+/// Typical size of the two rows of a version, without its key and its value.
+const VERSION_OVERHEAD_BYTES: u64 = 64;
+/// Significant bits of an age in a survey. The rounding bounds its memory, and is exact for the newest revisions.
+const AGE_BITS: u32 = 10;
+
+/// Returns the size of the rows of one version.
+pub(super) fn version_bytes(key_bytes: usize, value_bytes: u32) -> u64 {
+    VERSION_OVERHEAD_BYTES + 2 * key_bytes as u64 + u64::from(value_bytes)
+}
+
+/// The author of changes.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Writer {
+    /// An authenticated user.
+    User(Arc<str>),
+    /// A client without a login; `None` for a Unix socket.
+    Address(Option<IpAddr>),
+}
+
+/// The history that each writer has caused since the last call of [`Reader::take_history_charges`].
+///
+/// A version is charged to the command that replaces or deletes it. A version with a lease is charged when it is
+/// written, because an expiry has no author.
+#[derive(Default)]
+pub(super) struct HistoryCharges(Mutex<Option<BTreeMap<Writer, u64>>>);
+
+impl HistoryCharges {
+    pub fn add(&self, stamp: &Stamp, bytes: u64) {
+        let Some(charges) = &mut *self.0.lock() else { return };
+        let writer = stamp.user.clone().map_or(Writer::Address(stamp.address), Writer::User);
+        let may_be_expiry = writer == Writer::Address(None) && bytes == 0;
+        if !may_be_expiry {
+            *charges.entry(writer).or_default() += bytes;
+        }
+    }
+}
+
+/// The stored versions, divided into live keys and history.
+#[derive(Clone, Debug)]
+pub struct SpaceSurvey {
+    /// Size of the current versions of the live keys.
+    pub live_bytes: u64,
+    /// Revision that the engine had stored when the survey began.
+    revision: i64,
+    /// Sizes of the other versions by their age: the number of revisions since they became history.
+    history: BTreeMap<u64, u64>,
+}
+
+impl SpaceSurvey {
+    /// Returns the size of all replaced versions and tombstones.
+    pub fn history_bytes(&self) -> u64 {
+        self.history.values().sum()
+    }
+
+    /// Returns the revision for a compaction that keeps the newest `bytes` of the history; `None` if there is no more.
+    /// The tombstones of that revision stay in addition, as after each compaction.
+    pub fn revision_to_keep(&self, bytes: u64) -> Option<i64> {
+        let mut kept_bytes = 0;
+        for (age, age_bytes) in &self.history {
+            kept_bytes += age_bytes;
+            if kept_bytes > bytes {
+                return Some(self.revision - age.cast_signed());
+            }
+        }
+        None
+    }
+
+    /// Counts a version that a compaction at `revision` or later removes.
+    fn add_history(&mut self, revision: i64, bytes: u64) {
+        let age = u64::try_from(self.revision - revision).unwrap_or(0);
+        let dropped_bits = (u64::BITS - age.leading_zeros()).saturating_sub(AGE_BITS);
+        let rounded_age = (age >> dropped_bits) << dropped_bits;
+        *self.history.entry(rounded_age).or_default() += bytes;
+    }
+}
+
+impl Reader {
+    /// Returns the writers since the last call, with the bytes of history that each has caused. The first call starts
+    /// the counting, so the caller must then repeat it regularly.
+    pub fn take_history_charges(&self) -> BTreeMap<Writer, u64> {
+        self.shared.history_charges.0.lock().replace(BTreeMap::new()).unwrap_or_default()
+    }
+
+    /// Measures the stored versions. Reads all rows of the index, but no values.
+    ///
+    /// # Errors
+    /// `Timeout` while a snapshot replaces the rows.
+    pub fn survey_space(&self) -> Result<SpaceSurvey, Failure> {
+        let revision = self.state()?.stored_revision;
+        let mut survey = SpaceSurvey { live_bytes: 0, revision, history: BTreeMap::new() };
+
+        // The rows of a key are adjacent, the newest first.
+        let mut last_key = Vec::new();
+        let mut last_revision = 0;
+        let mut damage = None;
+        self.engine.scan(Family::Idx, &[], None, &mut |row_key, row| {
+            let (key, version) = match rows::decode_idx(row_key, row) {
+                Ok(decoded) => decoded,
+                Err(fatal) => {
+                    damage = Some(fatal);
+                    return ScanStep::Stop;
+                }
+            };
+
+            let bytes = version_bytes(key.len(), version.value_bytes);
+            if version.tombstone {
+                survey.add_history(version.revision.main.saturating_add(1), bytes);
+            } else if key == last_key {
+                survey.add_history(last_revision, bytes);
+            } else {
+                survey.live_bytes += bytes;
+            }
+            key.clone_into(&mut last_key);
+            last_revision = version.revision.main;
+            ScanStep::Next
+        })?;
+        damage.map_or(Ok(survey), |fatal| Err(fatal.into()))
+    }
+}

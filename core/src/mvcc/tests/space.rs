@@ -1,0 +1,68 @@
+//! Compares surveys with the effect of compactions, and checks to whom history is charged.
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::model_tests::txn_request;
+use super::*;
+use crate::mvcc::space::version_bytes;
+use crate::stamp::Stamp;
+
+fn survey_after_compaction(fixture: &mut StoreFixture, revision: i64) -> SpaceSurvey {
+    fixture.compact(revision).unwrap();
+    fixture.store_all();
+    fixture.collect_all_garbage();
+    fixture.store.reader().survey_space().unwrap()
+}
+
+#[test]
+fn each_version_is_charged_once_and_a_new_key_is_free() {
+    let mut fixture = StoreFixture::new(0);
+    let reader = fixture.store.reader();
+    reader.take_history_charges();
+    fixture.store.set_stamp(Some(Stamp {
+        time_ms: 1,
+        address: None,
+        user: Some("ann".into()),
+        is_repeated: true,
+    }));
+
+    let steps = [
+        (Step::Put(put("k", "12345")), 0),
+        (Step::Put(put("k", "1")), version_bytes(1, 5)),
+        (Step::Delete(delete("k", "")), version_bytes(1, 1)),
+        (Step::Put(PutRequest { lease: 1, ..put("k", "123") }), version_bytes(1, 3)),
+        (Step::Delete(delete("k", "")), 0),
+    ];
+    for (step, bytes) in steps {
+        fixture.apply(step.clone()).unwrap();
+        assert_eq!(reader.take_history_charges(), [(Writer::User("ann".into()), bytes)].into(), "{step:?}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 100, rng_seed: RngSeed::Fixed(49), ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_survey_finds_the_oldest_revision_that_frees_enough(
+        requests in prop::collection::vec(txn_request(), 60),
+        percent in 0..100u64,
+    ) {
+        let mut fixture = StoreFixture::new(0);
+        fixture.put("last", "1");
+        for request in requests {
+            let _ = fixture.txn(request);
+        }
+        fixture.put("last", "2");
+        fixture.store_all();
+
+        let before = fixture.store.reader().survey_space().unwrap();
+        let kept_bytes = before.history_bytes() * percent / 100;
+        let revision = before.revision_to_keep(kept_bytes).unwrap();
+        prop_assert!(survey_after_compaction(&mut fixture, revision - 1).history_bytes() > kept_bytes);
+
+        let after = survey_after_compaction(&mut fixture, revision);
+        prop_assert!(after.history_bytes() <= kept_bytes);
+        prop_assert_eq!(after.live_bytes, before.live_bytes);
+    }
+}
