@@ -5,7 +5,7 @@ use folkmoot_core::error::Error;
 use http::{HeaderMap, HeaderName};
 use tonic::Request;
 
-use crate::member::NodeHandle;
+use crate::member::{NodeHandle, Space};
 use crate::upkeep;
 use crate::wire::{CallError, Method, ServiceName, status};
 
@@ -53,12 +53,14 @@ pub fn requires_leader(metadata: &HeaderMap) -> bool {
 pub const LEASE_COST_BYTES: u64 = 64;
 
 /// If the quota or disk is exhausted, rejects a request that needs space and raises the `NOSPACE` alarm.
+/// History that the member is about to reclaim does not exhaust the quota.
 ///
 /// # Errors
 /// `NoSpace`. As in etcd, this is checked before anything else about the request.
 pub async fn check_quota(node: &NodeHandle, caller: &Caller, cost: u64) -> Result<(), CallError> {
     let size = node.status().engine_total_bytes().saturating_add(cost);
-    let is_full = node.status().disk_low() || node.settings().quota_bytes.is_some_and(|quota| size >= quota);
+    let is_over_quota = node.settings().quota_bytes.is_some_and(|quota| size >= quota);
+    let is_full = node.status().disk_low() || (is_over_quota && node.space().is_none_or(Space::is_full));
     if cost == 0 || !is_full {
         return Ok(());
     }

@@ -16,7 +16,7 @@ use super::checks::check_quota;
 use super::response_stream::while_permitted;
 use crate::counters::Operation;
 use crate::limits::{Limit, WorkLength, exceeded, in_background, limited, read_in_background};
-use crate::member::NodeHandle;
+use crate::member::{NodeHandle, Work};
 use crate::read::{self, RangeOutput};
 use crate::wire::{CallError, Received, ResponseStream, status};
 
@@ -113,9 +113,10 @@ impl Kv {
         check_quota(&self.node, caller, validate::quota_cost_put(&put)).await.map_err(status)?;
         validate::check_put(&put).map_err(status)?;
         self.node.budgets().prefixes.count(&put.key, Some(request.encoded.len()));
-        let (work_bytes, command) =
-            (self.node.reader().put_work_bytes(&put), Command::new(Kind::Put, request.encoded));
-        match self.node.propose_for_key(caller, &put.key, work_bytes, command).await? {
+        let estimated_bytes = self.node.reader().put_work_bytes(&put);
+        let work = Work { estimated_bytes, needs_allowance: put.ignore_value };
+        let command = Command::new(Kind::Put, request.encoded);
+        match self.node.propose_for_key(caller, &put.key, work, command).await? {
             Reply::Put(response) => Ok(codec::kv::put_to_wire(response, self.node.bare_header())),
             other => unreachable!("unexpected reply to a put: {other:?}"),
         }
@@ -137,7 +138,7 @@ impl Kv {
                 .map_err(status)?;
         }
         let command = Command::new(Kind::DeleteRange, request.encoded);
-        let reply = match self.node.propose_for_key(caller, &delete.key, 0, command).await? {
+        let reply = match self.node.propose_for_key(caller, &delete.key, Work::default(), command).await? {
             Reply::DeleteRange(reply) => reply,
             other => unreachable!("unexpected reply to a deletion: {other:?}"),
         };
@@ -175,13 +176,14 @@ impl Kv {
             let key = first_written_key(&txn).cloned().unwrap_or_default();
             self.node.budgets().prefixes.count(&key, Some(request.encoded.len()));
             let command = Command::new(Kind::Txn, request.encoded);
-            let work_bytes = match self.node.reader().txn_work_bytes(&txn) {
+            let estimated_bytes = match self.node.reader().txn_work_bytes(&txn) {
                 bytes @ 1.. if self.node.authenticator().may_use_keys(caller, &txn) => bytes,
                 _ => 0,
             };
+            let work = Work { estimated_bytes, needs_allowance: mvcc::work::needs_allowance(&txn) };
             // Free the decoded transaction before waiting on Raft: it can be much larger than the encoded message.
             drop(txn);
-            let reply = match self.node.propose_for_key(caller, &key, work_bytes, command).await? {
+            let reply = match self.node.propose_for_key(caller, &key, work, command).await? {
                 Reply::Txn(reply) => reply,
                 other => unreachable!("unexpected reply to a transaction: {other:?}"),
             };

@@ -15,7 +15,7 @@ use super::response_stream::while_permitted;
 use super::snapshot;
 use crate::config::QUOTA_BYTES_DEFAULT;
 use crate::member::NodeHandle;
-use crate::upkeep::{hash_all, hash_kv};
+use crate::upkeep::{defragment, hash_all, hash_kv};
 use crate::version::{CLUSTER_VERSION, ETCD_VERSION, major_minor};
 use crate::wire::{ResponseStream, status};
 
@@ -129,7 +129,7 @@ impl maintenance_server::Maintenance for Maintenance {
     async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> Answer<pb::DefragmentResponse> {
         self.check_root("Defragment", &request)?;
         tracing::info!("starting defragment");
-        snapshot::defragment(&self.node).await?;
+        defragment(&self.node).await?;
         tracing::info!("finished defragment");
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }

@@ -1,4 +1,4 @@
-//! Long-running calls of the `Maintenance` service: defragmentation and snapshots.
+//! The snapshots of the `Maintenance` service.
 
 use std::fs::File;
 use std::io::{self, BufWriter};
@@ -23,28 +23,6 @@ use crate::wire::{ResponseStream, status};
 /// Bytes per message of a snapshot stream, as in etcd.
 const BLOB_BYTES: usize = 32 * 1024;
 const WRITE_BUFFER_BYTES: usize = 1 << 20;
-
-/// Reclaims the space of removed rows. Only one such call runs at a time.
-pub async fn defragment(node: &NodeHandle) -> Result<(), Status> {
-    acquire_permit().await;
-    let permit = node.lock_whole_store().await;
-    let engine = node.storage().run(Arc::clone).await.map_err(status)?;
-    let (metrics, start) = (&node.counters().engine, Instant::now());
-    let _running = metrics.defragmenting.enter();
-    let rewrite = in_background(WorkLength::Long, move || {
-        // Hold the guard until the engine finishes, even if the call is cancelled first.
-        let _permit = permit;
-        engine.compact_all()
-    });
-    rewrite.await.map_err(|error| Status::internal(format!("folkmoot: defragmentation failed: {error}")))?;
-    metrics.defragmentations.observe(start.elapsed());
-    crate::upkeep::settle_disk(node).await;
-    // Measure now, so that the next write's quota check uses the new size. A full disk prevents the measurement.
-    match node.storage().measure().await {
-        Err(Error::DiskFull) => Ok(()),
-        measured => measured.map_err(status),
-    }
-}
 
 /// Streams the store as an archive or else in etcd's format, followed by its SHA-256. It is a consistent copy taken
 /// after the call starts. If too many such copies already exist, waits for a permit first.

@@ -126,6 +126,9 @@ pub struct Config {
     pub compact_hash_check_time: Duration,
     /// `--quota-backend-bytes`: quota in bytes. 0 means 2 GiB, and a negative value disables the quota.
     pub quota_backend_bytes: i64,
+    /// `--compact-near-quota`: whether the member compacts its oldest history before it reaches the quota. `None` means
+    /// that it does.
+    pub compact_near_quota: Option<bool>,
     /// `--max-txn-ops`: maximum number of operations in a transaction.
     pub max_txn_ops: usize,
     /// `--max-request-bytes`: largest client request.
@@ -251,6 +254,7 @@ impl Default for Config {
             corrupt_check_time: Duration::ZERO,
             compact_hash_check_time: Duration::from_secs(60),
             quota_backend_bytes: 0,
+            compact_near_quota: None,
             max_txn_ops: limits::TXN_OPS_MAX_DEFAULT,
             max_request_bytes: limits::REQUEST_BYTES_MAX_DEFAULT,
             max_concurrent_streams: 65_536,

@@ -86,6 +86,8 @@ pub struct EngineMetrics {
     pub compaction_steps: Histogram,
     /// Durations of whole compactions.
     pub compactions: Histogram,
+    /// Compactions that this member has caused because its database was near the quota.
+    pub quota_compactions: Counter,
     /// Durations of `Defragment` calls.
     pub defragmentations: Histogram,
     /// `Defragment` calls in progress.
@@ -107,6 +109,7 @@ impl Default for EngineMetrics {
             compacted_at: Gauge::default(),
             compaction_steps: Histogram::in_milliseconds(MS, 13),
             compactions: Histogram::in_milliseconds(100 * MS, 14),
+            quota_compactions: Counter::default(),
             defragmentations: Histogram::in_seconds(100 * MS, 13),
             defragmenting: InProgress::default(),
             snapshots: Histogram::in_seconds(10 * MS, 17),

@@ -95,6 +95,10 @@ limits! {
     WriteWindow = "write_window" "--write-window-bytes",
     /// Keys or bytes below a prefix.
     PrefixQuota = "prefix_quota" "--prefix-quotas",
+    /// Rate at which one owner writes history near the quota.
+    History = "history" "--compact-near-quota",
+    /// Size of the database, while the member reclaims the space of history.
+    Space = "space" "--quota-backend-bytes",
 }
 
 static LIMITED: [AtomicU64; Limit::ALL.len()] = [const { AtomicU64::new(0) }; Limit::ALL.len()];

@@ -22,9 +22,11 @@ use super::inbox::Inbox;
 use super::published::Published;
 use super::read_batcher::ReadBatcher;
 use super::reply_queue::{ReplyQueue, WaitEnd, submit};
+use super::space::{Delay, Space};
 use super::storage_thread::StorageHandle;
 use super::tasks::{FatalHandler, spawn_task};
 use super::timeout::TimedOutWrite;
+use super::work::Work;
 use crate::auth::{Authenticator, Decision, revision_of};
 use crate::config::{ClientLimits, Settings};
 use crate::counters::{Metrics, RuntimeMetrics};
@@ -62,6 +64,7 @@ pub(super) struct Shared {
     pub(super) hub_backlog_bytes_max: usize,
     pub(super) wake_queues: Vec<Arc<WakeQueue>>,
     pub(super) budgets: Budgets,
+    pub(super) space: Option<Space>,
     pub(super) backup_requests: Mutex<Vec<BackupRequest>>,
     pub(super) inbox: Arc<Inbox>,
     pub(super) peers: Peers,
@@ -153,6 +156,16 @@ impl NodeHandle {
     /// Returns the resources that clients share.
     pub fn budgets(&self) -> &Budgets {
         &self.shared.budgets
+    }
+
+    /// Returns the state of `--compact-near-quota`; `None` if that is off.
+    pub fn space(&self) -> Option<&Space> {
+        self.shared.space.as_ref()
+    }
+
+    /// Returns the size of the database, with the rows that wait for the engine.
+    pub fn database_bytes(&self) -> u64 {
+        self.status().engine_total_bytes() + self.storage().backlog().size_bytes()
     }
 
     /// Returns the requests that wait for the next full backup. The limit of calls bounds their number.
@@ -269,7 +282,7 @@ impl NodeHandle {
         let is_lease = matches!(command.kind, Kind::LeaseGrant | Kind::LeaseRevoke);
         let key: &[u8] = if is_lease { b"\0leases/" } else { b"\0others/" };
         let is_revoke = command.kind == Kind::LeaseRevoke;
-        let reply = self.propose_for_key(caller, key, 0, command).await?;
+        let reply = self.propose_for_key(caller, key, Work::default(), command).await?;
         if is_revoke {
             self.shared.budgets.leases.lock().release(&Owner::current());
         }
@@ -277,23 +290,45 @@ impl NodeHandle {
     }
 
     /// Like [`Self::propose`]. In the write queue, the command counts against the share of the prefix of `key`, with
-    /// its size and the `work_bytes` of stored data that applying it reads.
+    /// its size and its `work`.
     pub async fn propose_for_key(
         &self,
         caller: &Caller,
         key: &[u8],
-        work_bytes: usize,
-        command: Command,
+        mut work: Work,
+        mut command: Command,
     ) -> Result<Reply, CallError> {
+        let arrived = Instant::now();
+        loop {
+            let retry = work.raised().map(|work| (work, command.clone()));
+            let result = self.propose_once(caller, key, work, command, arrived).await;
+            match retry {
+                Some(next) if exceeded_allowance(&result) => (work, command) = next,
+                _ => return result,
+            }
+        }
+    }
+
+    async fn propose_once(
+        &self,
+        caller: &Caller,
+        key: &[u8],
+        work: Work,
+        mut command: Command,
+        arrived: Instant,
+    ) -> Result<Reply, CallError> {
+        command.allowance_bytes = work.allowance_bytes();
         // Skip logins: `Authenticate` audits them itself, including those that fail before they are proposed.
         let audit = self.authenticator().audit().filter(|_| command.kind != Kind::Login);
         let decision = audit.map(|_| Decision::of_command(&command));
-        let (arrived, cost_bytes) = (Instant::now(), command.body.len() + work_bytes);
+        let cost_bytes = command.body.len() + work.estimated_bytes;
         let turn = match self.admit(caller, key, cost_bytes, &command, arrived).await {
             Ok(turn) => turn,
             Err(error) => return self.audited(caller, decision, Err(error)),
         };
-        if decision.is_none() && cost_bytes <= SMALL_COMMAND_BYTES && !self.has_quotas() {
+
+        let is_small = cost_bytes <= SMALL_COMMAND_BYTES && !work.needs_allowance;
+        if decision.is_none() && is_small && !self.has_quotas() {
             return self.replicate(caller, command, arrived).await;
         }
         // The command takes effect even if its call is cancelled, so it must keep its turn and its room in quotas,
@@ -302,7 +337,8 @@ impl NodeHandle {
         despite_cancellation(async move {
             let _turn = turn;
             let result = node.replicate(&caller, command, arrived).await;
-            node.audited(&caller, decision, result)
+            let is_retried = exceeded_allowance(&result) && work.raised().is_some();
+            node.audited(&caller, decision.filter(|_| !is_retried), result)
         })
         .await
     }
@@ -356,25 +392,22 @@ impl NodeHandle {
             self.authenticator().check_user(caller)?;
         }
         self.check_count(command.kind)?;
-        let Some(mut turn) = self.shared.budgets.writes.enter(key, cost_bytes) else {
-            limited(Limit::PendingRequests);
-            return Err(Error::TooManyRequests.into());
+
+        // A write that started just before its deadline would time out with an unknown outcome.
+        let latest = arrived + self.settings().request_timeout * 3 / 4;
+        let mut was_paced = false;
+        let turn = loop {
+            // The space is checked last, because the writes ahead in the queue use it up.
+            let turn = self.wait_for_turn(key, cost_bytes, latest).await?;
+            let Some(space) = self.space() else { break turn };
+            let delay = space.delay(self, cost_bytes, was_paced).filter(|_| puts_any(command, &|_| true));
+            let Some(delay) = delay else { break turn };
+
+            drop(turn);
+            Box::pin(space.wait(self, delay, cost_bytes, latest)).await?;
+            was_paced |= delay == Delay::Pace;
         };
-        let hub_is_behind = || self.shared.hub.backlog_bytes() > self.shared.hub_backlog_bytes_max;
-        if turn.is_queued() || hub_is_behind() {
-            let started = async {
-                turn.started().await;
-                while hub_is_behind() {
-                    tokio::time::sleep(HUB_PAUSE).await;
-                }
-            };
-            // A write that started just before its deadline would time out with an unknown outcome.
-            let latest = arrived + self.settings().request_timeout * 3 / 4;
-            if tokio::time::timeout_at(latest.into(), started).await.is_err() {
-                limited(Limit::WriteWindow);
-                return Err(Error::TooManyRequests.into());
-            }
-        }
+
         if self.status().memory_low()
             && (command.kind == Kind::LeaseGrant || puts_any(command, &|key| !self.reader().has_key(key)))
         {
@@ -384,6 +417,28 @@ impl NodeHandle {
             ));
         }
         Ok(Some(turn))
+    }
+
+    /// Waits in the write queue, until `latest` at most.
+    async fn wait_for_turn(&self, key: &[u8], cost_bytes: usize, latest: Instant) -> Result<Turn, Error> {
+        let Some(mut turn) = self.shared.budgets.writes.enter(key, cost_bytes) else {
+            limited(Limit::PendingRequests);
+            return Err(Error::TooManyRequests);
+        };
+        let hub_is_behind = || self.shared.hub.backlog_bytes() > self.shared.hub_backlog_bytes_max;
+        if turn.is_queued() || hub_is_behind() {
+            let started = async {
+                turn.started().await;
+                while hub_is_behind() {
+                    tokio::time::sleep(HUB_PAUSE).await;
+                }
+            };
+            if tokio::time::timeout_at(latest.into(), started).await.is_err() {
+                limited(Limit::WriteWindow);
+                return Err(Error::TooManyRequests);
+            }
+        }
+        Ok(turn)
     }
 
     fn has_quotas(&self) -> bool {
@@ -548,6 +603,10 @@ impl NodeHandle {
     async fn submit(&self, since: Instant, input: impl FnOnce(Slot) -> Input) -> Result<Reply, WaitEnd> {
         submit(&self.reply_queue, &self.shared.inbox, since, || self.requested.notify_one(), input).await
     }
+}
+
+fn exceeded_allowance(result: &Result<Reply, CallError>) -> bool {
+    matches!(result, Err(CallError::Request(Error::ResponseTooLarge)))
 }
 
 fn in_time(result: Result<Reply, WaitEnd>) -> Result<Reply, CallError> {

@@ -245,7 +245,7 @@ impl Published {
         self.memory_low.store(low, Ordering::Relaxed);
     }
 
-    /// Returns whether this member has raised its `NOSPACE` alarm for a low disk, and has not cleared it yet.
+    /// Returns whether this member has raised its `NOSPACE` alarm, and must clear it once it has space again.
     pub fn has_disk_alarm(&self) -> bool {
         self.has_disk_alarm.load(Ordering::Relaxed)
     }

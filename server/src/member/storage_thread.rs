@@ -59,6 +59,8 @@ const SPACE_RETRY_PAUSE: Duration = Duration::from_millis(100);
 const FLUSH_RETRY: Duration = Duration::from_secs(1);
 /// Interval at which the engine's size is published.
 const USAGE_PERIOD: Duration = Duration::from_millis(200);
+/// It is also published after this many bytes of rows, so that no burst passes the quota unnoticed.
+const USAGE_EVERY_BYTES: usize = 2 << 20;
 /// Bytes of rows written between two searches for files that can leave the page cache.
 const EVICT_EVERY_BYTES: usize = 16 << 20;
 /// A file with the current values of at most this many keys counts as history. Each of them may cost one disk read.
@@ -260,6 +262,7 @@ pub fn storage_thread(
         written_at: Instant::now(),
         written_bytes: 0,
         bytes_since_eviction: 0,
+        bytes_since_usage: 0,
         usage_at: None,
         archiving: None,
     };
@@ -284,6 +287,7 @@ pub struct StorageThread {
     /// Bytes of row batches written since the last step of garbage collection.
     written_bytes: usize,
     bytes_since_eviction: usize,
+    bytes_since_usage: usize,
     gc_state: Option<GcState>,
     /// Highest compacted revision for which a scan may begin.
     gc_limit: i64,
@@ -411,6 +415,8 @@ impl StorageThread {
         if !batch.for_each_piece(&*self.engine, |piece| self.write_rows(piece))? {
             return Ok(Some(Job::Stop));
         }
+        self.bytes_since_usage += batch.size_bytes();
+        self.publish_usage(&context.published);
         self.flags.backlog.remove(batch.size_bytes());
         context.metrics.engine.commits.observe(start.elapsed());
         (self.written_at, self.written_bytes) = (Instant::now(), batch.size_bytes());
@@ -615,9 +621,11 @@ impl StorageThread {
     }
 
     fn publish_usage(&mut self, published: &Published) {
-        if self.usage_at.is_some_and(|at| at.elapsed() < USAGE_PERIOD) {
+        let is_recent = self.usage_at.is_some_and(|at| at.elapsed() < USAGE_PERIOD);
+        if is_recent && self.bytes_since_usage < USAGE_EVERY_BYTES {
             return;
         }
+        self.bytes_since_usage = 0;
         self.usage_at = Some(Instant::now());
         let usage = self.engine.usage();
         published.set_engine_bytes(usage.total_bytes, usage.live_bytes);

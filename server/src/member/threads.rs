@@ -12,7 +12,7 @@ use folkmoot_core::types::MemberId;
 use folkmoot_core::wal::Recovered;
 use folkmoot_core::watch::{Hub, HubConfig};
 use folkmoot_peer::PeerMember;
-use folkmoot_storage::{DataDir, DirIdentity, DiskSpace, EngineSlot, Wal};
+use folkmoot_storage::{DataDir, DirIdentity, DiskSpace, EngineSlot, Marker, Wal};
 use tokio::sync::{mpsc, watch};
 
 use super::certificates::Certificates;
@@ -22,6 +22,7 @@ use super::inbox::Inbox;
 use super::published::Published;
 use super::reply_queue::ReplyQueue;
 use super::run_wal;
+use super::space::Space;
 use super::start_error::StartError;
 use super::storage_thread::{StorageContext, StorageHandle, storage_thread};
 use super::tasks::{FatalHandler, spawn_thread};
@@ -214,6 +215,7 @@ pub fn start_member(
         identity,
         budgets,
         backup_requests: Default::default(),
+        space: Space::new(&settings, dir.has_marker(Marker::DiskAlarm)),
         settings,
         published: Arc::clone(&published),
         reader,

@@ -294,6 +294,8 @@ metrics! {
         |view, out| for usage in view.node.reader().quota_usages() {
             out.labelled(&[&usage.quota.prefix, usage.quota.unit()], usage.used);
         };
+    "folkmoot_quota_compactions_total" Counter [] "Compactions that this member has caused because its database was near the quota." =>
+        |view, out| out.value(view.metrics.engine.quota_compactions.get());
     "folkmoot_state_corrupt" Gauge [] "Whether this member's state differs from that of the other members." =>
         |view, out| out.value(view.status.corrupt());
     "folkmoot_storage_engine_info" Gauge ["engine"] "Storage engine, as a label." =>

@@ -110,6 +110,7 @@ impl Server {
         runtimes.spawn(upkeep::watch_for_a_leader(node.clone(), leaderless));
         runtimes.spawn(upkeep::compact_from_time_to_time(node.clone()));
         runtimes.spawn(upkeep::watch_the_quota(node.clone()));
+        runtimes.spawn(upkeep::compact_near_quota(node.clone()));
         runtimes.spawn(upkeep::watch_the_disk(node.clone()));
         runtimes.spawn(upkeep::check_for_corruption(node.clone(), hash_messages));
         let (addresses, metrics_addresses, runtimes) = (Vec::new(), Vec::new(), Some(runtimes));

@@ -67,7 +67,10 @@ pub async fn watch_the_disk(node: NodeHandle) {
         node.status().set_disk_low(space.is_low());
         if !space.is_low() {
             let size_bytes = node.status().engine_total_bytes();
-            let is_within_quota = node.settings().quota_bytes.is_none_or(|quota| size_bytes < quota);
+            let is_within_quota = match node.space() {
+                Some(space) => !space.is_full(),
+                None => node.settings().quota_bytes.is_none_or(|quota| size_bytes < quota),
+            };
             if is_within_quota && space.free_bytes > space.reserved_bytes() / 8 * 9 {
                 clear_disk_alarm(&node).await;
             }

@@ -5,11 +5,13 @@ mod corruption;
 mod disk;
 mod leader_monitor;
 mod quota;
+mod reclaim;
 mod space_alarm;
 
 pub use compactor::compact_from_time_to_time;
 pub use corruption::{check_for_corruption, hash_all, hash_kv};
-pub use disk::{settle_disk, watch_the_disk};
+pub use disk::watch_the_disk;
 pub use leader_monitor::watch_for_a_leader;
 pub use quota::watch_the_quota;
+pub use reclaim::{compact_near_quota, defragment};
 pub use space_alarm::raise_space_alarm;

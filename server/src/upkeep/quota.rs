@@ -63,6 +63,10 @@ pub async fn watch_the_quota(node: NodeHandle) {
             Err(_) => return,
         }
         let is_full = node.status().engine_total_bytes() >= quota;
+        if is_full && node.space().is_some_and(|space| !space.is_full()) {
+            // The excess may be history. The next check sees whether reclaiming it has helped.
+            continue;
+        }
         // Fails without a leader; the next check retries.
         if !is_full || raise_space_alarm(&node).await.is_ok() {
             last_checked = growths;

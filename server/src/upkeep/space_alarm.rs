@@ -1,7 +1,7 @@
 //! The beginning and the end of a member's `NOSPACE` alarm.
 //!
-//! As in etcd, an operator disarms the alarm. Two cases need no operator, because the cause ends by itself: an alarm that
-//! a member has raised for its disk ends when the disk has space again, and each alarm ends with its member.
+//! As in etcd, an operator disarms the alarm. Two cases need no operator. Each alarm ends with its member. A *disk alarm*
+//! ends when its member has space again: that is an alarm for a low disk, or with `--compact-near-quota` for the quota.
 
 use folkmoot_core::auth::Caller;
 use folkmoot_core::cluster::{Alarm, AlarmKind};
@@ -15,7 +15,7 @@ fn own_alarm(node: &NodeHandle) -> Alarm {
     Alarm { member: node.member_id(), kind: AlarmKind::NoSpace }
 }
 
-/// Raises this member's `NOSPACE` alarm unless it is already active. If the disk is low, the alarm counts as a disk alarm.
+/// Raises this member's `NOSPACE` alarm unless it is already active.
 ///
 /// # Errors
 /// Fails if the proposal fails, for example because there is no leader.
@@ -25,7 +25,7 @@ pub async fn raise_space_alarm(node: &NodeHandle) -> Result<(), CallError> {
         return Ok(());
     }
     let is_disk_low = node.status().disk_low();
-    if is_disk_low {
+    if is_disk_low || node.space().is_some() {
         record_disk_alarm(node, true).await;
     }
 

@@ -246,3 +246,24 @@ async fn a_txn_that_writes_and_reads_too_much_is_refused_and_changes_nothing() {
     assert_eq!(response.responses.len(), 6);
     assert!(get(&mut kv, "a").await.is_some());
 }
+
+#[tokio::test]
+async fn a_transaction_that_outgrows_its_estimate_is_applied_once() {
+    let server = TestServer::start();
+    let mut writer = server.kv().await;
+    let mut racer = writer.clone();
+    let value = "v".repeat(15_000);
+
+    for round in 1..=20 {
+        // The put is usually in the log, but not yet applied, when the member estimates the transaction.
+        let key = format!("key/{round}");
+        let reads_value = pb::Compare { key: bytes(&key), target: 3, result: 3, ..Default::default() };
+        let count = pb::request_op::Request::RequestPut(put_request("count", ""));
+        let ops = vec![pb::RequestOp { request: Some(count) }];
+        let txn = pb::TxnRequest { compare: vec![reads_value; 20], success: ops.clone(), failure: ops };
+
+        let (_, result) = tokio::join!(put(&mut writer, &key, &value), racer.txn(txn));
+        result.unwrap();
+        assert_eq!(get(&mut writer, "count").await.unwrap().version, round);
+    }
+}

@@ -22,4 +22,5 @@ mod recipes;
 mod restore;
 mod security;
 mod shares;
+mod space;
 mod watch;

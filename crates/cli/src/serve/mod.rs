@@ -153,6 +153,8 @@ fn serve(mut config: Config, agent: Option<DevAgent>) -> Result<()> {
         lock_memory()?;
     }
     if program::name() == "etcd" {
+        // etcd never discards history on its own.
+        config.compact_near_quota.get_or_insert(false);
         // etcd serves every web page by default.
         for list in [&mut config.cors, &mut config.host_whitelist].into_iter().filter(|list| list.is_empty())
         {

@@ -12,7 +12,7 @@ use crate::files;
 pub enum Marker {
     /// The last start had `--force-new-cluster`.
     Forced,
-    /// The member has raised its `NOSPACE` alarm for a nearly full disk, and has not cleared it yet.
+    /// The member has raised its `NOSPACE` alarm, and must clear it once it has space again.
     DiskAlarm,
 }
 

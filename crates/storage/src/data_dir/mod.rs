@@ -5,7 +5,7 @@
 //! member/meta        format, cluster, member and disk id (`incarnation`); completed last when the member is created
 //! member/boot        generation: number of the last start
 //! member/forced      exists if the last start had `--force-new-cluster`
-//! member/disk-alarm  exists while the `NOSPACE` alarm is raised for a nearly full disk
+//! member/disk-alarm  exists while a `NOSPACE` alarm is raised that the member clears itself
 //! member/wal/        the write-ahead log, or a link to its directory
 //! member/log-mark    a position that the log has reached
 //! member/db/         the engine, until `engine` names another directory

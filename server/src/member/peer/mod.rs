@@ -9,6 +9,7 @@ mod join;
 mod member_lookup;
 mod newcomer;
 mod snapshots;
+mod turns;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -40,6 +41,7 @@ pub use member_lookup::peer_members;
 use member_lookup::{AddressBook, URL_EVENTS_MAX, UrlEvent};
 pub use newcomer::{wait_for_cluster, wait_for_contacts};
 pub use snapshots::{SnapshotTable, stop_if_damaged};
+use turns::Turns;
 
 /// Sends messages and snapshots to the other members.
 #[derive(Clone)]
@@ -47,6 +49,7 @@ pub struct Peers {
     handle: PeerHandle,
     snapshots: Arc<SnapshotTable>,
     address_book: Arc<AddressBook>,
+    turns: Arc<Turns>,
     disks: Arc<KnownDisks>,
     metrics: Arc<Metrics>,
 }
@@ -134,7 +137,9 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
     let listeners = listen(setup.sockets, setup.acceptor.as_ref(), runtime.handle())?;
     let (unknown_members, unknown_members_seen) = watch::channel(None);
     let (url_events, received_url_events) = mpsc::channel(URL_EVENTS_MAX);
+    let turns = Arc::new(Turns::default());
     let events = Events {
+        turns: Arc::clone(&turns),
         url_events,
         unknown_members,
         hash_messages: setup.hash_messages,
@@ -165,7 +170,8 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
             }
         },
     )?;
-    let peers = Peers { handle: handle.clone(), snapshots, address_book: Arc::default(), disks, metrics };
+    let peers =
+        Peers { handle: handle.clone(), snapshots, address_book: Arc::default(), turns, disks, metrics };
     runtime.spawn(member_lookup::exchange_urls(peers.clone(), identity.member, received_url_events));
     runtime.spawn(member_lookup::run(peers.clone(), identity.cluster, tls, unknown_members_seen));
     let (stop, mut stopped) = watch::channel(false);
@@ -225,6 +231,7 @@ fn describe(me: Identity, published: &Published, disks: &KnownDisks, token: Stri
 }
 
 struct Events {
+    turns: Arc<Turns>,
     url_events: mpsc::Sender<UrlEvent>,
     hash_messages: mpsc::Sender<(MemberId, HashMessage)>,
     unknown_members: watch::Sender<Option<MemberId>>,
@@ -245,6 +252,9 @@ impl Events {
                 if let Some(message) = HashMessage::decode(&bytes) {
                     // Dropping the message when the queue is full is safe: any peer message may be lost.
                     let _ = self.hash_messages.try_send((from, message));
+                    return Flow::Continue;
+                }
+                if self.turns.receive(from, &bytes) {
                     return Flow::Continue;
                 }
                 if let Some(event) = UrlEvent::decode(from, &bytes) {
@@ -329,6 +339,11 @@ impl Peers {
     pub fn send(&self, to: MemberId, message: Bytes) {
         self.metrics.peers.of(to).sent_bytes.add(message.len() as u64);
         self.handle.send(to, message);
+    }
+
+    /// Returns the order in which the members do work that blocks their databases.
+    pub fn turns(&self) -> &Turns {
+        &self.turns
     }
 
     /// Sends a snapshot of the engine. The outcome is reported to the core thread through its inbox.

@@ -1,0 +1,115 @@
+//! An account of history for each owner. This module performs no I/O and reads no clock.
+//!
+//! An account is a leaky bucket: the history that its owner causes fills it, and it drains at a fixed rate. An owner
+//! whose bucket holds more than a small burst is a *heavy writer*.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use super::Owner;
+
+/// At the permitted rate, an owner writes as much history as the quota in this time.
+const QUOTA_PERIOD: Duration = Duration::from_secs(240);
+/// An owner may be ahead of that rate by this time, which is a 60th of the quota.
+const BURST: Duration = Duration::from_secs(4);
+/// An owner is at most this far ahead, so that one large deletion does not slow it down for minutes.
+const DEBT_MAX: Duration = Duration::from_secs(30);
+/// An owner counts as present for this long after its last write or watch.
+const PRESENCE: Duration = Duration::from_secs(600);
+/// Above this number of accounts, those without debt are forgotten.
+const ACCOUNTS_MAX: usize = 10_000;
+
+/// The accounts of all owners that are present.
+pub struct HistoryAccounts {
+    quota_bytes: u64,
+    /// The time at which each bucket is empty, or was last seen empty.
+    empty_at: HashMap<Owner, Instant>,
+}
+
+impl HistoryAccounts {
+    /// Creates the accounts of a store with this quota, which must not be 0.
+    pub fn new(quota_bytes: u64) -> Self {
+        Self { quota_bytes, empty_at: HashMap::new() }
+    }
+
+    /// Returns the time that `bytes` of history take at the permitted rate.
+    pub fn time_for(&self, bytes: u64) -> Duration {
+        QUOTA_PERIOD.mul_f64(bytes as f64 / self.quota_bytes as f64)
+    }
+
+    /// Charges an owner for history. A charge of 0 only records that the owner is present.
+    pub fn charge(&mut self, now: Instant, owner: Owner, bytes: u64) {
+        let time = self.time_for(bytes);
+        let empty_at = self.empty_at.entry(owner).or_insert(now);
+        let debt = empty_at.saturating_duration_since(now) + time;
+        *empty_at = now + debt.min(DEBT_MAX);
+    }
+
+    /// Returns whether an owner has lately written history above the permitted rate.
+    pub fn is_heavy(&self, now: Instant, owner: &Owner) -> bool {
+        self.empty_at.get(owner).is_some_and(|empty_at| *empty_at > now + BURST)
+    }
+
+    /// Returns whether an owner is heavy, and another one is present.
+    pub fn harms_others(&self, now: Instant, owner: &Owner) -> bool {
+        self.is_heavy(now, owner) && self.empty_at.len() > 1
+    }
+
+    /// Returns the heavy writer that is furthest ahead.
+    pub fn heaviest(&self, now: Instant) -> Option<&Owner> {
+        let (owner, _) = self.empty_at.iter().max_by_key(|(_, empty_at)| **empty_at)?;
+        self.is_heavy(now, owner).then_some(owner)
+    }
+
+    /// Forgets the owners that are no longer present.
+    pub fn expire(&mut self, now: Instant) {
+        let presence = if self.empty_at.len() > ACCOUNTS_MAX { Duration::ZERO } else { PRESENCE };
+        self.empty_at.retain(|_, empty_at| *empty_at + presence >= now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const QUOTA_BYTES: u64 = 240_000_000;
+    const BYTES_PER_MS: u64 = 1000;
+
+    fn user(name: &str) -> Owner {
+        Owner::User(name.into())
+    }
+
+    #[test]
+    fn a_heavy_writer_harms_others_only_while_they_are_present() {
+        let start = Instant::now();
+        let mut accounts = HistoryAccounts::new(QUOTA_BYTES);
+        accounts.charge(start, user("eve"), QUOTA_BYTES);
+        assert!(!accounts.harms_others(start, &user("eve")));
+
+        accounts.charge(start, user("ann"), 0);
+        assert!(accounts.harms_others(start, &user("eve")));
+        assert_eq!(accounts.heaviest(start + DEBT_MAX), None);
+
+        let later = start + 2 * PRESENCE;
+        accounts.charge(later, user("eve"), QUOTA_BYTES);
+        accounts.expire(later);
+        assert!(!accounts.harms_others(later, &user("eve")));
+    }
+
+    proptest! {
+        #[test]
+        fn only_the_owner_above_the_rate_becomes_heavy(pauses_ms in prop::collection::vec(100..3000u64, 50)) {
+            let mut now = Instant::now();
+            let mut accounts = HistoryAccounts::new(QUOTA_BYTES);
+            for pause_ms in pauses_ms {
+                accounts.charge(now, user("ann"), pause_ms * BYTES_PER_MS);
+                accounts.charge(now, user("eve"), 2 * pause_ms * BYTES_PER_MS);
+                prop_assert!(!accounts.is_heavy(now, &user("ann")));
+                now += Duration::from_millis(pause_ms);
+            }
+            prop_assert_eq!(accounts.heaviest(now), Some(&user("eve")));
+        }
+    }
+}

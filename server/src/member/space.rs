@@ -1,0 +1,211 @@
+//! Delays writes near the quota, so that history fills the store no faster than the member reclaims its space.
+//!
+//! Two rules apply, and only to commands that put keys:
+//!
+//! - From 5/8 of the quota, a heavy writer of history is paced if other owners use the store.
+//! - At the quota, large writes wait for space. Small ones pass, and those of any heavy writer are paced.
+//!
+//! `upkeep::reclaim` frees the space, and decides whether the store is full.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use folkmoot_core::error::Error;
+use folkmoot_core::limits::UNSTORED_BYTES_MAX;
+use folkmoot_core::mvcc::Writer;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout_at};
+
+use super::NodeHandle;
+use crate::config::Settings;
+use crate::limits::{HistoryAccounts, Limit, Owner, limited, network_of};
+
+/// A smaller quota leaves no room for history beside one large value, and is enforced as in etcd.
+const QUOTA_BYTES_MIN: u64 = 1 << 20;
+/// Largest cost of a small write, such as that of a lock or a registration.
+const SMALL_WRITE_BYTES: usize = 16 << 10;
+/// Space that a write takes in addition to its size.
+const WRITE_OVERHEAD_BYTES: usize = 128;
+/// Delay of a rejection. It slows down a client that retries at once.
+const REJECTION_DELAY: Duration = Duration::from_secs(1);
+
+/// The reason why a write cannot start yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Delay {
+    /// Its owner writes too much history.
+    Pace,
+    /// The store has no room for it.
+    Room,
+}
+
+/// The state of `--compact-near-quota`.
+pub struct Space {
+    /// The quota of this member.
+    pub quota_bytes: u64,
+    accounts: Mutex<HistoryAccounts>,
+    /// Each write that is being paced holds a clone of its owner's token.
+    paced: Mutex<HashMap<Owner, Arc<()>>>,
+    is_full: AtomicBool,
+    /// Nothing more can be reclaimed while the store has this revision.
+    settled_revision: AtomicI64,
+    room: Notify,
+}
+
+impl Space {
+    /// Returns `None` unless the member compacts near its quota. `was_full` holds until the store is measured.
+    pub(super) fn new(settings: &Settings, was_full: bool) -> Option<Self> {
+        let quota_bytes = settings.quota_bytes.filter(|bytes| *bytes >= QUOTA_BYTES_MIN)?;
+        settings.config.compact_near_quota.unwrap_or(true).then(|| Self {
+            quota_bytes,
+            accounts: Mutex::new(HistoryAccounts::new(quota_bytes)),
+            paced: Mutex::default(),
+            is_full: AtomicBool::new(was_full),
+            settled_revision: AtomicI64::new(0),
+            room: Notify::new(),
+        })
+    }
+
+    /// Returns whether the live data alone fills the quota.
+    pub fn is_full(&self) -> bool {
+        self.is_full.load(Relaxed)
+    }
+
+    /// Sets [`Self::is_full`].
+    pub fn set_full(&self, is_full: bool) {
+        self.is_full.store(is_full, Relaxed);
+    }
+
+    /// Records that nothing more can be reclaimed at this revision. The next write then passes, because the tombstones
+    /// of the newest revision can be compacted only after it.
+    pub fn settle(&self, revision: i64) {
+        self.settled_revision.store(revision, Relaxed);
+    }
+
+    /// Returns the owner that writes history furthest above the permitted rate.
+    pub fn heaviest_writer(&self) -> Option<Owner> {
+        self.accounts.lock().heaviest(Instant::now()).cloned()
+    }
+
+    /// Wakes the writes that wait for room, if their wait is over.
+    pub fn wake_writes(&self, node: &NodeHandle) {
+        if self.is_full() || self.has_room(node) {
+            self.room.notify_waiters();
+        }
+    }
+
+    /// Updates which owners are present. Call it about once a second.
+    pub fn update_owners(&self, node: &NodeHandle) {
+        let now = Instant::now();
+        let clients = match self.is_near_quota(node) {
+            true => node.budgets().connections.busiest(usize::MAX),
+            false => Vec::new(),
+        };
+
+        let mut accounts = self.current_accounts(node, now);
+        // A watcher needs the history to resume, even if it never writes.
+        for ((address, user), _) in clients.into_iter().filter(|(_, traffic)| traffic.watches > 0) {
+            let watcher = user.map_or(Writer::Address(address), Writer::User);
+            accounts.charge(now, owner_of(watcher), 0);
+        }
+        accounts.expire(now);
+        self.paced.lock().retain(|_, token| Arc::strong_count(token) > 1);
+    }
+
+    /// Returns why a put of the current call must wait. Each write is paced only once.
+    pub(super) fn delay(&self, node: &NodeHandle, cost_bytes: usize, was_paced: bool) -> Option<Delay> {
+        if !self.is_near_quota(node) {
+            return None;
+        }
+        let has_room = self.has_room(node);
+        if !has_room && cost_bytes > SMALL_WRITE_BYTES {
+            return Some(Delay::Room);
+        }
+        if was_paced {
+            return None;
+        }
+
+        let now = Instant::now();
+        let owner = Owner::current();
+        let accounts = self.current_accounts(node, now);
+        let is_paced =
+            if has_room { accounts.harms_others(now, &owner) } else { accounts.is_heavy(now, &owner) };
+        is_paced.then_some(Delay::Pace)
+    }
+
+    /// Waits until a delay is over.
+    ///
+    /// # Errors
+    /// `TooManyRequests` if it lasts beyond `deadline`, and `NoSpace` if the live data fills the store.
+    pub(super) async fn wait(
+        &self,
+        node: &NodeHandle,
+        delay: Delay,
+        cost_bytes: usize,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        match delay {
+            Delay::Pace => self.pace(cost_bytes, deadline).await,
+            Delay::Room => self.wait_for_room(node, deadline).await,
+        }
+    }
+
+    async fn pace(&self, cost_bytes: usize, deadline: Instant) -> Result<(), Error> {
+        limited(Limit::History);
+        // The concurrent writes of an owner share its rate equally, so its small writes overtake its large ones.
+        let token = Arc::clone(self.paced.lock().entry(Owner::current()).or_default());
+        let write_count = Arc::strong_count(&token) - 1;
+        let bytes = (cost_bytes + WRITE_OVERHEAD_BYTES) as u64 * write_count as u64;
+        let pause = self.accounts.lock().time_for(bytes);
+
+        if Instant::now() + pause > deadline {
+            drop(token);
+            sleep(REJECTION_DELAY).await;
+            return Err(Error::TooManyRequests);
+        }
+        sleep(pause).await;
+        Ok(())
+    }
+
+    async fn wait_for_room(&self, node: &NodeHandle, deadline: Instant) -> Result<(), Error> {
+        limited(Limit::Space);
+        if timeout_at(deadline.into(), self.room.notified()).await.is_err() {
+            return Err(Error::TooManyRequests);
+        }
+        if self.is_full() && !self.has_room(node) { Err(Error::NoSpace) } else { Ok(()) }
+    }
+
+    fn is_near_quota(&self, node: &NodeHandle) -> bool {
+        node.database_bytes() >= self.quota_bytes / 8 * 5
+    }
+
+    fn has_room(&self, node: &NodeHandle) -> bool {
+        // A B-tree takes no rows while it is defragmented, and a full backlog would stop the small writes, too.
+        let is_defragmenting = node.counters().engine.defragmenting.get() > 0;
+        if is_defragmenting && node.storage().backlog().size_bytes() > UNSTORED_BYTES_MAX as u64 / 4 {
+            return false;
+        }
+        if node.database_bytes() < self.quota_bytes {
+            return true;
+        }
+        !self.is_full() && node.reader().revision() == self.settled_revision.load(Relaxed)
+    }
+
+    /// Returns the accounts with all applied writes, including those that other members have received.
+    fn current_accounts(&self, node: &NodeHandle, now: Instant) -> MutexGuard<'_, HistoryAccounts> {
+        let mut accounts = self.accounts.lock();
+        for (writer, bytes) in node.reader().take_history_charges() {
+            accounts.charge(now, owner_of(writer), bytes);
+        }
+        accounts
+    }
+}
+
+fn owner_of(writer: Writer) -> Owner {
+    match writer {
+        Writer::User(name) => Owner::User(name),
+        Writer::Address(address) => Owner::Address(address.map(network_of)),
+    }
+}

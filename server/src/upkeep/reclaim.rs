@@ -1,0 +1,323 @@
+//! `--compact-near-quota`: compacts the oldest history and reclaims its space, before the database reaches its quota.
+//!
+//! Each member does this for its own quota and engine. It keeps nothing on disk, so a restart only repeats a round. The
+//! store counts as full only on evidence: after a defragmentation, and without the history that is left.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use folkmoot_core::auth::Caller;
+use folkmoot_core::codec;
+use folkmoot_core::error::Error;
+use folkmoot_core::mvcc::{Reader, SpaceSurvey};
+use folkmoot_proto::etcdserverpb::CompactionRequest;
+use folkmoot_storage::EngineKind;
+use tokio::time::sleep;
+use tonic::Status;
+
+use super::disk::settle_disk;
+use crate::limits::{Owner, WorkLength, acquire_permit, in_background, read_in_background};
+use crate::member::{NodeHandle, Space};
+use crate::wire::{CallError, status};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const OWNERS_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// An engine takes up to this multiple of the size of a row, as a B-tree with half-empty pages does.
+const ENGINE_OVERHEAD_MAX: u64 = 2;
+/// A full store is surveyed after each deletion. The pause in between is this multiple of a round's duration.
+const FULL_PAUSE_FACTOR: u32 = 4;
+
+/// The sizes of the database at which a member acts.
+#[derive(Clone, Copy, Debug)]
+struct Thresholds {
+    quota_bytes: u64,
+    /// Estimated size of the database without history.
+    live_bytes: u64,
+}
+
+impl Thresholds {
+    /// Returns the least history that is worth a round.
+    fn gain_bytes_min(self) -> u64 {
+        self.quota_bytes / 64
+    }
+
+    /// Returns the size of live data that fills the store.
+    fn full_bytes(self) -> u64 {
+        self.quota_bytes - self.gain_bytes_min()
+    }
+
+    fn spare_bytes(self) -> u64 {
+        self.quota_bytes.saturating_sub(self.live_bytes)
+    }
+
+    /// Returns the size at which a round begins: 3/4 of the quota, or later if history has less than half of its room.
+    fn start_bytes(self) -> u64 {
+        let history_bytes = (self.spare_bytes() / 2).max(self.gain_bytes_min());
+        (self.live_bytes + history_bytes).clamp(self.quota_bytes / 4 * 3, self.quota_bytes)
+    }
+
+    /// Returns the history that a round keeps: up to half of the quota, or else a quarter of its room.
+    fn kept_bytes(self) -> u64 {
+        (self.quota_bytes / 2).saturating_sub(self.live_bytes).max(self.spare_bytes() / 4)
+    }
+}
+
+/// The size of the database, and the rows in it.
+struct Measurement {
+    size_bytes: u64,
+    rows: SpaceSurvey,
+}
+
+impl Measurement {
+    /// Returns the bytes in the database for each byte of rows.
+    fn overhead(&self) -> f64 {
+        let row_bytes = self.rows.live_bytes + self.rows.history_bytes();
+        (self.size_bytes as f64 / row_bytes.max(1) as f64).min(ENGINE_OVERHEAD_MAX as f64)
+    }
+
+    fn live_bytes(&self) -> u64 {
+        (self.rows.live_bytes as f64 * self.overhead()) as u64
+    }
+
+    fn history_bytes(&self) -> u64 {
+        (self.rows.history_bytes() as f64 * self.overhead()) as u64
+    }
+}
+
+/// Runs until the server stops. Returns at once if `--compact-near-quota` is off.
+pub async fn compact_near_quota(node: NodeHandle) {
+    let Some(space) = node.space() else { return };
+    let thresholds = Thresholds { quota_bytes: space.quota_bytes, live_bytes: 0 };
+    let reclaimer = Reclaimer { node: &node, space, thresholds, reclaimed_revision: 0, other_bytes: 0 };
+    tokio::join!(
+        repeat(OWNERS_INTERVAL, || space.update_owners(&node)),
+        repeat(CHECK_INTERVAL, || space.wake_writes(&node)),
+        reclaimer.run(),
+    );
+}
+
+async fn repeat(interval: Duration, step: impl Fn()) {
+    loop {
+        step();
+        sleep(interval).await;
+    }
+}
+
+struct Reclaimer<'a> {
+    node: &'a NodeHandle,
+    space: &'a Space,
+    thresholds: Thresholds,
+    /// The compacted revision whose space this process has reclaimed.
+    reclaimed_revision: i64,
+    /// Size of the data that a survey omits, such as leases and users, after the last round.
+    other_bytes: u64,
+}
+
+impl Reclaimer<'_> {
+    async fn run(mut self) {
+        while self.node.storage().measure().await.is_err() {
+            sleep(RETRY_PAUSE).await;
+        }
+
+        let reader = self.node.reader();
+        let mut last_round = None;
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            if !self.is_due() {
+                continue;
+            }
+            let revision = reader.revision();
+            let state = (revision, reader.compact_revision(), self.node.status().growths());
+            if last_round == Some(state) {
+                self.space.settle(revision);
+                continue;
+            }
+
+            let began = Instant::now();
+            let was_full = self.space.is_full();
+            match self.round().await {
+                Ok(()) => last_round = Some(state),
+                Err(error) => {
+                    tracing::warn!(error = error.message(), "cannot reclaim space near the quota, retrying");
+                    sleep(RETRY_PAUSE + began.elapsed()).await;
+                }
+            }
+            if was_full && self.space.is_full() {
+                sleep(FULL_PAUSE_FACTOR * began.elapsed()).await;
+            }
+        }
+    }
+
+    /// Follows the size of the database, which an operator can also reduce, and returns whether it calls for a round.
+    fn is_due(&mut self) -> bool {
+        let size_bytes = self.node.database_bytes();
+        self.thresholds.live_bytes = self.thresholds.live_bytes.min(size_bytes);
+        if size_bytes < self.thresholds.full_bytes() {
+            self.space.set_full(false);
+        }
+        self.space.is_full() || size_bytes >= self.thresholds.start_bytes()
+    }
+
+    async fn round(&mut self) -> Result<(), Status> {
+        // A member that lags or replays its log may not have seen the last compaction.
+        self.node.read_index().await?;
+
+        // That compaction may be enough. At the quota, writes wait, and there is no time to try it out.
+        let is_unreclaimed = self.node.reader().compact_revision() > self.reclaimed_revision;
+        let is_urgent = self.node.database_bytes() >= self.space.quota_bytes && !self.space.is_full();
+        if is_unreclaimed && !is_urgent {
+            self.reclaim().await?;
+            if !self.is_due() {
+                return Ok(());
+            }
+        }
+
+        let before = self.measure().await?;
+        let needs_evidence = before.size_bytes >= self.space.quota_bytes && !self.space.is_full();
+        if before.history_bytes() < self.thresholds.gain_bytes_min() && !needs_evidence {
+            self.thresholds.live_bytes = before.size_bytes;
+            return Ok(());
+        }
+
+        self.compact(&before).await?;
+        // A backup in progress keeps removed rows in the database.
+        let had_views = self.has_views();
+        self.reclaim().await?;
+        let is_conclusive = !had_views && !self.has_views();
+
+        let after = self.measure().await?;
+        self.thresholds.live_bytes = after.size_bytes.saturating_sub(after.history_bytes());
+        self.other_bytes = self.thresholds.live_bytes.saturating_sub(after.live_bytes());
+        let least_live_bytes =
+            after.size_bytes.saturating_sub(ENGINE_OVERHEAD_MAX * after.rows.history_bytes());
+        self.space.set_full(is_conclusive && least_live_bytes >= self.thresholds.full_bytes());
+        Ok(())
+    }
+
+    fn has_views(&self) -> bool {
+        self.node.engine().current().view_count() > 0
+    }
+
+    async fn measure(&self) -> Result<Measurement, CallError> {
+        self.node.storage().measure().await?;
+        let size_bytes = self.node.status().engine_total_bytes();
+        let rows = read_in_background(WorkLength::Long, self.node.reader(), Reader::survey_space).await;
+        Ok(Measurement { size_bytes, rows: rows.map_err(|failure| self.node.failed(failure))? })
+    }
+
+    /// Compacts the history that exceeds its room.
+    async fn compact(&self, measured: &Measurement) -> Result<(), CallError> {
+        let live_bytes = measured.live_bytes() + self.other_bytes;
+        let kept_bytes = Thresholds { live_bytes, ..self.thresholds }.kept_bytes();
+        let revision = measured.rows.revision_to_keep((kept_bytes as f64 / measured.overhead()) as u64);
+        let Some(revision) = revision else { return Ok(()) };
+
+        let command = codec::kv::compact(&CompactionRequest { revision, physical: false });
+        match self.node.propose(&Caller::Member, command).await {
+            Ok(_) => {}
+            Err(CallError::Request(Error::Compacted)) => return Ok(()),
+            Err(error) => return Err(error),
+        }
+
+        self.node.counters().engine.quota_compactions.increment();
+        tracing::warn!(
+            revision,
+            "db-size-bytes" = measured.size_bytes,
+            "history-bytes" = measured.history_bytes(),
+            "heaviest-writer" = self.space.heaviest_writer().map(describe),
+            "database is near its quota, compacted the oldest history; to keep more, raise --quota-backend-bytes"
+        );
+        Ok(())
+    }
+
+    /// Waits until the rows of the newest compaction are removed. Returns its revision.
+    async fn garbage_collected(&self) -> Result<i64, CallError> {
+        let revision = self.node.reader().compact_revision();
+        self.node.storage().garbage_collected(revision).await?;
+        Ok(revision)
+    }
+
+    /// Returns the space of compacted revisions, and of other removed rows, to the quota.
+    async fn reclaim(&mut self) -> Result<(), Status> {
+        let node = self.node;
+        let began = Instant::now();
+        let mut revision = self.garbage_collected().await?;
+
+        let kind = node.engine().current().kind();
+        match kind {
+            EngineKind::Memory => node.storage().measure().await.map_err(status)?,
+            EngineKind::RocksDb => defragment(node).await?,
+            // This engine takes no rows meanwhile, and a quorum must be able to.
+            EngineKind::Btree => {
+                let in_turn = async {
+                    // Other members may have compacted more during the wait.
+                    revision = self.garbage_collected().await?;
+                    defragment(node).await
+                };
+                node.peers().turns().run(node, in_turn).await?;
+            }
+        }
+
+        self.reclaimed_revision = revision;
+        let size_bytes = node.status().engine_total_bytes();
+        tracing::info!("db-size-bytes" = size_bytes, took = ?began.elapsed(), "reclaimed space near the quota");
+        Ok(())
+    }
+}
+
+fn describe(owner: Owner) -> String {
+    match owner {
+        Owner::User(name) => format!("user {name}"),
+        Owner::Address(Some(address)) => address.to_string(),
+        Owner::Address(None) => "Unix socket".into(),
+    }
+}
+
+/// Reclaims the space of removed rows. Only one such call runs at a time.
+pub async fn defragment(node: &NodeHandle) -> Result<(), Status> {
+    acquire_permit().await;
+    let permit = node.lock_whole_store().await;
+    let engine = node.storage().run(Arc::clone).await.map_err(status)?;
+
+    let metrics = &node.counters().engine;
+    let start = Instant::now();
+    let _running = metrics.defragmenting.enter();
+    let rewrite = in_background(WorkLength::Long, move || {
+        // Hold the guard until the engine finishes, even if the call is cancelled first.
+        let _permit = permit;
+        engine.compact_all()
+    });
+    rewrite.await.map_err(|error| Status::internal(format!("folkmoot: defragmentation failed: {error}")))?;
+    metrics.defragmentations.observe(start.elapsed());
+
+    settle_disk(node).await;
+    // Measure now, so that the next write's quota check uses the new size. A full disk prevents the measurement.
+    match node.storage().measure().await {
+        Err(Error::DiskFull) => Ok(()),
+        measured => measured.map_err(status),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_round_begins_near_the_quota_and_ends_well_below_the_next(
+            quota_bytes in 1u64 << 20..1 << 40,
+            live_percent in 0..=98u64,
+        ) {
+            let thresholds = Thresholds { quota_bytes, live_bytes: quota_bytes / 100 * live_percent };
+            let start_bytes = thresholds.start_bytes();
+            prop_assert!((quota_bytes / 4 * 3..quota_bytes).contains(&start_bytes));
+
+            let end_bytes = thresholds.live_bytes + thresholds.kept_bytes();
+            prop_assert!(end_bytes >= quota_bytes / 2 && thresholds.kept_bytes() > 0);
+            prop_assert!(start_bytes - end_bytes >= thresholds.spare_bytes() / 5);
+        }
+    }
+}
