@@ -17,6 +17,8 @@ use crate::metrics::{CONNECTION_BYTES, CONNECTIONS, EVICTED_CONNECTIONS};
 const NEW_FOR: Duration = Duration::from_secs(1);
 /// A connection without a request for this long is idle. Heartbeats usually come more often.
 const IDLE_AFTER: Duration = Duration::from_secs(30);
+/// An owner stands out if it has more than this part of a limit.
+const LARGE_OWNER_DIVISOR: usize = 64;
 
 /// The limits of one listener.
 #[derive(Clone, Copy)]
@@ -78,14 +80,26 @@ impl Row {
     }
 }
 
+impl State {
+    /// Returns whether one owner uses much of a limit. Otherwise the load comes from many addresses, and all count as
+    /// one owner, because the largest would be just a host with a few programs.
+    fn has_large_owner(&self, limit: usize, weight: impl Fn(&Row) -> usize) -> bool {
+        let mut sums = HashMap::<&Owner, usize>::new();
+        for row in self.open.values() {
+            *sums.entry(&row.owner).or_default() += weight(row);
+        }
+        sums.into_values().any(|sum| sum > (limit / LARGE_OWNER_DIVISOR).max(1))
+    }
+}
+
 impl ConnectionTable {
     pub fn new(name: &'static str, capacity: Capacity) -> Arc<Self> {
         let slots = Arc::new(Semaphore::new(capacity.connections));
         Arc::new(Self { name, capacity, slots, state: Mutex::default() })
     }
 
-    /// Registers a connection. If the table is full, closes others and waits until one has ended. Returns `None` if all
-    /// are active and no owner has two.
+    /// Registers a connection. If the table is full, closes others and waits until one has ended. Returns `None` if none
+    /// can give way.
     pub async fn admit(self: &Arc<Self>, address: IpAddr) -> Option<Admitted> {
         if self.slots.available_permits() == 0 && !self.make_room() {
             return None;
@@ -126,8 +140,10 @@ impl ConnectionTable {
         let now = Instant::now();
         // In a fast flood, all connections would be new, and each would need a scan.
         let first_new = state.last_number.saturating_sub(self.capacity.connections as u64 / 2);
+        let is_active = |row: &Row| row.is_used() && !row.is_idle(now);
+        let by_owner = state.has_large_owner(self.capacity.connections, |row| is_active(row).into());
         let describe = |number: u64, row: &Row| Connection {
-            owner: row.owner.clone(),
+            owner: (by_owner || !is_active(row)).then(|| row.owner.clone()),
             // An owner loses its newest active connections, which must not be the heartbeats of its neighbours.
             number: if row.is_writing { 0 } else { number },
             is_new: number > first_new && now < row.opened + NEW_FOR,
@@ -157,10 +173,12 @@ impl ConnectionTable {
         // The margin saves a scan for each further charge.
         let mut excess_bytes = staying_bytes - self.capacity.bytes + self.capacity.bytes / 32;
         let now = Instant::now();
+        let by_owner = state.has_large_owner(self.capacity.bytes, Row::memory_bytes);
         for is_idle in [true, false] {
             let rows = state.open.iter().filter(|(_, row)| row.is_idle(now) == is_idle);
-            let (numbers, weights): (Vec<u64>, Vec<_>) =
-                rows.map(|(&number, row)| (number, (&row.owner, row.memory_bytes()))).unzip();
+            let (numbers, weights): (Vec<u64>, Vec<_>) = rows
+                .map(|(&number, row)| (number, (by_owner.then_some(&row.owner), row.memory_bytes())))
+                .unzip();
             let selected = heaviest(weights.into_iter(), excess_bytes, 0);
             for at in selected {
                 excess_bytes = excess_bytes.saturating_sub(self.close(state, numbers[at], "memory"));
@@ -383,7 +401,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_flood_from_any_address_closes_no_modest_connection_and_stays_within_the_limits(
-            host in 1..=2u8,
+            hosts in prop::sample::select(vec![1..=1u8, 2..=2, 2..=255]),
             calling in 0..=10u8,
             bytes in prop::sample::select(vec![0, 100, 5_000, 200_000]),
             dice in prop::collection::vec(0..10u8, 200),
@@ -393,7 +411,7 @@ mod tests {
             drop(modest.account.call());
 
             let mut flood: Vec<(Option<Call>, Charge, Admitted)> = Vec::new();
-            for die in dice {
+            for (die, host) in dice.into_iter().zip(hosts.cycle()) {
                 let first_try = admit(&table, host);
                 flood.retain(|(.., connection)| is_open(connection));
                 let new = first_try.or_else(|| admit(&table, host)).expect("others have given way");
