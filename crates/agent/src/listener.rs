@@ -1,22 +1,30 @@
 //! Accepts the TCP connections of all three interfaces.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use folkmoot_tls::{Acceptor, Stream};
+use futures_util::FutureExt as _;
 use tokio::net::{TcpListener, TcpSocket};
 
-use crate::limits::{Account, Capacity, ConnectionTable};
+use crate::limits::{Account, Capacity, ConnectionTable, Processor};
 use crate::metrics::REFUSED_CONNECTIONS;
 use crate::{Error, Result, os};
 
 /// Bounds the kernel's memory for requests that the agent has not read.
 const RECEIVE_BUFFER_BYTES: u32 = 32 << 10;
+/// A batch of new connections fills at most this part of the table, which is less than the reserve for new ones.
+const BATCH_DIVISOR: usize = 32;
 
 pub struct Listener {
     socket: TcpListener,
     connections: Arc<ConnectionTable>,
+    /// Number of connections that are accepted without a pause. The kernel's queue has no shares, so it must stay short.
+    batch: usize,
+    /// For further tasks of the connections.
+    pub processor: Processor,
     pub address: SocketAddr,
 }
 
@@ -32,7 +40,13 @@ impl Listener {
             socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
             socket.bind(address)?;
             let connections = ConnectionTable::new(flag, capacity);
-            Ok(Self { address: socket.local_addr()?, socket: socket.listen(4096)?, connections })
+            Ok(Self {
+                address: socket.local_addr()?,
+                socket: socket.listen(4096)?,
+                connections,
+                batch: capacity.connections.div_ceil(BATCH_DIVISOR),
+                processor: Processor::new(),
+            })
         };
         bind().map_err(|error| bind_error(flag, address, &error))
     }
@@ -45,6 +59,7 @@ impl Listener {
     ) where
         F: Future<Output = ()> + Send + 'static,
     {
+        let mut accepted = 0;
         loop {
             let Ok((socket, client)) = self.socket.accept().await else {
                 // The system lacks a resource, so the next call would fail at once too.
@@ -59,8 +74,9 @@ impl Listener {
 
             let acceptor = acceptor.clone();
             let serve = serve.clone();
+            let processor = self.processor.clone();
             tokio::spawn(async move {
-                let connection = async {
+                let mut connection = pin!(async {
                     match Box::pin(acceptor.accept(socket)).await {
                         Ok(stream) => serve(stream, admitted.account.clone()).await,
                         Err(error) if error.is_notable() && REFUSED_CONNECTIONS.is_worth_a_log_line() => {
@@ -68,16 +84,26 @@ impl Listener {
                         }
                         Err(_) => {}
                     }
-                };
+                });
+                let mut pace = processor.pace(&admitted.account);
                 tokio::select! {
-                    // A request that has arrived still gets a response that is ready at once.
                     biased;
-                    () = connection => {}
-                    () = tokio::task::coop::unconstrained(admitted.must_close()) => {}
+                    () = admitted.must_close() => {}
+                    () = pace.run(connection.as_mut()) => return,
+                }
+
+                // A request that has arrived still gets a response that is ready at once.
+                if !pace.is_busy() {
+                    connection.now_or_never();
                 }
             });
-            // Without this pause, a flood could displace a connection before its request is read.
-            tokio::task::yield_now().await;
+
+            accepted += 1;
+            if accepted >= self.batch {
+                accepted = 0;
+                // Without this pause, a flood could displace a connection before its request is read.
+                tokio::task::yield_now().await;
+            }
         }
     }
 }

@@ -58,7 +58,7 @@ metrics! {
     CONNECTIONS "connections" "Open connections of clients.";
     CONNECTION_BYTES "connection_bytes" "Estimated memory of these connections, with their requests and responses.";
     EVICTED_CONNECTIONS "evicted_connections_total" "Connections that were closed to make room for others.";
-    WAITING_TASKS "waiting_tasks" "Probes, registrations and large reads that wait for their turn.";
+    WAITING_TASKS "waiting_tasks" "Connections, probes, registrations and large reads that wait for their turn.";
     REFUSED_REGISTRATIONS "refused_registrations_total" "Registrations beyond the share of their owner.";
     UNNAMED_SERVICES "services_without_dns_name_total" "New services whose name is not a DNS label.";
     LOCAL_SERVICES "local_services" "Instances that this agent registers.";

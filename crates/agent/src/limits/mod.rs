@@ -1,6 +1,7 @@
 //! Divides the agent's memory and open files among its parts, and each part among its owners (decision 50).
 
 mod connections;
+mod processor;
 mod turns;
 
 use std::net::IpAddr;
@@ -9,6 +10,7 @@ use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
 
 pub use self::connections::{Account, Buffer, Capacity, Charge, ConnectionTable};
+pub use self::processor::Processor;
 pub use self::turns::{Turns, Width};
 
 /// Work on at most this many bytes of records takes no turn.

@@ -22,6 +22,8 @@ pub struct Width {
 
 impl Width {
     pub const ONE: Self = Self { subject: 1, owner: 1, all: 1 };
+    /// One owner cannot make another wait.
+    pub const TWO_OWNERS: Self = Self { subject: 1, owner: 1, all: 2 };
 }
 
 /// Three queues in a row: of the subject, of the owner, and of all. A flood waits in its own queue, so other work

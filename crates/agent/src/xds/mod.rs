@@ -7,6 +7,7 @@ mod subscriptions;
 
 use std::collections::HashSet;
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -26,7 +27,7 @@ use tonic::body::Body;
 use self::framing::Requests;
 use self::subscriptions::Subscriptions;
 use crate::catalog::Catalog;
-use crate::limits::{Account, Turns, Width};
+use crate::limits::{Account, Processor, Turns, Width};
 use crate::listener::Listener;
 use crate::metrics::XDS_STREAMS;
 
@@ -42,12 +43,14 @@ const WINDOW_BYTES: u32 = 64 << 10;
 
 struct Server {
     catalog: Catalog,
+    processor: Processor,
     /// For streams with many names, each of which is looked up after a change.
     turns: Turns,
 }
 
 pub async fn serve(catalog: Catalog, listener: Listener, acceptor: Acceptor) {
-    let server = Arc::new(Server { catalog, turns: Turns::new(Width::ONE) });
+    let processor = listener.processor.clone();
+    let server = Arc::new(Server { catalog, processor, turns: Turns::new(Width::TWO_OWNERS) });
     let connection = |stream, account: Account| async move {
         let service = hyper::service::service_fn(|request| {
             std::future::ready(Ok::<_, Infallible>(server.clone().call(request, account.clone())))
@@ -71,8 +74,10 @@ impl Server {
         let requests = Requests::new(request.into_body(), account.charge(0));
         tokio::spawn(async move {
             let _charge = account.charge(STREAM_BYTES);
+            let mut pace = self.processor.pace(&account);
+            let exchange = pin!(self.exchange(requests, &sender, &account));
             let outcome = tokio::select! {
-                outcome = self.exchange(requests, &sender, &account) => outcome,
+                outcome = pace.run(exchange) => outcome,
                 () = sender.closed() => return,
             };
             let mut trailers = HeaderMap::new();
@@ -126,7 +131,7 @@ impl Server {
     async fn respond(&self, subscriptions: &mut Subscriptions, account: &Account) -> Option<Bytes> {
         let _turn = if subscriptions.is_large() {
             let turn = self.turns.take(&account.owner(), &account.number.to_string()).await;
-            // The runtime would otherwise run one turn after the other without looking at its sockets.
+            // The other large streams now wait here, and not ahead of small ones in the processor's queue.
             tokio::task::yield_now().await;
             Some(turn)
         } else {

@@ -1,0 +1,151 @@
+//! Shares the processor time of one listener among its owners.
+//!
+//! The runtime polls ready tasks in order, so thousands of busy connections would put seconds before each step of a
+//! heartbeat. Here each poll takes a turn. A flood thus waits in its owner's queue, and that of the runtime stays short.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt as _;
+
+use super::{Account, Turns, Width};
+
+/// Time of polls after which a thread looks at its sockets and timers.
+const SLICE: Duration = Duration::from_millis(1);
+/// A task with this much debt is busy.
+const BUSY_DEBT: Duration = Duration::from_micros(500);
+/// Lets a second of rest repay any debt.
+const DEBT_MAX: Duration = Duration::from_millis(10);
+/// A rest repays this part of its duration.
+const REST_DIVISOR: u32 = 100;
+
+thread_local! {
+    /// The used part of this thread's [`SLICE`].
+    static USED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// The queues of one listener. Clones share them.
+#[derive(Clone)]
+pub struct Processor(Arc<Turns>);
+
+impl Processor {
+    pub fn new() -> Self {
+        Self(Arc::new(Turns::new(Width::TWO_OWNERS)))
+    }
+
+    /// Returns the pace for one task of a connection.
+    pub fn pace<'a>(&'a self, account: &'a Account) -> Pace<'a> {
+        Pace { turns: &self.0, account, debt: Duration::ZERO }
+    }
+}
+
+/// Decides when one task is polled.
+pub struct Pace<'a> {
+    turns: &'a Turns,
+    account: &'a Account,
+    /// Duration of the polls that no rest has repaid yet.
+    debt: Duration,
+}
+
+impl Pace<'_> {
+    /// Returns whether the task has used much time recently.
+    pub fn is_busy(&self) -> bool {
+        self.debt >= BUSY_DEBT
+    }
+
+    /// Runs `task`, with one turn for each poll. It holds no turn while it waits.
+    pub async fn run<F: Future + Unpin>(&mut self, mut task: F) -> F::Output {
+        loop {
+            if let Poll::Ready(output) = self.poll_in_turn(&mut task).await {
+                return output;
+            }
+
+            let start = Instant::now();
+            next_wake_up().await;
+            self.debt = self.debt.saturating_sub(start.elapsed() / REST_DIVISOR);
+        }
+    }
+
+    async fn poll_in_turn<F: Future + Unpin>(&mut self, task: &mut F) -> Poll<F::Output> {
+        // The programs of one host can be one owner, so its modest connections overtake its busy ones.
+        let lane = if self.is_busy() { "busy" } else { "modest" };
+        let _turn = self.turns.take(&self.account.owner(), lane).await;
+
+        // After the poll, this pause could swallow a wake-up of the task.
+        if USED.get() >= SLICE {
+            USED.set(Duration::ZERO);
+            tokio::task::yield_now().await;
+        }
+
+        let start = Instant::now();
+        let polled = poll_fn(|cx| Poll::Ready(task.poll_unpin(cx))).await;
+        let duration = start.elapsed();
+        USED.set(USED.get() + duration);
+        self.debt = DEBT_MAX.min(self.debt + duration);
+        polled
+    }
+}
+
+/// Waits for a wake-up that another future of this task has arranged.
+async fn next_wake_up() {
+    let mut state = Poll::Pending;
+    poll_fn(|_| std::mem::replace(&mut state, Poll::Ready(()))).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use tokio::sync::watch;
+
+    use super::*;
+    use crate::limits::{Capacity, ConnectionTable};
+
+    const FLOOD: usize = 100;
+
+    /// Returns the number of a flood's polls that precede the first one of a new connection from `host`.
+    async fn polls_ahead(host: u8, polls_before: usize) -> usize {
+        let capacity = Capacity { connections: 2 * FLOOD, bytes: 1 << 20, connection_bytes: 1 };
+        let table = ConnectionTable::new("test", capacity);
+        let processor = Processor::new();
+        let polls = watch::Sender::new(0);
+
+        let mut flood = tokio::task::JoinSet::new();
+        for _ in 0..FLOOD {
+            let connection = table.admit([127, 0, 0, 1].into()).await.unwrap();
+            let processor = processor.clone();
+            let polls = polls.clone();
+            let work = poll_fn(move |cx| {
+                std::thread::sleep(SLICE);
+                polls.send_modify(|count| *count += 1);
+                cx.waker().wake_by_ref();
+                Poll::<()>::Pending
+            });
+            flood.spawn(async move {
+                processor.pace(&connection.account).run(work).await;
+                drop(connection);
+            });
+        }
+
+        let connection = table.admit([127, 0, 0, host].into()).await.unwrap();
+        let start = *polls.subscribe().wait_for(|count| *count >= polls_before).await.unwrap();
+        let other = tokio::spawn(async move {
+            let count = pin!(async { *polls.borrow() });
+            processor.pace(&connection.account).run(count).await
+        });
+        other.await.unwrap() - start
+    }
+
+    #[tokio::test]
+    async fn another_owner_overtakes_a_flood_from_its_start() {
+        assert!(polls_ahead(2, 1).await < FLOOD / 10);
+    }
+
+    #[tokio::test]
+    async fn a_modest_connection_overtakes_the_busy_ones_of_its_owner() {
+        assert!(polls_ahead(1, 3 * FLOOD).await < FLOOD / 10);
+    }
+}
