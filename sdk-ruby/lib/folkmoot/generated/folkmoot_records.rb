@@ -2762,6 +2762,7 @@ module RustBufferStreamMixin
   def self.read_TypeReaderStatus(stream)
     ReaderStatus.new(
       id: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
+      user: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
       process: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
       labels: ::FolkmootRecords::RustBufferStreamMixin.read_TypeAttributes(stream),
       release: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream),
@@ -2799,6 +2800,7 @@ module RustBufferStreamMixin
       target: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
       time_ms: ::FolkmootRecords::RustBufferStreamMixin.read_Optionali64(stream),
       author: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
+      stated_author: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
       message: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
       paths: ::FolkmootRecords::RustBufferStreamMixin.read_Sequencestring(stream),
       revision: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream)
@@ -4233,6 +4235,7 @@ module RustBufferBuilderMixin
 
   def self.write_TypeReaderStatus(builder, v)
     ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.id)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.user)
     ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.process)
     ::FolkmootRecords::RustBufferBuilderMixin.write_TypeAttributes(builder, v.labels)
     ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.release)
@@ -4264,6 +4267,7 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.target)
     ::FolkmootRecords::RustBufferBuilderMixin.write_Optionali64(builder, v.time_ms)
     ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.author)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.stated_author)
     ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.message)
     ::FolkmootRecords::RustBufferBuilderMixin.write_Sequencestring(builder, v.paths)
     ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.revision)
@@ -7922,14 +7926,15 @@ end
 
   # Record type Release
 class Release
-  attr_reader :number, :kind, :target, :time_ms, :author, :message, :paths, :revision
+  attr_reader :number, :kind, :target, :time_ms, :author, :stated_author, :message, :paths, :revision
 
-  def initialize(number:, kind:, target:, time_ms:, author:, message:, paths:, revision:)
+  def initialize(number:, kind:, target:, time_ms:, author:, stated_author:, message:, paths:, revision:)
     @number = number
     @kind = kind
     @target = target
     @time_ms = time_ms
     @author = author
+    @stated_author = stated_author
     @message = message
     @paths = paths
     @revision = revision
@@ -7949,6 +7954,9 @@ class Release
       return false
     end
     if @author != other.author
+      return false
+    end
+    if @stated_author != other.stated_author
       return false
     end
     if @message != other.message
@@ -8006,10 +8014,11 @@ end
 
   # Record type ReaderStatus
 class ReaderStatus
-  attr_reader :id, :process, :labels, :release, :state, :reason
+  attr_reader :id, :user, :process, :labels, :release, :state, :reason
 
-  def initialize(id:, process:, labels:, release:, state:, reason:)
+  def initialize(id:, user:, process:, labels:, release:, state:, reason:)
     @id = id
+    @user = user
     @process = process
     @labels = labels
     @release = release
@@ -8019,6 +8028,9 @@ class ReaderStatus
 
   def ==(other)
     if @id != other.id
+      return false
+    end
+    if @user != other.user
       return false
     end
     if @process != other.process

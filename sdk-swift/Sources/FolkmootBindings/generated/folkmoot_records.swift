@@ -3976,6 +3976,10 @@ public struct ReaderStatus: Equatable, Hashable {
      */
     public var id: String
     /**
+     * The user that the store has authenticated; empty without a login, and on etcd.
+     */
+    public var user: String
+    /**
      * Host name and process id, as `host:pid`.
      */
     public var process: String
@@ -4003,6 +4007,9 @@ public struct ReaderStatus: Equatable, Hashable {
          * See [`ConfigBuilder::id`](super::ConfigBuilder::id).
          */id: String,
         /**
+         * The user that the store has authenticated; empty without a login, and on etcd.
+         */user: String,
+        /**
          * Host name and process id, as `host:pid`.
          */process: String,
         /**
@@ -4018,6 +4025,7 @@ public struct ReaderStatus: Equatable, Hashable {
          * Reason for a rejection; else empty.
          */reason: String) {
         self.id = id
+        self.user = user
         self.process = process
         self.labels = labels
         self.release = release
@@ -4039,6 +4047,7 @@ public struct FfiConverterTypeReaderStatus: FfiConverterRustBuffer {
         return
             try ReaderStatus(
                 id: FfiConverterString.read(from: &buf),
+                user: FfiConverterString.read(from: &buf),
                 process: FfiConverterString.read(from: &buf),
                 labels: FfiConverterTypeAttributes.read(from: &buf),
                 release: FfiConverterInt64.read(from: &buf),
@@ -4049,6 +4058,7 @@ public struct FfiConverterTypeReaderStatus: FfiConverterRustBuffer {
 
     public static func write(_ value: ReaderStatus, into buf: inout [UInt8]) {
         FfiConverterString.write(value.id, into: &buf)
+        FfiConverterString.write(value.user, into: &buf)
         FfiConverterString.write(value.process, into: &buf)
         FfiConverterTypeAttributes.write(value.labels, into: &buf)
         FfiConverterInt64.write(value.release, into: &buf)
@@ -4238,13 +4248,17 @@ public struct Release: Equatable, Hashable {
      */
     public var target: String
     /**
-     * Time at the publisher, in milliseconds since 1970. A change from outside has none on etcd.
+     * Time of the release, in milliseconds since 1970. A change from outside has none on etcd.
      */
     public var timeMs: Int64?
     /**
-     * `FOLKMOOT_AUTHOR` of the publisher, or else `user@host`. The store does not verify it.
+     * The user that the store has authenticated. Without a login, and on etcd, the stated author.
      */
     public var author: String
+    /**
+     * Beside an authenticated author: `FOLKMOOT_AUTHOR` of the publisher, or `user@host`. Else empty.
+     */
+    public var statedAuthor: String
     /**
      * The publisher's description.
      */
@@ -4271,11 +4285,14 @@ public struct Release: Equatable, Hashable {
          * The readers of a rollout, such as `zone=eu 10%`, or the release that a rollback restored; else empty.
          */target: String,
         /**
-         * Time at the publisher, in milliseconds since 1970. A change from outside has none on etcd.
+         * Time of the release, in milliseconds since 1970. A change from outside has none on etcd.
          */timeMs: Int64?,
         /**
-         * `FOLKMOOT_AUTHOR` of the publisher, or else `user@host`. The store does not verify it.
+         * The user that the store has authenticated. Without a login, and on etcd, the stated author.
          */author: String,
+        /**
+         * Beside an authenticated author: `FOLKMOOT_AUTHOR` of the publisher, or `user@host`. Else empty.
+         */statedAuthor: String,
         /**
          * The publisher's description.
          */message: String,
@@ -4290,6 +4307,7 @@ public struct Release: Equatable, Hashable {
         self.target = target
         self.timeMs = timeMs
         self.author = author
+        self.statedAuthor = statedAuthor
         self.message = message
         self.paths = paths
         self.revision = revision
@@ -4313,6 +4331,7 @@ public struct FfiConverterTypeRelease: FfiConverterRustBuffer {
                 target: FfiConverterString.read(from: &buf),
                 timeMs: FfiConverterOptionInt64.read(from: &buf),
                 author: FfiConverterString.read(from: &buf),
+                statedAuthor: FfiConverterString.read(from: &buf),
                 message: FfiConverterString.read(from: &buf),
                 paths: FfiConverterSequenceString.read(from: &buf),
                 revision: FfiConverterInt64.read(from: &buf)
@@ -4325,6 +4344,7 @@ public struct FfiConverterTypeRelease: FfiConverterRustBuffer {
         FfiConverterString.write(value.target, into: &buf)
         FfiConverterOptionInt64.write(value.timeMs, into: &buf)
         FfiConverterString.write(value.author, into: &buf)
+        FfiConverterString.write(value.statedAuthor, into: &buf)
         FfiConverterString.write(value.message, into: &buf)
         FfiConverterSequenceString.write(value.paths, into: &buf)
         FfiConverterInt64.write(value.revision, into: &buf)

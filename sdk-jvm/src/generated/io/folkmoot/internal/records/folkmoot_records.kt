@@ -3486,6 +3486,11 @@ data class ReaderStatus (
     val `id`: kotlin.String
     ,
     /**
+     * The user that the store has authenticated; empty without a login, and on etcd.
+     */
+    val `user`: kotlin.String
+    ,
+    /**
      * Host name and process id, as `host:pid`.
      */
     val `process`: kotlin.String
@@ -3523,6 +3528,7 @@ public object FfiConverterTypeReaderStatus: FfiConverterRustBuffer<ReaderStatus>
         return ReaderStatus(
             FfiConverterString.read(buf),
             FfiConverterString.read(buf),
+            FfiConverterString.read(buf),
             FfiConverterTypeAttributes.read(buf),
             FfiConverterLong.read(buf),
             FfiConverterTypeReaderState.read(buf),
@@ -3532,6 +3538,7 @@ public object FfiConverterTypeReaderStatus: FfiConverterRustBuffer<ReaderStatus>
 
     override fun allocationSize(value: ReaderStatus) = (
             FfiConverterString.allocationSize(value.`id`) +
+            FfiConverterString.allocationSize(value.`user`) +
             FfiConverterString.allocationSize(value.`process`) +
             FfiConverterTypeAttributes.allocationSize(value.`labels`) +
             FfiConverterLong.allocationSize(value.`release`) +
@@ -3541,6 +3548,7 @@ public object FfiConverterTypeReaderStatus: FfiConverterRustBuffer<ReaderStatus>
 
     override fun write(value: ReaderStatus, buf: ByteBuffer) {
             FfiConverterString.write(value.`id`, buf)
+            FfiConverterString.write(value.`user`, buf)
             FfiConverterString.write(value.`process`, buf)
             FfiConverterTypeAttributes.write(value.`labels`, buf)
             FfiConverterLong.write(value.`release`, buf)
@@ -3668,14 +3676,19 @@ data class Release (
     val `target`: kotlin.String
     ,
     /**
-     * Time at the publisher, in milliseconds since 1970. A change from outside has none on etcd.
+     * Time of the release, in milliseconds since 1970. A change from outside has none on etcd.
      */
     val `timeMs`: kotlin.Long?
     ,
     /**
-     * `FOLKMOOT_AUTHOR` of the publisher, or else `user@host`. The store does not verify it.
+     * The user that the store has authenticated. Without a login, and on etcd, the stated author.
      */
     val `author`: kotlin.String
+    ,
+    /**
+     * Beside an authenticated author: `FOLKMOOT_AUTHOR` of the publisher, or `user@host`. Else empty.
+     */
+    val `statedAuthor`: kotlin.String
     ,
     /**
      * The publisher's description.
@@ -3709,6 +3722,7 @@ public object FfiConverterTypeRelease: FfiConverterRustBuffer<Release> {
             FfiConverterOptionalLong.read(buf),
             FfiConverterString.read(buf),
             FfiConverterString.read(buf),
+            FfiConverterString.read(buf),
             FfiConverterSequenceString.read(buf),
             FfiConverterLong.read(buf),
         )
@@ -3720,6 +3734,7 @@ public object FfiConverterTypeRelease: FfiConverterRustBuffer<Release> {
             FfiConverterString.allocationSize(value.`target`) +
             FfiConverterOptionalLong.allocationSize(value.`timeMs`) +
             FfiConverterString.allocationSize(value.`author`) +
+            FfiConverterString.allocationSize(value.`statedAuthor`) +
             FfiConverterString.allocationSize(value.`message`) +
             FfiConverterSequenceString.allocationSize(value.`paths`) +
             FfiConverterLong.allocationSize(value.`revision`)
@@ -3731,6 +3746,7 @@ public object FfiConverterTypeRelease: FfiConverterRustBuffer<Release> {
             FfiConverterString.write(value.`target`, buf)
             FfiConverterOptionalLong.write(value.`timeMs`, buf)
             FfiConverterString.write(value.`author`, buf)
+            FfiConverterString.write(value.`statedAuthor`, buf)
             FfiConverterString.write(value.`message`, buf)
             FfiConverterSequenceString.write(value.`paths`, buf)
             FfiConverterLong.write(value.`revision`, buf)
