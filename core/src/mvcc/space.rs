@@ -33,20 +33,26 @@ pub enum Writer {
     Address(Option<IpAddr>),
 }
 
-/// The history that each writer has caused since the last call of [`Reader::take_history_charges`].
-///
-/// A version is charged to the command that replaces or deletes it. A version with a lease is charged when it is
-/// written, because an expiry has no author.
-#[derive(Default)]
-pub(super) struct HistoryCharges(Mutex<Option<BTreeMap<Writer, u64>>>);
+/// The versions that were written and replaced in some period.
+#[derive(Default, PartialEq, Eq, Debug)]
+pub struct Turnover {
+    /// Size of the versions that each writer has put.
+    pub written_bytes: BTreeMap<Writer, u64>,
+    /// Size of the versions that have become history. The index does not store their writers.
+    pub replaced_bytes: u64,
+}
 
-impl HistoryCharges {
-    pub fn add(&self, stamp: &Stamp, bytes: u64) {
-        let Some(charges) = &mut *self.0.lock() else { return };
-        let writer = stamp.user.clone().map_or(Writer::Address(stamp.address), Writer::User);
-        let may_be_expiry = writer == Writer::Address(None) && bytes == 0;
-        if !may_be_expiry {
-            *charges.entry(writer).or_default() += bytes;
+/// The turnover since the last call of [`Reader::take_turnover`].
+#[derive(Default)]
+pub(super) struct TurnoverCounter(Mutex<Option<Turnover>>);
+
+impl TurnoverCounter {
+    pub fn add(&self, stamp: &Stamp, written_bytes: u64, replaced_bytes: u64) {
+        let Some(turnover) = &mut *self.0.lock() else { return };
+        turnover.replaced_bytes += replaced_bytes;
+        if written_bytes > 0 {
+            let writer = stamp.user.clone().map_or(Writer::Address(stamp.address), Writer::User);
+            *turnover.written_bytes.entry(writer).or_default() += written_bytes;
         }
     }
 }
@@ -91,10 +97,9 @@ impl SpaceSurvey {
 }
 
 impl Reader {
-    /// Returns the writers since the last call, with the bytes of history that each has caused. The first call starts
-    /// the counting, so the caller must then repeat it regularly.
-    pub fn take_history_charges(&self) -> BTreeMap<Writer, u64> {
-        self.shared.history_charges.0.lock().replace(BTreeMap::new()).unwrap_or_default()
+    /// Returns the turnover since the last call. The first call starts the counting, so repeat it regularly.
+    pub fn take_turnover(&self) -> Turnover {
+        self.shared.turnover.0.lock().replace(Turnover::default()).unwrap_or_default()
     }
 
     /// Measures the stored versions. Reads all rows of the index, but no values.

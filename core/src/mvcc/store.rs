@@ -14,7 +14,7 @@ use super::pieces::{Deferred, Rows};
 use super::quota::Quotas;
 use super::range::View;
 use super::reader::Reader;
-use super::space::HistoryCharges;
+use super::space::TurnoverCounter;
 use super::txn::Txn;
 use super::values::Values;
 use super::versions::Clock;
@@ -137,7 +137,7 @@ impl State {
 pub(super) struct Shared {
     pub engine: Arc<dyn Engine>,
     pub state: RwLock<State>,
-    pub history_charges: HistoryCharges,
+    pub turnover: TurnoverCounter,
 }
 
 /// The keys and their history; owned by the thread that applies commands.
@@ -190,11 +190,8 @@ impl Store {
             quotas: Mutex::default(),
             operations: StoreCounts::default(),
         };
-        let shared = Arc::new(Shared {
-            engine,
-            state: RwLock::new(state),
-            history_charges: HistoryCharges::default(),
-        });
+        let shared =
+            Arc::new(Shared { engine, state: RwLock::new(state), turnover: TurnoverCounter::default() });
         Ok(Self {
             shared,
             scratch: Vec::new(),

@@ -16,7 +16,7 @@ use super::range::View;
 use super::request::{DeleteRangeRequest, PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest};
 use super::response::{LazyDeleteRange, LazyTxn, PickedDeletion, PickedOp, PickedTxn, Picker};
 use super::rows::{self, Version};
-use super::space::{HistoryCharges, version_bytes};
+use super::space::{TurnoverCounter, version_bytes};
 use super::store::{Miss, State, Store};
 use super::work::Allowance;
 use crate::env::{Engine, WriteBatch};
@@ -44,9 +44,11 @@ pub struct Txn<'a> {
     encoded_count: usize,
     /// Number of operations, for metrics.
     ops: u64,
-    /// History that the command has caused so far, by the rule of [`HistoryCharges`].
-    history_bytes: u64,
-    history_charges: &'a HistoryCharges,
+    /// Size of the versions that the command has put.
+    written_bytes: u64,
+    /// Size of the versions that it has replaced or deleted.
+    replaced_bytes: u64,
+    turnover: &'a TurnoverCounter,
 }
 
 impl Drop for Txn<'_> {
@@ -69,8 +71,9 @@ impl<'a> Txn<'a> {
             events: Vec::new(),
             encoded_count: 0,
             ops: 0,
-            history_bytes: 0,
-            history_charges: &shared.history_charges,
+            written_bytes: 0,
+            replaced_bytes: 0,
+            turnover: &shared.turnover,
         }
     }
 
@@ -178,12 +181,8 @@ impl<'a> Txn<'a> {
             None => state.key_bytes += key.len(),
         }
 
-        if lease.is_some() {
-            self.history_bytes += version_bytes(key.len(), value_bytes);
-        }
-        if let Some((PrevVersion { lease: None, .. }, prev_bytes)) = prev.as_ref().zip(prev_bytes) {
-            self.history_bytes += version_bytes(key.len(), prev_bytes);
-        }
+        self.written_bytes += version_bytes(key.len(), value_bytes);
+        self.replaced_bytes += prev_bytes.map_or(0, |bytes| version_bytes(key.len(), bytes));
         self.record(Event { kind: EventKind::Put, sub: revision.sub, kv, omitted_bytes, prev });
     }
 
@@ -238,9 +237,7 @@ impl<'a> Txn<'a> {
         state.key_bytes -= key.len();
         state.ages.remove(live.mod_main);
         state.quotas.get_mut().changed(key, Some(live.value_bytes), None);
-        if live.lease().is_none() {
-            self.history_bytes += version_bytes(key.len(), live.value_bytes);
-        }
+        self.replaced_bytes += version_bytes(key.len(), live.value_bytes);
 
         let prev = PrevVersion {
             revision: live.revision(),
@@ -281,7 +278,7 @@ impl<'a> Txn<'a> {
         let revision = self.state.revision;
         if let Some(stamp) = self.stamp {
             self.state.clock.observe(revision, stamp.time_ms);
-            self.history_charges.add(stamp, self.history_bytes);
+            self.turnover.add(stamp, self.written_bytes, self.replaced_bytes);
         }
         let batch = Arc::new(EventBatch { revision, events, stamp: self.stamp.cloned() });
         self.deferred.push(self.rows, &batch, self.encoded_count);

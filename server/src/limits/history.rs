@@ -1,7 +1,8 @@
 //! An account of history for each owner. This module performs no I/O and reads no clock.
 //!
-//! An account is a leaky bucket: the history that its owner causes fills it, and it drains at a fixed rate. An owner
-//! whose bucket holds more than a small burst is a *heavy writer*.
+//! An account is a leaky bucket: the versions that its owner writes fill it, and it drains at a fixed rate. One more
+//! bucket holds the versions that have become history. An owner is a *heavy writer* while both hold more than a small
+//! burst. So the producer of a queue pays, not the consumer that deletes its keys, and a load of new keys is free.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use super::Owner;
 const QUOTA_PERIOD: Duration = Duration::from_secs(240);
 /// An owner may be ahead of that rate by this time, which is a 60th of the quota.
 const BURST: Duration = Duration::from_secs(4);
-/// An owner is at most this far ahead, so that one large deletion does not slow it down for minutes.
+/// An owner is at most this far ahead, so that one large write does not slow it down for minutes.
 const DEBT_MAX: Duration = Duration::from_secs(30);
 /// An owner counts as present for this long after its last write or watch.
 const PRESENCE: Duration = Duration::from_secs(600);
@@ -24,12 +25,14 @@ pub struct HistoryAccounts {
     quota_bytes: u64,
     /// The time at which each bucket is empty, or was last seen empty.
     empty_at: HashMap<Owner, Instant>,
+    /// The same for the history of the whole store.
+    history_empty_at: Option<Instant>,
 }
 
 impl HistoryAccounts {
     /// Creates the accounts of a store with this quota, which must not be 0.
     pub fn new(quota_bytes: u64) -> Self {
-        Self { quota_bytes, empty_at: HashMap::new() }
+        Self { quota_bytes, empty_at: HashMap::new(), history_empty_at: None }
     }
 
     /// Returns the time that `bytes` of history take at the permitted rate.
@@ -37,17 +40,23 @@ impl HistoryAccounts {
         QUOTA_PERIOD.mul_f64(bytes as f64 / self.quota_bytes as f64)
     }
 
-    /// Charges an owner for history. A charge of 0 only records that the owner is present.
+    /// Charges an owner for its puts. A charge of 0 only records that the owner is present.
     pub fn charge(&mut self, now: Instant, owner: Owner, bytes: u64) {
         let time = self.time_for(bytes);
-        let empty_at = self.empty_at.entry(owner).or_insert(now);
-        let debt = empty_at.saturating_duration_since(now) + time;
-        *empty_at = now + debt.min(DEBT_MAX);
+        fill(self.empty_at.entry(owner).or_insert(now), now, time);
     }
 
-    /// Returns whether an owner has lately written history above the permitted rate.
+    /// Counts versions that were replaced or deleted.
+    pub fn add_history(&mut self, now: Instant, bytes: u64) {
+        let time = self.time_for(bytes);
+        fill(self.history_empty_at.get_or_insert(now), now, time);
+    }
+
+    /// Returns whether both the writes of an owner and the history have lately exceeded the permitted rate.
     pub fn is_heavy(&self, now: Instant, owner: &Owner) -> bool {
-        self.empty_at.get(owner).is_some_and(|empty_at| *empty_at > now + BURST)
+        let exceeds_burst = |empty_at: Instant| empty_at > now + BURST;
+        self.history_empty_at.is_some_and(exceeds_burst)
+            && self.empty_at.get(owner).copied().is_some_and(exceeds_burst)
     }
 
     /// Returns whether an owner is heavy, and another one is present.
@@ -68,6 +77,11 @@ impl HistoryAccounts {
     }
 }
 
+fn fill(empty_at: &mut Instant, now: Instant, time: Duration) {
+    let debt = empty_at.saturating_duration_since(now) + time;
+    *empty_at = now + debt.min(DEBT_MAX);
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -86,6 +100,8 @@ mod tests {
         let start = Instant::now();
         let mut accounts = HistoryAccounts::new(QUOTA_BYTES);
         accounts.charge(start, user("eve"), QUOTA_BYTES);
+        assert!(!accounts.is_heavy(start, &user("eve")), "its keys are all live");
+        accounts.add_history(start, QUOTA_BYTES);
         assert!(!accounts.harms_others(start, &user("eve")));
 
         accounts.charge(start, user("ann"), 0);
@@ -94,6 +110,7 @@ mod tests {
 
         let later = start + 2 * PRESENCE;
         accounts.charge(later, user("eve"), QUOTA_BYTES);
+        accounts.add_history(later, QUOTA_BYTES);
         accounts.expire(later);
         assert!(!accounts.harms_others(later, &user("eve")));
     }
@@ -106,6 +123,7 @@ mod tests {
             for pause_ms in pauses_ms {
                 accounts.charge(now, user("ann"), pause_ms * BYTES_PER_MS);
                 accounts.charge(now, user("eve"), 2 * pause_ms * BYTES_PER_MS);
+                accounts.add_history(now, 3 * pause_ms * BYTES_PER_MS);
                 prop_assert!(!accounts.is_heavy(now, &user("ann")));
                 now += Duration::from_millis(pause_ms);
             }

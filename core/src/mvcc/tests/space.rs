@@ -16,10 +16,10 @@ fn survey_after_compaction(fixture: &mut StoreFixture, revision: i64) -> SpaceSu
 }
 
 #[test]
-fn each_version_is_charged_once_and_a_new_key_is_free() {
+fn a_version_counts_for_its_writer_and_later_as_history() {
     let mut fixture = StoreFixture::new(0);
     let reader = fixture.store.reader();
-    reader.take_history_charges();
+    reader.take_turnover();
     fixture.store.set_stamp(Some(Stamp {
         time_ms: 1,
         address: None,
@@ -27,16 +27,17 @@ fn each_version_is_charged_once_and_a_new_key_is_free() {
         is_repeated: true,
     }));
 
+    let long = version_bytes(1, 5);
+    let short = version_bytes(1, 1);
     let steps = [
-        (Step::Put(put("k", "12345")), 0),
-        (Step::Put(put("k", "1")), version_bytes(1, 5)),
-        (Step::Delete(delete("k", "")), version_bytes(1, 1)),
-        (Step::Put(PutRequest { lease: 1, ..put("k", "123") }), version_bytes(1, 3)),
-        (Step::Delete(delete("k", "")), 0),
+        (Step::Put(put("k", "12345")), Some(long), 0),
+        (Step::Put(put("k", "1")), Some(short), long),
+        (Step::Delete(delete("k", "")), None, short),
     ];
-    for (step, bytes) in steps {
+    for (step, written, replaced_bytes) in steps {
         fixture.apply(step.clone()).unwrap();
-        assert_eq!(reader.take_history_charges(), [(Writer::User("ann".into()), bytes)].into(), "{step:?}");
+        let written_bytes = written.map(|bytes| (Writer::User("ann".into()), bytes)).into_iter().collect();
+        assert_eq!(reader.take_turnover(), Turnover { written_bytes, replaced_bytes }, "{step:?}");
     }
 }
 
