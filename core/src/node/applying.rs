@@ -36,7 +36,7 @@ impl Node {
 
     /// Returns whether new commands and log entries must wait.
     pub(super) fn is_behind(&self) -> bool {
-        self.applying.paused || self.upkeep.unstored_bytes() > self.config.unstored_bytes_max
+        self.applying.paused || self.upkeep.backlog_bytes() > self.config.unstored_bytes_max
     }
 
     /// Returns the time at which paused applying tries again. Progress of the engine needs no timer: it is an input.
@@ -45,7 +45,7 @@ impl Node {
     }
 
     fn waits_for_engine(&self) -> bool {
-        self.upkeep.unstored_bytes() > self.config.backlog_bytes_max
+        self.upkeep.backlog_bytes() > self.config.backlog_bytes_max
             && !mutant!("applying_does_not_wait_for_the_engine")
     }
 

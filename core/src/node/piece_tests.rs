@@ -214,7 +214,8 @@ fn a_replay_waits_for_the_engine_and_for_the_watch_hub() {
                     _ => {}
                 }
             }
-            let rows_bytes: usize = rows.iter().map(|write| write.batch.size_bytes()).sum();
+            let sizes = rows.iter().map(|write| write.batch.size_bytes());
+            let rows_bytes = sizes.clone().sum::<usize>() - sizes.max().unwrap_or(0);
             assert!(rows_bytes.max(events_bytes) < 20_000, "rows={rows_bytes} events={events_bytes}");
             if engine_lags || round % 10 == 0 {
                 events_bytes = 0;
@@ -240,6 +241,18 @@ fn an_entry_has_few_puts_that_read_previous_values() {
             entry.push(1, &put);
         }
         assert_eq!(entry.count(), count);
+    }
+}
+
+#[test]
+fn only_the_largest_unstored_batch_is_left_out_of_the_backlog() {
+    let mut upkeep = Upkeep::new(LogIndex(1), 1);
+    for (index, bytes) in [(2, 1), (3, 4000), (4, 20), (5, 300)] {
+        upkeep.handed_out(LogIndex(index), bytes);
+    }
+    for (stored, backlog_bytes) in [(1, 321), (2, 320), (3, 20), (4, 0), (5, 0)] {
+        upkeep.stored(LogIndex(stored));
+        assert_eq!(upkeep.backlog_bytes(), backlog_bytes);
     }
 }
 

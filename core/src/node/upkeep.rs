@@ -14,6 +14,8 @@ const ROWS_PER_LOG_BYTE: u64 = 4;
 pub struct Upkeep {
     unstored: VecDeque<(LogIndex, usize)>,
     unstored_bytes: usize,
+    /// Those of `unstored` that are larger than all later ones. The first is the largest.
+    peaks: VecDeque<(LogIndex, usize)>,
     handed_out: LogIndex,
     flush_running: bool,
     flushed: LogIndex,
@@ -33,6 +35,7 @@ impl Upkeep {
         Self {
             unstored: VecDeque::new(),
             unstored_bytes: 0,
+            peaks: VecDeque::new(),
             handed_out: flushed,
             flush_running: false,
             flushed,
@@ -55,6 +58,11 @@ impl Upkeep {
         self.unstored_bytes += bytes;
         self.row_bytes += bytes as u64;
         self.unstored.push_back((index, bytes));
+
+        while self.peaks.back().is_some_and(|(_, peak_bytes)| *peak_bytes <= bytes) {
+            self.peaks.pop_back();
+        }
+        self.peaks.push_back((index, bytes));
     }
 
     /// Records that the engine has written the rows up to `index`.
@@ -62,6 +70,9 @@ impl Upkeep {
         while self.unstored.front().is_some_and(|(handed, _)| *handed <= index) {
             let (_, bytes) = self.unstored.pop_front().expect("looked at above");
             self.unstored_bytes -= bytes;
+        }
+        while self.peaks.front().is_some_and(|(handed, _)| *handed <= index) {
+            self.peaks.pop_front();
         }
     }
 
@@ -77,9 +88,11 @@ impl Upkeep {
         self.purge_to = Some(index);
     }
 
-    /// Returns the size of the rows that the engine has yet to write.
-    pub fn unstored_bytes(&self) -> usize {
-        self.unstored_bytes
+    /// Returns the size of the rows that the engine has yet to write, without the largest batch. One large deletion
+    /// takes seconds to write, and other commands and keepalives must continue meanwhile.
+    pub fn backlog_bytes(&self) -> usize {
+        let largest_bytes = self.peaks.front().map_or(0, |(_, bytes)| *bytes);
+        self.unstored_bytes - largest_bytes
     }
 
     /// Requests a flush when one is due. After a flush, requests a purge of the log up to the flushed index, but not

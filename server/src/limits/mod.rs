@@ -52,6 +52,8 @@ pub struct Budgets {
     pub leases: parking_lot::Mutex<Shares>,
     /// Fair queue in which client writes wait when too many bytes are already in flight.
     pub writes: Arc<FairQueue>,
+    /// Fair queue in which large writes wait while the engine is behind.
+    pub large_writes: Arc<FairQueue>,
     responses: Arc<FairQueue>,
     /// Client connections.
     pub connections: Arc<ConnectionTable>,
@@ -80,6 +82,7 @@ impl Budgets {
                 config.limits.pending_proposals,
                 config.write_prefixes.clone(),
             ),
+            large_writes: FairQueue::for_threads(1, config.limits.pending_proposals),
             memory: MemoryMonitor::new(Arc::clone(&connections), config.release_memory),
             connections,
             prefixes: prefixes::PrefixCounters::default(),

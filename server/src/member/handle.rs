@@ -22,7 +22,7 @@ use super::inbox::Inbox;
 use super::published::Published;
 use super::read_batcher::ReadBatcher;
 use super::reply_queue::{ReplyQueue, WaitEnd, submit};
-use super::space::{Delay, Space};
+use super::space::{Delay, SMALL_WRITE_BYTES, Space};
 use super::storage_thread::StorageHandle;
 use super::tasks::{FatalHandler, spawn_task};
 use super::timeout::TimedOutWrite;
@@ -42,8 +42,8 @@ use crate::wire::CallError;
 const SMALL_COMMAND_BYTES: usize = 4096;
 /// Number of keys of a lease above which their list is a large response.
 const LIGHT_LEASE_KEYS_MAX: usize = 1000;
-/// Pause before the backlog of the watch hub is checked again.
-const HUB_PAUSE: Duration = Duration::from_millis(5);
+/// Pause before the backlog of the watch hub or the engine is checked again.
+const BACKLOG_PAUSE: Duration = Duration::from_millis(5);
 
 /// Receives the result of a full backup that a client has requested.
 pub type BackupRequest = oneshot::Sender<Result<BackUpResponse, String>>;
@@ -60,8 +60,8 @@ pub(super) struct Shared {
     pub(super) metrics: Arc<Metrics>,
     pub(super) storage: StorageHandle,
     pub(super) hub: HubHandle,
-    /// Bytes of events that may wait for the hub before new writes wait.
-    pub(super) hub_backlog_bytes_max: usize,
+    /// Bytes that may wait for the hub, or for the engine, before new writes wait.
+    pub(super) backlog_bytes_max: usize,
     pub(super) wake_queues: Vec<Arc<WakeQueue>>,
     pub(super) budgets: Budgets,
     pub(super) space: Option<Space>,
@@ -398,7 +398,11 @@ impl NodeHandle {
         let mut was_paced = false;
         let turn = loop {
             // The space is checked last, because the writes ahead in the queue use it up.
-            let turn = self.wait_for_turn(key, cost_bytes, latest).await?;
+            let mut turn = self.wait_for_turn(key, cost_bytes, latest).await?;
+            if cost_bytes > SMALL_WRITE_BYTES && self.engine_is_behind() {
+                drop(turn);
+                turn = Box::pin(self.wait_for_engine(key, cost_bytes, latest)).await?;
+            }
             let Some(space) = self.space() else { break turn };
             let delay = space.delay(self, cost_bytes, was_paced).filter(|_| puts_any(command, &|_| true));
             let Some(delay) = delay else { break turn };
@@ -425,12 +429,12 @@ impl NodeHandle {
             limited(Limit::PendingRequests);
             return Err(Error::TooManyRequests);
         };
-        let hub_is_behind = || self.shared.hub.backlog_bytes() > self.shared.hub_backlog_bytes_max;
+        let hub_is_behind = || self.shared.hub.backlog_bytes() > self.shared.backlog_bytes_max;
         if turn.is_queued() || hub_is_behind() {
             let started = async {
                 turn.started().await;
                 while hub_is_behind() {
-                    tokio::time::sleep(HUB_PAUSE).await;
+                    tokio::time::sleep(BACKLOG_PAUSE).await;
                 }
             };
             if tokio::time::timeout_at(latest.into(), started).await.is_err() {
@@ -438,6 +442,34 @@ impl NodeHandle {
                 return Err(Error::TooManyRequests);
             }
         }
+        Ok(turn)
+    }
+
+    /// Returns whether the rest of the engine's backlog must be left to small writes. A full one stops all commands.
+    fn engine_is_behind(&self) -> bool {
+        self.storage().backlog().size_bytes() > self.shared.backlog_bytes_max as u64 / 2
+    }
+
+    /// Like [`Self::wait_for_turn`], but first waits for the engine, outside the write window.
+    async fn wait_for_engine(&self, key: &[u8], cost_bytes: usize, latest: Instant) -> Result<Turn, Error> {
+        let caught_up = async {
+            let mut first = self.shared.budgets.large_writes.enter(key, cost_bytes)?;
+            first.started().await;
+            loop {
+                while self.engine_is_behind() {
+                    tokio::time::sleep(BACKLOG_PAUSE).await;
+                }
+                // The write ahead of this one may fill the backlog again.
+                let turn = self.wait_for_turn(key, cost_bytes, latest).await.ok()?;
+                if !self.engine_is_behind() {
+                    return Some(turn);
+                }
+            }
+        };
+        let Ok(Some(turn)) = tokio::time::timeout_at(latest.into(), caught_up).await else {
+            limited(Limit::WriteWindow);
+            return Err(Error::TooManyRequests);
+        };
         Ok(turn)
     }
 

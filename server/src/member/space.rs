@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use folkmoot_core::error::Error;
-use folkmoot_core::limits::UNSTORED_BYTES_MAX;
 use folkmoot_core::mvcc::Writer;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -26,7 +25,7 @@ use crate::limits::{HistoryAccounts, Limit, Owner, limited, network_of};
 /// A smaller quota leaves no room for history beside one large value, and is enforced as in etcd.
 const QUOTA_BYTES_MIN: u64 = 1 << 20;
 /// Largest cost of a small write, such as that of a lock or a registration.
-const SMALL_WRITE_BYTES: usize = 16 << 10;
+pub(super) const SMALL_WRITE_BYTES: usize = 16 << 10;
 /// Space that a write takes in addition to its size.
 const WRITE_OVERHEAD_BYTES: usize = 128;
 /// Delay of a rejection. It slows down a client that retries at once.
@@ -182,11 +181,6 @@ impl Space {
     }
 
     fn has_room(&self, node: &NodeHandle) -> bool {
-        // A B-tree takes no rows while it is defragmented, and a full backlog would stop the small writes, too.
-        let is_defragmenting = node.counters().engine.defragmenting.get() > 0;
-        if is_defragmenting && node.storage().backlog().size_bytes() > UNSTORED_BYTES_MAX as u64 / 4 {
-            return false;
-        }
         if node.database_bytes() < self.quota_bytes {
             return true;
         }
@@ -196,7 +190,9 @@ impl Space {
     /// Returns the accounts with all applied writes, including those that other members have received.
     fn current_accounts(&self, node: &NodeHandle, now: Instant) -> MutexGuard<'_, HistoryAccounts> {
         let mut accounts = self.accounts.lock();
-        for (writer, bytes) in node.reader().take_history_charges() {
+        let turnover = node.reader().take_turnover();
+        accounts.add_history(now, turnover.replaced_bytes);
+        for (writer, bytes) in turnover.written_bytes {
             accounts.charge(now, owner_of(writer), bytes);
         }
         accounts

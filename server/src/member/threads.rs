@@ -225,7 +225,7 @@ pub fn start_member(
         metrics: Arc::clone(&metrics),
         storage: storage.clone(),
         hub: hub.clone(),
-        hub_backlog_bytes_max: backlog_bytes,
+        backlog_bytes_max: backlog_bytes,
         peers: peers.clone(),
         wake_queues: reply_queues.iter().map(|_| Arc::new(WakeQueue::new())).collect(),
         inbox: Arc::clone(&inbox),

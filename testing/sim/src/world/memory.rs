@@ -27,13 +27,15 @@ impl Running {
         }
         let bytes =
             |job: &StorageJob| if let StorageJob::Store(write) = job { write.batch.size_bytes() } else { 0 };
-        let mut rows: usize = self.storage_jobs.iter().map(bytes).sum();
+        let mut batches: Vec<usize> = self.storage_jobs.iter().map(bytes).collect();
         if let Some(StorageBusy::Write(batch, ..)) = &self.storage_busy {
-            rows += batch.size_bytes();
+            batches.push(batch.size_bytes());
         }
         let events = self.watch_backlog_bytes();
         for output in out {
             let Output::Store(write) = output else { continue };
+            // The limit applies beside one batch of any size.
+            let rows = batches.iter().sum::<usize>() - batches.iter().max().unwrap_or(&0);
             if write.index > applied && rows.max(events) > bytes_max {
                 return Err(format!(
                     "an entry was applied despite a full queue; index={} row_bytes={rows} event_bytes={events}",
@@ -41,7 +43,7 @@ impl Running {
                 ));
             }
             applied = write.index;
-            rows += write.batch.size_bytes();
+            batches.push(write.batch.size_bytes());
         }
         Ok(())
     }
