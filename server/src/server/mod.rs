@@ -38,6 +38,9 @@ use crate::os::raise_file_limit;
 use crate::upkeep;
 use crate::version::{CLUSTER_VERSION, ETCD_VERSION, major_minor};
 
+/// Interval at which a stopping server checks whether a defragmentation has ended.
+const DEFRAGMENTATION_POLL: Duration = Duration::from_millis(10);
+
 /// Reason why a server exited without being asked to.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
@@ -238,6 +241,11 @@ impl Server {
         self.threads.stop_watching();
         runtimes.join();
         self.threads.stop();
+        // A defragmentation outlives its runtime, and must not change files after the directory is unlocked.
+        while self.node.budgets().whole_store.try_lock().is_err() {
+            self.node.engine().current().cancel_compaction();
+            std::thread::sleep(DEFRAGMENTATION_POLL);
+        }
         if let Some(traces) = &self.node.counters().traces {
             traces.stop();
         }

@@ -64,6 +64,9 @@ pub trait Database: Engine {
     /// Reclaims the disk space of deleted rows. This is slow, and blocks reads only in a B-tree on a full disk.
     fn compact_all(&self) -> Result<(), StorageError>;
 
+    /// Ends a running [`Self::compact_all`] early, if the engine can. The database must be closed afterwards.
+    fn cancel_compaction(&self) {}
+
     /// Removes old files that hold only history from the operating system's page cache. Does nothing if the engine does
     /// not divide its files by revision.
     fn evict_history(&self, _is_history: &IsHistory<'_>) {}

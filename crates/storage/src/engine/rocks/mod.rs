@@ -318,6 +318,10 @@ impl Database for RocksEngine {
         Ok(())
     }
 
+    fn cancel_compaction(&self) {
+        self.db.cancel_all_background_work(false);
+    }
+
     fn evict_history(&self, is_history: &IsHistory<'_>) {
         let Ok(files) = self.db.live_files() else { return };
         for name in self.evicted.lock().select(files, is_history) {
