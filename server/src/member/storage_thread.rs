@@ -61,6 +61,9 @@ const FLUSH_RETRY: Duration = Duration::from_secs(1);
 const USAGE_PERIOD: Duration = Duration::from_millis(200);
 /// It is also published after this many bytes of rows, so that no burst passes the quota unnoticed.
 const USAGE_EVERY_BYTES: usize = 2 << 20;
+/// A B-tree is flushed this many times while its quota is written. Its pages count towards its size only once they are
+/// in its file, and they can take twice as much as their rows.
+const FLUSHES_PER_QUOTA: usize = 16;
 /// Bytes of rows written between two searches for files that can leave the page cache.
 const EVICT_EVERY_BYTES: usize = 16 << 20;
 /// A file with the current values of at most this many keys counts as history. Each of them may cost one disk read.
@@ -263,6 +266,12 @@ pub fn storage_thread(
         written_bytes: 0,
         bytes_since_eviction: 0,
         bytes_since_usage: 0,
+        bytes_since_flush: 0,
+        flush_every_bytes: match usize::try_from(config.quota_backend_bytes) {
+            Ok(quota @ 1..) => (quota / FLUSHES_PER_QUOTA).max(GATHER_BYTES),
+            // The flushes that shorten the log are frequent enough for the default quota.
+            _ => usize::MAX,
+        },
         usage_at: None,
         archiving: None,
     };
@@ -288,6 +297,9 @@ pub struct StorageThread {
     written_bytes: usize,
     bytes_since_eviction: usize,
     bytes_since_usage: usize,
+    bytes_since_flush: usize,
+    /// See [`FLUSHES_PER_QUOTA`].
+    flush_every_bytes: usize,
     gc_state: Option<GcState>,
     /// Highest compacted revision for which a scan may begin.
     gc_limit: i64,
@@ -415,9 +427,17 @@ impl StorageThread {
         if !batch.for_each_piece(&*self.engine, |piece| self.write_rows(piece))? {
             return Ok(Some(Job::Stop));
         }
+
+        self.bytes_since_flush += batch.size_bytes();
+        if engine.kind() == EngineKind::Btree && self.bytes_since_flush >= self.flush_every_bytes {
+            self.bytes_since_flush = 0;
+            self.flush_if_there_is_space()?;
+            self.usage_at = None;
+        }
         self.bytes_since_usage += batch.size_bytes();
         self.publish_usage(&context.published);
         self.flags.backlog.remove(batch.size_bytes());
+
         context.metrics.engine.commits.observe(start.elapsed());
         (self.written_at, self.written_bytes) = (Instant::now(), batch.size_bytes());
         self.shrink_after(SHRINK_AFTER);

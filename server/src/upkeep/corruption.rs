@@ -166,7 +166,7 @@ pub async fn hash_kv(node: &NodeHandle, revision: i64) -> Result<HashKv, CallErr
 
 /// Reads the whole store. Only one such call runs at a time: on a large store it takes minutes, and several would
 /// block other long-running work.
-async fn read_whole_store<T: Send + 'static>(
+pub(super) async fn read_whole_store<T: Send + 'static>(
     node: &NodeHandle,
     read: impl FnOnce(&Reader) -> T + Send + 'static,
 ) -> T {

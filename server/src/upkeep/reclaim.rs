@@ -15,16 +15,19 @@ use folkmoot_storage::EngineKind;
 use tokio::time::sleep;
 use tonic::Status;
 
+use super::corruption::read_whole_store;
 use super::disk::settle_disk;
-use crate::limits::{Owner, WorkLength, acquire_permit, in_background, read_in_background};
+use crate::limits::{Owner, WorkLength, acquire_permit, in_background};
 use crate::member::{NodeHandle, Space};
 use crate::wire::{CallError, status};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const OWNERS_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// An engine takes up to this multiple of the size of a row, as a B-tree with half-empty pages does.
-const ENGINE_OVERHEAD_MAX: u64 = 2;
+/// An engine usually takes up to this multiple of the size of a row, as a B-tree with half-empty pages does.
+const OVERHEAD_USUAL: f64 = 2.0;
+/// Very long keys can take this multiple, because an engine repeats them in its index.
+const OVERHEAD_MAX: f64 = 16.0;
 /// A full store is surveyed after each deletion. The pause in between is this multiple of a round's duration.
 const FULL_PAUSE_FACTOR: u32 = 4;
 
@@ -70,10 +73,21 @@ struct Measurement {
 }
 
 impl Measurement {
-    /// Returns the bytes in the database for each byte of rows.
-    fn overhead(&self) -> f64 {
+    /// Returns the bytes in the database for each byte of rows, as if it held nothing else.
+    fn ratio(&self) -> f64 {
         let row_bytes = self.rows.live_bytes + self.rows.history_bytes();
-        (self.size_bytes as f64 / row_bytes.max(1) as f64).min(ENGINE_OVERHEAD_MAX as f64)
+        self.size_bytes as f64 / row_bytes.max(1) as f64
+    }
+
+    /// Returns the likely bytes in the database for each byte of rows.
+    fn overhead(&self) -> f64 {
+        self.ratio().min(OVERHEAD_USUAL)
+    }
+
+    /// Returns a size that a defragmented database keeps, even if all its history is removed.
+    fn least_live_bytes(&self) -> u64 {
+        let overhead = self.ratio().clamp(OVERHEAD_USUAL, OVERHEAD_MAX);
+        self.size_bytes.saturating_sub((self.rows.history_bytes() as f64 * overhead) as u64)
     }
 
     fn live_bytes(&self) -> u64 {
@@ -127,7 +141,8 @@ impl Reclaimer<'_> {
             if !self.is_due() {
                 continue;
             }
-            let revision = reader.revision();
+            // A survey sees only the rows that the engine has.
+            let revision = reader.stored_revision();
             let state = (revision, reader.compact_revision(), self.node.status().growths());
             if last_round == Some(state) {
                 self.space.settle(revision);
@@ -163,7 +178,7 @@ impl Reclaimer<'_> {
         // A member that lags or replays its log may not have seen the last compaction.
         self.node.read_index().await?;
 
-        // That compaction may be enough. At the quota, writes wait, and there is no time to try it out.
+        // The last compaction may be enough. At the quota, writes wait, and there is no time to try it out.
         let is_unreclaimed = self.node.reader().compact_revision() > self.reclaimed_revision;
         let is_urgent = self.node.database_bytes() >= self.space.quota_bytes && !self.space.is_full();
         if is_unreclaimed && !is_urgent {
@@ -175,7 +190,8 @@ impl Reclaimer<'_> {
 
         let before = self.measure().await?;
         let needs_evidence = before.size_bytes >= self.space.quota_bytes && !self.space.is_full();
-        if before.history_bytes() < self.thresholds.gain_bytes_min() && !needs_evidence {
+        let gain_bytes = before.size_bytes - before.least_live_bytes();
+        if gain_bytes < self.thresholds.gain_bytes_min() && !needs_evidence {
             self.thresholds.live_bytes = before.size_bytes;
             return Ok(());
         }
@@ -188,10 +204,8 @@ impl Reclaimer<'_> {
 
         let after = self.measure().await?;
         self.thresholds.live_bytes = after.size_bytes.saturating_sub(after.history_bytes());
-        self.other_bytes = self.thresholds.live_bytes.saturating_sub(after.live_bytes());
-        let least_live_bytes =
-            after.size_bytes.saturating_sub(ENGINE_OVERHEAD_MAX * after.rows.history_bytes());
-        self.space.set_full(is_conclusive && least_live_bytes >= self.thresholds.full_bytes());
+        self.other_bytes = after.least_live_bytes().saturating_sub(after.live_bytes());
+        self.space.set_full(is_conclusive && after.least_live_bytes() >= self.thresholds.full_bytes());
         Ok(())
     }
 
@@ -202,7 +216,7 @@ impl Reclaimer<'_> {
     async fn measure(&self) -> Result<Measurement, CallError> {
         self.node.storage().measure().await?;
         let size_bytes = self.node.status().engine_total_bytes();
-        let rows = read_in_background(WorkLength::Long, self.node.reader(), Reader::survey_space).await;
+        let rows = read_whole_store(self.node, Reader::survey_space).await;
         Ok(Measurement { size_bytes, rows: rows.map_err(|failure| self.node.failed(failure))? })
     }
 
@@ -285,8 +299,9 @@ pub async fn defragment(node: &NodeHandle) -> Result<(), Status> {
     let _running = metrics.defragmenting.enter();
     let rewrite = in_background(WorkLength::Long, move || {
         // Hold the guard until the engine finishes, even if the call is cancelled first.
-        let _permit = permit;
-        engine.compact_all()
+        let result = engine.compact_all();
+        drop((engine, permit));
+        result
     });
     rewrite.await.map_err(|error| Status::internal(format!("folkmoot: defragmentation failed: {error}")))?;
     metrics.defragmentations.observe(start.elapsed());

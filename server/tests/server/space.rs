@@ -89,6 +89,23 @@ async fn live_data_raises_the_alarm_and_its_deletion_ends_it_after_a_restart() {
 }
 
 #[tokio::test]
+async fn the_tombstones_of_long_keys_do_not_keep_the_store_full() {
+    let server = start(EngineKind::Btree, None);
+    let mut kv = server.kv().await;
+    let name = "k".repeat(14_000);
+    let mut count = 0;
+    while kv.put(put_request(&format!("live/{name}{count}"), "")).await.is_ok() {
+        count += 1;
+    }
+
+    let all = pb::DeleteRangeRequest { key: bytes("live/"), range_end: bytes("live0"), prev_kv: false };
+    kv.delete_range(all).await.unwrap();
+    for seed in 0..3 {
+        eventually("a write", async || kv.put(large_put("again", seed)).await.ok()).await;
+    }
+}
+
+#[tokio::test]
 async fn with_the_flag_off_history_fills_the_store() {
     let server = start(EngineKind::Memory, Some(false));
     fill(&server, |_| "one".into()).await;
