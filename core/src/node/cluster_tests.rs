@@ -585,3 +585,29 @@ fn a_command_above_its_allowance_fails_on_every_member_and_after_a_restart() {
     cluster.pass(SECOND);
     same_everywhere(&cluster);
 }
+
+#[test]
+fn repeated_heartbeats_keep_a_busy_leader_in_office() {
+    let (mut cluster, leader) = settled();
+    let from = cluster.hosts[leader].id;
+    let term = cluster.hosts[leader].node().status().term;
+    cluster.now = cluster.now.after(SECOND / 2);
+    cluster.drain(leader);
+    let mut heartbeats = cluster.hosts[leader].outbox.clone();
+    heartbeats.retain(|(_, message)| is_heartbeat(message));
+    assert_eq!(heartbeats.len(), 2);
+
+    let busy = cluster.hosts[leader].node.take();
+    for _ in 0..20 {
+        for (to, message) in heartbeats.clone() {
+            let follower = cluster.hosts.iter_mut().find(|host| host.id == to).unwrap();
+            follower.node.as_mut().unwrap().step(cluster.now, Input::Peer { from, message });
+        }
+        cluster.pass(SECOND / 5);
+    }
+
+    cluster.hosts[leader].node = busy;
+    let slot = cluster.put(leader, "k", "v", 0);
+    ok(cluster.reply(leader, slot));
+    assert!(cluster.hosts.iter().all(|host| host.node().status().term == term));
+}

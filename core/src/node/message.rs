@@ -45,6 +45,11 @@ use crate::types::{LeaseId, LogIndex, MemberId, Term};
 /// Kind number of [`Message::Raft`].
 const RAFT: u8 = 1;
 
+/// Returns whether the message of an [`Output::Send`](super::Output::Send) is a heartbeat, which is safe to repeat.
+pub fn is_heartbeat(message: &[u8]) -> bool {
+    message.strip_prefix(&[RAFT]).is_some_and(crate::raft::is_heartbeat)
+}
+
 /// Message from one member to another.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Message {

@@ -68,6 +68,7 @@ use bytes::Bytes;
 pub use config::NodeConfig;
 pub use io::{Input, Output, Slot, SnapshotId, StoreWrite, Uncounted, WalWrite};
 pub use lease_binding::Renewal;
+pub use message::is_heartbeat;
 pub use replay::{Replayed, moved_members, replay};
 pub use reply::Reply;
 pub use status::{Status, StatusCounts};

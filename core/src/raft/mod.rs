@@ -32,3 +32,4 @@ pub use snapshot::{Arrival, SnapshotPoint};
 pub use start::StartPoint;
 pub use status::Role;
 pub use tail::LogTail;
+pub(crate) use wire::is_heartbeat;

@@ -100,6 +100,13 @@ pub struct ConfChange {
     pub context: Vec<u8>,
 }
 
+/// Returns whether a message that this member has encoded is a heartbeat.
+pub fn is_heartbeat(encoded: &[u8]) -> bool {
+    /// Key of the field `msg_type`, which prost writes first.
+    const TYPE_KEY: u8 = 1 << 3;
+    encoded.starts_with(&[TYPE_KEY, eraftpb::MessageType::MsgHeartbeat as u8])
+}
+
 impl Message {
     /// Converts the message for `raft`. Returns `None` if its type or the type of an entry is unknown.
     pub fn into_raft(self) -> Option<eraftpb::Message> {

@@ -180,6 +180,7 @@ pub fn start_member(
     let snapshots = Arc::new(SnapshotTable::default());
     let (hash_sender, hash_messages) = mpsc::channel(HASH_MESSAGES_MAX);
     let setup = PeersSetup {
+        election_timeout: Duration::from_millis(config.election_ms),
         hash_messages: hash_sender,
         identity: folkmoot_peer::Identity {
             cluster: identity.cluster_id,

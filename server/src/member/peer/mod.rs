@@ -5,6 +5,7 @@
 
 mod disks;
 mod hash_message;
+mod heartbeats;
 mod join;
 mod member_lookup;
 mod newcomer;
@@ -35,6 +36,7 @@ use crate::member::{FatalHandler, Inbox, Published, StartError, acceptor_for, sp
 pub use disks::KnownDisks;
 pub use hash_message::HashMessage;
 pub(crate) use hash_message::Step;
+use heartbeats::Heartbeats;
 pub(crate) use join::fetch_all;
 pub use join::{JoinError, check_not_bootstrapped, find_cluster};
 pub use member_lookup::peer_members;
@@ -49,6 +51,7 @@ pub struct Peers {
     handle: PeerHandle,
     snapshots: Arc<SnapshotTable>,
     address_book: Arc<AddressBook>,
+    heartbeats: Arc<Heartbeats>,
     turns: Arc<Turns>,
     disks: Arc<KnownDisks>,
     metrics: Arc<Metrics>,
@@ -67,6 +70,8 @@ pub struct PeerSocket {
 
 /// Parameters of [`start`].
 pub struct PeersSetup {
+    /// Silence of the leader after which a follower starts an election.
+    pub election_timeout: Duration,
     /// Ids of this cluster, member, process and disk, which other members check.
     pub identity: Identity,
     /// Disk ids that the member table may not have yet.
@@ -170,9 +175,17 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
             }
         },
     )?;
-    let peers =
-        Peers { handle: handle.clone(), snapshots, address_book: Arc::default(), turns, disks, metrics };
+    let peers = Peers {
+        handle: handle.clone(),
+        snapshots,
+        address_book: Arc::default(),
+        heartbeats: Arc::default(),
+        turns,
+        disks,
+        metrics,
+    };
     runtime.spawn(member_lookup::exchange_urls(peers.clone(), identity.member, received_url_events));
+    runtime.spawn(heartbeats::repeat(peers.clone(), identity.member, published, setup.election_timeout));
     runtime.spawn(member_lookup::run(peers.clone(), identity.cluster, tls, unknown_members_seen));
     let (stop, mut stopped) = watch::channel(false);
     let runtime_handle = runtime.handle().clone();
@@ -338,6 +351,7 @@ impl Peers {
     /// Sends a message. It may be lost.
     pub fn send(&self, to: MemberId, message: Bytes) {
         self.metrics.peers.of(to).sent_bytes.add(message.len() as u64);
+        self.heartbeats.record(to, &message);
         self.handle.send(to, message);
     }
 
