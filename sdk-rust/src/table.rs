@@ -1,7 +1,7 @@
 //! The keys that a reader holds, within a limit of bytes (decision 51). Performs no I/O.
 //!
-//! A table with a [`Selection`] holds independent records. If they do not fit, the heaviest folder of the [`Crowd`] loses
-//! its newest ones. A table without one is only meaningful as a whole, so it rejects a change that does not fit.
+//! A table with a [`Selection`] holds independent records. If they do not fit, one folder of the [`Crowd`] loses its
+//! newest ones. A table without one is only meaningful as a whole, so it rejects a change that does not fit.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -20,6 +20,8 @@ pub(crate) const ENTRY_BYTES: usize = 256;
 const FOLDER_BYTES: usize = 512;
 /// One folder may fill this part of a table: a quarter.
 const FOLDER_DIVISOR: usize = 4;
+/// A folder above this part of a table is large.
+const LARGE_DIVISOR: usize = 16;
 /// A new snapshot is worth its cost when this part of a limit is free again: an eighth.
 const ROOM_DIVISOR: usize = 8;
 /// The crowd is determined again when this part of the limit has been added or removed.
@@ -63,6 +65,25 @@ struct Folder {
     keys: BTreeSet<(i64, Bytes)>,
     /// Whether it has exceeded its own limit.
     was_full: bool,
+    /// Creation of the oldest key that it has held. A rolling restart does not make a service young.
+    since_revision: Option<i64>,
+}
+
+/// The order in which folders lose records, the highest first: the large ones by size, and then the youngest.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Small { since_revision: Option<i64> },
+    Large { bytes: usize },
+}
+
+impl Folder {
+    fn rank(&self, table_bytes_max: usize) -> Rank {
+        if self.bytes > table_bytes_max / LARGE_DIVISOR {
+            Rank::Large { bytes: self.bytes }
+        } else {
+            Rank::Small { since_revision: self.since_revision }
+        }
+    }
 }
 
 /// The folders that fill a table: those below the longest prefix that holds more than one folder may.
@@ -71,29 +92,33 @@ struct Folder {
 #[derive(Debug)]
 struct Crowd {
     prefix: Vec<u8>,
-    folders_by_bytes: BTreeSet<(usize, Bytes)>,
+    folders_by_rank: BTreeSet<(Rank, Bytes)>,
     /// Bytes that were added to the table or removed since the prefix was determined.
     changed_bytes: usize,
 }
 
 impl Crowd {
-    /// Follows the heaviest branch of the names, which have `start` bytes in common, while it exceeds `share_bytes`.
-    fn find(folders_by_bytes: &BTreeSet<(usize, Bytes)>, start: usize, share_bytes: usize) -> Self {
-        let mut folders: Vec<_> = folders_by_bytes.iter().collect();
+    /// Follows the heaviest branch of the names, which have `start` bytes in common, while it exceeds a folder's share.
+    fn find(folders: &HashMap<Bytes, Folder>, start: usize, bytes_max: usize) -> Self {
+        let share_bytes = bytes_max / FOLDER_DIVISOR;
+        let mut folders: Vec<_> = folders.iter().collect();
         let mut prefix: &[u8] = &[];
         for at in start..start + CROWD_NAME_BYTES_MAX {
             let mut branches = BTreeMap::<u8, usize>::new();
-            for (bytes, name) in folders.iter().filter(|(_, name)| at < name.len()) {
-                *branches.entry(name[at]).or_default() += FOLDER_BYTES + bytes;
+            for (name, folder) in folders.iter().filter(|(name, _)| at < name.len()) {
+                *branches.entry(name[at]).or_default() += FOLDER_BYTES + folder.bytes;
             }
             let heaviest = branches.into_iter().max_by_key(|(_, bytes)| *bytes);
             let Some((letter, _)) = heaviest.filter(|(_, bytes)| *bytes > share_bytes) else { break };
-            folders.retain(|(_, name)| name.get(at) == Some(&letter));
-            prefix = &folders[0].1[..=at];
+            folders.retain(|(name, _)| name.get(at) == Some(&letter));
+            prefix = &folders[0].0[..=at];
         }
         Self {
             prefix: prefix.to_vec(),
-            folders_by_bytes: folders.into_iter().cloned().collect(),
+            folders_by_rank: folders
+                .into_iter()
+                .map(|(name, folder)| (folder.rank(bytes_max), name.clone()))
+                .collect(),
             changed_bytes: 0,
         }
     }
@@ -240,9 +265,10 @@ impl Table {
         }
 
         let bytes_before = folder.bytes;
+        let rank_before = folder.rank(self.bytes_max);
         update(&mut folder);
         if let Some(crowd) = &mut self.crowd {
-            crowd.folders_by_bytes.remove(&(bytes_before, name.clone()));
+            crowd.folders_by_rank.remove(&(rank_before, name.clone()));
             crowd.changed_bytes += FOLDER_BYTES + folder.bytes.abs_diff(bytes_before);
         }
         self.crowd.take_if(|crowd| crowd.changed_bytes > self.bytes_max / CROWD_CHANGE_DIVISOR);
@@ -253,7 +279,7 @@ impl Table {
         self.bytes += FOLDER_BYTES;
         self.folders_by_bytes.insert((folder.bytes, name.clone()));
         if let Some(crowd) = self.crowd.as_mut().filter(|crowd| name.starts_with(&crowd.prefix)) {
-            crowd.folders_by_bytes.insert((folder.bytes, name.clone()));
+            crowd.folders_by_rank.insert((folder.rank(self.bytes_max), name.clone()));
         }
         self.folders.insert(name, folder);
     }
@@ -277,6 +303,7 @@ impl Table {
         self.bytes += bytes;
         self.update_folder(&kv.key, |folder| {
             folder.bytes += bytes;
+            folder.since_revision = Some(folder.since_revision.unwrap_or(i64::MAX).min(kv.create_revision));
             folder.keys.insert((kv.create_revision, kv.key.clone()));
         });
         self.entries.insert(kv.key.clone(), Entry { kv: kv.clone(), bytes });
@@ -293,22 +320,21 @@ impl Table {
         Some(kv)
     }
 
-    /// Removes the newest record of a folder above its limit, or of the crowd's heaviest one if the table is too full.
+    /// Removes the newest record of a folder above its limit, or of the crowd's highest [`Rank`] if the table is too full.
     fn displace(&mut self) -> Option<KeyValue> {
         let share_bytes = self.bytes_max / FOLDER_DIVISOR;
-        let mut heaviest = self.folders_by_bytes.last()?;
-        if heaviest.0 <= share_bytes {
+        let (heaviest_bytes, heaviest) = self.folders_by_bytes.last()?;
+        let mut name = heaviest;
+        if *heaviest_bytes <= share_bytes {
             if self.bytes <= self.bytes_max {
                 return None;
             }
             self.was_full = true;
             let start = self.selection.as_ref()?.prefix_bytes();
-            let crowd =
-                self.crowd.get_or_insert_with(|| Crowd::find(&self.folders_by_bytes, start, share_bytes));
-            heaviest = crowd.folders_by_bytes.last().unwrap_or(heaviest);
+            let crowd = self.crowd.get_or_insert_with(|| Crowd::find(&self.folders, start, self.bytes_max));
+            name = crowd.folders_by_rank.last().map_or(heaviest, |(_, name)| name);
         }
 
-        let (_, name) = heaviest;
         let (_, newest) = self.folders.get(name)?.keys.last()?.clone();
         self.is_partial = true;
         self.report(
@@ -400,6 +426,18 @@ mod tests {
             }
             prop_assert!(table.is_partial && table.bytes <= BYTES_MAX);
             prop_assert_eq!(table.below(format!("{neighbour}/").into()).count(), 10);
+        }
+
+        #[test]
+        fn folders_with_any_names_displace_no_older_one_in_any_order(flood in vec("[a-z]{4}/1", 100), at in 0..100usize) {
+            let mut records: Vec<_> = (10..).zip(&flood).map(|(revision, key)| kv(key, "", revision)).collect();
+            records.splice(at..at, [kv("pay/1", "", 1), kv("pay/2", "", 2), kv("pay/3", "", 500)]);
+
+            let selection = SmallValues { prefix_bytes: 0, value_bytes_max: VALUE_BYTES_MAX };
+            let mut table = Table::new(Some(Arc::new(selection)), BYTES_MAX);
+            records.iter().try_for_each(|kv| table.load(kv))?;
+            prop_assert!(table.is_partial);
+            prop_assert_eq!(table.below("pay/".into()).count(), 3);
         }
 
         #[test]
