@@ -23,6 +23,8 @@ const PROMPT_TURN: Duration = Duration::from_secs(1);
 const SLOW_TURN: Duration = Duration::from_secs(12);
 /// Lookups of each lane. The subject is the host name.
 const LOOKUPS: Width = Width { subject: 4, owner: 16, all: 32 };
+/// One lane for each [`Pace`], and one for overtime.
+const LANES: usize = 5;
 const TIMED_OUT: &str = "timed out";
 
 /// The lane of a check, which follows from the duration of its last probe.
@@ -31,32 +33,34 @@ enum Pace {
     New,
     Prompt,
     Slow,
+    /// Slow, and its instance takes no requests. Such checks must not delay the removal of an instance that freezes.
+    Failing,
 }
 
 /// The turns of a group of checks.
 pub struct Lanes {
     /// By [`Pace`].
-    probes: [Turns; 3],
-    lookups: [Turns; 3],
+    probes: [Turns; 4],
+    lookups: [Turns; 4],
     /// For probes that outlast a slow turn. These turns have no limit, so no check waits for one.
     overtime: Turns,
 }
 
 impl Lanes {
-    /// Creates lanes for this many running probes, at least 8.
+    /// Creates lanes for this many running probes, but at least two in each.
     pub fn new(probes: usize) -> Self {
-        let all = probes / 4;
+        let all = (probes / LANES).max(2);
         let width = Width { subject: all / 2, owner: all * 3 / 4, all };
         Self {
-            probes: [width; 3].map(Turns::new),
-            lookups: [LOOKUPS; 3].map(Turns::new),
+            probes: [width; 4].map(Turns::new),
+            lookups: [LOOKUPS; 4].map(Turns::new),
             overtime: Turns::new(width),
         }
     }
 
     /// Returns the runner of a new check.
     pub fn runner<'a>(&'a self, owner: &'a Owner, service: &'a str) -> Runner<'a> {
-        Runner { lanes: self, owner, service, pace: Pace::New }
+        Runner { lanes: self, owner, service, pace: Pace::New, slow_pace: Pace::Failing }
     }
 }
 
@@ -66,9 +70,21 @@ pub struct Runner<'a> {
     owner: &'a Owner,
     service: &'a str,
     pace: Pace,
+    /// The lane for this check while it is slow.
+    slow_pace: Pace,
 }
 
 impl Runner<'_> {
+    /// Sets the status of the check, which selects the lane of its slow probes.
+    pub fn set_status(&mut self, status: Health) {
+        let is_slow = self.pace == self.slow_pace;
+        self.slow_pace =
+            if matches!(status, Health::Up | Health::Degraded) { Pace::Slow } else { Pace::Failing };
+        if is_slow {
+            self.pace = self.slow_pace;
+        }
+    }
+
     /// Returns the result of a probe and its description, or `None` if the agent could not run it to its end.
     pub async fn run(
         &mut self,
@@ -91,7 +107,7 @@ impl Runner<'_> {
             Err(error) => (Some(Err(error.into())), Duration::ZERO),
         };
         let is_prompt = lookup_time + probe_time < PROMPT_TURN.min(limit);
-        self.pace = if is_prompt { Pace::Prompt } else { Pace::Slow };
+        self.pace = if is_prompt { Pace::Prompt } else { self.slow_pace };
 
         let verdict = result.and_then(verdict);
         if verdict.is_none() && POSTPONED_PROBES.is_worth_a_log_line() {
@@ -122,8 +138,8 @@ impl Runner<'_> {
         let start = Instant::now();
         let mut work = Box::pin(work);
 
-        let moves = [(PROMPT_TURN, &probes[Pace::Slow as usize]), (SLOW_TURN, overtime)];
-        for (length, next_lane) in moves.into_iter().skip(usize::from(self.pace == Pace::Slow)) {
+        let moves = [(PROMPT_TURN, &probes[self.slow_pace as usize]), (SLOW_TURN, overtime)];
+        for (length, next_lane) in moves.into_iter().skip(usize::from(self.pace == self.slow_pace)) {
             if let Ok(result) = timeout(length, &mut work).await {
                 return (Some(result), start.elapsed());
             }
@@ -158,7 +174,7 @@ mod tests {
     #[tokio::test]
     async fn hanging_probes_of_many_owners_give_way_without_a_result() {
         let lanes = &Lanes::new(8);
-        let slow = &lanes.probes[Pace::Slow as usize];
+        let slow = &lanes.probes[Pace::Failing as usize];
         let _full = (slow.take(&Owner::Token(1), "").await, slow.take(&Owner::Token(2), "").await);
         let hang = |token| async move {
             lanes.runner(&Owner::Token(token), "").in_turn(std::future::pending::<()>()).await.0
@@ -171,6 +187,10 @@ mod tests {
         runner.pace = Pace::Prompt;
         assert!(runner.in_turn(async {}).now_or_never().is_some());
         assert_eq!(flood.await, [None, None]);
+
+        runner.set_status(Health::Up);
+        let (result, _) = runner.in_turn(tokio::time::sleep(PROMPT_TURN * 3 / 2)).await;
+        assert!(result.is_some(), "an instance that freezes must get its result");
     }
 
     #[tokio::test]

@@ -127,6 +127,7 @@ pub(crate) async fn run_in_turns(
     loop {
         let start = Instant::now();
         let before = damper.status;
+        runner.set_status(before);
         let Some((health, output)) = Box::pin(runner.run(probe, targets, schedule.timeout)).await else {
             sleep_until(start + INTERVAL_MIN).await;
             continue;
