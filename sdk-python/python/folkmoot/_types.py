@@ -502,8 +502,8 @@ class LockStatus:
     waiters: tuple[Contender, ...]
     """The other contenders, in the order of the queue."""
     kind: str
-    """``lock``, ``election``, ``blocked``, ``oversized``, ``read``, ``write``, ``semaphore``, ``job``, ``partition``,
-    ``message`` or ``barrier``."""
+    """``lock``, ``election``, ``blocked``, ``oversized``, ``read``, ``write``, ``semaphore``, ``job``,
+    ``partition``, ``message`` or ``barrier``."""
 
 
 @dataclass(frozen=True, slots=True)
