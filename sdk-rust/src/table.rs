@@ -20,12 +20,12 @@ pub(crate) const ENTRY_BYTES: usize = 256;
 const FOLDER_BYTES: usize = 512;
 /// One folder may fill this part of a table: a quarter.
 const FOLDER_DIVISOR: usize = 4;
-/// A folder above this part of a table is large.
+/// A folder or a prefix above this part of a table is large.
 const LARGE_DIVISOR: usize = 16;
 /// A new snapshot is worth its cost when this part of a limit is free again: an eighth.
 const ROOM_DIVISOR: usize = 8;
 /// The crowd is determined again when this part of the limit has been added or removed.
-const CROWD_CHANGE_DIVISOR: usize = 16;
+const CROWD_CHANGE_DIVISOR: usize = 2 * LARGE_DIVISOR;
 /// Bytes of the folders' names that can distinguish a crowd.
 const CROWD_NAME_BYTES_MAX: usize = 256;
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -86,7 +86,7 @@ impl Folder {
     }
 }
 
-/// The folders that fill a table: those below the longest prefix that holds more than one folder may.
+/// The folders that fill a table: those below the heaviest large prefix.
 ///
 /// Rights are granted by prefix, so a writer that spreads its records over many small folders displaces only its own.
 #[derive(Debug)]
@@ -98,9 +98,9 @@ struct Crowd {
 }
 
 impl Crowd {
-    /// Follows the heaviest branch of the names, which have `start` bytes in common, while it exceeds a folder's share.
+    /// Follows the heaviest branch of the names, which have `start` bytes in common, while it is large.
     fn find(folders: &HashMap<Bytes, Folder>, start: usize, bytes_max: usize) -> Self {
-        let share_bytes = bytes_max / FOLDER_DIVISOR;
+        let large_bytes = bytes_max / LARGE_DIVISOR;
         let mut folders: Vec<_> = folders.iter().collect();
         let mut prefix: &[u8] = &[];
         for at in start..start + CROWD_NAME_BYTES_MAX {
@@ -109,7 +109,7 @@ impl Crowd {
                 *branches.entry(name[at]).or_default() += FOLDER_BYTES + folder.bytes;
             }
             let heaviest = branches.into_iter().max_by_key(|(_, bytes)| *bytes);
-            let Some((letter, _)) = heaviest.filter(|(_, bytes)| *bytes > share_bytes) else { break };
+            let Some((letter, _)) = heaviest.filter(|(_, bytes)| *bytes > large_bytes) else { break };
             folders.retain(|(name, _)| name.get(at) == Some(&letter));
             prefix = &folders[0].0[..=at];
         }
@@ -176,6 +176,7 @@ impl Table {
 
     /// Adds a key of a snapshot.
     pub fn load(&mut self, kv: &KeyValue) -> Result<()> {
+        self.remove(&kv.key);
         self.insert(kv);
         while self.displace().is_some() {}
         if self.bytes > self.bytes_max { Err(too_large(&kv.key, self.bytes_max)) } else { Ok(()) }
@@ -438,6 +439,15 @@ mod tests {
             records.iter().try_for_each(|kv| table.load(kv))?;
             prop_assert!(table.is_partial);
             prop_assert_eq!(table.below("pay/".into()).count(), 3);
+        }
+
+        #[test]
+        fn a_flood_below_several_prefixes_leaves_room_for_a_new_folder(flood in vec("[a-h]job-[a-z]{4}/1", 100)) {
+            let selection = SmallValues { prefix_bytes: 0, value_bytes_max: VALUE_BYTES_MAX };
+            let mut table = Table::new(Some(Arc::new(selection)), BYTES_MAX);
+            table.load(&kv("pay/1", "", 2))?;
+            flood.iter().try_for_each(|key| table.load(&kv(key, "", 1)))?;
+            prop_assert!(table.is_partial && table.get(b"pay/1").is_some());
         }
 
         #[test]
