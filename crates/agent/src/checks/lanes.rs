@@ -24,7 +24,7 @@ const SLOW_TURN: Duration = Duration::from_secs(12);
 /// Lookups of each lane. The subject is the host name.
 const LOOKUPS: Width = Width { subject: 4, owner: 16, all: 32 };
 /// One lane for each [`Pace`], and one for overtime.
-const LANES: usize = 5;
+const LANES: usize = 6;
 const TIMED_OUT: &str = "timed out";
 
 /// The lane of a check, which follows from the duration of its last probe.
@@ -32,6 +32,9 @@ const TIMED_OUT: &str = "timed out";
 enum Pace {
     New,
     Prompt,
+    /// Slow, but its last success was prompt: the instance may have just frozen.
+    Stalled,
+    /// Slow, as its last success was.
     Slow,
     /// Slow, and its instance takes no requests. Such checks must not delay the removal of an instance that freezes.
     Failing,
@@ -40,8 +43,8 @@ enum Pace {
 /// The turns of a group of checks.
 pub struct Lanes {
     /// By [`Pace`].
-    probes: [Turns; 4],
-    lookups: [Turns; 4],
+    probes: [Turns; 5],
+    lookups: [Turns; 5],
     /// For probes that outlast a slow turn. These turns have no limit, so no check waits for one.
     overtime: Turns,
 }
@@ -52,15 +55,22 @@ impl Lanes {
         let all = (probes / LANES).max(2);
         let width = Width { subject: all / 2, owner: all * 3 / 4, all };
         Self {
-            probes: [width; 4].map(Turns::new),
-            lookups: [LOOKUPS; 4].map(Turns::new),
+            probes: [width; 5].map(Turns::new),
+            lookups: [LOOKUPS; 5].map(Turns::new),
             overtime: Turns::new(width),
         }
     }
 
     /// Returns the runner of a new check.
     pub fn runner<'a>(&'a self, owner: &'a Owner, service: &'a str) -> Runner<'a> {
-        Runner { lanes: self, owner, service, pace: Pace::New, slow_pace: Pace::Failing }
+        Runner {
+            lanes: self,
+            owner,
+            service,
+            pace: Pace::New,
+            slow_pace: Pace::Failing,
+            passes_slowly: false,
+        }
     }
 }
 
@@ -72,14 +82,19 @@ pub struct Runner<'a> {
     pace: Pace,
     /// The lane for this check while it is slow.
     slow_pace: Pace,
+    /// Whether its last success was slow.
+    passes_slowly: bool,
 }
 
 impl Runner<'_> {
     /// Sets the status of the check, which selects the lane of its slow probes.
     pub fn set_status(&mut self, status: Health) {
         let is_slow = self.pace == self.slow_pace;
-        self.slow_pace =
-            if matches!(status, Health::Up | Health::Degraded) { Pace::Slow } else { Pace::Failing };
+        self.slow_pace = match status {
+            Health::Up | Health::Degraded if self.passes_slowly => Pace::Slow,
+            Health::Up | Health::Degraded => Pace::Stalled,
+            _ => Pace::Failing,
+        };
         if is_slow {
             self.pace = self.slow_pace;
         }
@@ -110,6 +125,9 @@ impl Runner<'_> {
         self.pace = if is_prompt { Pace::Prompt } else { self.slow_pace };
 
         let verdict = result.and_then(verdict);
+        if matches!(verdict, Some((Health::Up | Health::Degraded, _))) {
+            self.passes_slowly = !is_prompt;
+        }
         if verdict.is_none() && POSTPONED_PROBES.is_worth_a_log_line() {
             tracing::warn!(
                 service = self.service,
@@ -188,6 +206,8 @@ mod tests {
         assert!(runner.in_turn(async {}).now_or_never().is_some());
         assert_eq!(flood.await, [None, None]);
 
+        let passing = &lanes.probes[Pace::Slow as usize];
+        let _also_full = (passing.take(&Owner::Token(1), "").await, passing.take(&Owner::Token(2), "").await);
         runner.set_status(Health::Up);
         let (result, _) = runner.in_turn(tokio::time::sleep(PROMPT_TURN * 3 / 2)).await;
         assert!(result.is_some(), "an instance that freezes must get its result");
