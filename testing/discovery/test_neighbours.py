@@ -93,9 +93,10 @@ def test_large_records_keys_and_unread_responses_displace_no_others(stage):
     start(stage, "--kv-prefix=public/")
     checks = [{"id": "c", "name": "c", "status": "UP"}] * 16
     record = json.dumps({"Addr": "10.0.0.2:80", "Metadata": {"tags": ["t" * 200] * 250, "checks": checks}})
+    stem = "k" * 60
     for number in range(30):
         put(stage, f"services/default/big/{number}", record)
-        put(stage, f"public/big/{number}", "v" * 100_000)
+        put(stage, f"public/big/{stem}{number}", "v" * 100_000)
     put(stage, "public/small/key", "kept")
 
     for _ in "watched", "read at the start":
@@ -108,7 +109,9 @@ def test_large_records_keys_and_unread_responses_displace_no_others(stage):
         stage.start_agent(SMALL, "--kv-prefix=public/")
 
     until(lambda: stage.api("/v1/kv/small/key").status == 200)
-    flood(stage, stage.http, 60, get("/v1/kv/big/?recurse"))
+    # Equal queries would share one response.
+    for length in range(len(stem)):
+        flood(stage, stage.http, 1, get(f"/v1/kv/big/{stem[:length]}?recurse"))
     until(lambda: stage.metric("evicted_connections_total") and stage.metric("waiting_tasks") == 0)
     assert stage.metric("connection_bytes") < MEMORY_BYTES / 4
     assert_serves(stage)
