@@ -212,8 +212,8 @@ impl Definition {
         sample.check_for_group()?;
         let checks = fields.objects("Check", "Checks")?;
         fields.finish(&["EnableTagOverride"])?;
-        let (count, mut definition) =
-            (checks.len(), Self { instance, checks: Vec::new(), origin, client: None });
+        let count = checks.len();
+        let mut definition = Self { instance, checks: Vec::new(), origin, client: None };
         for (fields, number) in checks.into_iter().zip(1..) {
             let Instance { id, service, .. } = &definition.instance;
             let default_id =
