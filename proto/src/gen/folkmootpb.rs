@@ -63,6 +63,35 @@ pub struct VersionsResponse {
     #[prost(bool, tag = "3")]
     pub more: bool,
 }
+/// Request for the writers of puts.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WritersRequest {
+    /// A range that the caller may read, as in `RangeRequest`.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub range_end: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "3")]
+    pub puts: ::prost::alloc::vec::Vec<KeyRevision>,
+}
+/// A key with the revision of one of its puts.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyRevision {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+}
+/// Writers of puts.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WritersResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    /// The authenticated user of each put, in their order; empty if it has none or is compacted. The list ends early after
+    /// 1,000 puts or about 2 MiB of their values.
+    #[prost(string, repeated, tag = "2")]
+    pub users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 /// Request for the revision at a time.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RevisionAtRequest {
@@ -282,6 +311,31 @@ pub mod history_client {
                 .insert(GrpcMethod::new("folkmootpb.History", "RevisionAt"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the users that wrote several puts. Fails with INVALID_ARGUMENT if a key lies outside the range.
+        pub async fn writers(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WritersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WritersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/folkmootpb.History/Writers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("folkmootpb.History", "Writers"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -314,6 +368,11 @@ pub mod history_server {
             tonic::Response<super::RevisionAtResponse>,
             tonic::Status,
         >;
+        /// Returns the users that wrote several puts. Fails with INVALID_ARGUMENT if a key lies outside the range.
+        async fn writers(
+            &self,
+            request: tonic::Request<super::WritersRequest>,
+        ) -> std::result::Result<tonic::Response<super::WritersResponse>, tonic::Status>;
     }
     /// Reports the time and the author of changes. Both methods are linearizable, and need the permission to read the key.
     #[derive(Debug)]
@@ -465,6 +524,49 @@ pub mod history_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RevisionAtSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/folkmootpb.History/Writers" => {
+                    #[allow(non_camel_case_types)]
+                    struct WritersSvc<T: History>(pub Arc<T>);
+                    impl<T: History> tonic::server::UnaryService<super::WritersRequest>
+                    for WritersSvc<T> {
+                        type Response = super::WritersResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WritersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as History>::writers(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WritersSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -24,15 +24,15 @@ impl History {
         Self { node }
     }
 
-    /// Runs a linearizable read for a caller that may read `key`.
+    /// Runs a linearizable read for a caller that may read `range`.
     async fn read<T: Send + 'static>(
         &self,
         method: &str,
         caller: &Caller,
-        key: Bytes,
+        range: RangeRequest,
         work: impl FnOnce(&Reader) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Status> {
-        let (node, range) = (&self.node, RangeRequest { key, ..RangeRequest::default() });
+        let node = &self.node;
         validate::check_range(&range).map_err(status)?;
         node.read_index().await.map_err(status)?;
         let read = |_| async {
@@ -56,7 +56,7 @@ impl History {
         let newest = if max_revision > 0 { max_revision } else { i64::MAX };
         let count = if limit > 0 { VERSIONS_MAX.min(limit as usize) } else { VERSIONS_MAX };
         let range = KeyRange::One(key.clone());
-        let read = self.read("Versions", caller, key.clone(), move |reader| {
+        let read = self.read("Versions", caller, one_key(key.clone()), move |reader| {
             let revision = reader.revision();
             Ok((revision, reader.versions(&key, newest.min(revision), count, VERSIONS_BYTES_MAX)?))
         });
@@ -66,6 +66,27 @@ impl History {
         Ok(pb::VersionsResponse { header: self.node.header(revision), versions, more })
     }
 
+    /// Returns the users that wrote several puts.
+    pub async fn writers(
+        &self,
+        caller: &Caller,
+        request: pb::WritersRequest,
+    ) -> Result<pb::WritersResponse, Status> {
+        let pb::WritersRequest { key, range_end, mut puts } = request;
+        puts.truncate(VERSIONS_MAX);
+        puts.shrink_to_fit();
+        let permitted = KeyRange::from_wire(key.clone(), range_end.clone());
+        if let Some(index) = puts.iter().position(|put| !permitted.contains(&put.key)) {
+            return Err(Status::invalid_argument(format!(
+                "put lies outside the range, widen that index={index}"
+            )));
+        }
+
+        let range = RangeRequest { range_end, ..one_key(key) };
+        let users = self.read("Writers", caller, range, move |reader| users(reader, &puts)).await?;
+        Ok(pb::WritersResponse { header: self.node.header_now(), users })
+    }
+
     /// Returns the revision at a time.
     pub async fn revision_at(
         &self,
@@ -73,7 +94,8 @@ impl History {
         request: pb::RevisionAtRequest,
     ) -> Result<pb::RevisionAtResponse, Status> {
         let time_ms = u64::try_from(request.time_ms).unwrap_or(0);
-        match self.read("RevisionAt", caller, request.key, move |reader| reader.revision_at(time_ms)).await? {
+        let range = one_key(request.key);
+        match self.read("RevisionAt", caller, range, move |reader| reader.revision_at(time_ms)).await? {
             RevisionAt::Found { revision, clock_step } => Ok(pb::RevisionAtResponse {
                 header: self.node.header_now(),
                 revision,
@@ -89,6 +111,33 @@ impl History {
             }
         }
     }
+}
+
+fn one_key(key: Bytes) -> RangeRequest {
+    RangeRequest { key, ..RangeRequest::default() }
+}
+
+/// Returns the writers of the first puts. A stamp is read together with its value, so the values limit the list.
+fn users(reader: &Reader, puts: &[pb::KeyRevision]) -> Result<Vec<String>, Failure> {
+    let mut users = Vec::new();
+    let mut read_bytes = 0;
+    for put in puts {
+        let newest = put.revision.clamp(0, reader.revision());
+        let (mut versions, _) = reader.versions(&put.key, newest, 1, VERSIONS_BYTES_MAX)?;
+        let version = versions.pop();
+        // The stamp of a deletion can be in the row of another key, which has any size.
+        read_bytes +=
+            version.as_ref().map_or(0, |found| found.value.as_ref().map_or(VERSIONS_BYTES_MAX, Bytes::len));
+
+        let user = version.filter(|found| found.revision == put.revision).and_then(|found| found.stamp?.user);
+        let user = user.as_deref().unwrap_or_default();
+        read_bytes += user.len();
+        users.push(user.to_owned());
+        if read_bytes >= VERSIONS_BYTES_MAX {
+            break;
+        }
+    }
+    Ok(users)
 }
 
 fn to_wire(version: KeyVersion, key: &KeyRange, auth: &Auth) -> pb::Version {

@@ -331,6 +331,7 @@ impl Services {
             | Method::DeleteRange
             | Method::LeaseTimeToLive
             | Method::Versions
+            | Method::Writers
             | Method::RevisionAt),
         ) = method
         else {
@@ -408,6 +409,9 @@ impl Services {
             // A framed response keeps its call's permit until the client has read it.
             Method::Versions => {
                 Box::pin(unary(encoded, |read| self.history.versions(caller, read.message))).await
+            }
+            Method::Writers => {
+                Box::pin(unary(encoded, |read| self.history.writers(caller, read.message))).await
             }
             Method::RevisionAt => {
                 Box::pin(unary(encoded, |read| self.history.revision_at(caller, read.message))).await

@@ -156,6 +156,7 @@ methods! {
     Resign Election Unary "/v3electionpb.Election/Resign" "election/resign";
     Versions History Unary "/folkmootpb.History/Versions" "folkmoot/versions";
     RevisionAt History Unary "/folkmootpb.History/RevisionAt" "folkmoot/revision-at";
+    Writers History Unary "/folkmootpb.History/Writers" "folkmoot/writers";
     Top Activity Unary "/folkmootpb.Activity/Top" "folkmoot/top";
     BackUp Backups Unary "/folkmootpb.Backups/BackUp" "folkmoot/backup";
 }

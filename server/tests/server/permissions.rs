@@ -7,7 +7,9 @@ use ::bytes::{Buf as _, BufMut as _, Bytes};
 use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::authpb::permission::Type as Access;
 use folkmoot_proto::etcdserverpb as pb;
-use folkmoot_proto::folkmootpb::{BackUpRequest, RevisionAtRequest, TopRequest, VersionsRequest};
+use folkmoot_proto::folkmootpb::{
+    BackUpRequest, KeyRevision, RevisionAtRequest, TopRequest, VersionsRequest, WritersRequest,
+};
 use folkmoot_proto::health::HealthCheckRequest;
 use folkmoot_proto::v3electionpb as election;
 use folkmoot_proto::v3lockpb as lock;
@@ -178,6 +180,15 @@ fn table() -> Vec<(&'static str, Bytes, Outcomes)> {
         row(
             "/folkmootpb.History/RevisionAt",
             &RevisionAtRequest { key: bytes("k/a"), time_ms: i64::MAX },
+            READERS,
+        ),
+        row(
+            "/folkmootpb.History/Writers",
+            &WritersRequest {
+                key: bytes("k/a"),
+                range_end: bytes("k/b"),
+                puts: vec![KeyRevision { key: bytes("k/a"), revision: 2 }],
+            },
             READERS,
         ),
         row("/folkmootpb.Activity/Top", &TopRequest { duration_ms: 1, limit: 1 }, ROOT),
