@@ -238,9 +238,7 @@ impl Instance {
                 .map(|(name, port)| (name.clone(), or_default(port)))
                 .filter(|(_, port)| *port != 0)
                 .collect(),
-            weight: fields.get("weight").map_or(default.weight, |weight| {
-                text(weight).parse().map_or(0, |weight: f64| weight.ceil() as u32)
-            }),
+            weight: fields.get("weight").map_or(default.weight, weight),
             health: health(fields).unwrap_or(default.health),
             version: text(&fields["version"]),
             zone: text(&fields["zone"]),
@@ -294,11 +292,17 @@ impl Instance {
 fn health(fields: &Value) -> Option<Health> {
     // Some clients store their metadata as JSON within a string.
     if let Value::String(nested) = fields {
-        return health(&serde_json::from_str(nested).ok()?);
+        return health(&limits::parse(nested.as_bytes())?);
     }
     // Go writes the field of a struct without tags as `Health`.
     let name = text(fields.get("health").or(fields.get("Health"))?).to_ascii_uppercase();
     Some(Health::deserialize(Value::from(name)).unwrap_or(Health::Down))
+}
+
+/// Reads a number, or a string with one. Anything else counts as 0.
+fn weight(value: &Value) -> u32 {
+    let number = value.as_f64().or_else(|| value.as_str()?.parse().ok());
+    number.map_or(0, |number| number.ceil() as u32)
 }
 
 pub(super) fn text(value: &Value) -> String {

@@ -15,6 +15,9 @@ const NAME_BYTES_MAX: usize = 255;
 /// Number of tags, of attributes and of ports.
 const LABELS_MAX: usize = 256;
 const CHECKS_MAX: usize = 32;
+/// Number of objects and lists in a record, and of their elements. The labels and checks need 38, and about 920.
+const CONTAINERS_MAX: usize = 64;
+const ELEMENTS_MAX: usize = 1024;
 /// Memory of a decoded instance, and of each element of its lists and maps, without their texts.
 const INSTANCE_BYTES: usize = 256;
 const LABEL_BYTES: usize = 64;
@@ -26,10 +29,28 @@ pub(super) fn is_readable(kv: &KeyValue) -> bool {
 
 /// Parses a stored record, unless it is too large: JSON can take a hundred times its size.
 pub(super) fn parse(record: &[u8]) -> Option<Value> {
-    if record.len() > RECORD_BYTES_MAX {
+    if record.len() > RECORD_BYTES_MAX || has_too_many_parts(record) {
         return None;
     }
     serde_json::from_slice(record).ok()
+}
+
+/// Counts the parts of JSON, which is far faster than building them.
+fn has_too_many_parts(json: &[u8]) -> bool {
+    let mut containers = 0;
+    let mut commas = 0;
+    let mut is_in_string = false;
+    let mut bytes = json.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'"' => is_in_string = !is_in_string,
+            b'{' | b'[' if !is_in_string => containers += 1,
+            b',' if !is_in_string => commas += 1,
+            _ => {}
+        }
+    }
+    containers > CONTAINERS_MAX || containers + commas > ELEMENTS_MAX
 }
 
 fn at_most(what: &str, size: usize, limit: usize) -> Result<()> {
@@ -81,6 +102,18 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn only_the_structure_of_a_record_counts_as_its_parts(
+            text in r#"[\[{,"\\]{0,8}"#,
+            lists in around(CONTAINERS_MAX),
+            texts in around(ELEMENTS_MAX),
+        ) {
+            let of_lists = serde_json::to_vec(&vec![[&text]; lists])?;
+            prop_assert_eq!(parse(&of_lists).is_some(), lists < CONTAINERS_MAX);
+            let of_texts = serde_json::to_vec(&vec![&text; texts])?;
+            prop_assert_eq!(parse(&of_texts).is_some(), texts <= ELEMENTS_MAX);
+        }
+
         #[test]
         fn readers_accept_each_record_that_a_writer_accepts_and_none_beyond_the_limits(
             tags in around(LABELS_MAX),
