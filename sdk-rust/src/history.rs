@@ -122,6 +122,24 @@ impl Client {
         self.connections()?.unary(CallOptions::read(), request, rpc).await
     }
 
+    /// Returns the users that wrote the first of these puts, which are keys of `keys` with their revisions. Returns none
+    /// if the store does not offer the call, as etcd and its proxy.
+    pub(crate) async fn writers(&self, keys: &crate::Keys, puts: &[(&[u8], i64)]) -> Result<Vec<String>> {
+        let (key, range_end) = keys.wire(self.keys());
+        let puts =
+            puts.iter().map(|&(key, revision)| pb::KeyRevision { key: self.keys().key(key), revision });
+        let request = pb::WritersRequest { key, range_end, puts: puts.collect() };
+        let rpc = |channel, request| async move {
+            match HistoryClient::new(channel).writers(request).await {
+                Err(status) if status.code() == tonic::Code::Unimplemented => {
+                    Ok(tonic::Response::new(pb::WritersResponse::default()))
+                }
+                outcome => outcome,
+            }
+        };
+        Ok(self.connections()?.unary(CallOptions::read(), request, rpc).await?.users)
+    }
+
     /// Finds the revision at a time, in milliseconds since 1970, for a read of `keys`.
     ///
     /// # Errors

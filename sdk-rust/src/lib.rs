@@ -45,6 +45,7 @@ mod backoff;
 mod client;
 mod clock;
 mod cluster;
+mod displacement;
 #[doc(hidden)]
 pub mod embedding;
 mod environment;

@@ -1,7 +1,8 @@
 //! The keys that a reader holds, within a limit of bytes (decision 51). Performs no I/O.
 //!
-//! A table with a [`Selection`] holds independent records. If they do not fit, one folder of the [`Crowd`] loses its
-//! newest ones. A table without one is only meaningful as a whole, so it rejects a change that does not fit.
+//! A table with a [`Selection`] holds independent records. If they do not fit, its caller supplies their writers, and
+//! [`displacement`] selects those to remove. A table without one is only meaningful as a whole, so it rejects a change
+//! that does not fit.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use crate::displacement::{self, ROUND_DIVISOR, Record};
 use crate::error::Result;
 use crate::kv::{Event, EventKind, KeyValue};
 use crate::pages::{short, too_large};
@@ -20,15 +22,10 @@ pub(crate) const ENTRY_BYTES: usize = 256;
 const FOLDER_BYTES: usize = 512;
 /// One folder may fill this part of a table: a quarter.
 const FOLDER_DIVISOR: usize = 4;
-/// A folder or a prefix above this part of a table is large.
-const LARGE_DIVISOR: usize = 16;
 /// A new snapshot is worth its cost when this part of a limit is free again: an eighth.
 const ROOM_DIVISOR: usize = 8;
-/// The crowd is determined again when this part of the limit has been added or removed.
-const CROWD_CHANGE_DIVISOR: usize = 2 * LARGE_DIVISOR;
-/// Bytes of the folders' names that can distinguish a crowd.
-const CROWD_NAME_BYTES_MAX: usize = 256;
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+const NO_ROOM: &str = "record skipped for lack of room, delete some or raise FOLKMOOT_MAX_VIEW_BYTES (agent: --max-memory-bytes)";
 
 /// Changed keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,10 +49,21 @@ impl Change {
     }
 }
 
+/// A change after which the table can exceed its limit, until [`Table::settle`].
+#[derive(Debug)]
+pub(crate) struct Unsettled {
+    change: Change,
+    /// The keys that the consumers do not have.
+    new_keys: HashSet<Bytes>,
+    skipped_before: u64,
+}
+
 #[derive(Debug)]
 struct Entry {
     kv: KeyValue,
     bytes: usize,
+    /// The writer, once the table has been full; empty if the store has none.
+    user: Option<Arc<str>>,
 }
 
 #[derive(Debug, Default)]
@@ -67,61 +75,6 @@ struct Folder {
     was_full: bool,
     /// Creation of the oldest key that it has held. A rolling restart does not make a service young.
     since_revision: Option<i64>,
-}
-
-/// The order in which folders lose records, the highest first: the large ones by size, and then the youngest.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Rank {
-    Small { since_revision: Option<i64> },
-    Large { bytes: usize },
-}
-
-impl Folder {
-    fn rank(&self, table_bytes_max: usize) -> Rank {
-        if self.bytes > table_bytes_max / LARGE_DIVISOR {
-            Rank::Large { bytes: self.bytes }
-        } else {
-            Rank::Small { since_revision: self.since_revision }
-        }
-    }
-}
-
-/// The folders that fill a table: those below the heaviest large prefix.
-///
-/// Rights are granted by prefix, so a writer that spreads its records over many small folders displaces only its own.
-#[derive(Debug)]
-struct Crowd {
-    prefix: Vec<u8>,
-    folders_by_rank: BTreeSet<(Rank, Bytes)>,
-    /// Bytes that were added to the table or removed since the prefix was determined.
-    changed_bytes: usize,
-}
-
-impl Crowd {
-    /// Follows the heaviest branch of the names, which have `start` bytes in common, while it is large.
-    fn find(folders: &HashMap<Bytes, Folder>, start: usize, bytes_max: usize) -> Self {
-        let large_bytes = bytes_max / LARGE_DIVISOR;
-        let mut folders: Vec<_> = folders.iter().collect();
-        let mut prefix: &[u8] = &[];
-        for at in start..start + CROWD_NAME_BYTES_MAX {
-            let mut branches = BTreeMap::<u8, usize>::new();
-            for (name, folder) in folders.iter().filter(|(name, _)| at < name.len()) {
-                *branches.entry(name[at]).or_default() += FOLDER_BYTES + folder.bytes;
-            }
-            let heaviest = branches.into_iter().max_by_key(|(_, bytes)| *bytes);
-            let Some((letter, _)) = heaviest.filter(|(_, bytes)| *bytes > large_bytes) else { break };
-            folders.retain(|(name, _)| name.get(at) == Some(&letter));
-            prefix = &folders[0].0[..=at];
-        }
-        Self {
-            prefix: prefix.to_vec(),
-            folders_by_rank: folders
-                .into_iter()
-                .map(|(name, folder)| (folder.rank(bytes_max), name.clone()))
-                .collect(),
-            changed_bytes: 0,
-        }
-    }
 }
 
 /// The keys of a range, with their values.
@@ -142,13 +95,17 @@ pub(crate) struct Table {
     /// Empty without a selection.
     folders: HashMap<Bytes, Folder>,
     folders_by_bytes: BTreeSet<(usize, Bytes)>,
-    /// Present if the table has been full recently.
-    crowd: Option<Crowd>,
     warned: Option<Instant>,
 }
 
 fn size_bytes(kv: &KeyValue) -> usize {
     ENTRY_BYTES + kv.key.len() + kv.value.len()
+}
+
+/// Returns the name of a key's folder. A key directly below the prefix is a folder of its own.
+fn folder_of(key: &[u8], prefix_bytes: usize) -> &[u8] {
+    let slash = key.iter().skip(prefix_bytes).position(|byte| *byte == b'/');
+    slash.map_or(key, |at| &key[..=prefix_bytes + at])
 }
 
 fn has_room(bytes: usize, bytes_max: usize) -> bool {
@@ -174,16 +131,18 @@ impl Table {
         later.take_while(move |kv| kv.key.starts_with(&prefix))
     }
 
-    /// Adds a key of a snapshot.
+    /// Adds a key of a snapshot. With a selection, [`Self::displace`] must follow.
     pub fn load(&mut self, kv: &KeyValue) -> Result<()> {
         self.remove(&kv.key);
         self.insert(kv);
-        while self.displace().is_some() {}
-        if self.bytes > self.bytes_max { Err(too_large(&kv.key, self.bytes_max)) } else { Ok(()) }
+        if self.selection.is_none() && self.bytes > self.bytes_max {
+            return Err(too_large(&kv.key, self.bytes_max));
+        }
+        Ok(())
     }
 
     /// Applies the events of one revision. After an error, the table is unchanged.
-    pub fn apply(&mut self, revision: i64, events: &[Event]) -> Result<Change> {
+    pub fn apply(&mut self, revision: i64, events: &[Event]) -> Result<Unsettled> {
         if self.selection.is_none() {
             self.check_fit(events)?;
         }
@@ -199,22 +158,55 @@ impl Table {
             if old.is_some() {
                 self.note_room(&kv.key, was_folder_full);
             } else {
-                new_keys.insert(&kv.key);
+                new_keys.insert(kv.key.clone());
             }
             match new {
                 Some(new) => change.put.push(new),
                 None => change.gone.extend(old),
             }
         }
+        Ok(Unsettled { change, new_keys, skipped_before })
+    }
 
-        while let Some(displaced) = self.displace() {
-            if !new_keys.contains(&displaced.key) {
-                change.gone.push(displaced);
-            }
-        }
+    /// Brings the table within its limits, and returns the change for the consumers.
+    pub fn settle(&mut self, unsettled: Unsettled) -> Change {
+        let displaced = self.displace();
+        self.complete(unsettled, displaced)
+    }
+
+    /// Like [`Self::settle`], but gives up just the keys that were put, and so needs no writers.
+    pub fn reject(&mut self, unsettled: Unsettled) -> Change {
+        let displaced = unsettled.change.put.iter().filter_map(|kv| self.give_up(&kv.key)).collect();
+        self.complete(unsettled, displaced)
+    }
+
+    fn complete(&self, unsettled: Unsettled, displaced: Vec<KeyValue>) -> Change {
+        let Unsettled { mut change, new_keys, skipped_before } = unsettled;
+        change.gone.extend(displaced.into_iter().filter(|kv| !new_keys.contains(&kv.key)));
         change.put.retain(|kv| self.entries.contains_key(&kv.key));
         change.skipped = self.skipped - skipped_before;
-        Ok(change)
+        change
+    }
+
+    /// Returns the keys whose writers [`Self::displace`] needs, by the revision of their puts. There are none while the
+    /// records fit.
+    pub fn keys_without_writer(&self) -> BTreeMap<i64, Vec<Bytes>> {
+        let mut keys = BTreeMap::<_, Vec<_>>::new();
+        if self.bytes > self.bytes_max {
+            for Entry { kv, .. } in self.entries.values().filter(|entry| entry.user.is_none()) {
+                keys.entry(kv.mod_revision).or_default().push(kv.key.clone());
+            }
+        }
+        keys
+    }
+
+    pub fn set_writer(&mut self, keys: &[Bytes], user: &str) {
+        let user = Arc::<str>::from(user);
+        for key in keys {
+            if let Some(entry) = self.entries.get_mut(key) {
+                entry.user = Some(user.clone());
+            }
+        }
     }
 
     /// Replaces the content with a snapshot, and returns the difference.
@@ -246,11 +238,9 @@ impl Table {
         }
     }
 
-    /// Returns the name of a key's folder. A key directly below the prefix is a folder of its own.
     fn folder_name(&self, key: &Bytes) -> Option<Bytes> {
-        let start = self.selection.as_ref()?.prefix_bytes();
-        let slash = key.iter().skip(start).position(|byte| *byte == b'/');
-        Some(key.slice(..slash.map_or(key.len(), |at| start + at + 1)))
+        let prefix_bytes = self.selection.as_ref()?.prefix_bytes();
+        Some(key.slice_ref(folder_of(key, prefix_bytes)))
     }
 
     fn folder(&self, key: &Bytes) -> Option<&Folder> {
@@ -265,28 +255,33 @@ impl Table {
             self.bytes -= FOLDER_BYTES;
         }
 
-        let bytes_before = folder.bytes;
-        let rank_before = folder.rank(self.bytes_max);
         update(&mut folder);
-        if let Some(crowd) = &mut self.crowd {
-            crowd.folders_by_rank.remove(&(rank_before, name.clone()));
-            crowd.changed_bytes += FOLDER_BYTES + folder.bytes.abs_diff(bytes_before);
-        }
-        self.crowd.take_if(|crowd| crowd.changed_bytes > self.bytes_max / CROWD_CHANGE_DIVISOR);
 
         // A slice of a removed key would keep all of that key alive.
         let Some(name) = folder.keys.first().map(|(_, oldest)| oldest.slice(..name.len())) else { return };
         folder.was_full |= folder.bytes > self.bytes_max / FOLDER_DIVISOR;
         self.bytes += FOLDER_BYTES;
         self.folders_by_bytes.insert((folder.bytes, name.clone()));
-        if let Some(crowd) = self.crowd.as_mut().filter(|crowd| name.starts_with(&crowd.prefix)) {
-            crowd.folders_by_rank.insert((folder.rank(self.bytes_max), name.clone()));
-        }
         self.folders.insert(name, folder);
+    }
+
+    /// Returns whether the folder of an absent key would give it up at once.
+    fn overflows_folder(&self, kv: &KeyValue) -> bool {
+        self.folder(&kv.key).is_some_and(|folder| {
+            let is_newest = folder.keys.last().is_some_and(|(newest, _)| kv.create_revision >= *newest);
+            folder.was_full && is_newest && folder.bytes + size_bytes(kv) > self.bytes_max / FOLDER_DIVISOR
+        })
     }
 
     /// Adds an absent key if it is selected, and returns the table's copy.
     fn insert(&mut self, kv: &KeyValue) -> Option<KeyValue> {
+        // The changes of all other folders would wait while a flood is decoded.
+        if self.overflows_folder(kv) {
+            self.is_partial = true;
+            self.report(&kv.key, None, NO_ROOM);
+            return None;
+        }
+
         let bytes = match self.selection.as_ref().map(|selection| selection.judge(kv)) {
             None => size_bytes(kv),
             Some(Verdict::Keep { extra_bytes }) => size_bytes(kv) + extra_bytes,
@@ -294,6 +289,7 @@ impl Table {
             Some(Verdict::Skip) => {
                 self.report(
                     &kv.key,
+                    None,
                     "record skipped because it is invalid or too large, correct or delete it",
                 );
                 return None;
@@ -307,12 +303,12 @@ impl Table {
             folder.since_revision = Some(folder.since_revision.unwrap_or(i64::MAX).min(kv.create_revision));
             folder.keys.insert((kv.create_revision, kv.key.clone()));
         });
-        self.entries.insert(kv.key.clone(), Entry { kv: kv.clone(), bytes });
+        self.entries.insert(kv.key.clone(), Entry { kv: kv.clone(), bytes, user: None });
         Some(kv)
     }
 
     fn remove(&mut self, key: &Bytes) -> Option<KeyValue> {
-        let Entry { kv, bytes } = self.entries.remove(key)?;
+        let Entry { kv, bytes, .. } = self.entries.remove(key)?;
         self.bytes -= bytes;
         self.update_folder(key, |folder| {
             folder.bytes -= bytes;
@@ -321,28 +317,60 @@ impl Table {
         Some(kv)
     }
 
-    /// Removes the newest record of a folder above its limit, or of the crowd's highest [`Rank`] if the table is too full.
-    fn displace(&mut self) -> Option<KeyValue> {
-        let share_bytes = self.bytes_max / FOLDER_DIVISOR;
-        let (heaviest_bytes, heaviest) = self.folders_by_bytes.last()?;
-        let mut name = heaviest;
-        if *heaviest_bytes <= share_bytes {
-            if self.bytes <= self.bytes_max {
-                return None;
-            }
-            self.was_full = true;
-            let start = self.selection.as_ref()?.prefix_bytes();
-            let crowd = self.crowd.get_or_insert_with(|| Crowd::find(&self.folders, start, self.bytes_max));
-            name = crowd.folders_by_rank.last().map_or(heaviest, |(_, name)| name);
+    /// Removes records until each folder and the table are within their limits, and returns them.
+    pub fn displace(&mut self) -> Vec<KeyValue> {
+        let mut displaced = Vec::new();
+        while let Some(key) = self.newest_of_overfull_folder() {
+            displaced.extend(self.give_up(&key));
         }
 
-        let (_, newest) = self.folders.get(name)?.keys.last()?.clone();
+        let Some(selection) = self.selection.as_ref().filter(|_| self.bytes > self.bytes_max) else {
+            return displaced;
+        };
+        let prefix_bytes = selection.prefix_bytes();
+        self.was_full = true;
+
+        // A round reads the whole table, and follows a call to the store. The next change must not need another.
+        let goal_bytes = self.bytes_max - self.bytes_max / ROUND_DIVISOR;
+        while self.bytes > goal_bytes {
+            let since_revision = |name: &[u8]| self.folders[name].since_revision.unwrap_or(0);
+            let records = self.records(prefix_bytes);
+            for key in displacement::select(records, prefix_bytes, self.bytes_max, since_revision) {
+                displaced.extend(self.give_up(&key));
+            }
+        }
+        displaced
+    }
+
+    fn newest_of_overfull_folder(&self) -> Option<Bytes> {
+        let share_bytes = self.bytes_max / FOLDER_DIVISOR;
+        let (_, name) = self.folders_by_bytes.last().filter(|(bytes, _)| *bytes > share_bytes)?;
+        let (_, newest) = self.folders.get(name)?.keys.last()?;
+        Some(newest.clone())
+    }
+
+    /// Returns all records. The first of each folder also carries the cost of that folder.
+    fn records(&self, prefix_bytes: usize) -> Vec<Record<'_>> {
+        let mut records = Vec::<Record>::with_capacity(self.entries.len());
+        for (key, entry) in &self.entries {
+            let folder = folder_of(key, prefix_bytes);
+            let is_first = records.last().is_none_or(|previous| previous.folder != folder);
+            records.push(Record {
+                key,
+                folder,
+                user: entry.user.as_deref().unwrap_or_default(),
+                create_revision: entry.kv.create_revision,
+                bytes: entry.bytes + if is_first { FOLDER_BYTES } else { 0 },
+            });
+        }
+        records
+    }
+
+    fn give_up(&mut self, key: &Bytes) -> Option<KeyValue> {
+        let user = self.entries.get(key)?.user.clone();
         self.is_partial = true;
-        self.report(
-            &newest,
-            "record skipped for lack of room, delete some or raise FOLKMOOT_MAX_VIEW_BYTES (agent: --max-memory-bytes)",
-        );
-        self.remove(&newest)
+        self.report(key, user.as_deref().filter(|user| !user.is_empty()), NO_ROOM);
+        self.remove(key)
     }
 
     /// Records whether a change of this key has made room where records were displaced.
@@ -353,11 +381,11 @@ impl Table {
         self.has_room_again |= in_folder || in_table;
     }
 
-    fn report(&mut self, key: &[u8], message: &str) {
+    fn report(&mut self, key: &[u8], user: Option<&str>, message: &str) {
         self.skipped += 1;
         if self.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
             self.warned = Some(Instant::now());
-            tracing::warn!(key = &*short(key), "{message}");
+            tracing::warn!(key = &*short(key), user, "{message}");
         }
     }
 }
@@ -388,9 +416,20 @@ mod tests {
         Event { kind, kv: kv(key, &"x".repeat(value_bytes.unwrap_or(0)), revision), prev: None }
     }
 
+    fn apply(table: &mut Table, revision: i64, events: &[Event]) -> Result<Change> {
+        let unsettled = table.apply(revision, events)?;
+        Ok(table.settle(unsettled))
+    }
+
+    fn load(table: &mut Table, kv: &KeyValue) -> Result<()> {
+        table.load(kv)?;
+        table.displace();
+        Ok(())
+    }
+
     fn whole(kvs: &[KeyValue]) -> Table {
         let mut table = Table::new(None, BYTES_MAX);
-        kvs.iter().try_for_each(|kv| table.load(kv)).unwrap();
+        kvs.iter().try_for_each(|kv| load(&mut table, kv)).unwrap();
         table
     }
 
@@ -410,10 +449,38 @@ mod tests {
 
     #[test]
     fn the_deletion_of_an_unknown_key_is_no_change() {
-        assert!(whole(&[]).apply(3, &[event("a", None, 3)]).unwrap().is_empty());
+        assert!(apply(&mut whole(&[]), 3, &[event("a", None, 3)]).unwrap().is_empty());
     }
 
     proptest! {
+        #[test]
+        fn a_user_within_an_equal_share_loses_nothing_whatever_the_names_and_the_order(
+            records in (vec("pay-[a-c]/[0-9]{3}", 1..20), vec("([a-z]{2}|pay-[d-z])/[ab]", 200))
+                .prop_map(|(own, flood)| [own, flood].concat())
+                .prop_shuffle(),
+        ) {
+            // The last letter of a key names its writer: `a`, `b`, or a digit for the neighbour.
+            let user = |key: &[u8]| match key.last() {
+                Some(b'a') => "a",
+                Some(b'b') => "b",
+                _ => "neighbour",
+            };
+            let selection = SmallValues { prefix_bytes: 0, value_bytes_max: VALUE_BYTES_MAX };
+            let mut table = Table::new(Some(Arc::new(selection)), BYTES_MAX);
+            for (revision, key) in (1..).zip(&records) {
+                let unsettled = table.apply(revision, &[event(key, Some(0), revision)])?;
+                for keys in table.keys_without_writer().into_values() {
+                    table.set_writer(&keys, user(&keys[0]));
+                }
+                table.settle(unsettled);
+                prop_assert!(table.bytes <= BYTES_MAX);
+            }
+
+            prop_assert!(table.is_partial);
+            let mut own = records.iter().map(String::as_bytes).filter(|key| user(key) == "neighbour");
+            prop_assert!(own.all(|key| table.get(key).is_some()));
+        }
+
         #[test]
         fn many_small_folders_below_one_prefix_displace_no_larger_neighbour(
             flood in vec("shop-[a-z0-9]{1,6}/1", 100),
@@ -422,8 +489,8 @@ mod tests {
             let selection = SmallValues { prefix_bytes: 0, value_bytes_max: VALUE_BYTES_MAX };
             let mut table = Table::new(Some(Arc::new(selection)), BYTES_MAX);
             for (revision, keys) in (1..).zip(flood.chunks(10)) {
-                table.apply(revision, &[event(&format!("{neighbour}/{revision}"), Some(100), revision)])?;
-                keys.iter().try_for_each(|key| table.load(&kv(key, "", revision)))?;
+                apply(&mut table, revision, &[event(&format!("{neighbour}/{revision}"), Some(100), revision)])?;
+                keys.iter().try_for_each(|key| load(&mut table, &kv(key, "", revision)))?;
             }
             prop_assert!(table.is_partial && table.bytes <= BYTES_MAX);
             prop_assert_eq!(table.below(format!("{neighbour}/").into()).count(), 10);
@@ -436,7 +503,7 @@ mod tests {
 
             let selection = SmallValues { prefix_bytes: 0, value_bytes_max: VALUE_BYTES_MAX };
             let mut table = Table::new(Some(Arc::new(selection)), BYTES_MAX);
-            records.iter().try_for_each(|kv| table.load(kv))?;
+            records.iter().try_for_each(|kv| load(&mut table, kv))?;
             prop_assert!(table.is_partial);
             prop_assert_eq!(table.below("pay/".into()).count(), 3);
         }
@@ -445,8 +512,8 @@ mod tests {
         fn a_flood_below_several_prefixes_leaves_room_for_a_new_folder(flood in vec("[a-h]job-[a-z]{4}/1", 100)) {
             let selection = SmallValues { prefix_bytes: 0, value_bytes_max: VALUE_BYTES_MAX };
             let mut table = Table::new(Some(Arc::new(selection)), BYTES_MAX);
-            table.load(&kv("pay/1", "", 2))?;
-            flood.iter().try_for_each(|key| table.load(&kv(key, "", 1)))?;
+            load(&mut table, &kv("pay/1", "", 2))?;
+            flood.iter().try_for_each(|key| load(&mut table, &kv(key, "", 1)))?;
             prop_assert!(table.is_partial && table.get(b"pay/1").is_some());
         }
 
@@ -458,7 +525,7 @@ mod tests {
             for (revision, changes) in (1..).zip(revisions) {
                 let mut events: Vec<_> = changes.iter().map(|(key, bytes)| event(key, *bytes, revision)).collect();
                 events.push(event("light/1", Some(100), revision));
-                let change = table.apply(revision, &events)?;
+                let change = apply(&mut table, revision, &events)?;
 
                 let puts = events.iter().filter(|event| event.kind == EventKind::Put).count();
                 prop_assert!(change.put.len() + change.skipped as usize >= puts);
@@ -475,7 +542,7 @@ mod tests {
             }
 
             let deletions: Vec<_> = consumer.values().map(|kv| event(&kv.key_text(), None, 99)).collect();
-            table.apply(99, &deletions)?;
+            apply(&mut table, 99, &deletions)?;
             prop_assert_eq!(table.bytes, 0);
             prop_assert!(table.has_room_again || !table.is_partial);
         }
@@ -495,7 +562,7 @@ mod tests {
                 }
 
                 let fits = next.values().map(size_bytes).sum::<usize>() <= BYTES_MAX;
-                prop_assert_eq!(table.apply(revision, &events).is_ok(), fits);
+                prop_assert_eq!(apply(&mut table, revision, &events).is_ok(), fits);
                 if fits {
                     model = next;
                 }

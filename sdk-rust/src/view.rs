@@ -17,13 +17,15 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{KeyValue, Keys};
 use crate::runtime;
 use crate::selection::{self, Selection, SmallValues};
-use crate::table::{Change, Table};
+use crate::table::{Change, Table, Unsettled};
 use crate::watch::{Delivery, Watcher};
 
 /// Pause before keys that have exceeded a limit are read again.
 pub(crate) const REREAD_PAUSE: Duration = Duration::from_secs(2);
 /// A view waits this many times the duration of a snapshot, before it reads another one for displaced records.
 const REREAD_FACTOR: u32 = 10;
+/// A view yields after this much work. With a backlog of events, it would otherwise keep its thread from all other tasks.
+const BUSY_MAX: Duration = Duration::from_millis(2);
 
 /// Event of a view.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +49,10 @@ pub struct PrefixView {
     table: Table,
     /// Earliest time of a snapshot that brings displaced records back.
     reread_at: Instant,
+    /// The last revision, while the writers of a full table are requested.
+    unsettled: Option<Unsettled>,
+    /// Time spent on changes since the view last yielded to other tasks.
+    busy: Duration,
     watcher: Option<Watcher>,
     ready: VecDeque<ViewEvent>,
     stale: bool,
@@ -59,7 +65,7 @@ impl PrefixView {
     }
 
     /// Like [`Self::open`], for keys that do not depend on each other. Larger values are skipped. If the rest exceeds the
-    /// limit of a view, the heaviest folder below the prefix loses its newest keys.
+    /// limit of a view, the heaviest writer loses keys.
     pub async fn open_shared(
         client: &Client,
         prefix: impl Into<String>,
@@ -88,6 +94,8 @@ impl PrefixView {
             keys,
             table: Table::new(selection, 0),
             reread_at: Instant::now(),
+            unsettled: None,
+            busy: Duration::ZERO,
             watcher: None,
             ready: VecDeque::new(),
             stale: false,
@@ -160,9 +168,17 @@ impl PrefixView {
     /// The future may be dropped and the method called again; nothing is lost.
     pub async fn next(&mut self) -> Result<ViewEvent> {
         loop {
+            if let Some(change) = self.settle().await.filter(|change| !change.is_empty()) {
+                return Ok(ViewEvent::Change(change));
+            }
             if let Some(event) = self.ready.pop_front() {
                 return Ok(event);
             }
+            if self.busy >= BUSY_MAX {
+                self.busy = Duration::ZERO;
+                tokio::task::yield_now().await;
+            }
+
             let Some(watcher) = &mut self.watcher else {
                 self.resync().await?;
                 continue;
@@ -184,16 +200,26 @@ impl PrefixView {
                 Some(Ok(Delivery::Connected(connected))) => self.report_connection(connected),
                 Some(Ok(Delivery::Batch(batch))) => {
                     self.report_connection(true);
+                    let start = Instant::now();
                     let applied = self.table.apply(batch.revision, &batch.events);
-                    let change = applied.inspect_err(|_| self.watcher = None)?;
-                    if !change.is_empty() {
-                        return Ok(ViewEvent::Change(change));
-                    }
+                    self.unsettled = Some(applied.inspect_err(|_| self.watcher = None)?);
+                    self.busy += start.elapsed();
                 }
                 Some(Err(error)) => self.watch_ended(error)?,
                 None => return Err(Error::closed("the view")),
             }
         }
+    }
+
+    /// Completes the change of the last revision, if there is one.
+    async fn settle(&mut self) -> Option<Change> {
+        self.unsettled.as_ref()?;
+        if selection::find_writers(&self.client, &self.keys, &mut self.table).await.is_err() {
+            // Without the writers, a neighbour could lose records. A snapshot follows, which waits for the store.
+            self.watcher = None;
+            return Some(self.table.reject(self.unsettled.take()?));
+        }
+        Some(self.table.settle(self.unsettled.take()?))
     }
 
     /// Handles the end of the watch. If this returns an error, the next call of [`Self::next`] reads a new snapshot.

@@ -68,7 +68,7 @@ macro_rules! headed {
     };
 }
 
-headed! { folkmootpb: VersionsResponse RevisionAtResponse TopResponse BackUpResponse }
+headed! { folkmootpb: VersionsResponse RevisionAtResponse WritersResponse TopResponse BackUpResponse }
 
 headed! {
     pb:

@@ -2,9 +2,10 @@
 
 use folkmoot_client::recipes::registry::{Instance, Subscription};
 use folkmoot_client::{Client, Delete, ErrorKind, Put, Txn};
+use folkmoot_harness::Kind;
 use serde_json::json;
 
-use crate::support::{eventually, soon};
+use crate::support::{Server, create_root, eventually, soon};
 
 const SMALL: &str = r#"{"Addr":"h:1"}"#;
 
@@ -17,6 +18,38 @@ async fn until_known(subscription: &mut Subscription, id: &str) {
 async fn fill(client: &Client, prefix: &str, count: usize, value: &str) {
     for index in 0..count {
         client.put(format!("{prefix}{index:03}"), value).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_user_that_floods_unrelated_prefixes_displaces_no_record_of_another_user() {
+    const VIEW_BYTES: usize = 128 << 10;
+    const SERVICES: usize = 40;
+    let server = Server::start(Kind::Folkmoot);
+    let anonymous = server.client().await;
+    create_root(&anonymous).await;
+    anonymous.auth().user_add("flood", Some("secret")).await.unwrap();
+    anonymous.auth().user_grant_role("flood", "root").await.unwrap();
+    anonymous.auth().enable().await.unwrap();
+    let flood =
+        Client::builder().endpoints([server.endpoint()]).auth("flood", "secret").connect().await.unwrap();
+    let team = server.root().await;
+    let registry = team.with_view_limit(VIEW_BYTES).registry("n");
+    let mut early = registry.subscribe_all().await.unwrap();
+
+    // The team has both the heaviest prefix and the youngest services.
+    for letter in 'a'..='z' {
+        fill(&flood, &format!("services/n/{letter}job/"), 10, SMALL).await;
+    }
+    for service in 1..=SERVICES {
+        team.put(format!("services/n/pay-{service}/pay-{service}"), SMALL).await.unwrap();
+    }
+    until_known(&mut early, &format!("pay-{SERVICES}")).await;
+
+    for subscription in [&early, &registry.subscribe_all().await.unwrap()] {
+        let kept = subscription.instances().iter().filter(|instance| instance.id.starts_with("pay")).count();
+        assert_eq!(kept, SERVICES);
+        assert!(subscription.skipped() > 0);
     }
 }
 

@@ -1,0 +1,109 @@
+//! Selects the records that a full table gives up (decision 51). Performs no I/O.
+//!
+//! The user that holds most loses. Many teams can have one user, or none, so names and ages decide among its records.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+/// A folder or a prefix above this part of a table is large.
+const LARGE_DIVISOR: usize = 16;
+/// One round takes at most this part of a table. The next round can find another prefix to be the heaviest.
+pub(crate) const ROUND_DIVISOR: usize = 2 * LARGE_DIVISOR;
+/// One round takes at most this part of a user's records, so that users of equal weight lose equally.
+const USER_ROUND_DIVISOR: usize = 8;
+/// Bytes of the folders' names that can distinguish a prefix.
+const PREFIX_BYTES_MAX: usize = 256;
+
+/// A record of the table.
+#[derive(Debug)]
+pub(crate) struct Record<'a> {
+    pub key: &'a Bytes,
+    /// The start of the key that names its folder.
+    pub folder: &'a [u8],
+    /// The user that wrote it; empty if the store has none.
+    pub user: &'a str,
+    pub create_revision: i64,
+    pub bytes: usize,
+}
+
+/// The order in which folders lose records, the highest first: the large ones by size, and then the youngest.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Small { since_revision: i64 },
+    Large { bytes: usize },
+}
+
+/// Returns the keys to remove in one round: at least one, if there is any.
+///
+/// `records` are in the order of their keys, which have `prefix_bytes` in common. `since_revision` returns when a folder
+/// got its first record.
+pub(crate) fn select(
+    mut records: Vec<Record>,
+    prefix_bytes: usize,
+    table_bytes_max: usize,
+    since_revision: impl Fn(&[u8]) -> i64,
+) -> Vec<Bytes> {
+    let Some((user, user_bytes)) = heaviest_user(&records) else { return Vec::new() };
+    records.retain(|record| record.user == user);
+
+    let large_bytes = table_bytes_max / LARGE_DIVISOR;
+    let crowd = heaviest_prefix(&records, prefix_bytes, large_bytes);
+
+    // A record has the rank of its folder without the newer records, which are removed before it.
+    let mut ranked = Vec::new();
+    for folder in crowd.chunk_by(|left, right| left.folder == right.folder) {
+        let since_revision = since_revision(folder[0].folder);
+        let mut oldest_first: Vec<_> = folder.iter().collect();
+        oldest_first.sort_by_key(|record| record.create_revision);
+
+        let mut bytes = 0;
+        for record in oldest_first {
+            bytes += record.bytes;
+            let rank =
+                if bytes > large_bytes { Rank::Large { bytes } } else { Rank::Small { since_revision } };
+            ranked.push((Reverse((rank, bytes)), record));
+        }
+    }
+    ranked.sort_by(|(left, _), (right, _)| left.cmp(right));
+
+    let round_bytes = (table_bytes_max / ROUND_DIVISOR).min(user_bytes / USER_ROUND_DIVISOR);
+    let mut keys = Vec::new();
+    let mut freed_bytes = 0;
+    for (_, record) in ranked {
+        keys.push(record.key.clone());
+        freed_bytes += record.bytes;
+        if freed_bytes >= round_bytes {
+            break;
+        }
+    }
+    keys
+}
+
+fn total_bytes(records: &[Record]) -> usize {
+    records.iter().map(|record| record.bytes).sum()
+}
+
+fn heaviest_user<'a>(records: &[Record<'a>]) -> Option<(&'a str, usize)> {
+    let mut bytes_by_user = BTreeMap::<&str, usize>::new();
+    for run in records.chunk_by(|left, right| left.user == right.user) {
+        *bytes_by_user.entry(run[0].user).or_default() += total_bytes(run);
+    }
+    bytes_by_user.into_iter().max_by_key(|(_, bytes)| *bytes)
+}
+
+/// Follows the heaviest branch of the folders' names while it is large, and returns the records below it.
+///
+/// Rights are granted by prefix, so a writer that spreads its records over many small folders displaces only its own.
+fn heaviest_prefix<'a>(mut records: &'a [Record<'a>], start: usize, large_bytes: usize) -> &'a [Record<'a>] {
+    for at in start..start + PREFIX_BYTES_MAX {
+        let branches = records.chunk_by(|left, right| left.folder.get(at) == right.folder.get(at));
+        let longer = branches.filter(|branch| at < branch[0].folder.len());
+        match longer.max_by_key(|branch| total_bytes(branch)) {
+            Some(heaviest) if total_bytes(heaviest) > large_bytes => records = heaviest,
+            _ => break,
+        }
+    }
+    records
+}
