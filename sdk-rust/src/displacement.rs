@@ -1,4 +1,4 @@
-//! Selects the records that a full table gives up (decision 51). Performs no I/O.
+//! Selects the records that a full table or folder gives up (decision 51). Performs no I/O.
 //!
 //! The user that holds most loses. Many teams can have one user, or none, so names and ages decide among its records.
 
@@ -42,13 +42,13 @@ enum Rank {
 pub(crate) fn select(
     mut records: Vec<Record>,
     prefix_bytes: usize,
-    table_bytes_max: usize,
+    bytes_max: usize,
     since_revision: impl Fn(&[u8]) -> i64,
 ) -> Vec<Bytes> {
     let Some((user, user_bytes)) = heaviest_user(&records) else { return Vec::new() };
     records.retain(|record| record.user == user);
 
-    let large_bytes = table_bytes_max / LARGE_DIVISOR;
+    let large_bytes = bytes_max / LARGE_DIVISOR;
     let crowd = heaviest_prefix(&records, prefix_bytes, large_bytes);
 
     // A record has the rank of its folder without the newer records, which are removed before it.
@@ -68,7 +68,7 @@ pub(crate) fn select(
     }
     ranked.sort_by(|(left, _), (right, _)| left.cmp(right));
 
-    let round_bytes = (table_bytes_max / ROUND_DIVISOR).min(user_bytes / USER_ROUND_DIVISOR);
+    let round_bytes = (bytes_max / ROUND_DIVISOR).min(user_bytes / USER_ROUND_DIVISOR);
     let mut keys = Vec::new();
     let mut freed_bytes = 0;
     for (_, record) in ranked {

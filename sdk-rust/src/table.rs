@@ -77,6 +77,13 @@ struct Folder {
     since_revision: Option<i64>,
 }
 
+/// Records that share a limit.
+#[derive(Debug)]
+enum Scope {
+    Folder(Bytes),
+    All,
+}
+
 /// The keys of a range, with their values.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
@@ -192,8 +199,8 @@ impl Table {
     /// records fit.
     pub fn keys_without_writer(&self) -> BTreeMap<i64, Vec<Bytes>> {
         let mut keys = BTreeMap::<_, Vec<_>>::new();
-        if self.bytes > self.bytes_max {
-            for Entry { kv, .. } in self.entries.values().filter(|entry| entry.user.is_none()) {
+        for scope in self.overfull_scopes() {
+            for Entry { kv, .. } in self.entries_in(&scope).filter(|entry| entry.user.is_none()) {
                 keys.entry(kv.mod_revision).or_default().push(kv.key.clone());
             }
         }
@@ -265,23 +272,8 @@ impl Table {
         self.folders.insert(name, folder);
     }
 
-    /// Returns whether the folder of an absent key would give it up at once.
-    fn overflows_folder(&self, kv: &KeyValue) -> bool {
-        self.folder(&kv.key).is_some_and(|folder| {
-            let is_newest = folder.keys.last().is_some_and(|(newest, _)| kv.create_revision >= *newest);
-            folder.was_full && is_newest && folder.bytes + size_bytes(kv) > self.bytes_max / FOLDER_DIVISOR
-        })
-    }
-
     /// Adds an absent key if it is selected, and returns the table's copy.
     fn insert(&mut self, kv: &KeyValue) -> Option<KeyValue> {
-        // The changes of all other folders would wait while a flood is decoded.
-        if self.overflows_folder(kv) {
-            self.is_partial = true;
-            self.report(&kv.key, None, NO_ROOM);
-            return None;
-        }
-
         let bytes = match self.selection.as_ref().map(|selection| selection.judge(kv)) {
             None => size_bytes(kv),
             Some(Verdict::Keep { extra_bytes }) => size_bytes(kv) + extra_bytes,
@@ -320,39 +312,67 @@ impl Table {
     /// Removes records until each folder and the table are within their limits, and returns them.
     pub fn displace(&mut self) -> Vec<KeyValue> {
         let mut displaced = Vec::new();
-        while let Some(key) = self.newest_of_overfull_folder() {
-            displaced.extend(self.give_up(&key));
-        }
-
-        let Some(selection) = self.selection.as_ref().filter(|_| self.bytes > self.bytes_max) else {
+        let Some(prefix_bytes) = self.selection.as_ref().map(|selection| selection.prefix_bytes()) else {
             return displaced;
         };
-        let prefix_bytes = selection.prefix_bytes();
-        self.was_full = true;
 
-        // A round reads the whole table, and follows a call to the store. The next change must not need another.
-        let goal_bytes = self.bytes_max - self.bytes_max / ROUND_DIVISOR;
-        while self.bytes > goal_bytes {
-            let since_revision = |name: &[u8]| self.folders[name].since_revision.unwrap_or(0);
-            let records = self.records(prefix_bytes);
-            for key in displacement::select(records, prefix_bytes, self.bytes_max, since_revision) {
-                displaced.extend(self.give_up(&key));
+        for scope in self.overfull_scopes() {
+            let bytes_max = self.limit_bytes(&scope);
+            self.was_full |= matches!(scope, Scope::All) && self.bytes > bytes_max;
+            // The folders may have made room in the table.
+            if self.used_bytes(&scope) <= bytes_max {
+                continue;
+            }
+
+            // A round reads the whole scope, and follows a call to the store. The next change must not need another.
+            while self.used_bytes(&scope) > bytes_max - bytes_max / ROUND_DIVISOR {
+                let since_revision = |name: &[u8]| self.folders[name].since_revision.unwrap_or(0);
+                let records = self.records(&scope, prefix_bytes);
+                for key in displacement::select(records, prefix_bytes, bytes_max, since_revision) {
+                    displaced.extend(self.give_up(&key));
+                }
             }
         }
         displaced
     }
 
-    fn newest_of_overfull_folder(&self) -> Option<Bytes> {
-        let share_bytes = self.bytes_max / FOLDER_DIVISOR;
-        let (_, name) = self.folders_by_bytes.last().filter(|(bytes, _)| *bytes > share_bytes)?;
-        let (_, newest) = self.folders.get(name)?.keys.last()?;
-        Some(newest.clone())
+    fn limit_bytes(&self, scope: &Scope) -> usize {
+        match scope {
+            Scope::Folder(_) => self.bytes_max / FOLDER_DIVISOR,
+            Scope::All => self.bytes_max,
+        }
     }
 
-    /// Returns all records. The first of each folder also carries the cost of that folder.
-    fn records(&self, prefix_bytes: usize) -> Vec<Record<'_>> {
-        let mut records = Vec::<Record>::with_capacity(self.entries.len());
-        for (key, entry) in &self.entries {
+    fn used_bytes(&self, scope: &Scope) -> usize {
+        match scope {
+            Scope::Folder(name) => self.folders.get(name).map_or(0, |folder| folder.bytes),
+            Scope::All => self.bytes,
+        }
+    }
+
+    /// Returns the scopes above their limits, the folders first.
+    fn overfull_scopes(&self) -> Vec<Scope> {
+        let is_overfull = |scope: &Scope| self.used_bytes(scope) > self.limit_bytes(scope);
+        let folders = self.folders_by_bytes.iter().rev().map(|(_, name)| Scope::Folder(name.clone()));
+        folders.take_while(is_overfull).chain(Some(Scope::All).filter(is_overfull)).collect()
+    }
+
+    fn entries_in(&self, scope: &Scope) -> impl Iterator<Item = &Entry> + use<'_> {
+        // The keys of a folder follow each other.
+        let (start, count) = match scope {
+            Scope::Folder(name) => {
+                (name.clone(), self.folders.get(name).map_or(0, |folder| folder.keys.len()))
+            }
+            Scope::All => (Bytes::new(), self.entries.len()),
+        };
+        self.entries.range(start..).map(|(_, entry)| entry).take(count)
+    }
+
+    /// Returns the records of a scope. The first of each folder also carries the cost of that folder.
+    fn records(&self, scope: &Scope, prefix_bytes: usize) -> Vec<Record<'_>> {
+        let mut records = Vec::<Record>::new();
+        for entry in self.entries_in(scope) {
+            let key = &entry.kv.key;
             let folder = folder_of(key, prefix_bytes);
             let is_first = records.last().is_none_or(|previous| previous.folder != folder);
             records.push(Record {
@@ -455,8 +475,12 @@ mod tests {
     proptest! {
         #[test]
         fn a_user_within_an_equal_share_loses_nothing_whatever_the_names_and_the_order(
-            records in (vec("pay-[a-c]/[0-9]{3}", 1..20), vec("([a-z]{2}|pay-[d-z])/[ab]", 200))
-                .prop_map(|(own, flood)| [own, flood].concat())
+            records in [
+                vec("pay-[a-c]/[0-9]{3}", 1..14),
+                vec("teams/[a-z]{2}/1", 4),
+                vec("([a-z]{2}|pay-[d-z]|teams/[a-z]{2})/[ab]", 300),
+            ]
+                .prop_map(|groups| groups.concat())
                 .prop_shuffle(),
         ) {
             // The last letter of a key names its writer: `a`, `b`, or a digit for the neighbour.

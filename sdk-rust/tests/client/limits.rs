@@ -83,16 +83,15 @@ on_each! {
             let puts = (0..100).map(|index| Put::new(format!("services/n/a/x{batch}-{index}"), &record));
             client.commit(puts.fold(Txn::new(), Txn::and_then)).await.unwrap();
         }
-        client.put("services/n/a/x-displaced", &record).await.unwrap();
         client.put("services/n/b/neighbour", &record).await.unwrap();
         until_known(&mut subscription, "neighbour").await;
-        assert!(subscription.instances().iter().all(|instance| instance.id != "x-displaced"));
-        assert_eq!(subscription.instances().len() as u64 + subscription.skipped(), 1002);
+        assert!(subscription.instances().iter().all(|instance| instance.id != "x9-99"));
+        assert_eq!(subscription.instances().len() as u64 + subscription.skipped(), 1001);
 
         for prefix in ["services/n/a/x0", "services/n/a/x1"] {
             client.delete(Delete::prefix(prefix)).await.unwrap();
         }
-        until_known(&mut subscription, "x-displaced").await;
+        until_known(&mut subscription, "x9-99").await;
     }
 
     async fn readers_that_need_all_keys_reject_too_many_and_recover(server) {
