@@ -242,6 +242,8 @@ class Member:
         """The address for clients, as `host:port`."""
         self.peer = peer or f"http://{site.address()}"
         """The URL for other members."""
+        self.listen_peer: str | None = None
+        """The URLs on which it listens for other members, if they differ from `peer`."""
         self.initial_cluster = f"{name}={self.peer}"
         self.process: subprocess.Popen[str] | None = None
         self._log_start = 0
@@ -263,7 +265,8 @@ class Member:
         if self.is_running():
             raise self._failure("member is already running")
         program, *arguments = self.program if isinstance(self.program, list) else [self.program]
-        urls = ["--listen-client-urls", self.url, "--advertise-client-urls", self.url, "--listen-peer-urls", self.peer]
+        urls = ["--listen-client-urls", self.url, "--advertise-client-urls", self.url]
+        urls += ["--listen-peer-urls", self.listen_peer or self.peer]
         command = [_locate(program), *arguments, *self.identity(), *urls, *self.flags, *flags]
 
         self._log_start = self.log.stat().st_size if self.log.exists() else 0
