@@ -192,3 +192,66 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} repeatedly fails to save or delete backups'
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootbackupfails
+      - alert: FolkmootBackupSettingsDiffer
+        expr: >-
+          count by (job) (count by (job, fingerprint) (folkmoot_backup_destination_info{job="folkmoot"})) > 1
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Members differ in the destination or the key for backups, or some have none'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootbackupsettingsdiffer
+      - alert: FolkmootBackupNotFound
+        expr: >-
+          folkmoot_backup_found{job="folkmoot"} == 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} finds no recent backup at its destination'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootbackupnotfound
+      - alert: FolkmootCertificateUnusable
+        expr: >-
+          folkmoot_certificate_unusable{job="folkmoot"} > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The {{ $labels.purpose }} TLS files of {{ $labels.instance }} would fail after a restart'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootcertificateunusable
+      - alert: FolkmootDataMissing
+        expr: >-
+          folkmoot_data_missing{job="folkmoot"} > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Files in the data directory of {{ $labels.instance }} are missing'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootdatamissing
+      - alert: FolkmootLimitNearlyUsed
+        expr: >-
+          folkmoot_limit_used_ratio{job="folkmoot"} >= 0.9
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its limit for {{ $labels.limit }}'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootlimitnearlyused
+      - alert: FolkmootMemberLags
+        expr: >-
+          max by (job) (etcd_server_proposals_committed_total{job="folkmoot"} offset 2m) - on (job) group_right () etcd_server_proposals_applied_total{job="folkmoot"} > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} is more than two minutes behind'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootmemberlags
+      - alert: FolkmootPeerDisconnected
+        expr: >-
+          etcd_network_active_peers{job="folkmoot"} == 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} has no connection to member {{ $labels.Remote }}'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootpeerdisconnected

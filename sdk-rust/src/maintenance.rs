@@ -109,7 +109,8 @@ impl Messages {
         connections.unary(call, pb::StatusRequest {}, rpc).await
     }
 
-    /// Like [`Self::status`], but Folkmoot reports its own version instead of the version of etcd that it implements.
+    /// Like [`Self::status`], but Folkmoot reports its own version instead of the version of etcd that it implements,
+    /// and adds its vitals.
     pub async fn status_with_real_version(&self, endpoint: &str) -> Result<pb::StatusResponse> {
         let connections = self.connections()?;
         let call = CallOptions { only: Some(index_of(&connections, endpoint)?), ..CallOptions::read() };

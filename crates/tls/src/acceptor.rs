@@ -12,10 +12,11 @@ use tokio_rustls::rustls::{self, ServerConfig};
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 
 use crate::error::explain;
-use crate::files::{Identity, SettingFile, expiry};
+use crate::files::{Identity, SettingFile};
 use crate::protocol::Protocol;
 use crate::reload::Reloaded;
 use crate::revocation::Revocations;
+use crate::state::{Credentials, TlsState};
 use crate::verify::{Remote, verifier, with_remote};
 use crate::{Certificate, Socket, Stream, TlsError, TlsOptions, TlsProtocol};
 
@@ -94,9 +95,11 @@ impl Acceptor {
         self.tls.is_some()
     }
 
-    /// Returns when the certificate in use expires, in seconds since 1970; `None` without TLS.
-    pub fn certificate_expiry(&self) -> Option<i64> {
-        self.tls.as_ref()?.settings.current().expiry
+    /// Returns the state of the certificates in use.
+    pub fn state(&self) -> TlsState {
+        let Some(tls) = &self.tls else { return TlsState::default() };
+        let is_unusable = tls.settings.is_stale() || tls.revocations.is_stale();
+        TlsState { is_unusable, ..tls.settings.current().expiries.clone() }
     }
 
     /// Performs the handshake of an accepted connection. Call it in the connection's own task, not in the accept loop.
@@ -128,8 +131,7 @@ struct Handshakes {
 /// Settings loaded from the certificate, key and CA files.
 struct Settings {
     config: Arc<ServerConfig>,
-    /// When the certificate expires, in seconds since 1970.
-    expiry: Option<i64>,
+    expiries: TlsState,
 }
 
 impl Handshakes {
@@ -180,7 +182,7 @@ impl Settings {
         let Protocol { provider, versions } = protocol;
         let key = identity.load(provider)?;
         identity.warn_unless_valid(&key);
-        let expiry = expiry(&key);
+        let expiries = Credentials::load(options, Some(identity), provider)?.expiries;
         let builder = ServerConfig::builder_with_provider(Arc::clone(provider))
             .with_protocol_versions(versions)
             .map_err(|error| TlsError(format!("versions and cipher suites of TLS do not fit: {error}")))?;
@@ -198,6 +200,6 @@ impl Settings {
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
         }
-        Ok(Self { config: Arc::new(config), expiry })
+        Ok(Self { config: Arc::new(config), expiries })
     }
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use folkmoot_trust::{KeyError, Trust};
 use tokio_rustls::rustls::crypto::CryptoProvider;
-use tokio_rustls::rustls::pki_types::UnixTime;
+use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
@@ -94,10 +94,15 @@ impl Identity {
         [self.certificate.path.clone(), self.key.path.clone()]
     }
 
+    /// Reads the certificate, followed by its intermediate authorities.
+    pub fn chain(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        Ok(folkmoot_trust::certificates(&self.certificate.read()?))
+    }
+
     /// Reads both files.
     pub fn load(&self, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
         let Self { certificate, key } = self;
-        let chain = folkmoot_trust::certificates(&certificate.read()?);
+        let chain = self.chain()?;
         if chain.is_empty() {
             return Err(certificate.error(NO_CERTIFICATE));
         }
@@ -134,12 +139,6 @@ impl Identity {
 pub(crate) fn is_valid_now(key: &CertifiedKey) -> bool {
     let certificate = key.cert.first().and_then(|certificate| X509Certificate::from_der(certificate).ok());
     certificate.is_some_and(|(_, certificate)| certificate.validity().is_valid())
-}
-
-/// Returns when a certificate expires, in seconds since 1970; `None` if it is malformed.
-pub(crate) fn expiry(key: &CertifiedKey) -> Option<i64> {
-    let (_, certificate) = X509Certificate::from_der(key.cert.first()?).ok()?;
-    Some(certificate.validity().not_after.timestamp())
 }
 
 /// Returns the system's trusted root CAs; `None` if they cannot be read.

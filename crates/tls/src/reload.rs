@@ -5,6 +5,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -19,6 +20,7 @@ const CHECK_INTERVAL: Duration = if cfg!(test) { Duration::from_millis(10) } els
 /// A value that is reloaded when its files change.
 pub(crate) struct Reloaded<T> {
     current: Arc<RwLock<Arc<T>>>,
+    is_stale: Arc<AtomicBool>,
     /// Dropping this sender stops the polling thread.
     _alive: Option<mpsc::Sender<()>>,
 }
@@ -50,11 +52,19 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
         // Take the stamps before reading the files, so that a change during the read is noticed.
         let seen = stamps(&files);
         let current = Arc::new(RwLock::new(Arc::new(make()?)));
+        let is_stale = Arc::new(AtomicBool::new(false));
         if files.is_empty() {
-            return Ok(Self { current, _alive: None });
+            return Ok(Self { current, is_stale, _alive: None });
         }
-        let mut watcher =
-            Watcher { files, seen, failure: None, make, changed, current: Arc::downgrade(&current) };
+        let mut watcher = Watcher {
+            files,
+            seen,
+            failure: None,
+            make,
+            changed,
+            current: Arc::downgrade(&current),
+            is_stale: Arc::clone(&is_stale),
+        };
         let (alive, ended) = mpsc::channel::<()>();
         let work = move || {
             while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(CHECK_INTERVAL) {
@@ -65,7 +75,12 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
         thread.map_err(|error| {
             TlsError(format!("cannot start a thread that watches the TLS files: {error}"))
         })?;
-        Ok(Self { current, _alive: Some(alive) })
+        Ok(Self { current, is_stale, _alive: Some(alive) })
+    }
+
+    /// Returns whether the files have changed and cannot be used.
+    pub fn is_stale(&self) -> bool {
+        self.is_stale.load(Ordering::Relaxed)
     }
 
     /// Returns the value made from the last valid files.
@@ -82,6 +97,7 @@ struct Watcher<T, M, C> {
     make: M,
     changed: C,
     current: Weak<RwLock<Arc<T>>>,
+    is_stale: Arc<AtomicBool>,
 }
 
 impl<T, M: Fn() -> Result<T, TlsError>, C: Fn(&T)> Watcher<T, M, C> {
@@ -95,6 +111,7 @@ impl<T, M: Fn() -> Result<T, TlsError>, C: Fn(&T)> Watcher<T, M, C> {
                 let Some(current) = self.current.upgrade() else { return };
                 let value = Arc::new(value);
                 *current.write() = Arc::clone(&value);
+                self.is_stale.store(false, Ordering::Relaxed);
                 (self.changed)(&value);
                 (self.seen, self.failure) = (found, None);
                 tracing::info!("loaded changed TLS files");
@@ -104,6 +121,7 @@ impl<T, M: Fn() -> Result<T, TlsError>, C: Fn(&T)> Watcher<T, M, C> {
             Err(error) if self.failure.as_ref() != Some(&error) => self.failure = Some(error),
             Err(error) => {
                 tracing::warn!(%error, "changed TLS files cannot be used, the last valid ones stay in use");
+                self.is_stale.store(true, Ordering::Relaxed);
                 self.seen = found;
             }
         }
@@ -112,7 +130,7 @@ impl<T, M: Fn() -> Result<T, TlsError>, C: Fn(&T)> Watcher<T, M, C> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::sync::atomic::AtomicUsize;
 
     use super::*;
 

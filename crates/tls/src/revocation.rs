@@ -48,6 +48,11 @@ impl Revocations {
         Ok(Arc::new(Self { revoked, connections }))
     }
 
+    /// Returns whether the file has changed and cannot be used.
+    pub fn is_stale(&self) -> bool {
+        self.revoked.is_stale()
+    }
+
     pub fn current(&self) -> Arc<Revoked> {
         self.revoked.current()
     }

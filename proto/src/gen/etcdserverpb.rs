@@ -1200,7 +1200,7 @@ pub struct DowngradeVersionTestRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {}
 /// Status of a member.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusResponse {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
@@ -1243,6 +1243,97 @@ pub struct StatusResponse {
     /// Only in Folkmoot, on a leader with --backup-to.
     #[prost(message, optional, tag = "1001")]
     pub backup: ::core::option::Option<BackupStatus>,
+    /// Only in Folkmoot, for a request with the metadata folkmoot-real-version.
+    #[prost(message, optional, tag = "1002")]
+    pub vitals: ::core::option::Option<Vitals>,
+}
+/// The facts about a member that `folkmoot inspect` checks besides etcd's. Only in Folkmoot.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Vitals {
+    /// The member's clock, in milliseconds since 1970.
+    #[prost(int64, tag = "1")]
+    pub time_ms: i64,
+    /// Ids of the members to which it has no connection.
+    #[prost(uint64, repeated, tag = "2")]
+    pub disconnected_peers: ::prost::alloc::vec::Vec<u64>,
+    /// Whether its state differs from that of the others.
+    #[prost(bool, tag = "3")]
+    pub corrupt: bool,
+    /// Whether its data directory was deleted, moved or cannot be read.
+    #[prost(bool, tag = "4")]
+    pub data_missing: bool,
+    /// Free space on the disk of the data directory.
+    #[prost(uint64, tag = "5")]
+    pub disk_free_bytes: u64,
+    /// Free space below which it raises the alarm NOSPACE.
+    #[prost(uint64, tag = "6")]
+    pub disk_reserved_bytes: u64,
+    /// Whether it rejects new keys and leases for lack of memory.
+    #[prost(bool, tag = "7")]
+    pub memory_full: bool,
+    #[prost(message, repeated, tag = "8")]
+    pub limits: ::prost::alloc::vec::Vec<LimitUsage>,
+    #[prost(message, repeated, tag = "9")]
+    pub tls: ::prost::alloc::vec::Vec<TlsStatus>,
+    /// Absent without --backup-to.
+    #[prost(message, optional, tag = "10")]
+    pub backup_setup: ::core::option::Option<BackupSetup>,
+}
+/// The used part of a limit. Only in Folkmoot.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LimitUsage {
+    /// The limited resource, such as "leases".
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The flag that sets the limit.
+    #[prost(string, tag = "2")]
+    pub flag: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub percent: u64,
+}
+/// State of the TLS files for one purpose. Only in Folkmoot.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TlsStatus {
+    /// "client" or "peer".
+    #[prost(string, tag = "1")]
+    pub purpose: ::prost::alloc::string::String,
+    /// The member's own certificate that expires first.
+    #[prost(message, optional, tag = "2")]
+    pub certificate: ::core::option::Option<CertificateExpiry>,
+    /// The trusted or intermediate authority that expires first.
+    #[prost(message, optional, tag = "3")]
+    pub authority: ::core::option::Option<CertificateExpiry>,
+    /// Whether the files have changed and cannot be loaded, so that a restart would fail.
+    #[prost(bool, tag = "4")]
+    pub unusable: bool,
+    /// Whether the member would refuse its own peer certificate.
+    #[prost(bool, tag = "5")]
+    pub untrusted: bool,
+}
+/// End of the validity of a certificate. Only in Folkmoot.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertificateExpiry {
+    #[prost(string, tag = "1")]
+    pub subject: ::prost::alloc::string::String,
+    /// Seconds since 1970.
+    #[prost(int64, tag = "2")]
+    pub time_seconds: i64,
+}
+/// The backups that a member saves while it leads. Only in Folkmoot.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupSetup {
+    /// Equal for members with the same destination and the same key.
+    #[prost(uint64, tag = "1")]
+    pub fingerprint: u64,
+    /// Age at which the newest full backup is overdue, in milliseconds.
+    #[prost(int64, tag = "2")]
+    pub full_age_max_ms: i64,
+    /// Age at which the newest saved state is overdue, in milliseconds.
+    #[prost(int64, tag = "3")]
+    pub current_age_max_ms: i64,
+    /// Whether its last listing of the destination had a recent full backup. A lone member does not list it.
+    #[prost(bool, tag = "4")]
+    pub finds_backups: bool,
 }
 /// State of the scheduled backups. Only in Folkmoot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -65,6 +65,7 @@ impl Maintenance {
             },
             downgrade_info: Some(pb::DowngradeInfo::default()),
             backup: crate::backup::status(&self.node),
+            vitals: None,
         }
     }
 
@@ -122,6 +123,7 @@ impl maintenance_server::Maintenance for Maintenance {
         // etcd's clients choose features by the version, so the real one is sent only on request.
         if request.metadata().contains_key("folkmoot-real-version") {
             response.version = env!("CARGO_PKG_VERSION").into();
+            response.vitals = Some(super::vitals(&self.node));
         }
         Ok(Response::new(response))
     }

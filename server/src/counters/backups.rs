@@ -13,4 +13,8 @@ pub struct BackupMetrics {
     pub failures: Counter,
     /// 1 if the last round or the last full backup has failed.
     pub failing: Gauge,
+    /// 1 if the last listing of the destination had a recent full backup. Followers set it, too.
+    pub found: Gauge,
+    /// Fingerprint of the destination and the key. Followers set it, too.
+    pub fingerprint: Gauge,
 }

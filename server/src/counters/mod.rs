@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use folkmoot_core::types::MemberId;
-use folkmoot_tls::Acceptor;
+use folkmoot_tls::{Acceptor, Connector};
 use parking_lot::Mutex;
 
 use backups::BackupMetrics;
@@ -46,8 +46,8 @@ pub struct Metrics {
     pub health: HealthMetrics,
     /// Results of the scheduled backups.
     pub backups: BackupMetrics,
-    /// TLS acceptors, each labelled with what its certificate is used for.
-    pub acceptors: Vec<(&'static str, Acceptor)>,
+    /// TLS acceptors and connectors, labelled with the purpose of their certificates.
+    pub tls: Vec<(&'static str, Acceptor, Connector)>,
     /// Scrapes in progress.
     pub scrapes_running: InProgress,
     /// Completed scrapes.
@@ -70,7 +70,7 @@ impl Metrics {
             peers: PeerTable::default(),
             health: HealthMetrics::default(),
             backups: BackupMetrics::default(),
-            acceptors: Vec::new(),
+            tls: Vec::new(),
             scrapes_running: InProgress::default(),
             scrapes: Counter::default(),
             renderer: Arc::default(),

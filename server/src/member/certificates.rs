@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use folkmoot_peer::PeerTls;
-use folkmoot_tls::{Acceptor, TlsError, TlsOptions};
+use folkmoot_tls::{Acceptor, Connector, TlsError, TlsOptions};
 
 use super::start_error::StartError;
 use crate::config::{ServiceUrl, Settings};
@@ -44,10 +44,12 @@ impl Certificates {
         self.add_acceptors(settings, Some(&data_dir.join("tls")))
     }
 
-    /// Returns the TLS acceptors, each labelled `client` or `peer`.
-    pub fn acceptors(&self) -> Vec<(&'static str, Acceptor)> {
-        let all = [("client", &self.client_acceptor), ("peer", &self.peer_acceptor)];
-        all.into_iter().filter_map(|(purpose, acceptor)| Some((purpose, acceptor.clone()?))).collect()
+    /// Returns the acceptors and connectors that use TLS, labelled `client` or `peer`.
+    pub fn in_use(&self) -> Vec<(&'static str, Acceptor, Connector)> {
+        let client = self.client_acceptor.clone().map(|acceptor| ("client", acceptor, Connector::default()));
+        let peer =
+            self.peer_acceptor.clone().map(|acceptor| ("peer", acceptor, self.peers.connector().clone()));
+        client.into_iter().chain(peer).collect()
     }
 
     /// Creates the missing acceptors. If `folder` is `None`, skips those that need a self-signed certificate.

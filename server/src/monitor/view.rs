@@ -8,6 +8,7 @@ use folkmoot_core::mvcc::StoreCounts;
 use folkmoot_core::node::StatusCounts;
 use folkmoot_core::types::MemberId;
 use folkmoot_core::watch::HubStats;
+use folkmoot_proto::etcdserverpb::Vitals;
 use folkmoot_storage::DiskSpace;
 use http::{HeaderValue, Response, StatusCode, header};
 
@@ -30,6 +31,8 @@ pub struct View<'a> {
     pub status: &'a Published,
     /// Its id, formatted as a label value.
     pub id: String,
+    /// The facts that it also reports to `folkmoot inspect`.
+    pub vitals: Vitals,
     /// Its counters.
     pub metrics: &'a Metrics,
     /// The counters of its runtimes.
@@ -67,6 +70,7 @@ impl<'a> View<'a> {
             node,
             status: node.status(),
             id: node.member_id().to_string(),
+            vitals: crate::api::vitals(node),
             metrics,
             runtimes: metrics.runtimes(),
             peers: Vec::new(),
@@ -83,6 +87,11 @@ impl<'a> View<'a> {
         }
         let peers = metrics.peers.all().into_iter().map(|(id, peer)| (id.to_string(), peer)).collect();
         Self { peers, ..view }
+    }
+
+    /// Returns whether this member votes, or may be promoted to a voter.
+    pub fn can_lead(&self) -> bool {
+        !self.status.members().iter().any(|member| member.id == self.node.member_id() && member.observer)
     }
 
     /// Returns the ids of the other members.

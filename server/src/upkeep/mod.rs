@@ -12,6 +12,6 @@ pub use compactor::compact_from_time_to_time;
 pub use corruption::{check_for_corruption, hash_all, hash_kv};
 pub use disk::watch_the_disk;
 pub use leader_monitor::watch_for_a_leader;
-pub use quota::watch_the_quota;
+pub use quota::{state_memory_percent, watch_the_quota};
 pub use reclaim::{compact_near_quota, defragment};
 pub use space_alarm::raise_space_alarm;

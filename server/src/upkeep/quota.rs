@@ -19,22 +19,32 @@ const DELETION_BYTES: usize = 210;
 /// Memory of the caches and buffers that do not shrink with the limit.
 const BUFFER_BYTES: u64 = 200 << 20;
 
-/// Publishes whether keys and leases have used up their part of `--max-memory-bytes`. No closed connection frees them,
-/// and each start loads them again.
-pub(super) fn check_state_memory(node: &NodeHandle) {
-    let (eighth, store) = (node.limits().memory_bytes / 8, node.reader().counts());
-    let exceeds = |bytes: usize, eighths| {
-        bytes as u64 > eighth.saturating_mul(eighths).saturating_sub(BUFFER_BYTES).max(2 * eighth)
+/// Returns the percentage of their part of `--max-memory-bytes` that keys and leases take, rounded up.
+pub fn state_memory_percent(node: &NodeHandle) -> u64 {
+    let eighth = node.limits().memory_bytes / 8;
+    let percent = |bytes: usize, eighths| {
+        let bytes_max = eighth.saturating_mul(eighths).saturating_sub(BUFFER_BYTES).max(2 * eighth);
+        (bytes as u64).saturating_mul(100).div_ceil(bytes_max.max(1))
     };
-    let bytes = store.index_bytes + node.status().counts().leases * LEASE_BYTES;
+
+    let index_bytes = node.reader().counts().index_bytes;
+    let bytes = index_bytes + node.status().counts().leases * LEASE_BYTES;
     // One request can delete all keys. It may briefly use half of the default margin above the limit.
     let key_count = node.reader().key_count();
     // While the engine writes and compacts names of many kilobytes, it has several copies of them.
-    let long_name_bytes = store.index_bytes.saturating_sub(key_count * 4096);
-    let is_low = exceeds(bytes, 6) || exceeds(bytes + key_count * DELETION_BYTES + 3 * long_name_bytes, 9);
+    let long_name_bytes = index_bytes.saturating_sub(key_count * 4096);
+    let peak_bytes = bytes + key_count * DELETION_BYTES + 3 * long_name_bytes;
+    percent(bytes, 6).max(percent(peak_bytes, 9))
+}
+
+/// Publishes whether keys and leases have used up their part of `--max-memory-bytes`. No closed connection frees them,
+/// and each start loads them again.
+pub(super) fn check_state_memory(node: &NodeHandle) {
+    let percent = state_memory_percent(node);
+    let is_low = percent > 100;
     if is_low && !node.status().memory_low() {
         tracing::warn!(
-            bytes,
+            percent,
             "keys and leases fill the memory, rejecting new ones; delete some, or raise --max-memory-bytes"
         );
     }

@@ -318,7 +318,7 @@ async fn a_self_signed_certificate_is_reused_while_it_is_valid() {
     let (certificate, key) = (options.cert_file.clone().unwrap(), options.key_file.clone().unwrap());
     assert_eq!(fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
-    let days = (acceptor(&options).certificate_expiry().unwrap() - now as i64) / (24 * 3600);
+    let days = (acceptor(&options).state().certificate.unwrap().time_seconds - now as i64) / (24 * 3600);
     assert!((364..=365).contains(&days), "{days}");
     let first = fs::read(&certificate).unwrap();
     assert_eq!(self_signed(&dir, &[HOST], 1).unwrap(), options);

@@ -1,0 +1,65 @@
+//! Collects the facts that announce an outage. `folkmoot inspect` receives them in the status, and the alerts in the
+//! metrics, so that both judge the same facts.
+
+use folkmoot_proto::etcdserverpb::{CertificateExpiry, LimitUsage, TlsStatus, Vitals};
+use folkmoot_storage::DiskSpace;
+use folkmoot_tls::{Expiry, TlsState};
+
+use crate::member::NodeHandle;
+use crate::upkeep::state_memory_percent;
+
+/// Reads the vitals of a member. The cost does not grow with the store or with the number of clients.
+pub fn vitals(node: &NodeHandle) -> Vitals {
+    let members = node.status().members();
+    let others = members.iter().map(|member| member.id).filter(|id| *id != node.member_id());
+    let disconnected = others.filter(|id| node.peers().connected(*id).is_none());
+
+    let disk = DiskSpace::of(node.data_dir().path()).ok();
+    let tls =
+        node.counters().tls.iter().map(|(purpose, acceptor, connector)| {
+            tls_status(purpose, acceptor.state().worst(connector.state()))
+        });
+
+    Vitals {
+        time_ms: jiff::Timestamp::now().as_millisecond(),
+        disconnected_peers: disconnected.map(|id| id.0).collect(),
+        corrupt: node.status().corrupt(),
+        data_missing: disk.is_none() || !node.data_dir().is_in_place(),
+        disk_free_bytes: disk.map_or(0, |disk| disk.free_bytes),
+        disk_reserved_bytes: disk.map_or(0, |disk| disk.reserved_bytes()),
+        memory_full: node.status().memory_low(),
+        limits: limits(node),
+        tls: tls.collect(),
+        backup_setup: crate::backup::setup(node),
+    }
+}
+
+fn tls_status(purpose: &str, state: TlsState) -> TlsStatus {
+    let to_wire = |Expiry { subject, time_seconds }| CertificateExpiry { subject, time_seconds };
+    TlsStatus {
+        purpose: purpose.into(),
+        certificate: state.certificate.map(to_wire),
+        authority: state.authority.map(to_wire),
+        unusable: state.is_unusable,
+        untrusted: state.is_untrusted,
+    }
+}
+
+/// Returns the limits that all clients share, and that stay reached until a person acts.
+fn limits(node: &NodeHandle) -> Vec<LimitUsage> {
+    let percent = |used: u64, limit: u64| used.saturating_mul(100) / limit.max(1);
+    let usage =
+        |name: &str, flag: &str, percent| LimitUsage { name: name.into(), flag: flag.into(), percent };
+
+    let limits = node.limits();
+    let connections = node.counters().runtimes().iter().map(|runtime| runtime.connections.get()).sum();
+    let leases = node.status().counts().leases as u64;
+    let watches = node.hub().stats().watcher_count as u64;
+    vec![
+        usage("connections", "--max-connections", percent(connections, limits.connections as u64)),
+        usage("keys", "--max-memory-bytes", state_memory_percent(node)),
+        usage("leases", "--max-leases", percent(leases, limits.leases as u64)),
+        usage("memory", "--max-memory-bytes", percent(crate::os::resident_bytes(), limits.memory_bytes)),
+        usage("watches", "--max-watches", percent(watches, limits.watches as u64)),
+    ]
+}
