@@ -34,7 +34,12 @@ export type Member = {
 export type Cluster = {
   members: Member[]
   alarms: { member: string; kind: string }[]
-  advice: { problem: string; command: string }[]
+  advice: {
+    verdict: 'degraded' | 'failed'
+    problem: string
+    command: string
+    remedy: { condition: string; command: string } | null
+  }[]
 }
 export type Histogram = { seconds: number; buckets: Record<string, number> }
 export type Traffic = {

@@ -59,10 +59,18 @@
       <section class="card">
         <header><h2>Needs attention</h2></header>
         <div class="stack pad">
-          {#each advice as { problem, command }, index}<Status
-              tone={leader ? 'warn' : 'bad'}
-              text={problem}
-            />{#if command !== advice[index + 1]?.command}<Command text={command} />{/if}{/each}
+          {#each advice as { verdict, problem, command, remedy }, index}
+            <Status tone={verdict === 'failed' ? 'bad' : 'warn'} text={problem} />
+            {#if remedy || command !== advice[index + 1]?.command}<Command text={command} />{/if}
+            {#if remedy}
+              {#key remedy.condition}
+                <details>
+                  <summary class="muted">{remedy.condition}</summary>
+                  <Command text={remedy.command} />
+                </details>
+              {/key}
+            {/if}
+          {/each}
         </div>
       </section>
     {/if}

@@ -2,7 +2,7 @@
 //! `etcdctl` or `etcdutl`, it acts as a drop-in replacement for that program.
 //!
 //! Results go to standard output, as text or with `-w json` as JSON; everything else goes to standard error. Exit
-//! codes: 0 success, 1 failure, 2 wrong usage; under the names of etcd's tools, their codes.
+//! codes: 0 success, 1 failure, 2 wrong usage, 3 degraded (`inspect`); under the names of etcd's tools, their codes.
 //! Protocol logic belongs to the server and the client library.
 
 use std::env;
@@ -77,11 +77,14 @@ fn run_command(cli: Cli) -> Result<()> {
         Command::Version(args) => args.run(cli.globals.printer()?),
         Command::Client(command) => {
             let context = cli.globals.context()?;
-            tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .map_err(Failure::from)?
-                .block_on(command.run(&context))
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let has_deadline = matches!(*command, commands::ClientCommand::Inspect(_));
+            let result = runtime.block_on(command.run(&context));
+            if has_deadline {
+                // A drop would wait for name lookups that hang.
+                runtime.shutdown_background();
+            }
+            result
         }
     }
 }

@@ -24,15 +24,17 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use folkmoot_client::Tls;
-use folkmoot_proto::etcdserverpb::{AlarmMember, Member, StatusResponse};
+use folkmoot_proto::etcdserverpb::{Member, StatusResponse};
 use http::{Request, Response};
 pub use tonic::body::Body;
+
+pub use crate::api::active_alarms;
 
 /// Opens a connection to the member that embeds the console.
 pub type Connect = Arc<dyn Fn() -> io::Result<UnixStream> + Send + Sync>;
 
-/// Returns pairs of a problem and a command, from the members and the active alarms.
-pub type Advise = fn(&[(Member, MemberState)], &[AlarmMember]) -> Vec<(String, String)>;
+/// Returns the problems of these members, as `folkmoot inspect -w json` lists them under `attention`.
+pub type Advise = fn(&[(Member, MemberState)]) -> Vec<serde_json::Value>;
 
 /// The result of a request for a member's status.
 #[derive(Clone, Debug)]

@@ -127,22 +127,28 @@ fn alarm_of(error: &str) -> Option<AlarmMember> {
     Some(AlarmMember { member_id: field("memberID:").unwrap_or("0").parse().ok()?, alarm })
 }
 
-pub async fn status(caller: &Caller, _: Nothing) -> Result<Value> {
-    let members = members(caller).await?;
-    // Unlike the call for the alarms, the status needs no quorum.
-    let errors = members.iter().flat_map(|(_, reached)| reached).flat_map(|reached| &reached.status.errors);
+/// Returns each alarm that one of the statuses reports. Unlike the call for the alarms, the status needs no quorum.
+pub fn active_alarms<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> Vec<AlarmMember> {
+    let errors = statuses.flat_map(|status| &status.errors);
     let mut alarms = Vec::from_iter(errors.filter_map(|error| alarm_of(error)));
     alarms.sort_by_key(|alarm| (alarm.member_id, alarm.alarm));
     alarms.dedup();
+    alarms
+}
+
+pub async fn status(caller: &Caller, _: Nothing) -> Result<Value> {
+    let members = members(caller).await?;
+    let alarms =
+        active_alarms(members.iter().flat_map(|(_, reached)| reached).map(|reached| &reached.status));
     let members = Vec::from_iter(members.into_iter().map(|(member, reached)| (member, state_of(reached))));
-    let advice = (caller.shared.config.advise)(&members, &alarms).into_iter();
+    let advice = (caller.shared.config.advise)(&members);
     let alarms = alarms
         .iter()
         .map(|alarm| json!({ "member": hex(alarm.member_id), "kind": alarm.alarm().as_str_name() }));
     Ok(json!({
         "members": Value::from_iter(members.iter().map(|(member, state)| describe(member, state))),
         "alarms": Value::from_iter(alarms),
-        "advice": Value::from_iter(advice.map(|(problem, command)| json!({ "problem": problem, "command": command }))),
+        "advice": advice,
     }))
 }
 

@@ -18,6 +18,7 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 use tokio::time::timeout;
 
+pub use self::cluster::active_alarms;
 use crate::caller::{Caller, Login};
 use crate::error::{Error, Result};
 use crate::permits::{Permit, Permits};

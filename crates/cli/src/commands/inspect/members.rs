@@ -1,19 +1,30 @@
 //! Queries each member directly for its status, key count, hash and clients.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
-use folkmoot_client::{Client, ClientActivity, Get, Keys};
+use folkmoot_client::{Client, ClientActivity, ErrorKind, Get, Keys};
 use folkmoot_console::MemberState;
-use folkmoot_proto::etcdserverpb::{HashKvRequest, HashKvResponse, Member, StatusResponse};
-use futures_util::future::join_all;
+use folkmoot_proto::etcdserverpb::{
+    AlarmRequest, HashKvRequest, HashKvResponse, Member, MemberListRequest, MemberListResponse,
+    StatusResponse, Vitals,
+};
+use futures_util::FutureExt as _;
+use futures_util::future::{LocalBoxFuture, Shared, join_all, select_ok};
+use tokio::time::Instant;
 
-use super::reason;
+use super::checks::Cluster;
+use super::{before, reason};
 use crate::commands::Context;
 use crate::commands::endpoint::endpoints;
 use crate::failure::{Failure, Result};
 
 type Finding<T> = std::result::Result<T, String>;
+
+/// A request for the status at one of `--endpoints`.
+type Attempt<'a> = Shared<LocalBoxFuture<'a, Result<ReachableMember>>>;
+
+/// Time for which `--endpoints` alone are tried for a member, before the URLs that it advertises.
+const HEAD_START: Duration = Duration::from_millis(250);
 
 /// A member and its responses.
 pub struct MemberReport {
@@ -25,6 +36,8 @@ pub struct MemberReport {
     pub keys: Finding<i64>,
     /// Hash of the history up to that revision. `None` if it was not requested.
     pub hash: Option<Finding<HashKvResponse>>,
+    /// Whether a request through it has passed the quorum. `None` if none was sent.
+    pub probe: Option<Finding<()>>,
     /// Its busiest clients. Empty if the member runs etcd, or if the user lacks the role `root`.
     pub clients: Vec<ClientActivity>,
     /// Whether it could not be queried from here, and so must not count as failed.
@@ -32,6 +45,7 @@ pub struct MemberReport {
 }
 
 /// A member that responds.
+#[derive(Clone)]
 struct ReachableMember {
     endpoint: String,
     status: StatusResponse,
@@ -46,6 +60,7 @@ impl MemberReport {
             reached,
             keys: Err("not requested".into()),
             hash: None,
+            probe: None,
             clients: Vec::new(),
             is_unknown: false,
         }
@@ -66,6 +81,26 @@ impl MemberReport {
         self.reached.as_ref().map(|reached| &reached.status).map_err(String::as_str)
     }
 
+    /// Returns the facts that only Folkmoot reports.
+    pub fn vitals(&self) -> Option<&Vitals> {
+        self.status().ok()?.vitals.as_ref()
+    }
+
+    /// Returns a client for this member alone, if it has responded.
+    pub fn client(&self) -> Option<&Client> {
+        self.reached.as_ref().ok()?.client.as_ref()
+    }
+
+    /// Returns whether the member counts for the quorum.
+    pub fn is_voter(&self) -> bool {
+        !self.member.is_learner && !self.member.is_observer
+    }
+
+    /// Returns whether a request through this member has just passed the quorum.
+    pub fn commits(&self) -> bool {
+        matches!(self.probe, Some(Ok(())))
+    }
+
     /// Returns the endpoint at which the member responded, or else the URLs that it advertises.
     pub fn endpoint(&self) -> String {
         match &self.reached {
@@ -83,38 +118,113 @@ impl MemberReport {
     }
 }
 
-/// Requests the status of all members. Endpoints given on the command line are tried first: the URLs that a member
-/// advertises may not be reachable from here.
-pub async fn reach(context: &Context, members: Vec<Member>) -> Result<Vec<MemberReport>> {
-    let given = endpoints(context, false).await?;
-    let responses = join_all(given.iter().map(|endpoint| connect(context, endpoint))).await;
-    let mut known: HashMap<u64, ReachableMember> = responses
-        .into_iter()
-        .flatten()
-        .map(|reached| (reached.status.header.map_or(0, |header| header.member_id), reached))
-        .collect();
-    let members = members.into_iter().map(|member| {
-        let known = known.remove(&member.id);
-        async move {
-            let reached = match known {
-                Some(reached) => Ok(reached),
-                None => connect_to_any(context, &member.client_urls).await.map_err(reason),
-            };
-            MemberReport::new(member, reached)
-        }
-    });
-    Ok(join_all(members).await)
+/// An endpoint of the command line at which no member of the cluster responds.
+pub enum Stray {
+    /// It does not respond.
+    Silent { endpoint: String, reason: String },
+    /// It belongs to another cluster, or to a member that is not in the list.
+    Foreign { endpoint: String },
 }
 
-async fn connect_to_any(context: &Context, urls: &[String]) -> Result<ReachableMember> {
-    let mut last = Failure::new("no client URL published");
-    for url in urls {
-        match connect(context, url).await {
-            Ok(reached) => return Ok(reached),
-            Err(failure) => last = failure,
+/// Requests the member list and the status of all members. All requests overlap, so hanging members delay the result
+/// only until `deadline`, and take no time from the others.
+///
+/// # Errors
+/// No endpoint returns the member list, or an endpoint is invalid.
+pub async fn reach(context: &Context, deadline: Instant) -> Result<Cluster> {
+    let given = before(deadline, endpoints(context, false)).await?;
+    let attempts: Vec<Attempt<'_>> = given
+        .iter()
+        .map(|endpoint| before(deadline, connect(context, endpoint)).boxed_local().shared())
+        .collect();
+
+    let requests = attempts.iter().map(|attempt| member_list(attempt.clone(), deadline).boxed_local());
+    let list = match first_success(requests.collect()).await {
+        Some(Ok(list)) => list,
+        Some(Err(failure)) => return Err(nothing_checked(context, &attempts, &failure)),
+        None => return Err(Failure::usage("no endpoint given: set --endpoints")),
+    };
+
+    let cluster_id = list.header.unwrap_or_default().cluster_id;
+    let members = list.members.into_iter().map(async |member| {
+        let reached = reach_member(context, cluster_id, &member, &attempts, deadline).await;
+        MemberReport::new(member, reached.map_err(reason))
+    });
+    let (members, responses) = tokio::join!(join_all(members), join_all(attempts.clone()));
+
+    let mut cluster = Cluster::new(members);
+    for (endpoint, response) in given.iter().cloned().zip(responses) {
+        match response {
+            Ok(reached) if cluster.members.iter().any(|one| reached.is(cluster_id, &one.member)) => {}
+            Ok(_) => cluster.strays.push(Stray::Foreign { endpoint }),
+            Err(failure) if failure.is_usage() => return Err(failure),
+            Err(failure) => cluster.strays.push(Stray::Silent { endpoint, reason: reason(failure) }),
         }
     }
-    Err(last)
+    Ok(cluster)
+}
+
+/// Explains why no endpoint has returned the member list. `last` is the failure that came last.
+fn nothing_checked(context: &Context, attempts: &[Attempt<'_>], last: &Failure) -> Failure {
+    let mut failures = attempts.iter().filter_map(|attempt| attempt.peek()?.as_ref().err());
+    if let Some(usage) = failures.find(|failure| failure.is_usage()) {
+        return usage.clone();
+    }
+
+    let needs = match context.connect.credentials {
+        Some(_) => "check the password, and that a majority runs, which a login needs",
+        None => "check that a majority runs",
+    };
+    let endpoints = context.connect.endpoints.join(",");
+    Failure::new(format!(
+        "no member returns its status ({}), so nothing was checked: {needs}; endpoints={endpoints}",
+        last.message()
+    ))
+}
+
+async fn member_list(attempt: Attempt<'_>, deadline: Instant) -> Result<MemberListResponse> {
+    let client = attempt.await?.client.expect("has connected");
+    // A serializable read also works without a leader.
+    before(deadline, client.messages().member_list(MemberListRequest { linearizable: false })).await
+}
+
+/// Returns the first success, or else the last failure; `None` without requests.
+async fn first_success<T>(requests: Vec<LocalBoxFuture<'_, Result<T>>>) -> Option<Result<T>> {
+    if requests.is_empty() {
+        return None;
+    }
+    Some(select_ok(requests).await.map(|(value, _)| value))
+}
+
+/// Prefers the endpoints of the command line: the URLs that a member advertises may not be reachable from here.
+async fn reach_member(
+    context: &Context,
+    cluster_id: u64,
+    member: &Member,
+    attempts: &[Attempt<'_>],
+    deadline: Instant,
+) -> Result<ReachableMember> {
+    // Members that all advertise localhost or one load balancer would otherwise respond for each other.
+    let identify = |response: Result<ReachableMember>| match response? {
+        reached if reached.is(cluster_id, member) => Ok(reached),
+        reached => Err(Failure::new(format!("client URL leads to another member url={}", reached.endpoint))),
+    };
+    let given = attempts.iter().map(|attempt| attempt.clone().map(identify).boxed_local());
+    let given = first_success(given.collect()).shared();
+    if let Ok(Some(Ok(reached))) = tokio::time::timeout(HEAD_START, given.clone()).await {
+        return Ok(reached);
+    }
+
+    let advertised = member
+        .client_urls
+        .iter()
+        .map(|url| before(deadline, connect(context, url)).map(identify).boxed_local());
+    let advertised = first_success(advertised.collect()).shared();
+    tokio::select! {
+        Some(Ok(reached)) = given => Ok(reached),
+        Some(Ok(reached)) = advertised.clone() => Ok(reached),
+        else => advertised.await.unwrap_or_else(|| Err(Failure::new("no client URL published"))),
+    }
 }
 
 async fn connect(context: &Context, endpoint: &str) -> Result<ReachableMember> {
@@ -123,38 +233,62 @@ async fn connect(context: &Context, endpoint: &str) -> Result<ReachableMember> {
     Ok(ReachableMember { endpoint: endpoint.to_owned(), status, client: Some(client) })
 }
 
-/// Queries every reachable member for its key count at `revision` and its busiest clients. If `with_hash` is set, also
-/// requests the hash of its history up to `revision`.
-pub async fn compare(members: &mut [MemberReport], revision: i64, with_hash: bool) {
-    join_all(members.iter_mut().map(|member| member.read_state(revision, with_hash))).await;
+impl ReachableMember {
+    fn is(&self, cluster_id: u64, member: &Member) -> bool {
+        self.status
+            .header
+            .is_some_and(|header| header.cluster_id == cluster_id && header.member_id == member.id)
+    }
+}
+
+/// Probes every reachable member, and queries its key count at `revision` and its busiest clients. If `with_hash` is
+/// set, also requests the hash of its history up to `revision`.
+pub async fn examine(members: &mut [MemberReport], revision: i64, with_hash: bool, deadline: Instant) {
+    join_all(members.iter_mut().map(|member| member.read_state(revision, with_hash, deadline))).await;
+}
+
+/// Lists the alarms. This changes nothing, but takes the way of a write: through the logs of a majority, and apply.
+async fn probe(client: &Client) -> folkmoot_client::Result<()> {
+    let messages = client.messages();
+    match messages.alarm(AlarmRequest::default()).await {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            messages.member_list(MemberListRequest { linearizable: true }).await.map(drop)
+        }
+        result => result.map(drop),
+    }
 }
 
 impl MemberReport {
-    async fn read_state(&mut self, revision: i64, with_hash: bool) {
+    async fn read_state(&mut self, revision: i64, with_hash: bool, deadline: Instant) {
         let Ok(ReachableMember { endpoint, status, client: Some(client) }) = &self.reached else { return };
         let all = Get::new(Keys::all()).count_only().serializable().at_revision(revision);
-        let keys = async { client.get(all).await.map(|response| response.count) };
+        let keys = before(deadline, client.get(all).into_future());
+        let clients = before(deadline, client.top(endpoint, Duration::ZERO));
+
+        // A learner serves neither call, and the client would repeat them until the deadline.
         let hash = async {
-            // A learner does not serve this call, and the client would repeat it until the timeout.
             if !with_hash || status.is_learner {
                 return None;
             }
-            Some(client.messages().hash_kv(endpoint, HashKvRequest { revision }).await)
+            Some(before(deadline, client.messages().hash_kv(endpoint, HashKvRequest { revision })).await)
         };
-        let clients = client.top(endpoint, Duration::ZERO);
-        let (keys, hash, clients) = tokio::join!(keys, hash, clients);
+        let probe = async {
+            if status.is_learner {
+                return None;
+            }
+            Some(before(deadline, probe(client)).await)
+        };
+
+        let (probe, keys, hash, clients) = tokio::join!(probe, keys, hash, clients);
+        self.probe = probe.map(|probe| probe.map_err(reason));
+        self.keys = keys.map(|response| response.count).map_err(reason);
+        self.hash = hash.map(|hash| hash.map_err(reason));
         self.clients = clients.unwrap_or_default().clients;
-        self.keys = keys.map_err(|error| reason(error.into()));
-        self.hash = hash.map(|hash| hash.map_err(|error| reason(error.into())));
     }
 
-    /// Returns the report of a member with this status.
+    /// Returns the status of a member that has responded, so that a test can make it sick.
     #[cfg(test)]
-    pub fn with_status(name: &str, status: Finding<StatusResponse>) -> Self {
-        let id = status.as_ref().ok().and_then(|status| status.header).map_or(9, |header| header.member_id);
-        let member = Member { id, name: name.into(), ..Member::default() };
-        let reached =
-            status.map(|status| ReachableMember { endpoint: format!("{name}:2379"), status, client: None });
-        Self::new(member, reached)
+    pub fn status_mut(&mut self) -> &mut StatusResponse {
+        &mut self.reached.as_mut().expect("has responded").status
     }
 }

@@ -1,33 +1,52 @@
 //! `inspect`: the state of a cluster on one page, and what needs attention.
 //!
-//! Asks each member directly, and reads some of the keys. Changes nothing.
+//! `members` collects facts until a deadline, `checks` turns them into `advice`, and `report` prints both.
+//!
+//! Invariants:
+//! - A fact that a check needs and lacks is a problem, unless a flag has excluded the check.
+//! - The first command of each piece of advice changes neither keys, members nor alarms.
 
 use std::time::Duration;
 
 use clap::Args;
 use folkmoot_console::MemberState;
-use folkmoot_proto::etcdserverpb::{AlarmMember, AlarmRequest, Member, MemberListRequest};
+use folkmoot_proto::etcdserverpb::{Member, MemberListRequest};
+use folkmoot_tls::Expiry;
+use tokio::time::Instant;
 
 use super::Context;
 use crate::args::duration;
 use crate::failure::{Failure, Result};
 
 mod advice;
+mod checks;
 mod members;
 mod report;
 mod sample;
 
-use advice::Advice;
+use advice::{Advice, Verdict};
+use checks::Cluster;
 use members::MemberReport;
 use sample::Sample;
 
-/// Show the state of all members, the busiest clients, the largest keys, and what needs attention
+/// Part of `--command-timeout` in which members must report their status: 2 s by default.
+const STATUS_SHARE: f64 = 0.4;
+/// Part of `--command-timeout` after which all requests end. The rest is for the start and the output.
+const REQUESTS_SHARE: f64 = 0.8;
+
+/// Check whether the cluster is sound, and show its members, busiest clients and largest keys
 ///
-/// Compares revision, number of keys and hash of all members, and reads keys in pages to find the prefixes
-/// and values that use most space. Changes nothing. The hash reads the whole store of each member: raise
-/// --command-timeout for a large one, or use --no-hash.
+/// Checks the quorum, alarms, disks, limits, certificates and backups, and compares the hashes of all members.
+/// Changes nothing, and ends within --command-timeout even if members hang. The hash needs the role root and
+/// reads the whole store of each member: raise --command-timeout for a large one, or use --no-hash.
 #[derive(Args)]
 #[command(after_help = "\
+Exit codes:
+  0  sound: all checks have passed
+  3  degraded: something needs attention, or could not be checked
+  1  failed: the cluster rejects writes, its members differ, or none responds
+  2  wrong usage
+
 Examples:
   folkmoot inspect
   folkmoot inspect --prefix jobs/ --max-keys 1000000 --max-time 1m
@@ -40,76 +59,107 @@ pub struct InspectArgs {
     /// Stop after this number of keys
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     max_keys: u64,
-    /// Stop reading keys after this time
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
-    max_time: Duration,
+    /// Stop reading keys after this time [default: within --command-timeout]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    max_time: Option<Duration>,
     /// Number of clients, prefixes and values to show
     #[arg(long, value_name = "N", default_value_t = 10)]
     top: usize,
     /// Do not compare the hashes of the members
     #[arg(long)]
     no_hash: bool,
+    /// Report certificates and authorities that expire within this time [default: 336h, two weeks]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    expiry_warning: Option<Duration>,
 }
 
 /// The findings of one run.
 struct Report {
-    members: Vec<MemberReport>,
-    /// The highest revision that every responding member has reached.
-    revision: i64,
-    /// Active alarms, or the reason why they are unknown.
-    alarms: std::result::Result<Vec<AlarmMember>, String>,
+    cluster: Cluster,
     /// Space that the keys take, or the reason why they could not be read.
     sample: std::result::Result<Sample, String>,
+    /// Whether `--no-hash` has excluded the comparison of the data.
+    skips_hashes: bool,
     advice: Vec<Advice>,
 }
 
 impl InspectArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        let store = context.store().await?;
-        let messages = store.messages();
-        // Use a serializable read, so that the command also works without a leader.
-        let list = messages.member_list(MemberListRequest { linearizable: false }).await?.members;
-        let mut members = members::reach(context, list).await?;
-        let revision =
-            common_revision(&members).ok_or_else(|| Failure::new("no member responds with its status"))?;
-        let ((), alarms) = tokio::join!(
-            members::compare(&mut members, revision, !self.no_hash),
-            messages.alarm(AlarmRequest::default()),
+        let deadline = deadline_at(context, REQUESTS_SHARE);
+        let mut cluster = members::reach(context, deadline_at(context, STATUS_SHARE)).await?;
+        if let Some(warning) = self.expiry_warning {
+            cluster.expiry_warning = warning;
+        }
+        cluster.own_authority = own_authority(context);
+
+        let revision = cluster.revision();
+        let reader = cluster.members.iter().find_map(MemberReport::client).cloned();
+        let ((), sample) = tokio::join!(
+            members::examine(&mut cluster.members, revision, !self.no_hash, deadline),
+            self.sample(reader, revision, deadline),
         );
-        let alarms = alarms.map(|response| response.alarms).map_err(|error| reason(error.into()));
-        let sample = self.sample(&store, revision).await.map_err(reason);
-        let advice = advice::of(&members, revision, alarms.as_deref().unwrap_or_default());
-        let report = Report { members, revision, alarms, sample, advice };
-        context.printer.print(|| report.text(self.top), || report.document(self.top))
+
+        let advice = cluster.advice();
+        let report = Report { cluster, sample: sample.map_err(reason), skips_hashes: self.no_hash, advice };
+        context.printer.print(|| report.text(self.top), || report.document(self.top))?;
+        match Verdict::of(&report.advice) {
+            Verdict::Sound => Ok(()),
+            verdict => Err(Failure::silent(verdict.exit_code())),
+        }
     }
 
-    async fn sample(&self, store: &folkmoot_client::Client, revision: i64) -> Result<Sample> {
-        let limits = sample::Limits { keys: self.max_keys, time: self.max_time, largest: self.top };
-        sample::read(store, &self.prefix, revision, limits).await
+    async fn sample(
+        &self,
+        reader: Option<folkmoot_client::Client>,
+        revision: i64,
+        deadline: Instant,
+    ) -> Result<Sample> {
+        let reader = reader.ok_or_else(|| Failure::new("no member responds"))?;
+        let deadline = self.max_time.map_or(deadline, |time| Instant::now() + time);
+        let limits = sample::Limits { keys: self.max_keys, deadline, largest: self.top };
+        sample::read(&reader, &self.prefix, revision, limits).await
     }
 }
 
-/// Returns the problems and commands that follow from the status of the members alone, for the console.
-pub fn advise(members: &[(Member, MemberState)], alarms: &[AlarmMember]) -> Vec<(String, String)> {
-    let members =
-        Vec::from_iter(members.iter().cloned().map(|(member, state)| MemberReport::of_state(member, state)));
-    let all = advice::of(&members, common_revision(&members).unwrap_or(0), alarms);
-    all.into_iter().map(|advice| (advice.problem, advice.command)).collect()
+fn deadline_at(context: &Context, share: f64) -> Instant {
+    Instant::now() + context.connect.command_timeout.mul_f64(share)
+}
+
+/// Reads `--cacert`. A member that verifies no clients has no copy of the authority that has signed its certificate.
+fn own_authority(context: &Context) -> std::result::Result<Option<Expiry>, String> {
+    match context.connect.tls.as_ref().and_then(|tls| tls.authorities.as_ref()) {
+        Some(path) => Expiry::of_authorities(path).map_err(|error| error.to_string()),
+        None => Ok(None),
+    }
+}
+
+/// Returns the problems that follow from the status of the members alone, for the console.
+pub fn advise(members: &[(Member, MemberState)]) -> Vec<serde_json::Value> {
+    let members = members.iter().cloned().map(|(member, state)| MemberReport::of_state(member, state));
+    let all = Cluster::new(members.collect()).advice();
+    all.iter().filter(|advice| !advice.is_hint()).map(Advice::document).collect()
 }
 
 /// Returns the endpoint of the leader, which need not be among `--endpoints`, and a client for it.
 pub(super) async fn leader(context: &Context) -> Result<(String, folkmoot_client::Client)> {
-    let list =
-        context.store().await?.messages().member_list(MemberListRequest { linearizable: true }).await?;
-    let members = members::reach(context, list.members).await?;
-    let leader = members.iter().find(|one| one.status().is_ok_and(|status| status.leader == one.member.id));
-    let endpoint =
-        leader.ok_or_else(|| Failure::new("leader does not respond: add it to --endpoints"))?.endpoint();
+    // This linearizable request waits for the end of an election.
+    context.store().await?.messages().member_list(MemberListRequest { linearizable: true }).await?;
+    let cluster = members::reach(context, deadline_at(context, REQUESTS_SHARE)).await?;
+    let leader =
+        cluster.leader().ok_or_else(|| Failure::new("leader does not respond: add it to --endpoints"))?;
+    let endpoint = leader.endpoint();
     Ok((endpoint.clone(), context.member(&endpoint).await?))
 }
 
-fn common_revision(members: &[MemberReport]) -> Option<i64> {
-    members.iter().filter_map(|member| member.status().ok()?.header).map(|header| header.revision).min()
+/// Returns the result of `request`, or fails at the deadline.
+async fn before<T, E: Into<Failure>>(
+    deadline: Instant,
+    request: impl Future<Output = std::result::Result<T, E>>,
+) -> Result<T> {
+    match tokio::time::timeout_at(deadline, request).await {
+        Ok(result) => result.map_err(Into::into),
+        Err(_) => Err(Failure::new("no response in time")),
+    }
 }
 
 fn reason(failure: Failure) -> String {

@@ -3,10 +3,10 @@
 use folkmoot_proto::etcdserverpb::{BackupStatus, StatusResponse};
 use serde_json::{Value, json as value};
 
-use super::advice::last_index;
+use super::Report;
+use super::advice::{Advice, Verdict};
 use super::members::MemberReport;
 use super::sample::{Sample, Usage};
-use super::{Report, advice::Advice};
 use crate::output::{json, list, plain, table};
 use crate::txn_text::words::quote;
 
@@ -24,9 +24,10 @@ const KEY_CHARS_MAX: usize = 60;
 impl Report {
     /// Renders the report as text: tables of at most `top` prefixes and values, followed by the problems found.
     pub fn text(&self, top: usize) -> Vec<u8> {
-        let last = last_index(&self.members);
-        let rows: Vec<_> = self.members.iter().map(|member| member_row(member, last)).collect();
-        let mut out = plain::lines([format!("Members, with keys and hashes at revision {}:", self.revision)]);
+        let last = self.cluster.last_index();
+        let rows: Vec<_> = self.cluster.members.iter().map(|member| member_row(member, last)).collect();
+        let mut out =
+            plain::lines([format!("Members, with keys and hashes at revision {}:", self.cluster.revision())]);
         out.extend(table::draw(&MEMBER_TITLES, &rows));
         if let Some(backup) = self.backup() {
             let [full, current] =
@@ -45,52 +46,66 @@ impl Report {
             Ok(sample) => out.extend(sample_text(sample, top)),
             Err(reason) => out.extend(plain::lines(["", &format!("Keys were not read: {reason}")])),
         }
-        if let Err(reason) = &self.alarms {
-            out.extend(plain::lines(["", &format!("Alarms are unknown: {reason}")]));
+        out.extend(plain::lines(self.conclusion()));
+        out
+    }
+
+    /// Returns the lines with the advice and the verdict.
+    fn conclusion(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        if self.skips_hashes {
+            lines.push("\nNot checked, because of --no-hash: whether all members have the same data.".into());
         }
-        match self.advice.as_slice() {
-            [] => out.extend(plain::lines(["", "Nothing needs attention."])),
-            all => {
-                out.extend(plain::lines(["", "Needs attention:"]));
-                let lines = all.iter().flat_map(|Advice { problem, command }| {
-                    [format!("- {problem}"), format!("    {command}")]
-                });
-                out.extend(plain::lines(lines));
+
+        let (hints, problems): (Vec<_>, Vec<_>) = self.advice.iter().partition(|advice| advice.is_hint());
+        for (title, all) in [("Hints", hints), ("Needs attention", problems)] {
+            if !all.is_empty() {
+                lines.push(format!("\n{title}:"));
+                lines.extend(all.into_iter().flat_map(Advice::lines));
             }
         }
-        out
+
+        let verdict = match Verdict::of(&self.advice) {
+            Verdict::Sound if self.skips_hashes => "All other checks have passed.",
+            Verdict::Sound => "Nothing needs attention.",
+            Verdict::Degraded => "The cluster is degraded, or was not fully checked.",
+            Verdict::Failed => "The cluster has failed.",
+        };
+        lines.push(format!("\n{verdict}"));
+        lines
     }
 
     /// Returns the findings as a JSON document.
     pub fn document(&self, top: usize) -> Value {
-        let last = last_index(&self.members);
-        let advice =
-            |Advice { problem, command }: &Advice| value!({ "problem": problem, "command": command });
-        let alarms = self.alarms.as_ref().map(|alarms| alarms.iter().map(json::alarm).collect());
+        let last = self.cluster.last_index();
+        let (hints, problems): (Vec<_>, Vec<_>) = self.advice.iter().partition(|advice| advice.is_hint());
         value!({
-            "revision": self.revision,
-            "members": self.members.iter().map(|member| member_document(member, last)).collect::<Vec<_>>(),
+            "verdict": Verdict::of(&self.advice),
+            "revision": self.cluster.revision(),
+            "members": self.cluster.members.iter().map(|member| member_document(member, last)).collect::<Vec<_>>(),
             "busiestClients": self.busiest_clients(top),
             "backups": self.backup().map(|backup| value!({
                 "fullTimeMs": backup.full_time_ms,
                 "currentTimeMs": backup.current_time_ms,
                 "failing": backup.failing,
             })),
-            "alarms": alarms.unwrap_or_else(error_document),
+            "alarms": Value::from_iter(self.cluster.alarms().iter().map(json::alarm)),
             "keys": self.sample.as_ref().map_or_else(error_document, |sample| sample_document(sample, top)),
-            "attention": self.advice.iter().map(advice).collect::<Vec<_>>(),
+            "attention": Value::from_iter(problems.into_iter().map(Advice::document)),
+            "hints": Value::from_iter(hints.into_iter().map(Advice::document)),
+            "skipped": Value::from_iter(self.skips_hashes.then_some("hashes")),
         })
     }
 
     /// Returns the state of the scheduled backups, which only the leader reports.
     fn backup(&self) -> Option<BackupStatus> {
-        self.members.iter().find_map(|member| member.status().ok()?.backup)
+        self.cluster.members.iter().find_map(|member| member.status().ok()?.backup)
     }
 
     /// Returns the `top` clients by number of calls, across all members.
     fn busiest_clients(&self, top: usize) -> Vec<Value> {
         let mut all = Vec::new();
-        for member in &self.members {
+        for member in &self.cluster.members {
             for client in &member.clients {
                 let known = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
                 all.push(serde_json::json!({

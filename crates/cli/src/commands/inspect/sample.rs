@@ -2,11 +2,12 @@
 
 use std::collections::HashMap;
 use std::ops::AddAssign;
-use std::time::{Duration, Instant};
 
 use folkmoot_client::kv::GetOptions;
 use folkmoot_client::{Client, KeyValue, Keys, Pages};
+use tokio::time::Instant;
 
+use super::before;
 use crate::failure::Result;
 
 /// The sample ends when its prefixes take this much memory.
@@ -21,8 +22,8 @@ const NAMES_MAX: usize = 2;
 pub struct Limits {
     /// Largest number of keys to read.
     pub keys: u64,
-    /// Time after which no further page is read.
-    pub time: Duration,
+    /// Time at which the sample ends with the pages that have arrived.
+    pub deadline: Instant,
     /// Number of largest values to remember.
     pub largest: usize,
 }
@@ -110,17 +111,18 @@ fn directory(key: &[u8]) -> &[u8] {
 /// Reads keys with this prefix in key order, as of this revision, until there are no more or a limit is reached.
 pub async fn read(store: &Client, prefix: &str, revision: i64, limits: Limits) -> Result<Sample> {
     let store = store.namespace(prefix);
-    let begun = Instant::now();
     // A serializable read is enough, because all members return the same data at a fixed revision.
     let options = GetOptions { revision, serializable: true, ..GetOptions::default() };
     let mut pages = Pages::new(&store, Keys::all(), options);
 
     let mut sample = Sample::default();
-    while sample.read.keys < limits.keys
-        && sample.prefixes_bytes < PREFIXES_BYTES_MAX
-        && begun.elapsed() < limits.time
-        && let Some(mut page) = pages.next().await?
-    {
+    while sample.read.keys < limits.keys && sample.prefixes_bytes < PREFIXES_BYTES_MAX {
+        let mut page = match before(limits.deadline, pages.next()).await {
+            Ok(Some(page)) => page,
+            Ok(None) => break,
+            Err(_) if sample.read.keys > 0 && Instant::now() >= limits.deadline => break,
+            Err(failure) => return Err(failure),
+        };
         if sample.read.keys == 0 {
             sample.total = page.count.max(0).unsigned_abs();
         }

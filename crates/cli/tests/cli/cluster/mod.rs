@@ -128,7 +128,12 @@ fn a_missing_member_is_reported_with_a_command() {
     let gone = (leader + 1) % 3;
     let id = members.0[gone].id();
     members.0[gone].process.kill();
-    let document = run_json(&members.0[leader].endpoint(), ["inspect"]);
+    let endpoint = members.0[leader].endpoint();
+    let mut inspect =
+        support::folkmoot(["inspect", "-w", "json", "--command-timeout=30s", "--endpoints", &endpoint]);
+    let output = support::run(&mut inspect, "");
+    assert_eq!(failure(&output, 3), "");
+    let document: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(document["members"].as_array().unwrap().len(), 3);
     let attention = document["attention"].as_array().unwrap();
     let missing = attention.iter().find(|found| {
@@ -136,8 +141,9 @@ fn a_missing_member_is_reported_with_a_command() {
             .as_str()
             .is_some_and(|problem| problem.starts_with(&format!("m{gone} does not respond")))
     });
-    let command = &missing.unwrap_or_else(|| panic!("{document}"))["command"];
-    assert_eq!(*command, format!("folkmoot member remove {id}"));
+    let missing = missing.unwrap_or_else(|| panic!("{document}"));
+    assert!(missing["command"].as_str().unwrap().starts_with("folkmoot endpoint status"), "{missing}");
+    assert_eq!(missing["remedy"]["command"], format!("folkmoot member remove {id}"));
 }
 
 #[test]

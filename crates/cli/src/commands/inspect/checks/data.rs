@@ -1,0 +1,99 @@
+//! Checks the alarms, and that each member has the same data.
+
+use std::collections::BTreeSet;
+
+use folkmoot_proto::etcdserverpb::{AlarmMember, AlarmType, HashKvResponse};
+
+use super::space::{COMPACTION_CONDITION, free_space};
+use super::{Advice, Check, Cluster, FirstStep, MemberReport};
+
+const DISARM: &str = "folkmoot alarm disarm";
+
+pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
+    let mut all: Vec<_> = cluster.alarms().iter().map(|alarm| alarmed(cluster, alarm)).collect();
+    all.extend(different(cluster));
+    all.extend(cluster.members.iter().filter_map(without_hash));
+
+    for (member, vitals) in cluster.vitals() {
+        let label = member.label();
+        if vitals.corrupt {
+            let problem =
+                format!("the state of {label} differs from the others, so it serves no client: read its log");
+            all.push(Advice::new(Check::DataDiffers, problem, cluster.status_of_all()));
+        }
+        if vitals.data_missing {
+            let problem = format!(
+                "files in the data directory of {label} are missing, so it cannot start again: keep it running, \
+                 put them back, and save a snapshot"
+            );
+            let intact = cluster.vitals().find(|(_, vitals)| !vitals.data_missing && !vitals.corrupt);
+            let source = intact.map_or(member, |(other, _)| other);
+            all.push(Advice::new(Check::DataMissing, problem, FirstStep::Snapshot(source.endpoint())));
+        }
+    }
+    all
+}
+
+fn alarmed(cluster: &Cluster, alarm: &AlarmMember) -> Advice {
+    let member = cluster.members.iter().find(|member| member.member.id == alarm.member_id);
+    let label = member.map_or_else(|| format!("{:x}", alarm.member_id), MemberReport::label);
+    match alarm.alarm() {
+        AlarmType::Nospace => {
+            let problem =
+                format!("{label} has no space left, so writes fail: free some, then clear the alarm");
+            let command = format!("{}; {DISARM}", free_space(cluster.revision()));
+            Advice::new(Check::Alarm, problem, cluster.status_of_all())
+                .with_remedy(COMPACTION_CONDITION, command)
+        }
+        AlarmType::Corrupt if alarm.member_id == folkmoot_server::etcd::FENCE => {
+            let problem = "the store is fenced for a move, so writes fail: finish the move";
+            Advice::new(Check::Alarm, problem, FirstStep::AlarmList)
+                .with_remedy("Only to cancel the move", DISARM)
+        }
+        AlarmType::Corrupt => {
+            let problem = format!(
+                "{label} is marked corrupt, so writes fail: compare the members, because it may have the only good copy"
+            );
+            let condition = format!(
+                "Only if the leader has your data, let it replace the state of {label}; replace a member of etcd first"
+            );
+            Advice::new(Check::Alarm, problem, cluster.status_of_all()).with_remedy(condition, DISARM)
+        }
+        AlarmType::None => {
+            Advice::new(Check::Alarm, format!("{label} has an unknown alarm"), FirstStep::AlarmList)
+        }
+    }
+}
+
+/// Returns the hashes that were requested and have arrived.
+pub(super) fn hashes(cluster: &Cluster) -> impl Iterator<Item = &HashKvResponse> {
+    cluster.members.iter().filter_map(|member| member.hash.as_ref()?.as_ref().ok())
+}
+
+/// Compares hashes and key counts. Two hashes are comparable only if both members have the same compacted revision.
+fn different(cluster: &Cluster) -> Option<Advice> {
+    let hashes: BTreeSet<_> = hashes(cluster).map(|hash| (hash.compact_revision, hash.hash)).collect();
+    let compacted: BTreeSet<_> = hashes.iter().map(|(compact_revision, _)| compact_revision).collect();
+    let keys: BTreeSet<_> = cluster.members.iter().filter_map(|member| member.keys.as_ref().ok()).collect();
+
+    if hashes.len() > compacted.len() || keys.len() > 1 {
+        let revision = cluster.revision();
+        let problem = format!(
+            "members have different keys at revision {revision}: compare them again, and save a snapshot of each \
+             before you replace one"
+        );
+        return Some(Advice::new(Check::DataDiffers, problem, FirstStep::Hashes(revision)));
+    }
+    let problem =
+        "the hashes were not compared, because a compaction has not reached all members: repeat the command";
+    (compacted.len() > 1).then(|| Advice::new(Check::Unchecked, problem, FirstStep::Inspect))
+}
+
+fn without_hash(member: &MemberReport) -> Option<Advice> {
+    let reason = member.hash.as_ref()?.as_ref().err()?;
+    let problem = format!(
+        "the hash of {} was not checked ({reason}): it needs time and the role root; --no-hash leaves it out",
+        member.label()
+    );
+    Some(Advice::new(Check::Unchecked, problem, FirstStep::InspectLonger))
+}

@@ -1,0 +1,104 @@
+//! Finds problems in the responses of the members. The checks send no requests.
+
+mod backups;
+mod certificates;
+mod data;
+mod quorum;
+mod space;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use folkmoot_proto::etcdserverpb::{AlarmMember, StatusResponse, Vitals};
+use folkmoot_tls::Expiry;
+
+use super::advice::{Advice, Check, FirstStep};
+use super::members::{MemberReport, Stray};
+
+/// Default of `--expiry-warning`, as in the alert `FolkmootCertificateExpires`.
+const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
+
+/// The facts that the checks judge.
+pub struct Cluster {
+    /// All members of the member list.
+    pub members: Vec<MemberReport>,
+    /// The endpoints of the command line at which none of them responds.
+    pub strays: Vec<Stray>,
+    /// The first authority to expire among those that this client trusts, or the reason why it is unknown.
+    pub own_authority: Result<Option<Expiry>, String>,
+    /// Remaining validity below which a certificate is reported.
+    pub expiry_warning: Duration,
+}
+
+impl Cluster {
+    /// Returns the facts of these members alone.
+    pub fn new(members: Vec<MemberReport>) -> Self {
+        Self { members, strays: Vec::new(), own_authority: Ok(None), expiry_warning: EXPIRY_WARNING }
+    }
+
+    /// Runs all checks. Returns the most urgent advice first.
+    pub fn advice(&self) -> Vec<Advice> {
+        let checks =
+            [quorum::check, data::check, space::check, certificates::check, backups::check, without_vitals];
+        let mut all: Vec<_> = checks.iter().flat_map(|check| check(self)).collect();
+        all.sort_by_key(|advice| advice.check);
+        all
+    }
+
+    /// Returns the highest revision that every responding member has reached.
+    pub fn revision(&self) -> i64 {
+        self.statuses()
+            .filter_map(|(_, status)| status.header)
+            .map(|header| header.revision)
+            .min()
+            .unwrap_or(0)
+    }
+
+    /// Returns the highest Raft log index that any member reports.
+    pub fn last_index(&self) -> u64 {
+        self.statuses().map(|(_, status)| status.raft_index).max().unwrap_or(0)
+    }
+
+    /// Returns the alarms that any member reports.
+    pub fn alarms(&self) -> Vec<AlarmMember> {
+        folkmoot_console::active_alarms(self.statuses().map(|(_, status)| status))
+    }
+
+    /// Returns the responding member that leads in the latest term.
+    pub fn leader(&self) -> Option<&MemberReport> {
+        let leaders = self.statuses().filter(|(member, status)| status.leader == member.member.id);
+        leaders.max_by_key(|(_, status)| status.raft_term).map(|(member, _)| member)
+    }
+
+    fn statuses(&self) -> impl Iterator<Item = (&MemberReport, &StatusResponse)> {
+        self.members.iter().filter_map(|member| Some((member, member.status().ok()?)))
+    }
+
+    fn vitals(&self) -> impl Iterator<Item = (&MemberReport, &Vitals)> {
+        self.members.iter().filter_map(|member| Some((member, member.vitals()?)))
+    }
+
+    /// Names the endpoints, because `--cluster` needs a quorum.
+    fn status_of_all(&self) -> FirstStep {
+        let endpoints =
+            self.members.iter().map(MemberReport::endpoint).filter(|endpoint| !endpoint.is_empty());
+        FirstStep::Status(Vec::from_iter(endpoints).join(","))
+    }
+}
+
+/// Returns the names of the members, separated by commas; `None` without members.
+fn labels<'a>(members: impl Iterator<Item = &'a MemberReport>) -> Option<String> {
+    let labels: Vec<_> = members.map(MemberReport::label).collect();
+    (!labels.is_empty()).then(|| labels.join(", "))
+}
+
+fn without_vitals(cluster: &Cluster) -> Vec<Advice> {
+    let lacking = cluster.statuses().map(|(member, _)| member).filter(|member| member.vitals().is_none());
+    let Some(names) = labels(lacking) else { return Vec::new() };
+    let problem = format!(
+        "disks, limits, certificates and backups of {names} were not checked: etcd and older builds of Folkmoot \
+         do not report them"
+    );
+    vec![Advice::new(Check::Unchecked, problem, cluster.status_of_all())]
+}

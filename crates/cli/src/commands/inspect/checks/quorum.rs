@@ -1,0 +1,161 @@
+//! Checks that the cluster commits, and that it would still do so after the loss of a member.
+
+use std::collections::BTreeSet;
+
+use super::{Advice, Check, Cluster, FirstStep, MemberReport, Stray, labels};
+
+/// Maximum lag of a healthy member, in log entries. A leader keeps about this many entries in memory.
+const LAG_MAX: u64 = 5_000;
+
+pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
+    let mut all = Vec::from_iter(no_quorum(cluster));
+    let can_commit = all.is_empty();
+
+    for member in &cluster.members {
+        all.extend(silent(member, can_commit));
+        all.extend(disconnected(cluster, member));
+        if can_commit {
+            all.extend(stalled(cluster, member).or_else(|| learner(member)));
+        }
+    }
+    if can_commit {
+        all.extend(two_voters(cluster));
+    }
+    all.extend(versions(cluster));
+    all.extend(cluster.strays.iter().filter_map(|endpoint| stray(cluster, endpoint)));
+    all
+}
+
+fn no_quorum(cluster: &Cluster) -> Option<Advice> {
+    // A commit proves a quorum, even if most members cannot be reached from here.
+    if cluster.members.iter().any(MemberReport::commits) {
+        return None;
+    }
+
+    // Members report a leader for some time after it has lost its majority, so the voters are counted first.
+    let voters = || cluster.members.iter().filter(|member| member.is_voter());
+    let count = voters().count();
+    let responding = voters().filter(|voter| voter.is_unknown || voter.status().is_ok()).count();
+    if 2 * responding <= count {
+        let problem = format!(
+            "only {responding} of {count} voters respond, and without a majority the cluster has no leader and \
+             accepts no writes: start the others"
+        );
+        let condition = "Only if they are lost for good, restart the member with the highest Raft index; \
+                         writes that it lacks are lost";
+        let advice = Advice::new(Check::NoQuorum, problem, cluster.status_of_all());
+        return Some(advice.with_remedy(condition, "folkmoot serve ITS_USUAL_FLAGS --force-new-cluster"));
+    }
+
+    let problem = if cluster.statuses().map(|(_, status)| status.leader).max() == Some(0) {
+        "the cluster has no leader and accepts no writes: check the connections between the members".into()
+    } else {
+        let reason = cluster.members.iter().find_map(probe_failure)?;
+        format!("no member commits a request ({reason}): check their disks, and the connections between them")
+    };
+    Some(Advice::new(Check::NoQuorum, problem, cluster.status_of_all()))
+}
+
+fn probe_failure(member: &MemberReport) -> Option<&String> {
+    member.probe.as_ref()?.as_ref().err()
+}
+
+fn silent(member: &MemberReport, can_commit: bool) -> Option<Advice> {
+    let reason = member.status().err().filter(|_| !member.is_unknown)?;
+    let label = member.label();
+    let advice = if member.member.name.is_empty() {
+        let problem = format!("member {label} was added, but never started: start it");
+        Advice::new(Check::MemberDown, problem, FirstStep::MemberList)
+    } else {
+        let problem = format!(
+            "{label} does not respond ({reason}): read its log; if it is down, start it with its data directory"
+        );
+        Advice::new(Check::MemberDown, problem, FirstStep::Status(member.endpoint()))
+    };
+
+    // A removal needs a quorum.
+    if !can_commit {
+        return Some(advice);
+    }
+    let condition = format!("Only if {label} is lost for good, remove it; it cannot return afterwards");
+    Some(advice.with_remedy(condition, format!("folkmoot member remove {:x}", member.member.id)))
+}
+
+fn stalled(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
+    // The statuses are from different moments. A member that has applied the probe has caught up with all of them.
+    let status = member.status().ok().filter(|_| !member.commits())?;
+    let lag = cluster.last_index().saturating_sub(status.raft_applied_index);
+    let symptom = if status.leader == 0 {
+        "has no leader".into()
+    } else if lag > LAG_MAX {
+        format!("lags {lag} log entries behind")
+    } else {
+        format!("commits no request ({})", probe_failure(member)?)
+    };
+
+    let problem = format!("{} {symptom}: check its disk and its network", member.label());
+    Some(Advice::new(Check::MemberStalled, problem, FirstStep::Health(member.endpoint())))
+}
+
+/// Two followers need their connection only after the leader has failed, so nothing else reveals its loss.
+fn disconnected(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
+    let ids = &member.vitals()?.disconnected_peers;
+    let responding = cluster.statuses().map(|(peer, _)| peer);
+    let needed = responding.filter(|peer| !(peer.member.is_observer && member.member.is_observer));
+    let names = labels(needed.filter(|peer| ids.contains(&peer.member.id)))?;
+
+    let problem = format!(
+        "{} has no connection to {names}: check peer URLs, firewalls and peer certificates; its log has the reason",
+        member.label()
+    );
+    Some(Advice::new(Check::PeersDisconnected, problem, FirstStep::MemberList))
+}
+
+fn learner(member: &MemberReport) -> Option<Advice> {
+    if !member.member.is_learner || member.status().is_err() {
+        return None;
+    }
+    let problem = format!("{} is a learner and has caught up: promote it to a voter", member.label());
+    let command = format!("folkmoot member promote {:x}", member.member.id);
+    let advice = Advice::new(Check::Learner, problem, FirstStep::MemberList);
+    Some(advice.with_remedy("If it is meant to vote", command))
+}
+
+fn two_voters(cluster: &Cluster) -> Option<Advice> {
+    if cluster.members.iter().filter(|member| member.is_voter()).count() != 2 {
+        return None;
+    }
+    let problem = "with two voters, the cluster stops if either of them fails: add a third one";
+    let command = "folkmoot member add NAME --peer-urls http://HOST:2380 --learner";
+    let advice = Advice::new(Check::TwoVoters, problem, FirstStep::MemberList);
+    Some(advice.with_remedy("Unless one is joining", command))
+}
+
+fn versions(cluster: &Cluster) -> Option<Advice> {
+    let versions: BTreeSet<&str> = cluster.statuses().map(|(_, status)| status.version.as_str()).collect();
+    (versions.len() > 1).then(|| {
+        let versions = Vec::from_iter(versions).join(", ");
+        let problem = format!("members run different versions ({versions}): finish the upgrade");
+        Advice::new(Check::Versions, problem, cluster.status_of_all())
+    })
+}
+
+fn stray(cluster: &Cluster, stray: &Stray) -> Option<Advice> {
+    match stray {
+        Stray::Foreign { endpoint } => {
+            let problem = format!(
+                "{endpoint} is not a member of the cluster shown, so clients of these endpoints see different data: \
+                 correct --endpoints, or find out which cluster has your data"
+            );
+            Some(Advice::new(Check::OtherCluster, problem, FirstStep::Status(endpoint.clone())))
+        }
+        // The endpoint probably belongs to the member that is reported as down.
+        Stray::Silent { .. } if cluster.members.iter().any(|member| member.status().is_err()) => None,
+        Stray::Silent { endpoint, reason } => {
+            let problem = format!(
+                "{endpoint} was not checked ({reason}), but all members respond: correct --endpoints"
+            );
+            Some(Advice::new(Check::Unchecked, problem, FirstStep::MemberList))
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! Makes a healthy cluster sick in each documented way. `testing/operations/test_inspect.py` does so with processes.
+
+use std::collections::BTreeSet;
+
+use folkmoot_console::MemberState;
+use folkmoot_proto::etcdserverpb::{
+    BackupSetup, BackupStatus, CertificateExpiry, HashKvResponse, LimitUsage, Member, ResponseHeader,
+    TlsStatus,
+};
+use serde_json::json;
+
+use super::*;
+use crate::commands::inspect::advice::{Verdict, shell_word};
+
+const DAY_SECONDS: i64 = 86_400;
+const HOUR_MS: i64 = 3_600_000;
+const REVISION: i64 = 2_000_000;
+const LEADER: usize = 0;
+const FOLLOWER: usize = 1;
+
+fn in_days(days: i64) -> CertificateExpiry {
+    CertificateExpiry {
+        subject: "CN=ca".into(),
+        time_seconds: jiff::Timestamp::now().as_second() + days * DAY_SECONDS,
+    }
+}
+
+fn healthy_member(id: u64) -> MemberReport {
+    let time_ms = jiff::Timestamp::now().as_millisecond();
+    let vitals = Vitals {
+        time_ms,
+        disk_free_bytes: 200,
+        disk_reserved_bytes: 100,
+        limits: vec![LimitUsage { percent: 89, ..LimitUsage::default() }],
+        tls: vec![TlsStatus {
+            certificate: Some(in_days(15)),
+            authority: Some(in_days(15)),
+            ..TlsStatus::default()
+        }],
+        backup_setup: Some(BackupSetup {
+            fingerprint: 1,
+            full_age_max_ms: 3 * HOUR_MS,
+            current_age_max_ms: HOUR_MS,
+            finds_backups: true,
+        }),
+        ..Vitals::default()
+    };
+    let status = StatusResponse {
+        header: Some(ResponseHeader { member_id: id, revision: REVISION, ..ResponseHeader::default() }),
+        leader: 1,
+        raft_index: 9_000,
+        raft_applied_index: 9_000,
+        db_size: 1 << 30,
+        db_size_in_use: 1 << 30,
+        db_size_quota: 2 << 30,
+        backup: (id == 1).then_some(BackupStatus {
+            full_time_ms: time_ms,
+            current_time_ms: time_ms,
+            failing: false,
+        }),
+        vitals: Some(vitals),
+        ..StatusResponse::default()
+    };
+
+    let member =
+        Member { id, name: format!("m{id}"), client_urls: vec![format!("m{id}:2379")], ..Member::default() };
+    let mut report = MemberReport::of_state(member, MemberState::Up(status));
+    report.keys = Ok(5);
+    report.hash = Some(Ok(HashKvResponse { compact_revision: REVISION - 1, ..HashKvResponse::default() }));
+    report
+}
+
+impl Cluster {
+    fn healthy(count: u64) -> Self {
+        Self::new((1..=count).map(healthy_member).collect())
+    }
+
+    fn stop(&mut self, index: usize) {
+        let member = self.members[index].member.clone();
+        self.members[index] = MemberReport::of_state(member, MemberState::Down("connection refused".into()));
+    }
+
+    fn status_at(&mut self, index: usize) -> &mut StatusResponse {
+        self.members[index].status_mut()
+    }
+
+    fn vitals_at(&mut self, index: usize) -> &mut Vitals {
+        self.status_at(index).vitals.as_mut().unwrap()
+    }
+
+    fn setup_at(&mut self, index: usize) -> &mut BackupSetup {
+        self.vitals_at(index).backup_setup.as_mut().unwrap()
+    }
+
+    fn hash_at(&mut self, index: usize) -> &mut HashKvResponse {
+        self.members[index].hash.as_mut().unwrap().as_mut().unwrap()
+    }
+
+    fn backup(&mut self) -> &mut BackupStatus {
+        self.status_at(LEADER).backup.as_mut().unwrap()
+    }
+
+    fn raise(&mut self, id: u64, alarm: &str) {
+        self.status_at(LEADER).errors.push(format!("memberID:{id} alarm:{alarm} "));
+    }
+}
+
+type Harm = fn(&mut Cluster);
+
+/// Each harm to three healthy members, with the check that must report it first.
+const HARMS: &[(Check, Harm)] = &[
+    (Check::NoQuorum, |all| (1..3).for_each(|index| all.stop(index))),
+    (Check::NoQuorum, |all| (0..3).for_each(|index| all.status_at(index).leader = 0)),
+    (Check::NoQuorum, |all| (0..3).for_each(|index| all.members[index].probe = Some(Err("late".into())))),
+    (Check::Alarm, |all| all.raise(2, "NOSPACE")),
+    (Check::Alarm, |all| all.raise(2, "CORRUPT")),
+    (Check::Alarm, |all| all.raise(folkmoot_server::etcd::FENCE, "CORRUPT")),
+    (Check::DataDiffers, |all| all.hash_at(FOLLOWER).hash = 8),
+    (Check::DataDiffers, |all| all.members[FOLLOWER].keys = Ok(4)),
+    (Check::DataDiffers, |all| all.vitals_at(FOLLOWER).corrupt = true),
+    (Check::MemoryFull, |all| all.vitals_at(FOLLOWER).memory_full = true),
+    (Check::OtherCluster, |all| all.strays.push(Stray::Foreign { endpoint: "x:1".into() })),
+    (Check::MemberDown, |all| all.stop(FOLLOWER)),
+    (Check::MemberDown, |all| {
+        all.stop(FOLLOWER);
+        all.members[FOLLOWER].member.name.clear();
+    }),
+    // A majority is only unreachable from here.
+    (Check::MemberDown, |all| {
+        (1..3).for_each(|index| all.stop(index));
+        all.members[LEADER].probe = Some(Ok(()));
+    }),
+    (Check::MemberStalled, |all| all.status_at(FOLLOWER).raft_applied_index = 1),
+    (Check::MemberStalled, |all| all.status_at(FOLLOWER).leader = 0),
+    (Check::MemberStalled, |all| {
+        all.members[LEADER].probe = Some(Ok(()));
+        all.members[FOLLOWER].probe = Some(Err("late".into()));
+    }),
+    (Check::PeersDisconnected, |all| all.vitals_at(FOLLOWER).disconnected_peers.push(3)),
+    (Check::DataMissing, |all| all.vitals_at(FOLLOWER).data_missing = true),
+    (Check::Disk, |all| all.vitals_at(FOLLOWER).disk_free_bytes -= 1),
+    (Check::Quota, |all| all.status_at(FOLLOWER).db_size = 7 << 28),
+    (Check::Limit, |all| all.vitals_at(FOLLOWER).limits[0].percent += 1),
+    (Check::Expiry, |all| all.vitals_at(FOLLOWER).tls[0].certificate = Some(in_days(13))),
+    (Check::Expiry, |all| all.vitals_at(FOLLOWER).tls[0].authority = Some(in_days(-1))),
+    (Check::Expiry, |all| {
+        all.own_authority = Ok(Some(Expiry { time_seconds: i64::MIN, subject: String::new() }));
+    }),
+    (Check::TlsFiles, |all| all.vitals_at(FOLLOWER).tls[0].unusable = true),
+    (Check::TlsFiles, |all| all.vitals_at(FOLLOWER).tls[0].untrusted = true),
+    (Check::Clocks, |all| all.vitals_at(FOLLOWER).time_ms -= HOUR_MS),
+    (Check::BackupFails, |all| all.backup().failing = true),
+    (Check::BackupOld, |all| all.backup().full_time_ms = 0),
+    (Check::BackupOld, |all| all.backup().full_time_ms -= 4 * HOUR_MS),
+    (Check::BackupOld, |all| all.backup().current_time_ms -= 2 * HOUR_MS),
+    (Check::BackupSettings, |all| all.vitals_at(LEADER).backup_setup = None),
+    (Check::BackupSettings, |all| all.vitals_at(FOLLOWER).backup_setup = None),
+    (Check::BackupSettings, |all| all.setup_at(FOLLOWER).fingerprint = 2),
+    (Check::BackupStandby, |all| all.setup_at(FOLLOWER).finds_backups = false),
+    (Check::Learner, |all| all.members[FOLLOWER].member.is_learner = true),
+    (Check::TwoVoters, |all| all.members.truncate(2)),
+    (Check::Versions, |all| all.status_at(FOLLOWER).version = "9.0.0".into()),
+    (Check::Unchecked, |all| all.status_at(FOLLOWER).vitals = None),
+    (Check::Unchecked, |all| all.status_at(LEADER).backup = None),
+    (Check::Unchecked, |all| all.members[FOLLOWER].hash = Some(Err("late".into()))),
+    (Check::Unchecked, |all| all.hash_at(FOLLOWER).compact_revision -= 1),
+    (Check::Unchecked, |all| all.own_authority = Err("unreadable".into())),
+    (Check::Unchecked, |all| {
+        all.strays.push(Stray::Silent { endpoint: "x:1".into(), reason: "late".into() });
+    }),
+    (Check::Fragmentation, |all| all.status_at(FOLLOWER).db_size_in_use = 1),
+    (Check::History, |all| (0..3).for_each(|index| all.hash_at(index).compact_revision = 1)),
+];
+
+#[test]
+fn a_healthy_cluster_is_sound_with_and_without_backups_and_tls() {
+    let mut cluster = Cluster::healthy(4);
+    cluster.members[3].member.is_observer = true;
+    cluster.vitals_at(3).backup_setup = None;
+    assert!(cluster.advice().is_empty(), "{:?}", cluster.advice());
+
+    cluster.status_at(LEADER).backup = None;
+    for index in 0..4 {
+        cluster.vitals_at(index).backup_setup = None;
+        cluster.vitals_at(index).tls.clear();
+    }
+    assert!(cluster.advice().is_empty(), "{:?}", cluster.advice());
+}
+
+#[test]
+fn each_harm_is_reported_by_its_check_with_a_harmless_command() {
+    const CHANGES: [&str; 7] = ["remove", "promote", " add ", "disarm", "compact", "defrag", "force"];
+    for (row, (check, harm)) in HARMS.iter().enumerate() {
+        let mut cluster = Cluster::healthy(3);
+        harm(&mut cluster);
+        let found = cluster.advice();
+
+        assert_eq!(found.first().map(|advice| advice.check), Some(*check), "row {row}: {found:?}");
+        assert_eq!(Verdict::of(&found), check.verdict(), "row {row}: {found:?}");
+        for advice in found {
+            let command = advice.document()["command"].to_string();
+            assert!(!CHANGES.iter().any(|word| command.contains(word)), "row {row}: {command}");
+        }
+    }
+}
+
+#[test]
+fn the_guide_lists_exactly_the_tested_checks_with_their_verdicts() {
+    let guide =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/inspect.md")).unwrap();
+    let section = guide.split("\n## ").find(|section| section.starts_with("The checks")).unwrap();
+    let rows = section.lines().filter(|line| line.starts_with("| `")).map(|line| {
+        let cells: Vec<_> = line.split('|').map(|cell| cell.trim_matches([' ', '`'])).collect();
+        json!([cells[1], cells[2]]).to_string()
+    });
+
+    let tested = HARMS.iter().map(|(check, _)| json!([check, check.verdict()]).to_string());
+    assert_eq!(BTreeSet::from_iter(rows), BTreeSet::from_iter(tested));
+}
+
+#[test]
+fn no_change_of_members_is_advised_without_a_quorum() {
+    for (count, down) in (2..=5).flat_map(|count| (1..count).map(move |down| (count, down))) {
+        for leader in [0, 1] {
+            let mut cluster = Cluster::healthy(count as u64 + 1);
+            cluster.members[count].member.is_learner = true;
+            (0..=count).for_each(|index| cluster.status_at(index).leader = leader);
+            (0..down).for_each(|index| cluster.stop(index));
+
+            let found = format!("{:?}", cluster.advice());
+            let has_majority = 2 * down < count;
+            assert_eq!(found.contains("folkmoot member"), has_majority && leader != 0, "{found}");
+            assert_eq!(found.contains("--force-new-cluster"), !has_majority, "{found}");
+        }
+    }
+}
+
+#[test]
+fn a_url_of_a_member_cannot_add_a_command() {
+    assert_eq!(shell_word("http://a:1,b:2"), "http://a:1,b:2");
+    assert_eq!(shell_word("a'; reboot"), r"'a'\''; reboot'");
+}
