@@ -43,8 +43,10 @@ const ENTRY_VERSION_WITH_TIME: u8 = 2;
 
 /// Newest entry format that this build can read. Format 1 has the kinds up to 16 and no callers. Format 2 adds the
 /// kinds up to 29, and callers. Format 3 adds observers and zones. Format 4 adds times and addresses.
-/// Format 5 stores them with each put of a transaction, and adds allowances.
-pub const ENTRY_FORMAT: u64 = 5;
+/// Format 5 stores them with each put of a transaction, and adds allowances. Format 6 adds removals that bar peer URLs.
+pub const ENTRY_FORMAT: u64 = 6;
+/// First entry format in which a removal can bar the member's peer URLs.
+pub const ENTRY_FORMAT_WITH_BARS: u64 = 6;
 /// First entry format with times and addresses.
 pub const ENTRY_FORMAT_WITH_STAMPS: u64 = 4;
 /// First entry format with allowances.

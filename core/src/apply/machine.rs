@@ -430,7 +430,8 @@ impl Machine {
             }
             Kind::MemberRemove => {
                 self.permits(&caller, &Call::Maintain)?;
-                self.remove_member(codec::cluster::decode_member_id(body)?, effects)
+                let bars_urls = codec::cluster::bars_urls(&body);
+                self.remove_member(codec::cluster::decode_member_id(body)?, bars_urls, effects)
             }
             Kind::MemberPromote => {
                 self.permits(&caller, &Call::Maintain)?;

@@ -34,8 +34,17 @@ impl Machine {
         }
     }
 
+    fn lift_bars(&mut self, urls: &[String]) {
+        for url in urls {
+            if self.members.lift_bar(url) {
+                rows::remove_bar(&mut self.rows, url);
+            }
+        }
+    }
+
     pub(super) fn add_member(&mut self, member: Member, effects: &mut Vec<Effect>) -> Result<Reply, Failure> {
         self.check_add(&member)?;
+        self.lift_bars(&member.peer_urls);
         let change = match member.learner {
             true => MembershipChange::AddLearner(member.id),
             false => MembershipChange::AddVoter(member.id),
@@ -62,11 +71,18 @@ impl Machine {
     pub(super) fn remove_member(
         &mut self,
         id: MemberId,
+        bars_urls: bool,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
         self.check_remove(id)?;
         rows::remove_member(&mut self.rows, id);
-        self.members.remove(id);
+        let removed = self.members.remove(id);
+        if bars_urls && let Some(removed) = removed {
+            for url in removed.peer_urls {
+                rows::put_bar(&mut self.rows, &url);
+                self.members.bar(url);
+            }
+        }
         Ok(self.membership_changed(MembershipChange::Remove(id), effects))
     }
 
@@ -110,6 +126,7 @@ impl Machine {
     ) -> Result<Reply, Failure> {
         let known = self.members.get(update.id).cloned().ok_or(Error::MemberNotFound)?;
         self.check_urls(update.id, &update.peer_urls)?;
+        self.lift_bars(&update.peer_urls);
         let learner = known.learner && !mutant!("an_update_makes_a_learner_a_voter");
         let member = Member { peer_urls: update.peer_urls, learner, ..known };
         rows::put_member(&mut self.rows, &member);

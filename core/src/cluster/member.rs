@@ -31,6 +31,7 @@ pub struct Member {
 pub struct Members {
     by_id: BTreeMap<MemberId, Member>,
     removed: BTreeSet<MemberId>,
+    barred_urls: BTreeSet<String>,
 }
 
 impl Members {
@@ -63,6 +64,22 @@ impl Members {
     /// Returns the ids of removed members, ascending.
     pub fn removed(&self) -> Vec<MemberId> {
         self.removed.iter().copied().collect()
+    }
+
+    /// Returns the peer URLs of the members that an operator has removed, except those that a member has had since.
+    /// `--initial-cluster-state auto` adds no member at them. Ids cannot do that, because each process offers a new one.
+    pub fn barred_urls(&self) -> Vec<String> {
+        self.barred_urls.iter().cloned().collect()
+    }
+
+    /// Adds a URL to [`Self::barred_urls`].
+    pub fn bar(&mut self, url: String) {
+        self.barred_urls.insert(url);
+    }
+
+    /// Removes a URL from [`Self::barred_urls`], and returns whether it was there.
+    pub fn lift_bar(&mut self, url: &str) -> bool {
+        self.barred_urls.remove(url)
     }
 
     /// Returns the members, ordered by id.

@@ -1,6 +1,6 @@
 //! Stores the cluster state in the engine's `Sys` column family. The row keys are `member/<id>`, `removed/<id>`,
-//! `alarm/<id><kind>`, `cver` (the cluster version), `token` and `format`. An id is a big-endian u64, and a kind is one
-//! byte.
+//! `barred/<url>`, `alarm/<id><kind>`, `cver` (the cluster version), `token` and `format`. An id is a big-endian u64,
+//! and a kind is one byte.
 //!
 //! Decoding never panics, whatever the bytes are.
 
@@ -14,6 +14,7 @@ use crate::types::MemberId;
 
 const MEMBER: &[u8] = b"member/";
 const REMOVED: &[u8] = b"removed/";
+const BARRED: &[u8] = b"barred/";
 const ALARM: &[u8] = b"alarm/";
 const CLUSTER_VERSION: &[u8] = b"cver";
 const CLUSTER_TOKEN: &[u8] = b"token";
@@ -42,6 +43,16 @@ pub fn put_member(rows: &mut WriteBatch, member: &Member) {
 pub fn remove_member(rows: &mut WriteBatch, id: MemberId) {
     rows.delete(Family::Sys, &id_key(MEMBER, id));
     rows.put(Family::Sys, &id_key(REMOVED, id), &[]);
+}
+
+/// Writes one of [`Members::barred_urls`].
+pub fn put_bar(rows: &mut WriteBatch, url: &str) {
+    rows.put(Family::Sys, &[BARRED, url.as_bytes()].concat(), &[]);
+}
+
+/// Deletes the row of a barred URL.
+pub fn remove_bar(rows: &mut WriteBatch, url: &str) {
+    rows.delete(Family::Sys, &[BARRED, url.as_bytes()].concat());
 }
 
 /// Writes an active alarm.
@@ -116,6 +127,8 @@ fn read_row(
         members.put(read_member(read_id(id)?, value)?);
     } else if let Some(id) = key.strip_prefix(REMOVED) {
         members.remove(read_id(id)?);
+    } else if let Some(url) = key.strip_prefix(BARRED) {
+        members.bar(std::str::from_utf8(url).ok()?.to_owned());
     } else if let Some(rest) = key.strip_prefix(ALARM) {
         let (id, kind) = rest.split_at_checked(8)?;
         let kind = AlarmKind::from_wire(i32::from(*kind.first()?))?;
@@ -188,6 +201,9 @@ mod tests {
         put_member(&mut rows, &member);
         put_alarm(&mut rows, alarm);
         remove_member(&mut rows, MemberId(6));
+        put_bar(&mut rows, "http://c:3");
+        put_bar(&mut rows, "http://d:4");
+        remove_bar(&mut rows, "http://d:4");
         put_cluster_version(&mut rows, "3.6.0");
         assert_eq!(load_cluster_token(&engine).unwrap(), "");
         put_cluster_token(&mut rows, "one");
@@ -199,6 +215,7 @@ mod tests {
         let (members, alarms, version) = load(&engine).unwrap();
         assert_eq!(members.list(), vec![member]);
         assert!(members.was_removed(MemberId(6)) && !members.was_removed(MemberId(5)));
+        assert_eq!(members.barred_urls(), ["http://c:3"]);
         assert_eq!(alarms.list(None), vec![alarm]);
         assert_eq!(version, "3.6.0");
     }

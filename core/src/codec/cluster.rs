@@ -9,6 +9,9 @@ use crate::command::{Command, Kind, get_uv, put_uv};
 use crate::error::Fatal;
 use crate::types::MemberId;
 
+/// Byte after the member id of a removal that bars the member's peer URLs.
+const BARS_URLS: u8 = 1;
+
 fn unreadable(what: &str) -> Fatal {
     Fatal::Entry(format!("{what} command cannot be decoded"))
 }
@@ -115,9 +118,27 @@ pub fn decode_entry_format(mut body: Bytes) -> Result<u64, Fatal> {
     get_uv(&mut body).ok_or_else(|| unreadable("entry format"))
 }
 
-/// Returns the command that removes a member.
+/// Returns the command that removes a member, whose place an empty process may take by itself.
 pub fn member_remove(id: MemberId) -> Command {
     Command::new(Kind::MemberRemove, Bytes::copy_from_slice(&id.0.to_le_bytes()))
+}
+
+/// Returns the command with which an operator removes a member. It also bars the member's peer URLs; see
+/// [`crate::cluster::Members::barred_urls`].
+pub fn member_remove_for_good(id: MemberId) -> Command {
+    let mut body = id.0.to_le_bytes().to_vec();
+    body.push(BARS_URLS);
+    Command::new(Kind::MemberRemove, body)
+}
+
+/// Returns whether the body of a removal is that of [`member_remove_for_good`].
+pub fn bars_urls(body: &[u8]) -> bool {
+    body.get(size_of::<u64>()..) == Some(&[BARS_URLS])
+}
+
+/// Returns the body of a removal as [`member_remove`] encodes it.
+pub fn without_bar(body: Bytes) -> Bytes {
+    if bars_urls(&body) { body.slice(..size_of::<u64>()) } else { body }
 }
 
 /// Returns the command that promotes a learner to a voter.
@@ -127,7 +148,7 @@ pub fn member_promote(id: MemberId) -> Command {
 
 /// Decodes the member id of a removal or promotion.
 pub fn decode_member_id(body: Bytes) -> Result<MemberId, Fatal> {
-    let bytes = body.as_ref().try_into().map_err(|_| unreadable("membership"))?;
+    let bytes = without_bar(body).as_ref().try_into().map_err(|_| unreadable("membership"))?;
     Ok(MemberId(u64::from_le_bytes(bytes)))
 }
 

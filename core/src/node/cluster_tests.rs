@@ -302,6 +302,34 @@ fn a_leader_serves_a_request_for_its_own_removal() {
 }
 
 #[test]
+fn only_a_removal_for_good_bars_a_url_until_a_member_is_added_there() {
+    let (mut cluster, leader) = settled();
+    let url = "http://m4:2380";
+    let add_at_url = |id| {
+        let peer_urls = vec![url.to_owned()];
+        codec::cluster::member_add(&Member {
+            id: MemberId(id),
+            peer_urls,
+            learner: true,
+            ..Member::default()
+        })
+    };
+
+    for (command, barred) in [
+        (add_at_url(4), vec![]),
+        (codec::cluster::member_remove(MemberId(4)), vec![]),
+        (add_at_url(5), vec![]),
+        (codec::cluster::member_remove_for_good(MemberId(5)), vec![url]),
+        (add_at_url(6), vec![]),
+    ] {
+        let slot = cluster.command(leader, command);
+        cluster.pass(3 * SECOND);
+        ok(cluster.reply(leader, slot));
+        assert_eq!(*cluster.hosts[(leader + 1) % 3].node().status().barred_urls, barred);
+    }
+}
+
+#[test]
 fn the_last_voter_cannot_be_removed() {
     let mut cluster = TestCluster::new(1);
     named(&mut cluster, 0);

@@ -11,7 +11,8 @@ use super::message::Message;
 use crate::auth::Caller;
 use crate::codec;
 use crate::command::{
-    Command, ENTRY_FORMAT, ENTRY_FORMAT_WITH_ALLOWANCES, ENTRY_FORMAT_WITH_STAMPS, Kind, add_time,
+    Command, ENTRY_FORMAT, ENTRY_FORMAT_WITH_ALLOWANCES, ENTRY_FORMAT_WITH_BARS, ENTRY_FORMAT_WITH_STAMPS,
+    Kind, add_time,
 };
 use crate::error::Error;
 use crate::limits::USER_NAME_BYTES_MAX;
@@ -93,6 +94,10 @@ impl Node {
         }
         if self.machine.entry_format() < ENTRY_FORMAT_WITH_ALLOWANCES {
             command.allowance_bytes = None;
+        }
+        // A dead member prevents the agreement, so its removal must work in the older format.
+        if command.kind == Kind::MemberRemove && self.machine.entry_format() < ENTRY_FORMAT_WITH_BARS {
+            command.body = codec::cluster::without_bar(command.body);
         }
         if !self.machine.auth().is_enabled() {
             return Ok(command.by(Caller::Anonymous));

@@ -37,6 +37,8 @@ pub struct Status {
     pub growths: u64,
     /// Ids of removed members. Replaced as a whole when it changes.
     pub removed: Arc<Vec<MemberId>>,
+    /// See [`crate::cluster::Members::barred_urls`]. Replaced together with `members`.
+    pub barred_urls: Arc<Vec<String>>,
     /// Members, ordered by id. Replaced as a whole when it changes.
     pub members: Arc<Vec<Member>>,
     /// Active alarms. Replaced as a whole when it changes.
@@ -83,6 +85,7 @@ impl PublishedStatus {
             state_hash: (applied.index, applied.chain_hash),
             growths: machine.growths(),
             removed: Arc::new(machine.members().removed()),
+            barred_urls: Arc::new(machine.members().barred_urls()),
             members: Arc::new(machine.members().list()),
             alarms: Arc::new(machine.alarms().list(None)),
             cluster_version: machine.cluster_version().into(),
@@ -110,6 +113,7 @@ impl Node {
         let status = &mut self.status.current;
         status.members = Arc::new(self.machine.members().list());
         status.removed = Arc::new(self.machine.members().removed());
+        status.barred_urls = Arc::new(self.machine.members().barred_urls());
         status.alarms = Arc::new(self.machine.alarms().list(None));
         status.cluster_version = self.machine.cluster_version().into();
         status.learner = is_learner(&self.machine, self.config.member_id);

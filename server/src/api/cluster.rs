@@ -112,7 +112,7 @@ impl cluster_server::Cluster for Cluster {
     ) -> Answer<pb::MemberRemoveResponse> {
         let caller = caller_of(&request);
         let id = MemberId(request.into_inner().id);
-        let members = self.change(&caller, codec::cluster::member_remove(id)).await?;
+        let members = self.change(&caller, codec::cluster::member_remove_for_good(id)).await?;
         Ok(Response::new(pb::MemberRemoveResponse { header: self.header(), members: to_wire(&members) }))
     }
 

@@ -220,6 +220,11 @@ impl Published {
         Arc::clone(&self.lists.read().removed)
     }
 
+    /// Returns the peer URLs at which only an operator may add a member.
+    pub fn barred_urls(&self) -> Arc<Vec<String>> {
+        Arc::clone(&self.lists.read().barred_urls)
+    }
+
     /// Marks this member as removed from the cluster.
     pub fn set_removed_self(&self) {
         self.removed_self.send_replace(true);

@@ -28,10 +28,22 @@ pub async fn replace_lost_members(node: NodeHandle, tls: PeerTls) {
 
 async fn keep_replacing(node: &NodeHandle, tls: &PeerTls, initial: &Member) {
     let mut last_failure = None;
+    let mut last_barred = None;
     loop {
         tokio::time::sleep(PAUSE).await;
         let (id, command, done) = match next_change(node, tls, initial).await {
             Some(Change::Remove(id)) => (id, member_remove(id), "removed a member that has lost its data"),
+            Some(Change::Add(member)) if is_barred(node, &member) => {
+                if last_barred.replace(member.id) != Some(member.id) {
+                    tracing::warn!(
+                        "a member that an operator removed waits to join: stop it, or admit it with \
+                         `folkmoot member add {} --peer-urls {} --learner`",
+                        initial.name,
+                        initial.peer_urls.join(",")
+                    );
+                }
+                continue;
+            }
             Some(Change::Add(member)) => {
                 (member.id, member_add(&member), "added an empty member as a learner")
             }
@@ -48,6 +60,11 @@ async fn keep_replacing(node: &NodeHandle, tls: &PeerTls, initial: &Member) {
         }
         last_failure = failure;
     }
+}
+
+/// Must be called after the member table was read: a removal in between would otherwise leave a place without its bar.
+fn is_barred(node: &NodeHandle, member: &Member) -> bool {
+    node.status().barred_urls().iter().any(|url| member.peer_urls.contains(url))
 }
 
 async fn next_change(node: &NodeHandle, tls: &PeerTls, initial: &Member) -> Option<Change> {
