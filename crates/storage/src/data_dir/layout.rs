@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::engines::EngineNumber;
 use super::meta::{self, Meta};
-use super::{MEMBER, META, META_TEMP, WAL};
+use super::{LOG_MARK, MEMBER, META, META_TEMP, WAL};
 use crate::engine::EngineKind;
 use crate::error::StorageError;
 use crate::text;
@@ -20,12 +20,12 @@ pub(super) fn find(root: &Path) -> Result<Option<(PathBuf, Meta)>, StorageError>
     let folder = root.join(MEMBER);
     let has = |dir: &Path, wanted| Ok::<_, StorageError>(list(dir)?.iter().any(|name| name == wanted));
     let lost = |dir: &Path| StorageError::Missing { part: "description of the member", path: dir.join(META) };
-    if folder.join("snap/db").exists() {
-        return Err(StorageError::EtcdDir { dir: root.to_owned() });
-    }
+    // Even a failed start of etcd creates its database, so the member's own description counts first.
+    let has_etcd_files = etcd_database(root).is_some();
     if has(root, META)? {
         let meta = meta::read(&root.join(META))?;
-        return match is_unused(&folder)? {
+        let is_folder_of_etcd = has_etcd_files && !has(&folder, META)?;
+        return match is_folder_of_etcd || is_unused(&folder)? {
             true => Ok(Some((root.to_owned(), meta))),
             false => Err(StorageError::TwoMembers { dir: root.to_owned() }),
         };
@@ -36,17 +36,27 @@ pub(super) fn find(root: &Path) -> Result<Option<(PathBuf, Meta)>, StorageError>
         if bytes != meta::INCOMPLETE {
             return Ok(Some((folder, meta::decode(&path, &bytes)?)));
         }
-    } else if !is_unused(&folder)? {
+    } else if has(&folder, LOG_MARK)? || !(has_etcd_files || is_unused(&folder)?) {
         return Err(lost(&folder));
     }
     let is_database = |name: &String| {
         EngineNumber::from_name(name).is_some() && EngineKind::of_dir(&root.join(name)).is_some()
     };
     let has_log = |dir: &Path| list(dir).is_ok_and(|names| names.iter().any(|name| name.ends_with(".wal")));
-    if has_log(root) || has_log(&root.join(WAL)) || list(root)?.iter().any(is_database) {
+    // The names of etcd's log segments end like ours.
+    let has_own_log = !has_etcd_files && (has_log(root) || has_log(&root.join(WAL)));
+    if has_own_log || list(root)?.iter().any(is_database) {
         return Err(lost(root));
     }
+    if has_etcd_files {
+        return Err(StorageError::EtcdDir { dir: root.to_owned() });
+    }
     Ok(None)
+}
+
+/// Returns the path of etcd's database, if the directory has one.
+pub(super) fn etcd_database(root: &Path) -> Option<PathBuf> {
+    Some(root.join(MEMBER).join("snap/db")).filter(|path| path.exists())
 }
 
 /// Returns whether `folder` has no data. It may have empty directories, such as mount points.

@@ -94,6 +94,23 @@ fn foreign_directories_are_refused_and_untouched() {
 }
 
 #[test]
+fn a_start_of_etcd_does_not_make_a_directory_foreign() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let log_mark = start(dir.path()).expect("create").log_mark();
+    let of_etcd = dir.path().join("member/snap/db");
+    fs::create_dir(files::parent(&of_etcd)).expect("dir");
+    fs::write(&of_etcd, b"pages").expect("write");
+
+    assert_eq!(start(dir.path()).expect("open").identity(), OURS);
+    assert_eq!(fs::read(&of_etcd).expect("stays"), b"pages");
+
+    fs::write(log_mark, b"").expect("write");
+    fs::remove_file(dir.path().join(MEMBER).join(META)).expect("remove");
+    let error = start(dir.path()).expect_err("incomplete");
+    assert!(matches!(error, StorageError::Missing { .. }), "{error}");
+}
+
+#[test]
 fn unrelated_files_stay() {
     let dir = tempfile::tempdir().expect("temp dir");
     let before_the_first_start = [".gitkeep", "member_id", "tmp/a", "lost+found/a", "member/lost+found/a"];
