@@ -15,6 +15,7 @@ mod prefix_quotas;
 mod published;
 mod read_batcher;
 mod reply_queue;
+mod set_aside;
 mod snapshot_maker;
 mod space;
 mod start_error;

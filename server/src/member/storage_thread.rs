@@ -26,6 +26,7 @@ use super::backlog::Backlog;
 use super::gc_pace::{self, GcPace};
 use super::inbox::Inbox;
 use super::published::Published;
+use super::set_aside::{is_disputed, set_aside};
 use super::snapshot_maker::{ArchiveThread, make_snapshot};
 use super::tasks::FatalHandler;
 use crate::config::Config;
@@ -554,6 +555,9 @@ impl StorageThread {
             .take_staged(staged)
             .ok_or_else(|| Fatal::Damaged("received snapshot is missing".into()))?;
         snapshot::mark_installed(&staged_dir, index, context.dir.disk_id()).map_err(failed)?;
+        if is_disputed(context) {
+            set_aside(&*self.engine.current(), &context.dir);
+        }
         let dir = context.dir.install_engine(&staged_dir).map_err(failed)?;
         let new = engine::open(&dir, None, self.engine_options).map_err(failed)?;
         let applied = Applied::load(&*new)?

@@ -9,6 +9,7 @@
 //! member/wal/        the write-ahead log, or a link to its directory
 //! member/log-mark    a position that the log has reached
 //! member/db/         the engine, until `engine` names another directory
+//! member/set-aside-* states that repairs have replaced
 //! member/tmp/        temporary files and arriving snapshots; removed at every start
 //! ```
 //!
@@ -22,6 +23,7 @@ mod links;
 mod lock;
 mod markers;
 mod meta;
+mod set_aside;
 #[cfg(test)]
 pub(crate) mod tests;
 mod wal_dir;
@@ -142,6 +144,14 @@ impl DataDir {
             links::claim(link)?;
         }
         warn_about_permissions(&self.path);
+        self.set_aside_files().for_each(|path| warn_about_unused(&path));
+        if let Some(path) = layout::etcd_database(&self.root) {
+            tracing::warn!(
+                path = %path.display(),
+                "etcd was started on this data directory, ignoring its database; keep etcd from starting again, and \
+                 remove the file unless etcd has served clients"
+            );
+        }
         engines::remove_others(&self.path, self.engine())?;
         let tmp = self.path.join(TMP);
         for name in layout::list(&tmp)? {
@@ -193,6 +203,11 @@ impl DataDir {
     /// Returns the folder with the member's files.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Returns whether all parts of the directory still exist. A member works on through its open files without them.
+    pub fn is_in_place(&self) -> bool {
+        [self.path.join(META), self.wal_dir(), self.db_dir()].iter().all(|part| part.exists())
     }
 
     /// Returns the cluster and the member that the directory belongs to.

@@ -101,6 +101,7 @@ async fn a_corrupt_member_stops_serving_until_it_is_repaired_from_a_peer() {
     cluster.maintenance(other).await.alarm(disarm).await.unwrap();
     cluster.wait_for_value(wrong, "a", "1").await;
     cluster.put(wrong, "a", "2").await;
+    assert!(cluster.nodes[wrong].config.data_dir.join("member/set-aside-1.db").exists());
 
     falsify(&mut cluster, wrong).await;
     let config = &mut cluster.nodes[wrong].config;

@@ -1,0 +1,40 @@
+//! Saves a disputed state before a snapshot replaces it.
+
+use std::sync::Arc;
+
+use folkmoot_core::cluster::AlarmKind;
+use folkmoot_core::types::MemberId;
+use folkmoot_storage::{DataDir, Database};
+
+use super::storage_thread::StorageContext;
+use crate::limits::CopyWriter;
+
+/// The member that an alarm names if the states differ and no side has a quorum.
+const UNKNOWN_MEMBER: MemberId = MemberId(0);
+
+/// Returns whether this member's state may have data that the leader's lacks. After a restart only the alarm shows that,
+/// and a lagging member receives a snapshot before the next comparison.
+pub fn is_disputed(context: &StorageContext) -> bool {
+    let suspects = [context.dir.identity().member_id, UNKNOWN_MEMBER];
+    let alarms = context.published.alarms();
+    context.published.corrupt()
+        || alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt && suspects.contains(&alarm.member))
+}
+
+/// Saves the state if it is readable and the disk has room, and logs the result. A failure does not stop the repair,
+/// because the cluster may need this member for its quorum.
+pub fn set_aside(engine: &dyn Database, dir: &DataDir) {
+    // Not even a shutdown cancels the copy, because the installation would follow it.
+    let wanted = Arc::new(());
+    let writer = |file| CopyWriter::new(file, Arc::downgrade(&wanted), engine.usage().live_bytes);
+
+    match dir.set_aside(&*engine.view(), writer) {
+        Ok(path) => tracing::warn!(
+            path = %path.display(),
+            "set aside the state that the repair replaces; remove this snapshot once you have checked the cluster's data"
+        ),
+        Err(error) => {
+            tracing::error!(%error, "cannot set aside the state that the repair replaces, discarding it")
+        }
+    }
+}
