@@ -14,12 +14,13 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use folkmoot_core::auth::{Call, Caller, Change};
+use folkmoot_core::cluster::Member;
 use folkmoot_core::codec;
 use folkmoot_core::command::{Command, Kind};
 use folkmoot_core::error::Error;
 use folkmoot_core::mvcc::{RequestOp, TxnRequest};
 use folkmoot_core::node::Reply;
-use folkmoot_core::types::KeyRange;
+use folkmoot_core::types::{KeyRange, MemberId};
 use folkmoot_proto::authpb::permission::Type as PermissionType;
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
@@ -42,6 +43,8 @@ const OLD_FILES_MAX: usize = 9;
 const KEYS_MAX: usize = 16;
 /// Length in bytes at which a key or name is truncated.
 const TEXT_BYTES_MAX: usize = 256;
+/// Field with the id of the member that a change of members concerns.
+const ABOUT_MEMBER: &str = "about-member";
 
 /// The audit log of a member.
 pub struct Audit {
@@ -146,12 +149,23 @@ impl Decision {
             Kind::LeaseRevoke => codec::lease::decode_revoke(body)
                 .ok()
                 .map(|id| Self::of_call(&method, &Call::LeaseRevoke(id))),
+            Kind::MemberAdd | Kind::MemberUpdate => {
+                codec::cluster::decode_member(body).ok().map(|member| Self::of_member(&method, &member))
+            }
+            Kind::MemberRemove | Kind::MemberPromote => {
+                codec::cluster::decode_member_id(body).ok().map(|id| Self::new(&method).about_member(id))
+            }
             kind => {
                 codec::auth::decode_change(kind, body).ok().map(|change| Self::of_change(&method, &change))
             }
         };
         // Other commands, and bodies that cannot be decoded, are described by their method only.
         described.unwrap_or_else(|| Self::new(method))
+    }
+
+    fn of_member(method: &str, member: &Member) -> Self {
+        let decision = Self::new(method).about_member(member.id).with("peer-urls", member.peer_urls.clone());
+        if member.learner { decision.with("voter", false) } else { decision }
     }
 
     fn of_change(method: &str, change: &Change) -> Self {
@@ -181,6 +195,15 @@ impl Decision {
         self.with("about-user", show(name.as_bytes()))
     }
 
+    /// Adds the member that a change of members concerns.
+    pub fn about_member(self, id: MemberId) -> Self {
+        self.with(ABOUT_MEMBER, id.to_string())
+    }
+
+    fn may_have_changed_members(&self) -> bool {
+        self.about.contains_key(ABOUT_MEMBER) && (self.error.is_none() || self.is_uncertain)
+    }
+
     /// Returns whether this is a denial that a client can trigger at an unlimited rate. Wrong passwords do not count,
     /// because failed logins are already throttled.
     fn is_cheap_denial(&self) -> bool {
@@ -203,7 +226,10 @@ impl Decision {
 
     /// Adds the error of a command. After a timeout, the command may still be applied.
     pub fn with_failure(self, status: &Status) -> Self {
-        let is_uncertain = matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded);
+        // The leader rejects an unsafe change of members before it appends it.
+        let is_rejected = status.message() == Error::Unhealthy.to_string();
+        let is_uncertain =
+            !is_rejected && matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded);
         Self { is_uncertain, error: Some(status.message().to_owned()), ..self }
     }
 
@@ -288,7 +314,8 @@ impl Audit {
         let user = match caller {
             Caller::User(identity) => Some(show(identity.name.as_bytes())),
             Caller::Anonymous => None,
-            // The member's internal requests are not audited.
+            Caller::Member if decision.may_have_changed_members() => None,
+            // The member's other internal requests are not audited.
             Caller::Member => return,
         };
         let owner = match caller {
@@ -310,6 +337,7 @@ impl Audit {
             ("method", Some(show(method.as_bytes()).into())),
             ("allowed", (!is_uncertain).then(|| error.is_none().into())),
             ("user", user.map(Value::from)),
+            ("automatic", (*caller == Caller::Member).then_some(true.into())),
             ("certificate", certificate.map(Value::from)),
             ("address", address.map(Value::from)),
             ("error", error.map(Value::from)),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use folkmoot_core::auth::Caller;
 use folkmoot_core::env::Engine;
 use folkmoot_core::limits;
 use folkmoot_core::mvcc::Reader;
@@ -26,7 +27,7 @@ use super::space::Space;
 use super::start_error::StartError;
 use super::storage_thread::{StorageContext, StorageHandle, storage_thread};
 use super::tasks::{FatalHandler, spawn_thread};
-use crate::auth::Authenticator;
+use crate::auth::{Authenticator, Decision};
 use crate::config::{ClientLimits, Gate, Settings};
 use crate::counters::{ApplyTimer, Metrics, Traces};
 use crate::limits::Budgets;
@@ -57,6 +58,8 @@ pub struct OpenedStore {
     pub contacts: Vec<PeerMember>,
     /// Disk ids of the members, including those that are only in the log.
     pub disks: KnownDisks,
+    /// Whether this start has removed all other members, for `--force-new-cluster`.
+    pub is_forced: bool,
 }
 
 /// A member whose threads run.
@@ -121,7 +124,8 @@ pub fn start_member(
     peer_sockets: Vec<PeerSocket>,
     certificates: Certificates,
 ) -> Result<StartedMember, StartError> {
-    let OpenedStore { dir, engine, wal, recovered, identity, generation, contacts, disks } = opened;
+    let OpenedStore { dir, engine, wal, recovered, identity, generation, contacts, disks, is_forced } =
+        opened;
     let config = &settings.config;
     let traces = config
         .tracing
@@ -157,7 +161,7 @@ pub fn start_member(
     let mut node = Node::new(node_config, Arc::clone(&engine) as Arc<dyn Engine>, recovered)?;
     let heartbeat = Duration::from_millis(config.heartbeat_ms);
     let mut metrics = Metrics::new(identity.member_id, heartbeat, config.extensive_metrics);
-    metrics.acceptors = certificates.acceptors();
+    metrics.tls = certificates.in_use();
     metrics.traces = traces;
     let metrics = Arc::new(metrics);
     node.observe(Box::new(ApplyTimer::new(Arc::clone(&metrics), settings.warning_apply_duration)));
@@ -209,6 +213,10 @@ pub fn start_member(
         false => peers.set_members(node.status()),
     }
     let authenticator = Arc::new(Authenticator::new(node.auth(), identity.cluster_id, &settings.config)?);
+    if is_forced && let Some(audit) = authenticator.audit() {
+        let decision = Decision::new("ForceNewCluster").about_member(identity.member_id);
+        audit.record(&Caller::Anonymous, decision.with_outcome(Ok(reader.revision())));
+    }
     let (stopping, stopped) = watch::channel(false);
     let (leaderless_sender, leaderless) = watch::channel(false);
 
