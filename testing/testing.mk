@@ -2,7 +2,7 @@
 
 .PHONY: tools programs client-tools clients unit deadlines large-tests doctests actors conformance cancels parity \
 	oracle oracle-control oracle-dose crash engines compat \
-	slips certificates software tour sim sim-dose mutant-programs mutants chaos chaos-on-etcd attacks attacks-generated attacks-dose fuzz bench \
+	slips cluster-slips certificates software tour sim sim-dose mutant-programs mutants chaos chaos-on-etcd attacks attacks-generated attacks-dose fuzz bench \
 	discovery discovery-soak discovery-bench operations operations-soak go-recipes recipes recipes-soak stm-bench
 
 ##@ Tests (testing/README.md explains them)
@@ -127,6 +127,10 @@ power-cuts-control: build ## check that power cuts find the writes that --unsafe
 SLIPS ?= --one-in 10 --histories new restarted restored converted after_snapshot
 slips: tools ## remove, rename or roll back each entry of a data directory, and start the member
 	testing/slips.py $(FOLKMOOT) $(SLIPS)
+
+# `make operations` tries a few of them.
+cluster-slips: setup-test tools ## start 500 clusters with empty or wrong volumes, and follow the printed advice
+	testing/operations/cluster_slips.py $(FOLKMOOT) $(ARGS) --start $(START)
 
 # Repeats the tests of the server, the comparison with etcd and the chaos test with the other storage engines.
 engines: engine-btree engine-memory ## repeat the tests of the server with the B-tree and the memory engine
