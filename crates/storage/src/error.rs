@@ -310,6 +310,19 @@ pub enum StorageError {
         /// Position in bytes from the start.
         offset: u64,
     },
+    /// The disk or the network failed while an archive was read. The archive may be intact.
+    #[error(
+        "cannot read a backup archive, check the disk or the network and retry: {reason} offset={offset}"
+    )]
+    ArchiveRead {
+        /// The error of the reader.
+        reason: String,
+        /// Position in bytes from the start.
+        offset: u64,
+    },
+    /// The file or directory is not a snapshot, or cannot be unpacked. The text names its kind and the next step.
+    #[error("{0}")]
+    NoSnapshot(String),
     /// The data of etcd is damaged or incomplete, or has no equivalent in a member.
     #[error("etcd's data cannot be used: {0}")]
     Etcd(String),

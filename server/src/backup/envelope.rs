@@ -22,7 +22,8 @@ use zeroize::Zeroizing;
 
 use super::Result;
 
-const MAGIC: &[u8; 8] = b"FOLKENC1";
+/// The first bytes of an encrypted object.
+pub(crate) const MAGIC: &[u8; 8] = b"FOLKENC1";
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
 const TAG_BYTES: usize = 16;
 
@@ -165,8 +166,11 @@ impl<R: Read> Read for ChunkReader<R> {
             self.object.by_ref().take((CHUNK_BYTES + TAG_BYTES) as u64).read_to_end(&mut chunk)?;
             let nonce = self.cipher.next_nonce();
             let opened = self.cipher.key.open_in_place(nonce, Aad::empty(), &mut chunk);
-            let length =
-                opened.map_err(|_| io::Error::other("object is damaged, cut short or renamed"))?.len();
+            let length = opened
+                .map_err(|_| {
+                    io::Error::new(io::ErrorKind::InvalidData, "object is damaged, cut short or renamed")
+                })?
+                .len();
             chunk.truncate(length);
             (self.chunk, self.is_last) = (Cursor::new(chunk), length < CHUNK_BYTES);
         }

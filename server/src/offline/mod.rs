@@ -1,6 +1,8 @@
 //! Offline maintenance of a stopped member's data directory.
 
 pub mod backup;
+mod container;
+mod content;
 pub mod restore;
 pub mod source;
 

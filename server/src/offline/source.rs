@@ -1,19 +1,26 @@
-//! Opens and checks the data for a new member: an archive, a snapshot of etcd, either in gzip, or etcd's directory.
+//! Opens and checks the data for a new member: an archive, a snapshot of etcd, either packed, or etcd's directory.
 
 use std::fs::{File, TryLockError};
-use std::io::{self, BufReader, Read as _, Seek as _};
+use std::io::{BufReader, Read as _, Seek as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use folkmoot_core::auth::rows::is_auth_row;
 use folkmoot_core::env::Family;
 use folkmoot_core::mvcc::builder::KeyCounter;
-use folkmoot_storage::StorageError;
 use folkmoot_storage::archive::{self, ArchiveHeader};
 use folkmoot_storage::etcd::{self, Import};
+use folkmoot_storage::{DataDir, StorageError};
 
+pub use super::container::scratch_file;
+use super::container::unpack;
+use super::content::Other;
+use crate::backup::Provenance;
 use crate::version::ETCD_VERSION;
 
 const DIGEST_BYTES: u64 = 32;
+/// Bytes of a `.snap` file that are searched for keys. Only etcd's list of members precedes them.
+const V2_SEARCH_BYTES: u64 = 1 << 20;
 
 /// Data that has been read once, and found valid.
 #[derive(Debug)]
@@ -37,6 +44,8 @@ pub struct Source {
     pub version: String,
     /// If set, the new cluster continues the one with this id, and its signed tokens stay valid.
     pub cluster_id: Option<u64>,
+    /// The cluster and the time that the data comes from.
+    pub provenance: Provenance,
     /// Findings that do not prevent its use.
     pub warnings: Vec<String>,
     /// Whether it has the fence of a move.
@@ -44,33 +53,29 @@ pub struct Source {
     consistent_index: u64,
 }
 
-/// Returns a file without a name on the disk of `near`, which need not exist. `/tmp` may be small, or in memory.
-pub fn scratch_file(near: &Path) -> io::Result<File> {
-    tempfile::tempfile_in(near.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new(".")))
-}
-
 impl Source {
-    /// Opens a file. One in gzip is unpacked on the disk of `scratch`.
+    /// Opens a file or a pipe. Containers are recognised by their content, and unpacked on the disk of `scratch`.
     ///
     /// # Errors
-    /// The file is unreadable or damaged.
+    /// The file is unreadable or damaged, or is not a snapshot. The error then names its kind.
     pub fn open(path: &Path, scratch: &Path) -> Result<Self, StorageError> {
-        let open = || {
-            let (file, mut magic) = (File::open(path)?, [0; 2]);
-            file.read_at(&mut magic, 0)?;
-            if magic != [0x1f, 0x8b] {
-                return Ok(file);
-            }
-            let mut plain = scratch_file(scratch)?;
-            io::copy(&mut flate2::read::MultiGzDecoder::new(file), &mut plain).map(|_| plain)
-        };
-        Self::of_file(open().map_err(|error: io::Error| match error.raw_os_error() {
-            Some(_) => StorageError::io("open a backup archive", path, error),
-            None => StorageError::Archive { reason: format!("gzip: {error}"), offset: 0 },
-        })?)
+        if path.is_dir() {
+            let unknown =
+                || StorageError::NoSnapshot("found a directory: pass one snapshot file in it".into());
+            return Err(Other::of_dir(path).map_or_else(unknown, StorageError::from));
+        }
+        let file =
+            File::open(path).map_err(|error| StorageError::io("open a backup archive", path, error))?;
+        let file_modified_ms = modified_ms(&file);
+        let (file, warnings) = unpack(file, scratch)?;
+
+        let mut source = Self::of_file(file)?;
+        source.provenance.file_modified_ms = file_modified_ms;
+        source.warnings = warnings;
+        Ok(source)
     }
 
-    /// As [`Source::open`], for an open file that is not in gzip.
+    /// As [`Source::open`], for an open file that is not packed.
     pub fn of_file(mut file: File) -> Result<Self, StorageError> {
         let unreadable = |error| StorageError::io("read a backup", Path::new("backup"), error);
         let mut magic = Vec::new();
@@ -89,7 +94,10 @@ impl Source {
             return Err(StorageError::Etcd("checksum does not match, take another snapshot".into()));
         }
         let import = Import::read(&file, None)?;
+        let mut provenance = Provenance { revision: import.revision(), ..Provenance::default() };
+        import.members.iter().for_each(|member| provenance.add_etcd_member(member));
         Ok(Self {
+            provenance,
             file,
             header: None,
             revision: import.revision(),
@@ -108,13 +116,24 @@ impl Source {
 
     fn of_archive(file: File) -> Result<Self, StorageError> {
         let mut keys = KeyCounter::default();
+        let mut provenance = Provenance::default();
+        let mut is_whole_store = false;
         let summary = archive::read_archive(BufReader::new(&file), |family, key, row| {
             if family == Family::Idx {
                 keys.add(key, row);
             }
+            provenance.add_row(family, key, row);
+            is_whole_store |= family == Family::Idx || (family == Family::Sys && !is_auth_row(key));
             Ok::<_, StorageError>(())
         })?;
+        // A change file is a valid archive, but has neither the index of keys nor the members.
+        if !is_whole_store {
+            return Err(Other::ChangeFile.into());
+        }
+        provenance.cluster_id = Some(summary.header.cluster_id.0);
+        provenance.revision = summary.header.revision;
         Ok(Self {
+            provenance,
             file,
             header: Some(summary.header),
             revision: summary.header.revision,
@@ -138,9 +157,18 @@ impl Source {
     /// that the database lacks.
     pub fn open_etcd_dir(dir: &Path, ignore_log_tail: bool) -> Result<Self, StorageError> {
         let path = dir.join("member/snap/db");
+        // One accidental start of etcd leaves an empty database in a directory of Folkmoot.
+        if DataDir::has_data(dir).unwrap_or(false) {
+            return Err(Other::FolkmootDir.into());
+        }
+        if !path.exists()
+            && let Some(other) = Other::of_dir(dir)
+        {
+            return Err(other.into());
+        }
         let file = File::open(&path).map_err(|error| {
             StorageError::Etcd(format!(
-                "cannot open its database, pass etcd's --data-dir: {error} path={}",
+                "cannot open its database, pass etcd's --data-dir or a snapshot file: {error} path={}",
                 path.display()
             ))
         })?;
@@ -153,6 +181,13 @@ impl Source {
         let mut source = Self::of_file(file)?;
         let tail = etcd::read_log(&dir.join("member/wal"), source.consistent_index);
         source.cluster_id = tail.as_ref().ok().map(|tail| tail.cluster_id);
+        source.provenance.cluster_id = source.cluster_id;
+        source.provenance.file_modified_ms = modified_ms(&source.file);
+        if tail.as_ref().is_ok_and(|tail| tail.has_v2_writes) || has_v2_keys(&dir.join("member/snap")) {
+            source.warnings.push(
+                "clients have written keys with etcd's v2 API, which are left out: move these clients to v3 first".into(),
+            );
+        }
         let finding = match tail {
             Ok(tail) if tail.writes.is_empty() => return Ok(source),
             Ok(tail) => format!("log is ahead of the database entries={}", tail.writes.len()),
@@ -168,4 +203,20 @@ impl Source {
         source.warnings.push(format!("the last writes may be missing: {finding}"));
         Ok(source)
     }
+}
+
+fn modified_ms(file: &File) -> Option<i64> {
+    let modified = file.metadata().ok().filter(|metadata| metadata.is_file())?.modified().ok()?;
+    modified.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis().try_into().ok()
+}
+
+/// Returns whether the newest `.snap` file in `dir` has keys of the v2 API, which it stores in JSON below `/1`.
+fn has_v2_keys(dir: &Path) -> bool {
+    let paths = dir.read_dir().into_iter().flatten().map_while(Result::ok).map(|entry| entry.path());
+    let Some(newest) = paths.filter(|path| path.extension().is_some_and(|end| end == "snap")).max() else {
+        return false;
+    };
+    let mut head = Vec::new();
+    let read = File::open(newest).and_then(|file| file.take(V2_SEARCH_BYTES).read_to_end(&mut head));
+    read.is_ok() && memchr::memmem::find(&head, br#""Path":"/1/"#).is_some()
 }

@@ -81,3 +81,14 @@ fn forge(input: &mut Input<'_>) -> (Vec<u8>, Option<WriteBatch>) {
     archive.resize(archive.len().next_multiple_of(512), 0);
     (archive, (is_valid && is_whole && keys.is_sorted_by(|a, b| a < b)).then_some(rows))
 }
+
+/// Checks that any file is opened or refused in one printable line, and that unpacking it leaves no file behind.
+pub fn snapshot_container(data: &[u8]) {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("backup");
+    std::fs::write(&path, data).unwrap();
+    if let Err(error) = folkmoot_server::Source::open(&path, dir.path()) {
+        assert!(!error.to_string().contains(char::is_control), "{error}");
+    }
+    assert_eq!(dir.path().read_dir().unwrap().count(), 1);
+}

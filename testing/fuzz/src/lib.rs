@@ -42,6 +42,7 @@ targets! {
     agent::agent_registration,
     agent::dns_query,
     archive::snapshot_archive,
+    archive::snapshot_container,
     etcd::etcd_files,
     gateway::gateway_json,
     hpack::hpack_shim,

@@ -250,7 +250,11 @@ impl<R: Read> ArchiveReader<R> {
     fn read_error(&self, error: io::Error) -> StorageError {
         match error.kind() {
             io::ErrorKind::UnexpectedEof => damaged("file ends early", self.offset),
-            _ => damaged(&format!("cannot read the file: {error}"), self.offset),
+            io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => {
+                damaged(&format!("cannot read the file: {error}"), self.offset)
+            }
+            // A failed download is no evidence against the backup.
+            _ => StorageError::ArchiveRead { reason: error.to_string(), offset: self.offset },
         }
     }
 }

@@ -52,7 +52,7 @@ impl MapEngine {
             return engine.save().map(|()| engine);
         }
         match archive::load_file(&file, &engine) {
-            Err(StorageError::Archive { reason, .. }) => {
+            Err(StorageError::Archive { reason, .. } | StorageError::ArchiveRead { reason, .. }) => {
                 Err(StorageError::EngineDamaged { path: file, reason })
             }
             loaded => loaded.map(|()| engine),

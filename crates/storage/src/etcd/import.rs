@@ -24,6 +24,9 @@ use crate::error::StorageError;
 
 const NEWEST_VERSION: [u32; 2] = [3, 7];
 const BUCKETS_MAX: usize = 1000;
+/// Limits of the rows that are kept to name the old cluster.
+const MEMBERS_MAX: usize = 16;
+const MEMBER_BYTES_MAX: usize = 64 << 10;
 /// Seconds of the lease that replaces a missing one.
 const MISSING_LEASE_TTL: i64 = 60;
 
@@ -47,6 +50,10 @@ pub struct Import<'a> {
     pub file_hash: u32,
     /// Whether the database has the fence, and so all writes of its cluster.
     pub is_fenced: bool,
+    /// The members of the old cluster, each in etcd's JSON.
+    pub members: Vec<Vec<u8>>,
+    /// Whether the API server of Kubernetes has encrypted values, with a key that is not in the store.
+    has_encrypted_values: bool,
     /// Findings that do not stop the import.
     pub warnings: Vec<String>,
 }
@@ -71,6 +78,13 @@ impl<'a> Import<'a> {
         })?;
         // Without this check, a damaged name would silently drop the leases, or disable authentication.
         let needed = ["key", "meta", "lease", "auth", "authUsers", "authRoles"];
+        if !["key", "lease", "authUsers"].iter().any(|name| buckets.contains_key(name.as_bytes())) {
+            let names = Vec::from_iter(buckets.keys().take(needed.len()).map(|name| shown(name))).join(",");
+            return Err(StorageError::NoSnapshot(format!(
+                "found a bbolt database without etcd's data, such as raft.db of Consul, Nomad or Vault: pass a file \
+                 from etcdctl snapshot save; buckets={names}"
+            )));
+        }
         if let Some(name) = needed.iter().find(|name| !buckets.contains_key(name.as_bytes())) {
             return Err(refused(format!("database lacks a bucket of etcd bucket={name}")));
         }
@@ -127,6 +141,9 @@ impl<'a> Import<'a> {
             ("meta", b"scheduledCompactRev" | b"finishedCompactRev") => {
                 self.compact_revision = self.compact_revision.max(decode_revision_key(value)?.0.main);
             }
+            ("members", _) if self.members.len() < MEMBERS_MAX && value.len() <= MEMBER_BYTES_MAX => {
+                self.members.push(value.to_vec());
+            }
             ("alarm", _) if AlarmMember::decode(key).ok()?.member_id == FENCE => self.is_fenced = true,
             ("alarm", _) => {
                 let alarm = AlarmMember::decode(key).ok()?;
@@ -149,6 +166,7 @@ impl<'a> Import<'a> {
         kv: &KeyValue,
         is_deletion: bool,
     ) -> Result<(), StorageError> {
+        self.has_encrypted_values |= kv.value.starts_with(b"k8s:enc:");
         self.builder
             .add(&mut self.batch, Revision { main: revision, sub }, kv, is_deletion)
             .map_err(refused)?;
@@ -194,6 +212,13 @@ impl<'a> Import<'a> {
                 "keys have leases that etcd has lost, and expire {MISSING_LEASE_TTL} s after the start"
             );
             self.warnings.push(format!("{text} leases={} first={first:x}", missing.len()));
+        }
+        if self.has_encrypted_values {
+            self.warnings.push(
+                "Kubernetes has encrypted some values, and their key is left out: keep the API server's \
+                 --encryption-provider-config"
+                    .into(),
+            );
         }
         let mut rows = WriteBatch::new();
         for Lease { id, ttl, remaining_ttl } in leases.into_values() {

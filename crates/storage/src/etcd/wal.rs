@@ -46,6 +46,21 @@ struct Entry {
     data: Bytes,
 }
 
+/// A request of etcd's v2 API. The keys of clients are below `/1`, and etcd's own below `/0`.
+#[derive(Message)]
+struct V2Request {
+    #[prost(string, tag = "2")]
+    method: String,
+    #[prost(string, tag = "3")]
+    path: String,
+}
+
+impl V2Request {
+    fn writes_a_key(&self) -> bool {
+        matches!(&*self.method, "PUT" | "POST") && self.path.starts_with("/1/")
+    }
+}
+
 /// The part of a log that is ahead of the database.
 #[derive(Debug, Default)]
 pub struct LogTail {
@@ -53,6 +68,8 @@ pub struct LogTail {
     pub cluster_id: u64,
     /// Indexes of the entries and snapshots that can change keys, leases or users.
     pub writes: BTreeSet<u64>,
+    /// Whether any entry writes a key of the v2 API. The database never has such keys.
+    pub has_v2_writes: bool,
     crc: Option<u32>,
 }
 
@@ -94,6 +111,7 @@ impl LogTail {
                 }
                 ENTRY => {
                     let Entry { index, data } = Entry::decode(data).ok()?;
+                    self.has_v2_writes |= V2Request::decode(&data[..]).is_ok_and(|one| one.writes_a_key());
                     // The entry of a later leader replaces those from its index on.
                     self.writes.split_off(&index);
                     self.writes.extend((index > applied && is_write(&data)).then_some(index));

@@ -149,6 +149,7 @@ fn as_damage(dir: &Path, error: StorageError) -> StorageError {
     match error {
         StorageError::Engine { reason, .. }
         | StorageError::EngineDamaged { reason, .. }
+        | StorageError::ArchiveRead { reason, .. }
         | StorageError::Archive { reason, .. } => damaged(dir, reason),
         other => other,
     }
