@@ -6,7 +6,7 @@
 use folkmoot_core::auth::rows::is_auth_row;
 use folkmoot_core::cluster::Member;
 use folkmoot_core::env::{Engine, EngineError, Family, MemoryEngine, RowChange, ScanStep, WriteBatch};
-use folkmoot_core::mvcc::copy::first_row_key;
+use folkmoot_core::mvcc::copy::{Change, first_row_key};
 use folkmoot_storage::archive::RowSource;
 use ring::hmac;
 
@@ -42,6 +42,16 @@ pub(super) fn fingerprint(view: &dyn RowSource, revision: i64, key: Option<&Key>
         ScanStep::Stop
     })?;
     Ok(u32::from_be_bytes(*hash.sign().as_ref().first_chunk().expect("is longer")))
+}
+
+/// Returns the time of a revision in milliseconds since 1970, if it has one.
+pub(super) fn time_of(view: &dyn RowSource, revision: i64) -> Result<Option<i64>> {
+    let mut time_ms = None;
+    visit_revisions(view, revision, revision, &mut |key, row| {
+        time_ms = Change::decode(key, row).ok().and_then(|change| change.time_ms());
+        ScanStep::Stop
+    })?;
+    Ok(time_ms.map(u64::cast_signed))
 }
 
 type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ScanStep + 'a;

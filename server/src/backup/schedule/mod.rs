@@ -3,6 +3,8 @@
 //! Each round takes one view of the engine, and uploads the changes since the round before. If a full backup is due, it
 //! is written from the same view, so that the change files before and after it fit. Rounds go on during its upload.
 
+mod last_round;
+
 use std::fs::File;
 use std::io::{self, Seek as _};
 use std::path::PathBuf;
@@ -20,11 +22,13 @@ use folkmoot_proto::etcdserverpb::BackupStatus;
 use folkmoot_proto::folkmootpb::BackUpResponse;
 use folkmoot_storage::Database;
 use folkmoot_storage::archive::{ArchiveHeader, RowSource, write_archive};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+pub(crate) use self::last_round::LastRound;
 use super::capture::{self, Changes};
 use super::catalogue::Point;
-use super::{BackupError, History, Object, Repository, Result, Target, envelope};
+use super::{BackupError, Cluster, History, Object, Repository, Result, Target, envelope};
 use crate::config::{Backups, ConfigError};
 use crate::limits::CopyWriter;
 use crate::member::{BackupRequest, NodeHandle};
@@ -96,8 +100,8 @@ pub(crate) struct Schedule {
     settings: Backups,
     /// `None` if the next round must list the destination.
     cursor: Option<Cursor>,
-    /// Name of the history of the last round.
-    history: String,
+    /// Name of the history of the previous round. The [`LastRound`] continues it.
+    history: Arc<Mutex<String>>,
     upload: Option<Upload>,
     /// Set after a full backup has failed: the time of the next attempt.
     retry_at: Option<Instant>,
@@ -120,7 +124,7 @@ impl Schedule {
             repository,
             settings: settings.clone(),
             cursor: None,
-            history: String::new(),
+            history: Arc::default(),
             upload: None,
             retry_at: None,
             alive: Arc::new(()),
@@ -170,6 +174,11 @@ impl Schedule {
         }
     }
 
+    /// Returns the task that checks the destination whether or not this member leads.
+    pub fn standby(&self, node: NodeHandle) -> impl Future<Output = ()> + use<> {
+        super::standby::watch(node, Arc::clone(&self.repository))
+    }
+
     fn round_interval(&self) -> Duration {
         let Backups { interval, changes_interval, .. } = self.settings;
         interval.min(if changes_interval.is_zero() { ROUND_INTERVAL } else { changes_interval })
@@ -196,7 +205,7 @@ impl Schedule {
         let round = Round {
             repository: Arc::clone(&self.repository),
             settings: self.settings.clone(),
-            history: self.history.clone(),
+            history: self.history.lock().clone(),
             members: node.status().members(),
             member_id: node.member_id(),
             spool: node.data_dir().temp_path("backup"),
@@ -209,14 +218,16 @@ impl Schedule {
         };
         let ((captured_sender, captured), (result_sender, result)) = (oneshot::channel(), oneshot::channel());
         spawn(move || round.run(engine, cursor, listing, captured_sender, result_sender))?;
-        let Captured { mut cursor, marks, changes, time_ms, full } = captured.await.map_err(panicked)??;
+        let Captured { mut cursor, marks, cluster, changes, time_ms, full } =
+            captured.await.map_err(panicked)??;
+        self.history.lock().clone_from(&cursor.history.name);
         if full.is_some() {
             self.upload = Some(Upload { result, requests: std::mem::take(requests), began: Instant::now() });
         }
         let (repository, metrics) = (Arc::clone(&self.repository), &node.counters().backups);
         metrics.full_ms.set(cursor.full_ms.unsigned_abs());
         let cursor = on_thread(move || {
-            repository.mark(&mut cursor.history, &marks)?;
+            repository.mark(&mut cursor.history, &marks, cluster)?;
             changes.map(|changes| repository.upload(&cursor.history, changes)).transpose()?;
             Ok(cursor)
         })
@@ -224,7 +235,6 @@ impl Schedule {
         if cursor.last.is_some() {
             metrics.current_ms.set(time_ms.unsigned_abs());
         }
-        self.history.clone_from(&cursor.history.name);
         self.cursor = Some(cursor);
         Ok(())
     }
@@ -286,7 +296,9 @@ fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     std::thread::Builder::new().name("backup".into()).spawn(work).map(drop)
 }
 
-async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+pub(super) async fn on_thread<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
     let (sender, receiver) = oneshot::channel();
     spawn(move || drop(sender.send(work())))?;
     receiver.await.map_err(panicked)?
@@ -314,6 +326,7 @@ struct Captured {
     /// Holds once `marks` and `changes` are uploaded.
     cursor: Cursor,
     marks: Vec<u64>,
+    cluster: Cluster,
     changes: Option<Spooled>,
     time_ms: i64,
     /// The full backup that the thread goes on to write.
@@ -334,7 +347,7 @@ impl Round {
     ) {
         folkmoot_storage::lower_thread_priority();
         let view = engine.view();
-        let captured = self.capture(&*view, cursor, listing);
+        let captured = self.capture(&*view, cursor, listing, jiff::Timestamp::now().as_millisecond());
         let full = captured.as_ref().ok().and_then(|all| Some((all.full?, all.cursor.history.clone())));
         drop(captured_sender.send(captured));
         let Some((object, history)) = full else { return };
@@ -353,8 +366,9 @@ impl Round {
         view: &dyn RowSource,
         cursor: Option<Cursor>,
         listing: Vec<History>,
+        time_ms: i64,
     ) -> Result<Captured> {
-        let (time_ms, applied) = (jiff::Timestamp::now().as_millisecond(), view.applied()?);
+        let applied = view.applied()?;
         let marks = capture::marks(view, &self.members)?;
         let fingerprint = |revision| capture::fingerprint(view, revision, self.repository.keys.first());
         let mut cursor = match cursor {
@@ -381,7 +395,8 @@ impl Round {
         let age = Duration::from_millis((time_ms - cursor.full_ms).max(0).unsigned_abs());
         let is_due =
             self.full_after.is_some_and(|limit| age >= limit || (has_changes && cursor.last.is_none()));
-        Ok(Captured { cursor, marks, changes, time_ms, full: is_due.then_some(now) })
+        let cluster = Cluster::new(&applied, &self.members);
+        Ok(Captured { cursor, marks, cluster, changes, time_ms, full: is_due.then_some(now) })
     }
 
     fn spool(&self, rows: &dyn RowSource, object: Object) -> Result<Spooled> {
@@ -455,14 +470,21 @@ impl Repository {
             .map_err(|error| self.failed("find the last full backup", path, error))
     }
 
-    fn mark(&self, history: &mut History, marks: &[u64]) -> Result<()> {
+    /// Writes the empty objects that identify the cluster, unless the history has them.
+    fn mark(&self, history: &mut History, marks: &[u64], cluster: Cluster) -> Result<()> {
+        let put = |path: String| {
+            self.destination
+                .put(&path, &mut io::empty(), 0)
+                .map_err(|error| self.failed("upload a backup", &path, error))
+        };
         for &mark in marks {
             if history.marks.insert(mark) {
-                let path = history.mark_path(mark);
-                self.destination
-                    .put(&path, &mut io::empty(), 0)
-                    .map_err(|error| self.failed("upload a backup", &path, error))?;
+                put(history.mark_path(mark))?;
             }
+        }
+        if history.cluster.as_ref().is_none_or(|known| known.members != cluster.members) {
+            put(history.path(cluster.name()))?;
+            history.cluster = Some(cluster);
         }
         Ok(())
     }

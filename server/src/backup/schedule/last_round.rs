@@ -1,0 +1,165 @@
+//! Saves the last changes when a member stops.
+//!
+//! Every member does so, after its last response to a client: when a whole cluster stops, the quorum and the leader are
+//! gone before the last member is. Applied entries are committed, so they need no quorum. If two members continue the
+//! same object, a restore follows the file that reaches further, as it does after a change of the leader.
+
+use std::sync::{Arc, Weak, mpsc};
+use std::time::Duration;
+
+use folkmoot_storage::Database;
+use folkmoot_storage::archive::RowSource;
+use parking_lot::Mutex;
+
+use super::{Captured, Round, Schedule, spawn};
+use crate::backup::{History, Repository, Result, Target, capture};
+use crate::config::Backups;
+use crate::member::NodeHandle;
+
+/// Longest delay of a stop. Docker kills a process 10 seconds after the signal.
+const TIME_MAX: Duration = Duration::from_secs(5);
+
+/// The part of a [`Schedule`] that outlives its task.
+pub(crate) struct LastRound {
+    repository: Arc<Repository>,
+    settings: Backups,
+    history: Arc<Mutex<String>>,
+}
+
+/// The member's position when the stop began.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// It has all writes, and no other member writes backups.
+    OnlyVoter,
+    /// It has written backups, and no other member has taken over.
+    LastLeader,
+    /// It may only add a change file.
+    Follower,
+}
+
+impl LastRound {
+    pub fn of(schedule: &Schedule) -> Self {
+        Self {
+            repository: Arc::clone(&schedule.repository),
+            settings: schedule.settings.clone(),
+            history: Arc::clone(&schedule.history),
+        }
+    }
+
+    /// Calls `stop`, which must end the member's threads. Then saves the changes that the destination lacks, and logs
+    /// the outcome. Waits for at most [`TIME_MAX`].
+    pub fn run_after(self, node: &NodeHandle, stop: impl FnOnce()) {
+        let status = node.status();
+        let is_only_voter = status.sole_leader();
+        let follows = status.leader().is_some_and(|leader| leader != node.member_id());
+        stop();
+
+        let is_sound = !status.corrupt() && node.fatal_handler().failure().is_none();
+        if !is_sound || !status.accepts_clients() || status.is_removed() {
+            return;
+        }
+        let history = self.history.lock().clone();
+        let role = if is_only_voter {
+            Role::OnlyVoter
+        } else if follows || history.is_empty() {
+            Role::Follower
+        } else {
+            Role::LastLeader
+        };
+        // A full backup is due only if no change file can hold the changes.
+        let full_after =
+            if self.settings.changes_interval.is_zero() { Duration::ZERO } else { Duration::MAX };
+        let alive = Arc::new(());
+        let round = Round {
+            repository: self.repository,
+            settings: self.settings,
+            history,
+            members: status.members(),
+            member_id: node.member_id(),
+            spool: node.data_dir().temp_path("last-backup"),
+            alive: Arc::downgrade(&alive),
+            full_after: (role != Role::Follower).then_some(full_after),
+        };
+
+        // A thread that hangs at the destination must not keep the engine open.
+        let engine = Arc::downgrade(&node.engine().current());
+        // The first attempt can collide with an upload of the same name, by another member or an interrupted round.
+        match in_time(move || round.save_last(&engine, role).or_else(|_| round.save_last(&engine, role))) {
+            Ok(Some(revision)) => tracing::info!(revision, "saved the last changes"),
+            Ok(None) => {}
+            Err(error) => tracing::warn!(
+                %error,
+                "cannot save the last changes: if no other member runs, keep the data directory, or copy it with \
+                 folkmoot snapshot save --data-dir"
+            ),
+        }
+    }
+}
+
+fn in_time<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    let (sender, receiver) = mpsc::channel();
+    spawn(move || drop(sender.send(work())))?;
+    receiver
+        .recv_timeout(TIME_MAX)
+        .map_err(|_| format!("backup did not finish in time timeout={TIME_MAX:?}"))?
+}
+
+impl Round {
+    /// Returns the saved revision, or `None` if the destination already has this member's state.
+    fn save_last(&self, engine: &Weak<dyn Database>, role: Role) -> Result<Option<i64>> {
+        let listing = self.repository.list()?;
+        let engine = engine.upgrade().ok_or("member has stopped")?;
+        let view = engine.view();
+        let applied = view.applied()?;
+
+        let is_listed =
+            listing.iter().any(|history| history.name == self.history && !history.marks.is_empty());
+        let history = self.own_history(listing, &capture::marks(&*view, &self.members)?);
+        let newest = history.as_ref().and_then(|history| history.objects.last().copied());
+        if let (Some(history), Some(newest)) = (&history, newest) {
+            let is_saved = newest.point.index == applied.index.0 && history.chain(Target::Newest).is_ok();
+            // The only voter cannot lag: its disk was put back, and it begins a new history.
+            let lags = newest.point.index > applied.index.0 && role != Role::OnlyVoter;
+            if is_saved || lags {
+                return Ok(None);
+            }
+        }
+
+        let time_ms = match role {
+            Role::OnlyVoter => jiff::Timestamp::now().as_millisecond(),
+            Role::LastLeader | Role::Follower => complete_until_ms(&*view, newest.map(|one| one.time_ms))?,
+        };
+        let Captured { mut cursor, marks, cluster, changes, full, .. } =
+            self.capture(&*view, None, Vec::from_iter(history), time_ms)?;
+        let spooled = match (changes, full) {
+            (Some(changes), _) => changes,
+            (None, Some(full)) => self.spool(&*view, full)?,
+            (None, None) => return Err("a full backup is needed, and this member was not the leader".into()),
+        };
+        drop(view);
+        drop(engine);
+
+        // The stop may have interrupted the round that began a history. A second one would make a restore ambiguous.
+        if cursor.history.marks.is_empty() && !is_listed && !self.history.is_empty() {
+            cursor.history.name.clone_from(&self.history);
+        }
+        self.repository.mark(&mut cursor.history, &marks, cluster)?;
+        Ok(Some(self.repository.upload(&cursor.history, spooled)?.revision))
+    }
+
+    /// Returns the history that this member has written, or else the newest one of its cluster.
+    fn own_history(&self, listing: Vec<History>, marks: &[u64]) -> Option<History> {
+        let is_marked = |history: &History| marks.iter().any(|mark| history.marks.contains(mark));
+        let own = listing.into_iter().filter(|history| !history.name.is_empty() && is_marked(history));
+        own.max_by_key(|history| history.name == self.history)
+    }
+}
+
+/// Returns the time up to which a member has all writes although it may lag. Under the current time, its file would
+/// make a restore to a time miss the writes that it has not received.
+fn complete_until_ms(view: &dyn RowSource, saved_until_ms: Option<i64>) -> Result<i64> {
+    Ok(match capture::time_of(view, view.applied()?.revision)? {
+        Some(write_ms) => write_ms.max(saved_until_ms.map_or(0, |saved_ms| saved_ms + 1)),
+        None => jiff::Timestamp::now().as_millisecond(),
+    })
+}
