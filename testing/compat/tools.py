@@ -158,7 +158,9 @@ WITH_USERS = [
 ] + ["etcdctl --user root:pw role get root", "etcdctl --user u:wrong get a", "etcdctl --user none:wrong auth status"]
 WITH_ALARM = [f"etcdctl {rest}" for rest in ["endpoint health", "alarm list", "alarm list -w fields --hex", "put a 2"]]
 # Lines of standard error that report no failure. They do not count as a use of it.
-LOG_LINES = re.compile(r'(?m)^(\{"level"|\d{4}-|stty: |Snapshot restored|Finished defrag|Warning: the revision).*\n')
+LOG_LINES = re.compile(
+    r'(?m)^(\{"level"|\d{4}-|stty: |Snapshot restored|Data of |Left behind|Finished defrag|Warning: the revision).*\n'
+)
 READS = re.compile(r"etcdutl|\b(get|list|status|health|hashkv|version|watch|timetolive|completion|options)\b")
 
 

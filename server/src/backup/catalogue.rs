@@ -4,6 +4,7 @@
 //! HISTORY/full-REVISION-TIME-POINT
 //! HISTORY/changes-FIRST-LAST-TIME-POINT-POINT     leads from the first point to the second
 //! HISTORY/member-MARK                             empty; see `capture::marks`
+//! HISTORY/cluster-ID-INDEX-REVISION-MEMBERS       empty; the one with the highest log index is current
 //! ```
 //!
 //! Other names are ignored. FIRST is LAST + 1 if only leases or users have changed.
@@ -11,13 +12,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use folkmoot_core::apply::meta::Applied;
+use folkmoot_core::cluster::Member;
+use folkmoot_core::limits::RECOVERY_REVISION_BUMP;
 use jiff::Timestamp;
 
 use super::Result;
+use super::provenance::{is_safe, label};
 use crate::config::Retention;
 
 /// A write may be committed this long after the leader has stamped it.
 const COMMIT_MS_MAX: i64 = 10_000;
+/// Length at which the list of members is cut. A file name has at most 255 bytes.
+const MEMBERS_BYTES_MAX: usize = 180;
+/// No cluster reaches this revision. A name with a higher one must not use up the revisions of a restored cluster.
+const REVISION_MAX: i64 = 1 << 61;
 
 /// Identifies a state of the store. A revision would not, because leases and users change without one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -61,6 +70,11 @@ impl Object {
         self.start.is_none()
     }
 
+    /// Returns whether this is the name of a full backup or a change file.
+    pub fn is_name(name: &str) -> bool {
+        Self::parse(name, 0).is_some()
+    }
+
     pub(super) fn parse(name: &str, bytes: u64) -> Option<Self> {
         let (revision, time, point, start) = match name.split('-').collect::<Vec<_>>()[..] {
             ["full", revision, time, point] => (revision, time, point, None),
@@ -86,7 +100,7 @@ impl fmt::Display for Object {
     }
 }
 
-fn time(time_ms: i64) -> String {
+pub(super) fn time(time_ms: i64) -> String {
     format!("{:.3}", Timestamp::from_millisecond(time_ms).unwrap_or_default())
 }
 
@@ -135,6 +149,59 @@ impl fmt::Display for Range {
     }
 }
 
+/// The cluster that writes a history. It is stored in a name, so that a listing needs neither a key nor a download.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Cluster {
+    /// Id of the cluster.
+    pub id: u64,
+    /// Its members as `NAME@HOST,...`. A long list is cut.
+    pub members: String,
+    index: u64,
+    /// Reveals the bump of a restored cluster before its first full backup is complete.
+    revision: i64,
+}
+
+impl Cluster {
+    pub(super) fn new(applied: &Applied, members: &[Member]) -> Self {
+        let mut labels = Vec::from_iter(members.iter().map(|member| label(&member.name, &member.peer_urls)));
+        labels.sort();
+        let mut members = labels.join(",");
+        members.truncate(MEMBERS_BYTES_MAX);
+        Self { id: applied.cluster_id.0, members, index: applied.index.0, revision: applied.revision }
+    }
+
+    pub(super) fn name(&self) -> String {
+        format!("cluster-{:016x}-{}-{}-{}", self.id, self.index, self.revision, self.members)
+    }
+
+    fn parse(name: &str) -> Option<Self> {
+        if name.ends_with(super::destination::PARTIAL) || !name.chars().all(is_safe) {
+            return None;
+        }
+        let mut parts = name.strip_prefix("cluster-")?.splitn(4, '-');
+        let id = u64::from_str_radix(parts.next()?, 16).ok()?;
+        let index = parts.next()?.parse().ok()?;
+        let revision = parts.next()?.parse().ok()?;
+        Some(Self { id, index, revision, members: parts.next()?.into() })
+    }
+}
+
+impl fmt::Display for Cluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "cluster {:x} ({})", self.id, self.members)
+    }
+}
+
+/// Returns the bump that takes `revision` at least half of [`RECOVERY_REVISION_BUMP`] above all of these histories.
+///
+/// It is rounded to whole steps, so that all members get the same one while another cluster still writes backups.
+pub(super) fn bump_above(histories: &[History], revision: i64) -> u64 {
+    let of_objects = histories.iter().flat_map(|history| &history.objects).map(|object| object.revision);
+    let of_clusters = histories.iter().flat_map(|history| &history.cluster).map(|cluster| cluster.revision);
+    let highest = of_objects.chain(of_clusters).filter(|one| *one <= REVISION_MAX).fold(revision, i64::max);
+    (highest.abs_diff(revision) + RECOVERY_REVISION_BUMP / 2).next_multiple_of(RECOVERY_REVISION_BUMP)
+}
+
 /// The backups of one cluster, from its bootstrap, restore or forced start on.
 #[derive(Clone, Debug, Default)]
 pub struct History {
@@ -142,6 +209,8 @@ pub struct History {
     pub name: String,
     /// The objects, oldest first. A full backup follows the change file that leads to the same state.
     pub objects: Vec<Object>,
+    /// The cluster that writes it, unless that name is missing, as in a partial copy.
+    pub cluster: Option<Cluster>,
     pub(super) marks: BTreeSet<u64>,
 }
 
@@ -167,6 +236,8 @@ impl History {
                 let history =
                     all.entry(folder).or_insert_with(|| Self { name: folder.into(), ..Self::default() });
                 history.objects.extend(Object::parse(name, *bytes));
+                let clusters = history.cluster.take().into_iter().chain(Cluster::parse(name));
+                history.cluster = clusters.max_by_key(|cluster| cluster.index);
                 history
                     .marks
                     .extend(name.strip_prefix("member-").and_then(|mark| u64::from_str_radix(mark, 16).ok()));
@@ -185,6 +256,24 @@ impl History {
 
     pub(super) fn mark_path(&self, mark: u64) -> String {
         self.path(format!("member-{mark:016x}"))
+    }
+
+    /// Returns one line with the cluster and the newest states that can be restored.
+    pub fn summary(&self) -> String {
+        let newest = self.ranges().last().map_or("no full backup".into(), ToString::to_string);
+        match &self.cluster {
+            Some(cluster) => format!("{cluster}, {newest}"),
+            None => newest,
+        }
+    }
+
+    /// Keeps only the object with this name, and those that a restore of it needs.
+    pub(super) fn narrow_to(&mut self, name: &str) {
+        let position = self.objects.iter().position(|object| object.to_string() == name);
+        self.objects.truncate(position.map_or(0, |at| at + 1));
+        if let Ok(chain) = self.chain(Target::Newest) {
+            self.objects = chain;
+        }
     }
 
     /// Returns the states that can be restored, oldest first.

@@ -12,7 +12,7 @@ use crate::config::BackupUrl;
 /// Bytes between two syncs. A larger sync would delay those of the log, if both share a disk.
 const SYNC_BYTES: u64 = 1 << 20;
 /// Suffix of a file that is being written.
-const PARTIAL: &str = ".part";
+pub(super) const PARTIAL: &str = ".part";
 /// A partial file without a write for this long was left by a crash.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 

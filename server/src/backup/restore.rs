@@ -15,9 +15,10 @@ use folkmoot_storage::{CreateOptions, DataDir, Origin, StorageError, store};
 use sha2::{Digest as _, Sha256};
 
 use super::capture::{WHOLE, puts};
+use super::catalogue::bump_above;
 use super::destination::{self, Destination};
 use super::envelope::{self, Key};
-use super::{BackupError, History, Object, Result, Target};
+use super::{BackupError, History, Object, Provenance, Result, Target};
 
 /// Size at which restored rows are written.
 const BATCH_BYTES: usize = 4 << 20;
@@ -27,18 +28,23 @@ type Visit<'a> = dyn FnMut(Family, &[u8], &[u8]) -> Result<()> + 'a;
 /// A destination and its keys. Its calls block, and must not run on an asynchronous runtime.
 pub struct Repository {
     url: String,
+    /// Name of the object, if the URL named one. `url` is then its folder.
+    object: Option<String>,
     pub(super) destination: Box<dyn Destination>,
     pub(super) keys: Vec<Key>,
 }
 
 impl Repository {
-    /// Reads the keys, and does not access the destination yet.
+    /// Reads the keys, and does not access the destination yet. The URL may also name one history or one object.
     ///
     /// # Errors
     /// The URL, a key file or a variable for S3 is invalid.
     pub fn new(url: &str, key_files: &[PathBuf]) -> Result<Self> {
         let keys = key_files.iter().map(|path| Key::load(path)).collect::<Result<_>>()?;
-        Ok(Self { destination: destination::at(&url.parse()?)?, url: url.trim_end_matches('/').into(), keys })
+        let name = url.rsplit('/').next().filter(|name| Object::is_name(name));
+        let url = name.and_then(|name| url.strip_suffix(name)).unwrap_or(url);
+        let destination = destination::at(&url.parse()?)?;
+        Ok(Self { destination, url: url.trim_end_matches('/').into(), object: name.map(String::from), keys })
     }
 
     /// Returns the URL of a path within the destination.
@@ -61,7 +67,28 @@ impl Repository {
     /// # Errors
     /// The destination fails.
     pub fn histories(&self) -> Result<Vec<History>> {
-        Ok(self.list()?.into_iter().filter(|history| !history.objects.is_empty()).collect())
+        let mut histories = self.list()?;
+        if let Some(name) = &self.object {
+            histories.retain(|history| history.name.is_empty());
+            histories.iter_mut().for_each(|history| history.narrow_to(name));
+        }
+        histories.retain(|history| !history.objects.is_empty());
+        Ok(histories)
+    }
+
+    /// Returns the error for a destination without histories.
+    pub fn no_backups(&self) -> BackupError {
+        let advice = "pass the URL of --backup-to, or download a single snapshot and pass its path";
+        let url = self.url(self.object.as_deref().unwrap_or_default());
+        format!("no backups found: {advice}; url={url}").into()
+    }
+
+    /// Lists the whole destination, even if the URL names one history in it.
+    fn list_with_siblings(&self) -> Result<Vec<History>> {
+        match self.url.rsplit_once('/') {
+            Some((parent, name)) if History::is_name(name) => Self::new(&format!("{parent}/"), &[])?.list(),
+            _ => self.list(),
+        }
     }
 
     /// Reads all of an object, and checks it. `progress` receives the size of each piece.
@@ -101,17 +128,14 @@ impl Repository {
     pub fn plan(self, target: Target) -> Result<Plan> {
         let mut histories = self.histories()?;
         if histories.len() > 1 {
-            let line = |history: &History| {
-                let newest = history.ranges().last().map_or("no full backup".into(), ToString::to_string);
-                format!("\n  {}  {newest}", self.url(&history.name))
-            };
+            let line = |history: &History| format!("\n  {}  {}", self.url(&history.name), history.summary());
             let lines: String = histories.iter().map(line).collect();
             return Err(format!(
                 "destination has more than one history: restore from one of these URLs{lines}"
             )
             .into());
         }
-        let history = histories.pop().ok_or_else(|| format!("no backups found; url={}", self.url))?;
+        let history = histories.pop().ok_or_else(|| self.no_backups())?;
         Ok(Plan { chain: history.chain(target)?, repository: self, history, target })
     }
 }
@@ -136,6 +160,17 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Returns the bump that takes the restored revision above all that the destination has seen, in any history.
+    ///
+    /// All members get the same result, until the restored cluster has begun its own history.
+    ///
+    /// # Errors
+    /// The destination cannot be listed.
+    pub fn revision_bump(&self) -> Result<u64> {
+        let reached = self.chain.iter().rfind(|object| self.target.includes(object));
+        Ok(bump_above(&self.repository.list_with_siblings()?, reached.map_or(0, |object| object.revision)))
+    }
+
     /// Returns a digest that is equal only for plans with the same result.
     pub(crate) fn digest(&self) -> [u8; 32] {
         let mut digest = Sha256::new();
@@ -151,33 +186,41 @@ impl Plan {
         digest.finalize().into()
     }
 
-    /// Creates a member with the state at the target, and returns the size of its rows. Nothing is left after an error.
+    /// Creates a member with the state at the target, and returns the size and origin of its rows.
+    /// Nothing is left after an error.
     pub(crate) fn restore(
         &self,
         dir: &Path,
         options: RestoreOptions,
         rewrite: &mut Rewrite<'_>,
-    ) -> Result<u64> {
+    ) -> Result<(u64, Provenance)> {
         DataDir::check_vacant(dir)?;
-        let (RestoreOptions { identity, engine, wal_dir }, mut loaded) = (options, Ok(0));
+        let RestoreOptions { identity, engine, wal_dir } = options;
+        let mut loaded = Ok(Default::default());
         let created = store::create(
             dir,
             CreateOptions { identity, origin: Origin::Backup, wal_dir },
             engine,
             |engine| {
-                loaded = self
-                    .load(engine)
-                    .and_then(|()| rewrite_rows(engine, rewrite))
-                    .map(|()| engine.usage().live_bytes);
+                loaded = self.load(engine).and_then(|provenance| {
+                    rewrite_rows(engine, rewrite)?;
+                    Ok((engine.usage().live_bytes, provenance))
+                });
                 loaded.clone().map(drop).map_err(|error| StorageError::Rewrite(error.0))
             },
         );
-        loaded.and_then(|bytes| Ok(created.map(|_| bytes)?))
+        loaded.and_then(|loaded| Ok(created.map(|_| loaded)?))
     }
 
     /// Writes the state at the target into an empty engine, without the members and alarms of the old cluster.
-    fn load(&self, engine: &dyn Engine) -> Result<()> {
-        let mut loader = Loader { plan: self, engine, leased: BTreeMap::new(), later: MemoryEngine::new() };
+    fn load(&self, engine: &dyn Engine) -> Result<Provenance> {
+        let mut loader = Loader {
+            plan: self,
+            engine,
+            leased: BTreeMap::new(),
+            later: MemoryEngine::new(),
+            provenance: Provenance::default(),
+        };
         let mut applied = loader.full(&self.chain[0])?;
         for (previous, object) in self.chain.iter().zip(&self.chain[1..]) {
             loader.changes(previous, object, &mut applied)?;
@@ -194,7 +237,18 @@ impl Plan {
             }
         }
         applied.write(&mut batch);
-        Ok(engine.write(&batch)?)
+        engine.write(&batch)?;
+
+        let as_of_ms = match self.target {
+            Target::Time(time_ms) => Some(time_ms),
+            target => self.chain.last().filter(|last| target.includes(last)).map(|last| last.time_ms),
+        };
+        Ok(Provenance {
+            cluster_id: Some(applied.cluster_id.0),
+            revision: applied.revision,
+            as_of_ms,
+            ..loader.provenance
+        })
     }
 }
 
@@ -218,6 +272,7 @@ struct Loader<'a> {
     leased: BTreeMap<Vec<u8>, Option<LeaseId>>,
     /// The leases in those files.
     later: MemoryEngine,
+    provenance: Provenance,
 }
 
 fn write_if_large(engine: &dyn Engine, batch: &mut WriteBatch) -> Result<()> {
@@ -232,6 +287,7 @@ impl Loader<'_> {
     fn full(&mut self, object: &Object) -> Result<Applied> {
         let mut batch = WriteBatch::new();
         self.plan.repository.read(&self.plan.history, object, &drop, &mut |family, key, row| {
+            self.provenance.add_row(family, key, row);
             if family != Family::Sys || is_auth_row(key) {
                 batch.put(family, key, row);
             }
@@ -263,6 +319,7 @@ impl Loader<'_> {
             }
             if !is_past {
                 change.write(&mut batch, &mut scratch);
+                self.provenance.add_change(&change);
                 if !is_included {
                     self.leased.insert(change.key().to_vec(), change.lease());
                 }

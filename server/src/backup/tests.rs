@@ -103,6 +103,23 @@ fn an_encrypted_object_opens_only_unchanged_with_its_key_and_name() {
 
 proptest! {
     #[test]
+    fn each_restore_continues_above_all_histories_whichever_it_starts_from(
+        restores in prop::collection::vec((any::<prop::sample::Index>(), 0..3_000_000_000i64), 1..8),
+    ) {
+        let at = |revision| Object { revision, ..object(None, 0) };
+        let mut all = vec![history(&[at(1)])];
+        for (choice, writes) in restores {
+            let revisions = Vec::from_iter(all.iter().flat_map(|one| &one.objects).map(|one| one.revision));
+            let from = *choice.get(&revisions);
+            let bump = catalogue::bump_above(&all, from).cast_signed();
+            let margin = from + bump - revisions.iter().max().unwrap();
+            prop_assert!((500_000_000..1_500_000_000).contains(&margin));
+            prop_assert_eq!(bump % 1_000_000_000, 0);
+            all.push(history(&[at(from + bump), at(from + bump + writes)]));
+        }
+    }
+
+    #[test]
     fn a_difference_has_exactly_the_changed_rows(
         [before, after] in prop::array::uniform2(prop::collection::btree_map(0..12u8, 0..2u8, 0..10)),
     ) {

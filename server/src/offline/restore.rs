@@ -20,7 +20,7 @@ use folkmoot_storage::{CreateOptions, DataDir, Origin, StorageError, store};
 use sha2::{Digest as _, Sha256};
 
 use super::source::Source;
-use crate::backup::{BackupError, Plan};
+use crate::backup::{BackupError, Plan, Provenance};
 use crate::config::{Config, ConfigError, QUOTA_BYTES_DEFAULT, identity};
 use crate::version::CLUSTER_VERSION;
 
@@ -60,8 +60,28 @@ pub struct Restored {
     pub member_id: u64,
     /// Revision of the store.
     pub revision: i64,
+    /// The cluster and the time that the data comes from.
+    pub provenance: Provenance,
+    /// The parts of etcd that the new member lacks; empty for Folkmoot's formats.
+    pub left_behind: &'static [&'static str],
     /// Findings for the operator.
     pub warnings: Vec<String>,
+}
+
+/// The parts of a cluster that no import takes along. A snapshot does not reveal whether the v2 API was used.
+const LEFT_BY_IMPORT: &[&str] = &[
+    "members and alarms",
+    "flags and certificates",
+    "logins with simple tokens",
+    "any keys and users of the v2 API",
+];
+
+/// Describes the data that was written into a new member.
+struct Filled {
+    bytes: u64,
+    provenance: Provenance,
+    left_behind: &'static [&'static str],
+    warnings: Vec<String>,
 }
 
 /// Creates the data directory named by `config` from an archive. The directory must have no member. Afterwards,
@@ -96,27 +116,34 @@ pub fn restore_from(
             Some(_) => drop(archive::restore(&source.file, &config.data_dir, options, rewrite)?),
             None => warnings.extend(import(&source, &config.data_dir, options, rewrite, follow)?),
         }
-        Ok((source.bytes, warnings))
+        let mut provenance = source.provenance.clone();
+        provenance.cluster_id = provenance.cluster_id.or(source.cluster_id);
+        let left_behind = if source.header.is_none() { LEFT_BY_IMPORT } else { &[] };
+        Ok(Filled { bytes: source.bytes, provenance, left_behind, warnings })
     })
 }
 
 /// As [`restore`], from scheduled backups. Must not run on an asynchronous runtime.
 pub fn restore_plan(plan: &Plan, config: &Config, changes: RestoreChanges) -> Result<Restored, RestoreError> {
     create(config, changes, None, plan.digest(), |options, rewrite| {
-        Ok((plan.restore(&config.data_dir, options, rewrite)?, Vec::new()))
+        let (bytes, provenance) = plan.restore(&config.data_dir, options, rewrite)?;
+        Ok(Filled { bytes, provenance, left_behind: &[], warnings: Vec::new() })
     })
 }
 
-/// Creates the member. `sha256` identifies its data. `fill` writes the data, and returns its size and warnings.
+/// Creates the member. `sha256` identifies its data. `fill` writes the data.
 fn create(
     config: &Config,
     changes: RestoreChanges,
     kept_id: Option<u64>,
     sha256: [u8; 32],
-    fill: impl FnOnce(RestoreOptions, &mut Rewrite<'_>) -> Result<(u64, Vec<String>), RestoreError>,
+    fill: impl FnOnce(RestoreOptions, &mut Rewrite<'_>) -> Result<Filled, RestoreError>,
 ) -> Result<Restored, RestoreError> {
     let initial = config.validate()?.initial_cluster()?;
-    let cluster = identity::of_new_cluster(&initial, &config.name, &config.initial_cluster_token)?;
+    // Empty members with etcd's flags derive etcd's cluster id, too. Other member ids keep them from outvoting the data.
+    let salt = if kept_id.is_some() { "/imported" } else { "" };
+    let salted_token = format!("{}{salt}", config.initial_cluster_token);
+    let cluster = identity::of_new_cluster(&initial, &config.name, &salted_token)?;
     let mut identity = cluster.identity;
     identity.cluster_id =
         kept_id.map_or_else(|| restored_cluster_id(identity.cluster_id, sha256, changes), ClusterId);
@@ -151,13 +178,22 @@ fn create(
             Ok(())
         }
     };
-    let (bytes, mut warnings) = fill(options, rewrite)?;
+    let Filled { bytes, mut provenance, left_behind, mut warnings } = fill(options, rewrite)?;
+    // A live import has added changes since its snapshot.
+    provenance.revision = revision.saturating_sub_unsigned(changes.revision_bump);
     if bytes > QUOTA_BYTES_DEFAULT.unsigned_abs() {
         warnings.push(format!(
             "data may exceed the default quota, start with --quota-backend-bytes; bytes={bytes}"
         ));
     }
-    Ok(Restored { cluster_id: identity.cluster_id.0, member_id: identity.member_id.0, revision, warnings })
+    Ok(Restored {
+        cluster_id: identity.cluster_id.0,
+        member_id: identity.member_id.0,
+        revision,
+        provenance,
+        left_behind,
+        warnings,
+    })
 }
 
 fn import(

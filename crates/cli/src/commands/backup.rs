@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use clap::{Args, Subcommand};
-use folkmoot_server::backup::{BackupError, History, Object, Range, Repository, Target};
-use folkmoot_server::{Config, RestoreChanges, Restored};
+use folkmoot_server::backup::{BackupError, History, Object, Plan, Range, Repository, Target};
+use folkmoot_server::{Config, RECOVERY_REVISION_BUMP, RestoreChanges, Restored};
 use serde_json::{Value, json};
 
 use super::Context;
@@ -26,7 +26,7 @@ pub struct BackupArgs {
 
 #[derive(Subcommand)]
 enum BackupCommand {
-    /// List the full backups at a destination, and the revisions and times that can be restored
+    /// List the clusters and full backups at a destination, and the revisions and times that can be restored
     #[command(after_help = "\
 Examples:
   folkmoot backup list file:///var/backups/folkmoot
@@ -47,7 +47,7 @@ Examples:
   folkmoot backup verify file:///var/backups/folkmoot
   folkmoot backup verify s3://backups/folkmoot --backup-key-file backup.key")]
     Verify {
-        /// Destination, or one history in it
+        /// Destination, or one history or file in it
         url: String,
         /// Key of encrypted backups; may be repeated
         #[arg(long, value_name = "FILE")]
@@ -76,29 +76,91 @@ impl From<BackupError> for Failure {
 }
 
 impl PointArgs {
-    /// Restores from `source` if it is a URL. Returns `None` for a file.
+    /// Restores from `source` if it names scheduled backups. Returns `None` for a snapshot file.
     pub fn restore(
         &self,
         source: &Path,
         config: &Config,
-        changes: RestoreChanges,
+        mut changes: RestoreChanges,
+        is_bump_given: bool,
     ) -> Result<Option<Restored>> {
         let target = self.to_time.map(Target::Time).or(self.to_revision.map(Target::Revision));
-        let Some(url) = source.to_str().filter(|text| text.contains("://")) else {
-            let text =
-                "--to-time, --to-revision and --backup-key-file need the URL of --backup-to, not a file";
-            return if target.is_none() && self.backup_key_file.is_empty() {
-                Ok(None)
-            } else {
-                Err(Failure::usage(text))
-            };
+        let Some(url) = url_of(source) else {
+            if target.is_none() && self.backup_key_file.is_empty() {
+                return Ok(None);
+            }
+            return Err(Failure::usage(
+                "--to-time, --to-revision and --backup-key-file need the URL of --backup-to, or one of its files \
+                 under its original name",
+            ));
         };
         off_runtime(|| {
-            let plan = Repository::new(url, &self.backup_key_file)?.plan(target.unwrap_or(Target::Newest))?;
-            folkmoot_server::restore_plan(&plan, config, changes)
-                .map(Some)
-                .map_err(|error| Failure::new(error.to_string()))
+            let plan =
+                Repository::new(&url, &self.backup_key_file)?.plan(target.unwrap_or(Target::Newest))?;
+            let warning = settle_bump(&plan, &mut changes.revision_bump, is_bump_given)?;
+            let mut restored = folkmoot_server::restore_plan(&plan, config, changes)
+                .map_err(|error| Failure::new(error.to_string()))?;
+            restored.warnings.extend(warning);
+            Ok(Some(restored))
         })
+    }
+}
+
+/// Raises the default bump above all histories, and returns a warning if there are later ones. A given bump stays: a
+/// member that is restored after the others have started needs theirs.
+fn settle_bump(plan: &Plan, bump: &mut u64, is_given: bool) -> Result<Option<String>> {
+    if *bump == 0 {
+        return Ok(None);
+    }
+    let needed = plan.revision_bump();
+    if is_given {
+        return Ok(needed.ok().filter(|needed| *needed > *bump).map(|needed| {
+            format!("fencing tokens may repeat: a new cluster needs --bump-revision {needed} to pass all histories")
+        }));
+    }
+
+    *bump = needed.map_err(|error| {
+        Failure::new(format!(
+            "cannot find the highest revision of all histories, retry or pass --bump-revision: {error}"
+        ))
+    })?;
+    Ok((*bump > RECOVERY_REVISION_BUMP).then(|| {
+        format!(
+            "the destination has later revisions, so this restore used --bump-revision {bump}; all members need the \
+             same bump, so if others already run, restore this one with theirs"
+        )
+    }))
+}
+
+/// Returns the URL of `source` if it is one, or the path of a destination, a history or an object.
+fn url_of(source: &Path) -> Option<String> {
+    let text = source.to_str()?;
+    if text.contains("://") {
+        return Some(text.into());
+    }
+    let path = source.canonicalize().ok()?;
+    let url = format!("file://{}", path.to_str()?);
+    let is_scheduled = match path.is_dir() {
+        true => !off_runtime(|| Repository::new(&url, &[])?.histories()).ok()?.is_empty(),
+        false => Object::is_name(path.file_name()?.to_str()?),
+    };
+    is_scheduled.then_some(url)
+}
+
+/// Returns the path in a `file://` URL of a single file. Returns any other `source` as it is.
+pub(super) fn without_file_scheme(source: &Path) -> &Path {
+    let path = source.to_str().and_then(|text| text.strip_prefix("file://")).map(Path::new);
+    path.filter(|path| path.is_file()).unwrap_or(source)
+}
+
+/// Opens the argument of `list` and `verify`.
+fn open(source: &str, key_files: &[PathBuf]) -> Result<Repository> {
+    let path = without_file_scheme(Path::new(source));
+    match url_of(path) {
+        None if path.is_file() => Err(Failure::new(
+            "file does not have the name of a scheduled backup: check it with folkmoot snapshot status",
+        )),
+        url => Ok(Repository::new(url.as_deref().unwrap_or(source), key_files)?),
     }
 }
 
@@ -113,10 +175,10 @@ impl BackupArgs {
         match self.command {
             BackupCommand::Now => now(context).await,
             BackupCommand::List { url } => {
-                let repository = Repository::new(&url, &[])?;
+                let repository = open(&url, &[])?;
                 let all = off_runtime(|| repository.histories())?;
                 if all.is_empty() {
-                    crate::output::note(&format!("no backups found; url={url}"));
+                    crate::output::note(&repository.no_backups().to_string());
                 }
                 context.printer.print(
                     || Vec::from_iter(all.iter().map(|history| text(&repository, history))).join(&b'\n'),
@@ -124,7 +186,7 @@ impl BackupArgs {
                 )
             }
             BackupCommand::Verify { url, backup_key_file } => {
-                let (count, bytes) = off_runtime(|| verify(&Repository::new(&url, &backup_key_file)?))?;
+                let (count, bytes) = off_runtime(|| verify(&open(&url, &backup_key_file)?))?;
                 context.printer.print(
                     || plain::lines([format!("valid: {count} objects, {}", plain::size(bytes))]),
                     || json!({ "objects": count, "bytes": bytes }),
@@ -156,6 +218,7 @@ fn text(repository: &Repository, history: &History) -> Vec<u8> {
     let size = plain::size(changes.iter().map(|object| object.bytes).sum());
     [
         plain::lines([format!("History {}", repository.url(&history.name))]),
+        plain::lines(history.cluster.iter().map(|cluster| format!("Written by {cluster}"))),
         list::draw(["TIME", "REVISION", "SIZE", "NAME"], fulls.into_iter().map(row)),
         plain::lines([format!("Change files: {}, {size}", changes.len())]),
         plain::lines(history.ranges().iter().map(|range| format!("Restorable: {range}"))),
@@ -173,6 +236,8 @@ fn document(repository: &Repository, history: &History) -> Value {
     let range = |Range { first, last }| json!({ "first": object(&first), "last": object(&last) });
     json!({
         "url": repository.url(&history.name),
+        "cluster_id": history.cluster.as_ref().map(|cluster| cluster.id),
+        "members": history.cluster.as_ref().map(|cluster| Vec::from_iter(cluster.members.split(','))),
         "full": objects(true),
         "changes": objects(false),
         "restorable": Vec::from_iter(history.ranges().into_iter().map(range)),
@@ -185,7 +250,7 @@ fn verify(repository: &Repository) -> Result<(usize, u64)> {
     let objects =
         || histories.iter().flat_map(|history| history.objects.iter().map(move |object| (history, object)));
     if histories.is_empty() {
-        return Err(Failure::new(format!("no backups found; url={}", repository.url(""))));
+        return Err(repository.no_backups().into());
     }
     let (total, read) = (objects().map(|(_, object)| object.bytes).sum(), Arc::new(AtomicU64::new(0)));
     let shown = Arc::clone(&read);

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use folkmoot_proto::etcdserverpb::SnapshotResponse;
+use folkmoot_server::backup::Provenance;
 use folkmoot_server::config::Config;
 use folkmoot_server::{RECOVERY_REVISION_BUMP, RestoreChanges, Restored, Source};
 use futures_util::{Stream, TryStreamExt as _};
@@ -58,21 +59,21 @@ Examples:
         #[arg(long, value_parser = ["folkmoot", "etcd"], conflicts_with = "data_dir")]
         format: Option<String>,
     },
-    /// Verify a snapshot, and print its revision, keys, size and checksum
+    /// Verify a snapshot, and print its revision, keys, size, checksum and origin
     #[command(after_help = "\
 Examples:
   folkmoot snapshot status backup.db
   folkmoot snapshot status backup.db -w json")]
     Status {
-        /// Snapshot file
+        /// Snapshot file, also in zip, tar, gzip, zstd or xz; it is unpacked in TMPDIR
         file: PathBuf,
     },
     /// Create the data directory of a new member from a snapshot of Folkmoot or etcd
     ///
     /// Restores keys, leases, users and roles. The revision continues 1000000000 above the snapshot's, and the
-    /// history is compacted there, so that fencing tokens keep growing and watchers reload. If the cluster was
-    /// already recovered since the snapshot was saved, choose a larger --bump-revision. Under the names etcdutl
-    /// and etcdctl, the revision is kept by default.
+    /// history is compacted there, so that fencing tokens keep growing and watchers reload. From scheduled backups, it
+    /// continues above all histories at the destination. For a file whose cluster was already recovered since, choose
+    /// a larger --bump-revision. Under the names etcdutl and etcdctl, the revision is kept by default.
     ///
     /// The member forms a cluster of its own, unless --initial-cluster lists others: restore each of them from
     /// the same file with the same options, or they reject each other.
@@ -91,7 +92,7 @@ Examples:
 
 #[derive(Args)]
 struct RestoreArgs {
-    /// Snapshot file, or the URL of serve --backup-to
+    /// Snapshot file, also in zip, tar, gzip, zstd or xz, or the URL of serve --backup-to
     file: PathBuf,
     #[command(flatten)]
     point: super::backup::PointArgs,
@@ -165,6 +166,7 @@ fn status(context: &Context, path: &Path) -> Result<()> {
         .map_err(|error| Failure::new(format!("{error}; file={}", path.display())))?;
     let (revision, keys, hash, version) =
         (summary.revision, summary.key_count, summary.hash, &*summary.version);
+    summary.warnings.iter().for_each(|warning| note(&format!("Warning: {warning}")));
     let checked = if summary.has_digest { "valid" } else { "valid, without a checksum" };
     let fields = || {
         let fields = Fields::default().value("Hash", hash).value("Revision", revision);
@@ -186,10 +188,13 @@ fn status(context: &Context, path: &Path) -> Result<()> {
             if etcd_tools::is_active() {
                 return plain::lines([cells.join(", ")]);
             }
-            plain::lines([format!(
-                "{checked}: revision {revision}, {keys} keys, {size} bytes, sha256 {}",
-                hex(&summary.sha256)
-            )])
+            plain::lines([
+                format!(
+                    "{checked}: revision {revision}, {keys} keys, {size} bytes, sha256 {}",
+                    hex(&summary.sha256)
+                ),
+                format!("Data of {}", summary.provenance),
+            ])
         },
         fields,
         || {
@@ -204,10 +209,22 @@ fn status(context: &Context, path: &Path) -> Result<()> {
                 "hasChecksum": summary.has_digest,
                 "cluster_id": summary.header.map(|header| header.cluster_id.0),
                 "member_id": summary.header.map(|header| header.member_id.0),
+                "source": source_document(&summary.provenance),
                 "format": if summary.header.is_some() { "folkmoot" } else { "etcd" },
             })
         },
     )
+}
+
+fn source_document(provenance: &Provenance) -> serde_json::Value {
+    value!({
+        "cluster_id": provenance.cluster_id,
+        "members": provenance.members,
+        "revision": provenance.revision,
+        "as_of_ms": provenance.as_of_ms,
+        "last_write_ms": provenance.last_write_ms,
+        "file_modified_ms": provenance.file_modified_ms,
+    })
 }
 
 impl TargetArgs {
@@ -258,9 +275,10 @@ impl TargetArgs {
 fn restore(context: &Context, args: RestoreArgs) -> Result<()> {
     let (config, changes) = (args.target.config(), args.target.changes(RECOVERY_REVISION_BUMP)?);
     let progress = Progress::of_path("Restoring", &config.data_dir);
-    let restored = match args.point.restore(&args.file, &config, changes)? {
+    let source = super::backup::without_file_scheme(&args.file);
+    let restored = match args.point.restore(source, &config, changes, args.target.bump_revision.is_some())? {
         Some(restored) => restored,
-        None => folkmoot_server::restore_from(args.target.open(&args.file)?, &config, changes, |_| Ok(()))
+        None => folkmoot_server::restore_from(args.target.open(source)?, &config, changes, |_| Ok(()))
             .map_err(|error| Failure::new(error.to_string()))?,
     };
     drop(progress);
@@ -283,14 +301,24 @@ pub(super) fn print_restored(
 ) -> Result<()> {
     restored.warnings.iter().for_each(|warning| note(&format!("Warning: {warning}")));
     let data_dir = config.data_dir.display();
+    let mut lines = vec![
+        format!("{action} {data_dir} at revision {}", restored.revision),
+        format!("Data of {}", restored.provenance),
+    ];
+    if !restored.left_behind.is_empty() {
+        lines.push(format!("Left behind: {}", restored.left_behind.join("; ")));
+    }
     context.printer.confirm(
-        || plain::lines([format!("{action} {data_dir} at revision {}", restored.revision)]),
+        || plain::lines(lines),
         || {
             value!({
                 "dataDir": data_dir.to_string(),
                 "revision": restored.revision,
                 "cluster_id": restored.cluster_id,
                 "member_id": restored.member_id,
+                "source": source_document(&restored.provenance),
+                "left_behind": restored.left_behind,
+                "warnings": restored.warnings,
             })
         },
     )

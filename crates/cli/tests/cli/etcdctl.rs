@@ -145,6 +145,7 @@ fn a_snapshot_has_the_status_and_the_flags_of_etcdctl() {
     let bump = ["--bump-revision", "1000"];
     assert!(failure(&run(folkmoot(restore).args(bump).arg("--keep-revision"), ""), 2).contains("exclude"));
     let restored = text(&run(folkmoot(restore).args(bump).arg("--mark-compacted"), ""));
-    assert_eq!(restored, format!("Snapshot restored to {data} at revision 1002\n"));
+    let expected = format!("Snapshot restored to {data} at revision 1002\nData of ");
+    assert!(restored.starts_with(&expected), "{restored}");
     assert!(server.text(["snapshot", "status", file, "-w", "table"]).contains("TOTAL KEYS"));
 }
