@@ -52,7 +52,9 @@ impl Tokens {
     /// Returns a new token and its hash. The token is valid once the hash is inserted.
     pub fn issue(&self) -> (String, TokenHash) {
         let random = Alphanumeric.sample_string(&mut rand::rng(), RANDOM_CHARS);
-        let token = format!("{random}.{}", now_millis() + self.ttl.as_millis());
+        // A client still sends this token after a move to etcd. etcd reads a token of two parts as `RANDOM.INDEX`, and
+        // blocks the request until its log has that index. It rejects one of three parts, so the client logs in again.
+        let token = format!("{random}.until.{}", now_millis() + self.ttl.as_millis());
         let hash = Sha256::digest(&token).into();
         (token, hash)
     }
@@ -124,6 +126,15 @@ mod tests {
         }
         assert_eq!(tokens.find_at(&[1; 32], start + TTL * 11, || true), None);
         assert_eq!(tokens.find_at(&[2; 32], start, || true), None);
+    }
+
+    #[test]
+    fn an_issued_token_is_valid_and_names_no_log_index_to_etcd() {
+        let tokens = Tokens::new(TTL);
+        let (token, hash) = tokens.issue();
+        tokens.insert(hash, identity("ann"));
+        assert_eq!(tokens.find(&token), Some(identity("ann")));
+        assert_ne!(token.split('.').count(), 2);
     }
 
     #[test]
