@@ -111,7 +111,7 @@ impl Proxy {
             tokio::spawn(Arc::clone(&proxy).follow_members());
         }
         loop {
-            match listener.accept().await {
+            match folkmoot_tls::listen::accept(&listener).await {
                 Ok((socket, peer)) => {
                     let Some(admitted) = proxy.connections.admit_or_evict(Some(peer), 0, false).await else {
                         continue;

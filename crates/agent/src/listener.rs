@@ -5,9 +5,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use folkmoot_tls::{Acceptor, Stream};
+use folkmoot_tls::{Acceptor, Stream, listen};
 use futures_util::FutureExt as _;
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::TcpListener;
 
 use crate::limits::{Account, Capacity, ConnectionTable, Processor};
 use crate::metrics::REFUSED_CONNECTIONS;
@@ -35,10 +35,8 @@ pub fn bind_error(flag: &str, address: SocketAddr, error: &std::io::Error) -> Er
 impl Listener {
     pub fn bind(flag: &'static str, address: SocketAddr, capacity: Capacity) -> Result<Self> {
         let bind = || {
-            let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-            socket.set_reuseaddr(true)?;
+            let socket = listen::bind_tcp(address)?;
             socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
-            socket.bind(address)?;
             let connections = ConnectionTable::new(flag, capacity);
             Ok(Self {
                 address: socket.local_addr()?,
@@ -61,12 +59,12 @@ impl Listener {
     {
         let mut accepted = 0;
         loop {
-            let Ok((socket, client)) = self.socket.accept().await else {
+            let Ok((socket, client)) = listen::accept(&self.socket).await else {
                 // The system lacks a resource, so the next call would fail at once too.
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             };
-            let admitted = self.connections.admit(client.ip().to_canonical()).await;
+            let admitted = self.connections.admit(client.ip()).await;
             let Some(admitted) = admitted.filter(|_| os::limit_client(&socket).is_ok()) else {
                 REFUSED_CONNECTIONS.add(1);
                 continue;

@@ -100,14 +100,16 @@ impl ConsoleArgs {
             false => ("http", Ok(Acceptor::plain())),
         };
         let acceptor = acceptor.map_err(|error| Failure::new(error.to_string()))?;
-        let listener = tokio::net::TcpListener::bind(self.listen).await.map_err(|error| {
+        let listener = folkmoot_tls::listen::listen(self.listen).and_then(tokio::net::TcpListener::from_std);
+        let listener = listener.map_err(|error| {
             Failure::new(format!(
                 "cannot listen, choose another address with --listen: {error}; address={}",
                 self.listen
             ))
         })?;
         let mut stop_requests = StopRequests::listen()?;
-        writeln!(io::stdout(), "The console is at {scheme}://{}/console/", listener.local_addr()?)?;
+        let address = SocketAddr::new(self.listen.ip(), listener.local_addr()?.port());
+        writeln!(io::stdout(), "The console is at {scheme}://{address}/console/")?;
         if !self.listen.ip().is_loopback() {
             let text = "Other machines can open it. Unless the store has authentication enabled, they need no login.";
             writeln!(io::stderr(), "{text}")?;

@@ -1,5 +1,6 @@
 //! `gateway start` and `grpc-proxy start`, with etcd's flags. Both forward connections to members.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use folkmoot_server::config::{Config, LogLevel, ServiceUrl, parse_duration};
 use folkmoot_server::log;
 use folkmoot_server::proxy::{Proxy, ProxyConfig, TlsOptions, TlsProtocol};
 use hickory_resolver::proto::rr::RData;
+use tokio::net::TcpListener;
 
 use crate::failure::{Failure, Result};
 use crate::signals::StopRequests;
@@ -298,7 +300,13 @@ impl Route {
     async fn serve(&self, config: ProxyConfig, ready: &str) -> Result<()> {
         let proxy = Proxy::new(ProxyConfig { retry_delay: self.retry_delay, ..config }).map_err(failed)?;
         let (url, mut stop) = (self.listen_url()?, StopRequests::listen()?);
-        let listener = tokio::net::TcpListener::bind((url.host, url.port)).await;
+        let listener = match url.bind_ip().filter(IpAddr::is_unspecified) {
+            Some(wildcard) => {
+                folkmoot_tls::listen::listen((wildcard, url.port).into()).and_then(TcpListener::from_std)
+            }
+            // Unlike a member, a proxy may listen on a host name.
+            None => TcpListener::bind((url.host, url.port)).await,
+        };
         let listener = listener
             .map_err(|error| failed(format!("cannot listen: {error}; address={}", self.listen_addr)))?;
         tracing::info!(address = %listener.local_addr()?, "{ready}");

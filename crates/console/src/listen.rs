@@ -30,7 +30,7 @@ impl Console {
     pub async fn serve(self, listener: TcpListener, acceptor: Acceptor, names: Vec<String>) {
         let (permits, names) = (Permits::new(CONNECTIONS_MAX, CONNECTIONS_MAX / 2), Arc::new(names));
         loop {
-            let Ok((socket, peer)) = listener.accept().await else {
+            let Ok((socket, peer)) = folkmoot_tls::listen::accept(&listener).await else {
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
@@ -39,7 +39,7 @@ impl Console {
             tokio::spawn(async move {
                 let Ok(stream) = acceptor.accept(socket).await else { return };
                 let service = hyper::service::service_fn(|request| async {
-                    let response = console.receive(request, peer.ip().to_canonical(), &names).await;
+                    let response = console.receive(request, peer.ip(), &names).await;
                     Ok::<_, Infallible>(
                         response.unwrap_or_else(|error| web::with_policy(web::failure(error))),
                     )

@@ -51,7 +51,7 @@ impl PeerListener {
 /// Accepts connections until the task is aborted.
 pub(crate) async fn run(shared: Arc<Shared>, listener: TcpListener, acceptor: Acceptor) {
     loop {
-        match listener.accept().await {
+        match folkmoot_tls::listen::accept(&listener).await {
             Ok((tcp, address)) => accept(&shared, &acceptor, tcp, address.ip()),
             Err(error) => {
                 if let Some(suppressed) = shared.warnings.admit(Subject::Other, "accept") {

@@ -32,7 +32,7 @@ pub fn serve_description(
     let handshakes = PendingHandshakes::default();
     tokio::spawn(async move {
         loop {
-            let Ok((tcp, from)) = listener.accept().await else {
+            let Ok((tcp, from)) = folkmoot_tls::listen::accept(&listener).await else {
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             };

@@ -18,6 +18,7 @@ mod certificate;
 mod connector;
 mod error;
 mod files;
+pub mod listen;
 mod options;
 mod protocol;
 mod reload;

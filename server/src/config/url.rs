@@ -87,8 +87,10 @@ impl ServiceUrl {
 
     /// Returns whether both URLs have the same address, so that one listener can serve them.
     pub fn shares_address(&self, other: &Self) -> bool {
+        let is_wildcard = |url: &Self| url.bind_ip().is_some_and(|ip| ip.is_unspecified());
         match self.is_unix() || other.is_unix() {
             true => self.is_unix() == other.is_unix() && self.host == other.host,
+            false if is_wildcard(self) && is_wildcard(other) => self.port == other.port,
             false => (self.bind_ip(), self.port) == (other.bind_ip(), other.port),
         }
     }
@@ -138,6 +140,7 @@ mod tests {
         let shares =
             |one, other| ServiceUrl::parse(one).unwrap().shares_address(&ServiceUrl::parse(other).unwrap());
         assert!(shares("http://localhost:1", "https://127.0.0.1:1"));
+        assert!(shares("http://0.0.0.0:1", "http://[::]:1"));
         assert!(shares("unix:///a", "unixs:///a"));
         assert!(!shares("http://127.0.0.1:1", "http://127.0.0.1:2"));
         assert!(!shares("unix://a:1", "http://a:1") && !shares("unix:///a", "unix:///b"));

@@ -7,7 +7,7 @@ use std::os::unix::net as unix;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use folkmoot_tls::{AcceptError, Acceptor, Socket};
+use folkmoot_tls::{AcceptError, Acceptor, Socket, listen};
 
 use crate::config::{ServiceUrl, Settings};
 use crate::log::LogThrottle;
@@ -86,12 +86,9 @@ impl Listener {
                 Bound::Unix(unix::UnixListener::bind(&path)?, SocketFile(path))
             }
             Some(ip) => {
-                let listener = std::net::TcpListener::bind((ip, urls[0].port))?;
+                let listener = listen::listen((ip, urls[0].port).into())?;
                 enable_keepalive(&listener)?;
                 crate::os::limit_unsent_bytes(&listener);
-                // Use the largest backlog that the system allows, because a full backlog makes clients wait a second
-                // before they retry.
-                rustix::net::listen(&listener, i32::MAX)?;
                 let port = listener.local_addr()?.port();
                 urls.iter_mut().for_each(|url| url.port = port);
                 Bound::Tcp(listener)
@@ -155,7 +152,7 @@ impl RegisteredListener {
     pub async fn accept(&self) -> io::Result<Accepted> {
         match self {
             Self::Tcp(listener) => {
-                let (stream, peer) = listener.accept().await?;
+                let (stream, peer) = listen::accept(listener).await?;
                 Ok(Accepted::Tcp(stream.into_std()?, peer))
             }
             Self::Unix(listener, _) => Ok(Accepted::Unix(listener.accept().await?.0.into_std()?)),

@@ -12,7 +12,7 @@ mod force;
 mod signals;
 mod store;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +23,6 @@ use folkmoot_core::command::{Command, Kind};
 use folkmoot_core::error::Error;
 use folkmoot_core::node::Input;
 use folkmoot_tls::Acceptor;
-use tokio::net::TcpSocket;
 use tokio::sync::watch;
 
 use crate::backup::Schedule;
@@ -382,13 +381,7 @@ fn take_ports(urls: &[ServiceUrl]) -> Result<Vec<PeerSocket>, StartError> {
     let take = |urls: &[&ServiceUrl]| {
         let url = urls[0];
         let ip = url.bind_ip().expect("checked with the settings");
-        let socket = match ip {
-            IpAddr::V4(_) => TcpSocket::new_v4()?,
-            IpAddr::V6(_) => TcpSocket::new_v6()?,
-        };
-        // As in the standard library: recently closed connections must not block the port.
-        socket.set_reuseaddr(true)?;
-        socket.bind((ip, url.port).into())?;
+        let socket = folkmoot_tls::listen::bind_tcp((ip, url.port).into())?;
         Ok(PeerSocket { urls: urls.iter().map(|url| (*url).clone()).collect(), socket })
     };
     let failed =

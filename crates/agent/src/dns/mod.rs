@@ -37,8 +37,7 @@ pub(crate) fn is_label(name: &str) -> bool {
 
 pub(crate) fn bind(address: SocketAddr, capacity: Capacity) -> Result<(Listener, UdpSocket)> {
     let tcp = Listener::bind("--dns-listen", address, capacity)?;
-    let udp = std::net::UdpSocket::bind(tcp.address).and_then(|socket| {
-        socket.set_nonblocking(true)?;
+    let udp = folkmoot_tls::listen::bind_udp(tcp.address).and_then(|socket| {
         let _ = socket2::SockRef::from(&socket).set_recv_buffer_size(UDP_BUFFER_BYTES);
         UdpSocket::from_std(socket)
     });
@@ -149,10 +148,11 @@ impl Server {
     }
 
     fn defer(self: &Arc<Self>, flow: Flow, query: Vec<u8>, source: SocketAddr) {
+        let client = source.ip().to_canonical();
         let (count, shares) = &mut *self.waiting.lock();
         if !shares.take(&flow, *count, WAITING_MAX) {
             if DNS_SHED.is_worth_a_log_line() {
-                tracing::warn!(client = %source, service = flow.service, "limit reached, DNS query dropped");
+                tracing::warn!(%client, service = flow.service, "limit reached, DNS query dropped");
             }
             return;
         }
@@ -160,8 +160,7 @@ impl Server {
 
         let server = self.clone();
         tokio::spawn(async move {
-            let response =
-                server.answer_in_turn(&flow, query, source.ip().to_canonical(), Transport::Udp).await;
+            let response = server.answer_in_turn(&flow, query, client, Transport::Udp).await;
             server.send(response, source).await;
             let (count, shares) = &mut *server.waiting.lock();
             *count -= 1;

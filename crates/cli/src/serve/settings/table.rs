@@ -49,7 +49,7 @@ settings! {
         "config-file" "FILE" "" "Read all settings from this YAML or JSON file, and ignore other flags and variables"
             differs "unknown keys are rejected, and durations may be text such as 10s" =>
             |_, _| Err("a configuration file cannot include another one".into());
-        "listen-client-urls" "URL,..." "http://localhost:2379" "URLs to listen on for clients; port 0 selects a free port" =>
+        "listen-client-urls" "URL,..." "http://localhost:2379" "URLs to listen on for clients; 0.0.0.0 includes IPv6, and port 0 selects a free port" =>
             |config, text| urls_into(&mut config.listen_client_urls, text);
         "listen-client-http-urls" "URL,..." "" "URLs to listen on for HTTP requests only; --listen-client-urls then serve only gRPC" =>
             |config, text| urls_into(&mut config.listen_client_http_urls, text);
