@@ -30,7 +30,7 @@ def start_s3(site, scheme="http"):
     (site.folder / "certs").mkdir()
     if scheme == "https":
         words = "req -x509 -newkey rsa:2048 -nodes -keyout certs/private.key -out certs/public.crt -subj /CN=s3"
-        site.run(*words.split(), "-addext", f"subjectAltName=IP:{HOST}", program="openssl")
+        site.run(*words.split(), "-addext", f"subjectAltName=IP:{HOST},IP:0.0.0.0", program="openssl")
         site.env["SSL_CERT_FILE"] = str(site.folder / "certs/public.crt")
     env = {"MINIO_ROOT_USER": "user", "MINIO_ROOT_PASSWORD": "password", "MINIO_BROWSER": "off", "MINIO_UPDATE": "off"}
     log, words = site.folder / "s3.log", ["server", "s3", "--certs-dir=certs", f"--address={HOST}:{port}"]

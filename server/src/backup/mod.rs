@@ -14,6 +14,9 @@ mod capture;
 mod catalogue;
 mod destination;
 mod envelope;
+#[cfg(feature = "s3")]
+mod http;
+mod provenance;
 mod restore;
 #[cfg(feature = "s3")]
 mod s3;

@@ -182,7 +182,7 @@ settings! {
             |config, text| duration_into(&mut config.watch_progress_notify_interval, text);
     }
     "Backups" {
-        "backup-to" "URL" "" "Destination of scheduled backups: file:///DIRECTORY or s3://BUCKET/PREFIX" differs "not in etcd" =>
+        "backup-to" "URL" "" "Destination of scheduled backups: file:///DIRECTORY or s3://BUCKET/PREFIX; S3 reads variables such as AWS_REGION, AWS_CA_BUNDLE and HTTPS_PROXY" differs "not in etcd" =>
             |config, text| text_into(&mut config.backups.to, text);
         "backup-interval" DURATION "1h" "Time between full backups" differs "not in etcd" =>
             |config, text| time_above_zero_into(&mut config.backups.interval, text);

@@ -1,0 +1,47 @@
+//! TLS for an HTTP library that opens its connections itself.
+
+use std::collections::HashSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use folkmoot_trust::Verifier;
+use tokio_rustls::rustls::client::Resumption;
+use tokio_rustls::rustls::{CertificateError, ClientConfig};
+
+use crate::files::{SettingFile, authorities_of_the_system};
+use crate::protocol::Protocol;
+use crate::reload::Reloaded;
+use crate::{TlsError, TlsProtocol};
+
+/// Returns the configuration of an HTTP/1.1 client without a certificate. It trusts the authorities in `ca_file`, which
+/// is read again when it changes, or else those of the system.
+///
+/// # Errors
+/// The file cannot be used. The error names it, and the `setting` that it came from.
+pub fn https_config(setting: &'static str, ca_file: Option<&Path>) -> Result<ClientConfig, TlsError> {
+    let Protocol { provider, versions } = TlsProtocol::default().parse()?;
+    let load = {
+        let file = ca_file.map(|path| SettingFile::new(setting, path));
+        let provider = Arc::clone(&provider);
+        move || match &file {
+            Some(file) => file.trust(&provider).map(Some),
+            None => Ok(authorities_of_the_system(&provider)),
+        }
+    };
+    let trust = Reloaded::start(Vec::from_iter(ca_file.map(Path::to_owned)), load, |_| ())?;
+    let verifier = Verifier::new(&provider, Vec::new(), move |presented| match &*trust.current() {
+        Some(trust) => trust.verify(presented, &HashSet::new()).map(drop),
+        None => Err(CertificateError::UnknownIssuer),
+    });
+
+    let mut config = ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(&versions)
+        .map_err(|error| TlsError(error.to_string()))?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+        .with_no_client_auth();
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    // A resumed session would outlast the removal of its authority.
+    config.resumption = Resumption::disabled();
+    Ok(config)
+}

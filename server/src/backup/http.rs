@@ -1,0 +1,120 @@
+//! The HTTP client for S3 and for its sources of credentials: proxies, authorities and timeouts.
+
+use std::error::Error;
+use std::io;
+use std::path::Path;
+
+use object_store::client::{HttpClient, HttpConnector};
+use object_store::{ClientConfigKey, ClientOptions};
+use reqwest::{NoProxy, Proxy, redirect};
+use tokio_rustls::rustls::{self, CertificateError, ClientConfig};
+use url::Url;
+
+use crate::config::parse_duration;
+
+const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
+/// These addresses mean another machine at a proxy. Clouds serve credentials on the last two networks, so a member
+/// would receive those of the proxy.
+const NEVER_PROXIED: &str = "localhost,127.0.0.0/8,::1,169.254.0.0/16,fd00:ec2::/32";
+
+/// Creates the clients of `object_store`.
+#[derive(Debug)]
+pub(super) struct Transport {
+    tls: ClientConfig,
+    proxies: Vec<Proxy>,
+}
+
+impl Transport {
+    /// Reads `AWS_CA_BUNDLE` and the variables for proxies. An error names the invalid variable.
+    pub fn from_env() -> io::Result<Self> {
+        let ca_file = variable(CA_BUNDLE);
+        let tls = folkmoot_tls::https_config(CA_BUNDLE, ca_file.as_deref().map(Path::new));
+        Ok(Self { tls: tls.map_err(io::Error::other)?, proxies: proxies()? })
+    }
+}
+
+impl HttpConnector for Transport {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let failed = |source| object_store::Error::Generic { store: "S3", source };
+        let limit = |key| {
+            let limit = options.get_config_value(&key).and_then(|text| parse_duration(&text));
+            limit.ok_or_else(|| {
+                failed("AWS_TIMEOUT and AWS_CONNECT_TIMEOUT must be durations such as 30s".into())
+            })
+        };
+
+        let mut builder = reqwest::Client::builder()
+            .tls_backend_preconfigured(self.tls.clone())
+            .user_agent(concat!("folkmoot/", env!("CARGO_PKG_VERSION")))
+            .connect_timeout(limit(ClientConfigKey::ConnectTimeout)?)
+            // This limits a request until its response begins, and then each piece, so a download can have any size.
+            .read_timeout(limit(ClientConfigKey::Timeout)?)
+            // A redirect would send the backup and the session token to another host.
+            .redirect(redirect::Policy::none())
+            // The runtime stands still between calls, so it would miss the end of an idle connection.
+            .pool_max_idle_per_host(0)
+            .no_proxy();
+        for proxy in &self.proxies {
+            builder = builder.proxy(proxy.clone());
+        }
+        builder.build().map(HttpClient::new).map_err(|error| failed(error.into()))
+    }
+}
+
+/// Returns an environment variable, unless it is empty.
+pub(super) fn variable(name: &str) -> Option<String> {
+    let value = std::env::var_os(name).filter(|value| !value.is_empty())?;
+    Some(value.to_string_lossy().into_owned())
+}
+
+fn variable_in_either_case(name: &str) -> Option<String> {
+    variable(name).or_else(|| variable(&name.to_lowercase()))
+}
+
+/// Returns the configured proxies. reqwest can read the same variables, but ignores an invalid one.
+fn proxies() -> io::Result<Vec<Proxy>> {
+    // Programs in Go accept `*.example.com` for `.example.com`.
+    let exceptions = variable_in_either_case("NO_PROXY").unwrap_or_default().replace("*.", ".");
+    let exceptions = NoProxy::from_string(&format!("{NEVER_PROXIED},{exceptions}"));
+
+    let read = |name: &str, create: fn(Url) -> reqwest::Result<Proxy>| {
+        let text = variable_in_either_case(name)?;
+        Some(match proxy_url(&text).map(create) {
+            Some(Ok(proxy)) => Ok(proxy.no_proxy(exceptions.clone())),
+            // The value may contain a password.
+            _ => Err(io::Error::other(format!(
+                "{name} must be a URL such as http://[USER:PASSWORD@]HOST:PORT"
+            ))),
+        })
+    };
+    [read("HTTPS_PROXY", Proxy::https), read("HTTP_PROXY", Proxy::http)].into_iter().flatten().collect()
+}
+
+fn proxy_url(text: &str) -> Option<Url> {
+    let default_scheme = if text.contains("://") { "" } else { "http://" };
+    let url = Url::parse(&format!("{default_scheme}{text}")).ok()?;
+    // reqwest parses the URL again, by stricter rules, and connects directly if that fails.
+    let uri: http::Uri = url.as_str().parse().ok()?;
+    (matches!(url.scheme(), "http" | "https") && uri.path() == "/").then_some(url)
+}
+
+/// Returns the reasons why a connection failed, outermost first. The message of reqwest's error has none of them.
+pub(super) fn connection_failures(error: &(dyn Error + 'static)) -> Vec<String> {
+    let chain = std::iter::successors(Some(error), |&error| error.source());
+    chain.skip_while(|error| !error.is::<reqwest::Error>()).skip(1).map(explain).collect()
+}
+
+fn explain(error: &(dyn Error + 'static)) -> String {
+    // The chain of sources omits the content of an `io::Error`.
+    if let Some(content) = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+        return explain(content);
+    }
+    match error.downcast_ref() {
+        Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+            format!("the server's certificate is not signed by a trusted authority, add that to {CA_BUNDLE}")
+        }
+        Some(rustls::Error::InvalidCertificate(error)) => folkmoot_trust::explain(error, "the server"),
+        // The type of a proxy's errors is private.
+        _ => error.to_string().replace("tunnel error", "cannot connect through HTTPS_PROXY"),
+    }
+}
