@@ -21,6 +21,11 @@ impl Backoff {
         self.next = self.min;
     }
 
+    /// Limits the next delay to twice the minimum.
+    pub fn keep_short(&mut self) {
+        self.next = self.next.min(self.min * 2);
+    }
+
     /// Returns the next delay.
     pub fn wait(&mut self) -> Duration {
         let wait = self.next.mul_f64(rand::random_range(0.5..=1.0));

@@ -44,7 +44,8 @@ pub struct PeerConfig {
     pub read_timeout: Duration,
     /// How long reading from a peer pauses after [`Flow::Pause`](crate::Flow::Pause).
     pub pause: Duration,
-    /// First delay after a connection was lost or refused; doubles up to `backoff_max`.
+    /// First delay after a connection was lost or refused; doubles up to `backoff_max`, but only once while
+    /// no process listens at the port.
     pub backoff_min: Duration,
     /// Longest delay between attempts. A connection that lasted this long resets the delay to `backoff_min`.
     pub backoff_max: Duration,

@@ -1,6 +1,7 @@
 //! Sends messages to another member and reconnects whenever the connection is lost.
 
 use std::convert::Infallible;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -66,7 +67,13 @@ async fn keep_connected(shared: &Arc<Shared>, peer: &Arc<Peer>) {
                 peer.problem.lock().text = Some(error.to_string());
                 log_end(shared, peer.id, &error);
             }
-            Err(error) => note_failure(shared, peer, &error),
+            Err(error) => {
+                // An empty process that starts there listens only briefly before it creates a cluster of its own.
+                if is_vacant(&error) {
+                    backoff.keep_short();
+                }
+                note_failure(shared, peer, &error);
+            }
         }
         if peer.has_left() {
             return;
@@ -76,6 +83,11 @@ async fn keep_connected(shared: &Arc<Shared>, peer: &Arc<Peer>) {
             () = peer.dial_now.notified() => backoff.reset(),
         }
     }
+}
+
+/// Returns whether the host is up, but no process listens at the port. Such an attempt is cheap for both sides.
+fn is_vacant(error: &DialError) -> bool {
+    matches!(error, DialError::Connect { source, .. } if source.kind() == ErrorKind::ConnectionRefused)
 }
 
 fn note_failure(shared: &Shared, peer: &Peer, error: &DialError) {
