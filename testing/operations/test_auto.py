@@ -1,5 +1,6 @@
 """`--initial-cluster-state auto` with real processes. The simulator's profile `auto` covers the orders of events."""
 
+import json
 import random
 import shutil
 import time
@@ -45,6 +46,40 @@ def test_a_lost_member_replaces_itself_with_tls_and_without_a_password(site):
     assert lost.keys(token=token) == keys
 
 
+def test_a_removed_member_returns_only_when_it_is_added_and_each_step_is_audited(site):
+    members = first, second, removed = site.cluster(flags=[AUTO, "--strict-reconfig-check=false"])
+    for member in members:
+        member.flags.append(f"--audit-log={member.name}.audit")
+    # A lone founder starts at the newest entry format, on which a larger cluster agrees only a moment after its start.
+    first.start(f"--initial-cluster={first.name}={first.peer}").stop()
+    start_all(members)
+
+    def audited(member_id):
+        lines = [json.loads(line) for log in site.folder.glob("*.audit") for line in log.read_text().splitlines()]
+        about = f"{int(member_id):x}"
+        return {(line["method"], "automatic" in line) for line in lines if line.get("about-member") == about}
+
+    old_id = voters(first)[removed.name]
+    first.call("cluster/member/remove", ID=old_id)
+    wipe(removed)
+    second.stop()
+    second.start()
+    removed.launch()
+    admit = f"member add {removed.name} --peer-urls {removed.peer} --learner"
+    until(lambda: admit in first.latest_log() and admit in second.latest_log())
+    assert removed.name not in voters(first) and ("MemberRemove", False) in audited(old_id)
+
+    first.run(*admit.split())
+    new_id = voters(removed.ready())[removed.name]
+    until(lambda: audited(new_id) == {("MemberAdd", True), ("MemberPromote", True)})
+
+    first_id = voters(first)[first.name]
+    for member in members:
+        member.kill()
+    first.start("--force-new-cluster")
+    until(lambda: audited(first_id) == {("ForceNewCluster", False)})
+
+
 def test_an_empty_majority_waits_until_a_quorum_with_data_is_back(site):
     members = first, second, third = start_all(site.cluster(), AUTO)
     first.put("key", "value")
@@ -65,14 +100,15 @@ def test_an_empty_majority_waits_until_a_quorum_with_data_is_back(site):
     assert first.ready().keys() == keys and len(voters(first)) == 3
 
 
-def test_empty_members_do_not_bootstrap_beside_a_restored_one(site):
-    site.member().start(AUTO).run("snapshot", "save", "backup")
-    restored, *empty = site.cluster()
+def test_empty_members_join_a_restored_one_when_all_respond(site):
+    source = site.member().start(AUTO)
+    source.put("key", "value")
+    source.run("snapshot", "save", "backup")
+    restored, early, late = site.cluster()
     site.run("snapshot", "restore", "backup", *restored.identity())
-    for member in (restored, *empty):
-        member.launch(AUTO)
-    for member in empty:
-        waits(member, f"{restored.name}: has data, but no leader")
+    restored.launch(AUTO)
+    waits(early.launch(AUTO), f"{restored.name}: has data, but no leader")
+    assert late.start(AUTO).keys() == early.ready().keys() == source.keys()
 
 
 def test_members_with_different_initial_clusters_do_not_bootstrap(site):
@@ -138,9 +174,9 @@ def test_waiting_members_join_a_forced_survivor_and_an_old_volume_stays_out(site
     assert until(lambda: voters(survivor)) == before
 
 
-def test_a_waiting_member_stops_when_its_directory_receives_data(site):
+def test_a_waiting_member_starts_when_its_directory_receives_data(site):
     site.member().start().run("snapshot", "save", "backup")
     member = site.cluster()[0].launch(AUTO)
     waits(member, "waiting for")
     site.run("snapshot", "restore", "backup", *member.identity())
-    assert member.wait() == 1 and "has received data" in member.log.read_text()
+    until(lambda: '"revision":1000000001' in member.log.read_text())

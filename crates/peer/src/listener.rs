@@ -171,11 +171,13 @@ pub(crate) async fn refuse(write: &mut WriteHalf, versions: Versions, refusal: &
 fn warn_refused(shared: &Shared, from: IpAddr, member: Option<MemberId>, refusal: &Refusal) {
     let about = member.map_or(Subject::Address(from), Subject::Peer);
     if let Some(suppressed) = shared.warnings.admit(about, refusal.name()) {
+        let is_known = member.is_some_and(|member| shared.peer(member).is_some());
         let member = member.map(tracing::field::display);
-        // Start scripts wait for etcd's words.
+        // Start scripts wait for etcd's words, and then discard the data. An unknown member may belong to an empty
+        // cluster that has the id of an imported one.
         let event = match refusal {
             Refusal::WrongCluster { .. } => "request cluster ID mismatch",
-            Refusal::NotForMe { .. } => "ignored streaming request; ID mismatch",
+            Refusal::NotForMe { .. } if is_known => "ignored streaming request; ID mismatch",
             _ => "rejected a peer connection",
         };
         tracing::warn!(%from, member, %refusal, suppressed, "{event}");

@@ -20,6 +20,10 @@ pub struct Backups {
     pub keep: Retention,
     /// `--backup-key-file`.
     pub key_file: Option<PathBuf>,
+    /// `--restore-if-empty`: whether a cluster of empty members restores the newest history.
+    pub restore_if_empty: bool,
+    /// `--abandon-history`: an empty cluster may start beside the backups that this value names; empty for none.
+    pub abandoned_history: String,
 }
 
 impl Default for Backups {
@@ -30,6 +34,8 @@ impl Default for Backups {
             changes_interval: Duration::from_secs(10),
             keep: "24h,7d,4w".parse().expect("is valid"),
             key_file: None,
+            restore_if_empty: false,
+            abandoned_history: String::new(),
         }
     }
 }
@@ -38,8 +44,11 @@ impl Backups {
     /// Returns the destination, if there is one.
     ///
     /// # Errors
-    /// The URL is invalid.
+    /// The URL is invalid, or is missing for `--restore-if-empty`.
     pub fn url(&self) -> Result<Option<BackupUrl>, ConfigError> {
+        if self.restore_if_empty && self.to.is_empty() {
+            return refuse("--restore-if-empty has no backups to restore: set --backup-to".to_owned());
+        }
         let url = (!self.to.is_empty()).then(|| self.to.parse()).transpose();
         url.or_else(|reason| refuse(format!("invalid --backup-to: {reason}")))
     }

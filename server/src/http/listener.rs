@@ -111,13 +111,16 @@ impl Listener {
         self.address().map_or_else(|| self.urls[0].host.clone(), |address| address.to_string())
     }
 
+    /// Returns a second handle to a TCP listener, in the current runtime; `None` for a Unix socket.
+    pub(super) fn duplicate(&self) -> io::Result<Option<tokio::net::TcpListener>> {
+        let Bound::Tcp(listener) = &self.socket else { return Ok(None) };
+        tokio::net::TcpListener::from_std(listener.try_clone()?).map(Some)
+    }
+
     /// Registers the listener with the current runtime.
     pub fn register(self) -> io::Result<RegisteredListener> {
         match self.socket {
-            Bound::Tcp(listener) => {
-                listener.set_nonblocking(true)?;
-                Ok(RegisteredListener::Tcp(tokio::net::TcpListener::from_std(listener)?))
-            }
+            Bound::Tcp(listener) => Ok(RegisteredListener::Tcp(tokio::net::TcpListener::from_std(listener)?)),
             Bound::Unix(listener, file) => {
                 listener.set_nonblocking(true)?;
                 Ok(RegisteredListener::Unix(tokio::net::UnixListener::from_std(listener)?, file))

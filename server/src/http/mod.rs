@@ -16,6 +16,7 @@ mod router;
 pub(crate) mod runtimes;
 mod sent_body;
 mod serve;
+pub(crate) mod waiting;
 
 #[doc(hidden)]
 pub use authority::AnyAuthority;

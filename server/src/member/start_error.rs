@@ -10,11 +10,9 @@ use crate::config::ConfigError;
 /// Reason why a server could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A restore or a late volume has filled the directory of a member that waited as an empty one.
-    #[error(
-        "data directory has received data while this member waited for its cluster; start the member again"
-    )]
-    DataAppeared,
+    /// The restore of `--restore-if-empty` failed.
+    #[error("cannot restore the newest backup; to choose another state, run folkmoot snapshot restore: {0}")]
+    Restore(String),
     /// Invalid settings.
     #[error(transparent)]
     Config(#[from] ConfigError),

@@ -8,15 +8,16 @@ use folkmoot_core::env::WriteBatch;
 use folkmoot_core::error::Fatal;
 use folkmoot_core::limits;
 use folkmoot_core::node::{Bootstrap, bootstrap};
-use folkmoot_peer::{ClusterInfo, PeerMember};
+use folkmoot_peer::{ClusterInfo, PeerMember, PeerTls};
 use folkmoot_storage::{
     CheckedStore, CreateOptions, DataDir, Database, DirIdentity, EngineOptions, EngineSlot, Marker, Origin,
     StorageError, Store, StoreOptions, machine, store,
 };
 
+use super::founding::{self, Ports};
 use crate::config::identity::NewCluster;
-use crate::config::{ClusterState, DEFAULT_CLUSTER_TOKEN, Settings};
-use crate::member::peer::{self, KnownDisks, PeerSocket};
+use crate::config::{ClusterState, Settings};
+use crate::member::peer::{self, Admission, KnownDisks};
 use crate::member::{Certificates, OpenedStore, StartError};
 
 /// The identity and initial database rows for a member that has no data yet.
@@ -29,6 +30,15 @@ struct NewMember {
 }
 
 impl NewMember {
+    fn admitted(admission: Admission, settings: &Settings) -> Result<Self, StartError> {
+        Ok(match admission {
+            Admission::Found => {
+                Self::founding(settings.new_cluster()?, &settings.config.initial_cluster_token)
+            }
+            Admission::Join(identity, info) => Self::joining(identity, info),
+        })
+    }
+
     fn founding(NewCluster { identity, members }: NewCluster, token: &str) -> Self {
         let first_rows = Bootstrap { cluster_id: identity.cluster_id, members };
         Self { identity, first_rows, token: Some(token.to_owned()), contacts: Vec::new() }
@@ -57,6 +67,9 @@ impl NewMember {
                 "data directory is empty, creating a new cluster; a first start cannot be told from a missing \
                  volume, so set --initial-cluster-state=existing once the cluster runs"
             );
+        } else if settings.cluster_state != ClusterState::Existing {
+            let id = self.identity.member_id;
+            tracing::warn!("member-id" = %id, "data directory is empty, joining the cluster as a new member");
         }
         Ok(dir)
     }
@@ -72,13 +85,13 @@ impl NewMember {
 }
 
 /// Opens the store, or creates it if the member is bootstrapping or joining a cluster. Creating it involves contacting
-/// the other members. With `--initial-cluster-state auto`, it also answers them on `sockets`, and waits without a limit.
+/// the other members. It then also answers on `ports`, and may wait without a limit.
 ///
 /// # Errors
 /// The reason why the directory cannot be used. Existing data is unchanged.
 pub fn open(
     settings: &Settings,
-    sockets: &[PeerSocket],
+    ports: Ports<'_>,
     certificates: &mut Certificates,
 ) -> Result<OpenedStore, StartError> {
     let config = &settings.config;
@@ -88,7 +101,8 @@ pub fn open(
     // A member with data keeps its ids. Only a member without data derives them from the settings, and may have to
     // contact the other members.
     let has_data = DataDir::has_data(&config.data_dir)?;
-    let mut beginner = if has_data { None } else { Some(begin(settings, sockets, certificates)?) };
+    let admission = if has_data { None } else { founding::wait(settings, ports, certificates)? };
+    let mut beginner = admission.map(|admission| NewMember::admitted(admission, settings)).transpose()?;
     let dir = match &beginner {
         Some(member) => member.create(settings)?,
         None => DataDir::open(&config.data_dir, config.wal_dir.as_deref())?,
@@ -101,30 +115,21 @@ pub fn open(
     };
     let checked = CheckedStore::read(dir, options)?;
     let (identity, applied) = (checked.dir().identity(), checked.applied().clone());
-    if applied.conf_state.voters.is_empty() && beginner.is_none() {
-        // The member was joining a cluster, but stopped before it received the member table. Query the peers again.
-        beginner = Some(match settings.cluster_state {
-            ClusterState::Auto => {
-                let info = peer::wait_for_contacts(
-                    &settings.new_cluster()?,
-                    identity.cluster_id,
-                    &certificates.peers,
-                )?;
-                NewMember::joining(identity, info)
-            }
-            _ => begin(settings, sockets, certificates)?,
-        });
-    }
     let tls = &certificates.peers;
+    if applied.conf_state.voters.is_empty() && beginner.is_none() {
+        beginner = Some(NewMember::admitted(resume_join(settings, identity, tls)?, settings)?);
+    } else if has_data {
+        founding::check_blank_store(&checked, tls)?;
+    }
     let disks = KnownDisks::read(&checked)?;
     disks.check_unknown(&checked, tls)?;
-    let forced = super::force::plan(config, tls, &checked, beginner.is_some())?;
+    let forced = super::force::plan(config, tls, &checked, !has_data || beginner.is_some())?;
     let Store { dir, engine, wal, recovered } = checked.open()?;
     if let Some(applied) = folkmoot_core::apply::meta::Applied::load(&*engine)? {
         folkmoot_core::mvcc::remove_early_rows(&*engine, applied.revision)?;
     }
-    if let Some(rows) = forced {
-        super::force::write(&*engine, &rows)?;
+    if let Some(rows) = &forced {
+        super::force::write(&*engine, rows)?;
     }
     // After a crash before this line the flag acts again, on a member that is still alone.
     dir.set_marker(Marker::Forced, config.force_new_cluster)?;
@@ -147,41 +152,17 @@ pub fn open(
         generation,
         contacts: beginner.map_or_else(Vec::new, |beginner| beginner.contacts),
         disks,
+        is_forced: forced.is_some(),
     })
 }
 
-fn begin(
-    settings: &Settings,
-    sockets: &[PeerSocket],
-    certificates: &mut Certificates,
-) -> Result<NewMember, StartError> {
-    let (cluster, config, tls) = (settings.initial_cluster()?, &settings.config, &certificates.peers);
-    let (name, token) = (&config.name, &config.initial_cluster_token);
-    match settings.cluster_state {
-        ClusterState::Auto if cluster.members.len() > 1 => {
-            let (new, was_used) = (settings.new_cluster()?, DataDir::was_used(&config.data_dir)?);
-            if was_used {
-                tracing::warn!(
-                    "data directory has held a member, so it creates no cluster; delete its file LOCK to allow that"
-                );
-            }
-            certificates.add_self_signed(settings, &config.data_dir)?;
-            Ok(match peer::wait_for_cluster(&new, &config.data_dir, was_used, sockets, certificates)? {
-                Some((identity, info)) => NewMember::joining(identity, info),
-                None => NewMember::founding(new, token),
-            })
-        }
-        ClusterState::New | ClusterState::Auto => {
-            let new = settings.new_cluster()?;
-            let given = Some(token.as_str()).filter(|token| *token != DEFAULT_CLUSTER_TOKEN);
-            peer::check_not_bootstrapped(tls, &cluster, name, &settings.advertise_peer, new.identity, given)?;
-            Ok(NewMember::founding(new, token))
-        }
-        ClusterState::Existing => {
-            let (identity, info) = peer::find_cluster(tls, &cluster, name, &settings.advertise_peer)?;
-            Ok(NewMember::joining(identity, info))
-        }
+/// Queries the peers again for a member that stopped before it received the member table.
+fn resume_join(settings: &Settings, identity: DirIdentity, tls: &PeerTls) -> Result<Admission, StartError> {
+    if settings.cluster_state == ClusterState::Existing {
+        return founding::look_up(settings, &settings.initial_cluster()?, tls);
     }
+    let info = peer::wait_for_contacts(&settings.new_cluster()?, identity.cluster_id, tls)?;
+    Ok(Admission::Join(identity, info))
 }
 
 /// Returns the next generation. It increases at every startup, so that replies meant for an earlier process can be

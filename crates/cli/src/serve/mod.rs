@@ -48,6 +48,8 @@ Examples:
   At most 8 GiB, one hour of history:
     folkmoot serve --quota-backend-bytes=8589934592 \\
       --auto-compaction-retention=1h
+  With backups, which it restores after the loss of its data:
+    folkmoot serve --backup-to s3://backups/folkmoot --restore-if-empty
   In a container:
     ETCD_NAME=a ETCD_DATA_DIR=/data folkmoot serve";
 

@@ -4,15 +4,22 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use folkmoot_core::cluster::auto::Standing;
 use folkmoot_core::types::{ClusterId, MemberId};
-use folkmoot_peer::{ClusterInfo, FetchError, MemberInfo, PeerTls};
+use folkmoot_peer::{ClusterInfo, Dialler, FetchError, MemberInfo, PeerTls};
 use folkmoot_storage::DirIdentity;
 use futures_util::future::join_all;
 
+use super::Response;
 use crate::config::InitialCluster;
 
 /// Timeout for each URL.
 pub(super) const WITHIN: Duration = Duration::from_secs(2);
+
+const WITHOUT_MAJORITY: &str = "if the majority is lost for good, first restart one member that has data with \
+                                --force-new-cluster, which removes all others";
+const TO_START_EMPTY: &str =
+    "to create an empty cluster instead, stop all old members, and empty the data directories again";
 
 /// Reason why a member cannot join or bootstrap a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +68,7 @@ pub enum JoinError {
         "member {id} has already been bootstrapped, but its data directory is empty: if the data was lost, \
          remove the member and add it again (folkmoot member remove {id}, folkmoot member add {name} \
          --peer-urls {urls}), then start with --initial-cluster-state=existing and an empty data directory; \
-         to create a new cluster instead, start all its members with an unused --initial-cluster-token"
+         {WITHOUT_MAJORITY}; {TO_START_EMPTY}"
     )]
     Bootstrapped {
         /// Id of this member.
@@ -81,6 +88,43 @@ pub enum JoinError {
         cluster: ClusterId,
         /// Id of this member in it.
         id: MemberId,
+    },
+    /// A member of `--initial-cluster` belongs to a cluster without this member.
+    #[error(
+        "another initial member has data, and its cluster does not list this member: add it there (folkmoot member \
+         add {name} --peer-urls {urls}), then start with the flags that this prints, including \
+         --initial-cluster-state=existing; {TO_START_EMPTY}; cluster={cluster}"
+    )]
+    Unlisted {
+        /// Id of that cluster.
+        cluster: ClusterId,
+        /// Value of `--name`.
+        name: String,
+        /// Peer URLs of this member in `--initial-cluster`.
+        urls: String,
+    },
+    /// A member outside `--initial-cluster` expects a member of its cluster at this peer URL.
+    #[error(
+        "a member of an existing cluster has connected, but this data directory is empty: mount its volume, or list \
+         all members of that cluster in --initial-cluster and start again; {TO_START_EMPTY}; address={} cluster={} \
+         member={}",
+        .0.address, .0.cluster, .0.member
+    )]
+    Dialled(Dialler),
+    /// The vote of this member would decide between two sets of data.
+    #[error(
+        "the other members have data of different clusters: stop those with the wrong data, keep their directories, \
+         and start this member again; each logs its cluster-id at its start; clusters={0},{1}"
+    )]
+    TwoClusters(ClusterId, ClusterId),
+    /// The member wrote the first rows of a new cluster while the member with the data was down.
+    #[error(
+        "this member was created empty, but another member has data: move this data directory away, which has no \
+         keys, and start again; member-with-data={name}"
+    )]
+    CreatedEmpty {
+        /// Name of the other member.
+        name: String,
     },
     /// Other members have the same cluster id, but another history.
     #[error(
@@ -109,7 +153,7 @@ pub fn fetch_all(
 
 /// Runs `work`, and then ends the tasks that it has spawned. Uses its own thread, because the caller may run inside a
 /// tokio runtime.
-pub(super) fn block_on<T: Send>(work: impl Future<Output = T> + Send) -> Result<T, std::io::Error> {
+pub fn block_on<T: Send>(work: impl Future<Output = T> + Send) -> Result<T, std::io::Error> {
     std::thread::scope(|scope| {
         let fetching = std::thread::Builder::new().name("join".into()).spawn_scoped(scope, || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -150,12 +194,17 @@ pub fn find_cluster(
 /// lagging peer may not list the joining member yet. The join is refused if any response shows that this member has
 /// already run with another data directory.
 fn choose(
-    responses: Vec<Result<ClusterInfo, FetchError>>,
+    mut responses: Vec<Result<ClusterInfo, FetchError>>,
     cluster: &InitialCluster,
     own_name: &str,
 ) -> Result<(DirIdentity, ClusterInfo), JoinError> {
+    if responses.iter().flatten().any(has_data) {
+        // The vote of this member must not complete the majority of an empty cluster.
+        responses.retain(|response| response.as_ref().is_ok_and(has_data));
+    }
     let known: Vec<ClusterInfo> =
         responses.iter().filter_map(|response| response.as_ref().ok()).cloned().collect();
+    check_one_cluster(&known)?;
     check_name(&known, cluster, own_name)?;
     let (info, own) = find_own_id(responses, cluster, own_name)?;
     let has_served = |known: &ClusterInfo| {
@@ -239,24 +288,91 @@ fn own_id(info: &ClusterInfo, cluster: &InitialCluster, own_name: &str) -> Resul
     own.ok_or_else(|| JoinError::CountUnequal { given: given(), expected: info.members.len() })
 }
 
-/// Checks that a member bootstrapping a new cluster from an empty data directory has not run in that cluster before. If
-/// the peers report an earlier run, the member must have lost its data. Starting from scratch could then make it vote
-/// twice in a term or lose entries that it acknowledged.
+/// Returns whether the responding member may have data, and has a member table.
+pub fn has_data(info: &ClusterInfo) -> bool {
+    info.standing == Standing::Used && !info.members.is_empty()
+}
+
+fn check_one_cluster(known: &[ClusterInfo]) -> Result<(), JoinError> {
+    let mut ids = known.iter().filter(|info| has_data(info)).map(|info| info.cluster_id);
+    let Some(first) = ids.next() else { return Ok(()) };
+    ids.find(|id| *id != first).map_or(Ok(()), |second| Err(JoinError::TwoClusters(first, second)))
+}
+
+/// The way in which an empty member enters a cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Admission {
+    /// It writes the first rows that follow from its flags, as the other initial members do or did.
+    Found,
+    /// It takes these ids in this cluster, and waits for a snapshot. Until then it cannot become the leader.
+    Join(DirIdentity, ClusterInfo),
+}
+
+/// Decides how an empty member with the flags of a new cluster may start, given the `known` responses of the others.
+/// `identity` follows from the flags, and `token` is the cluster token unless it is the default.
 ///
 /// # Errors
-/// `Bootstrapped` or `Awaited`. No error if no other member responds: the cluster may really be new. Responses of
-/// members whose cluster token differs from `given` are ignored: they belong to an earlier cluster.
-pub fn check_not_bootstrapped(
-    tls: &PeerTls,
+/// A cluster exists, and has no unused place for this initial member. In a used place, the member could vote twice in
+/// a term or lose entries that it acknowledged.
+pub fn admission(
+    known: &[ClusterInfo],
     cluster: &InitialCluster,
     own_name: &str,
-    own_urls: &[String],
     identity: DirIdentity,
-    given: Option<&str>,
-) -> Result<(), JoinError> {
-    let responses = fetch_all(tls, &urls_of_others(cluster, own_name, own_urls))?;
-    let known = responses.into_iter().flatten().filter(|info| !is_earlier(info, given)).collect::<Vec<_>>();
-    check_new(&known, cluster, own_name, identity)
+    token: Option<&str>,
+) -> Result<Admission, JoinError> {
+    let (used, mut blank): (Vec<_>, Vec<_>) =
+        known.iter().filter(|info| !info.members.is_empty()).cloned().partition(has_data);
+    if used.is_empty() {
+        blank.retain(|info| !is_earlier(info, token));
+        return check_new(&blank, cluster, own_name, identity).map(|()| Admission::Found);
+    }
+
+    check_one_cluster(&used)?;
+    let cluster_id = used[0].cluster_id;
+    let member_id = match check_new(&used, cluster, own_name, identity) {
+        Ok(()) => identity.member_id,
+        Err(JoinError::Awaited { id, .. }) => id,
+        Err(error) => return Err(error),
+    };
+    let listed =
+        |id| used.iter().find_map(|info| Some((info, info.members.iter().find(|one| one.id == id)?)));
+    let Some((info, own)) = listed(member_id) else {
+        let urls = cluster.member(own_name).map_or_else(String::new, |own| own.peer_urls.join(","));
+        return Err(JoinError::Unlisted { cluster: cluster_id, name: own_name.to_owned(), urls });
+    };
+    // Only initial members have a name before their first start.
+    if own.name.is_empty() {
+        return Err(JoinError::Awaited { cluster: cluster_id, id: member_id });
+    }
+
+    // As a founder, this member could form a majority with one that has lost its data and has been created again.
+    let has_emptied_founder = blank.iter().any(|other| match other.standing {
+        Standing::Blank(id) => listed(id).is_some_and(|(_, member)| member.disk_id.is_some()),
+        _ => false,
+    });
+    // Restores and imports have other ids than the flags give, and their logs do not start from an empty store.
+    let place = DirIdentity { cluster_id, member_id };
+    if place == identity && !has_emptied_founder {
+        return Ok(Admission::Found);
+    }
+    Ok(Admission::Join(place, info.clone()))
+}
+
+/// Checks that a member that has only the first rows of a new cluster fits the members with data.
+///
+/// # Errors
+/// `CreatedEmpty` if one of them belongs to another cluster, or does not list this member with this disk.
+pub fn check_blank(responses: &[Response<'_>], own: DirIdentity, disk_id: u64) -> Result<(), JoinError> {
+    let is_own =
+        |member: &MemberInfo| member.id == own.member_id && member.disk_id.is_none_or(|id| id == disk_id);
+    let fits = |info: &ClusterInfo| info.cluster_id == own.cluster_id && info.members.iter().any(is_own);
+    for (member, response) in responses {
+        if response.as_ref().is_ok_and(|info| has_data(info) && !fits(info)) {
+            return Err(JoinError::CreatedEmpty { name: member.name.clone() });
+        }
+    }
+    Ok(())
 }
 
 fn is_earlier(info: &ClusterInfo, given: Option<&str>) -> bool {
@@ -374,6 +490,46 @@ mod tests {
         let same = ClusterInfo { cluster_id: own.cluster_id, ..info(vec![new]) };
         let again = check(ClusterInfo { removed: vec![own.member_id], ..same });
         assert!(matches!(again, Err(JoinError::Awaited { id: MemberId(3), .. })), "{again:?}");
+    }
+
+    #[test]
+    fn an_empty_member_founds_beside_data_only_as_a_late_member_of_the_same_empty_start() {
+        let given = cluster(&[("a", &["http://a:1"]), ("b", &["http://b:1"]), ("c", &["http://c:1"])]);
+        let own = DirIdentity { cluster_id: ClusterId(1), member_id: MemberId(2) };
+        let admit = |known: &[&ClusterInfo]| {
+            let known = Vec::from_iter(known.iter().copied().cloned());
+            admission(&known, &given, "b", own, Some("another token"))
+        };
+        let served = MemberInfo { disk_id: Some(5), ..member(3, &["http://c:1"]) };
+        let with_place = |id| {
+            let place = MemberInfo { name: "b".into(), ..member(id, &["http://b:1"]) };
+            ClusterInfo { token: "token".into(), ..info(vec![place, served.clone()]) }
+        };
+        let same = with_place(2);
+        let imported = with_place(9);
+        let restored = ClusterInfo { cluster_id: ClusterId(8), ..same.clone() };
+        let emptied = ClusterInfo { standing: Standing::Blank(served.id), ..same.clone() };
+
+        assert!(matches!(admit(&[&same]), Ok(Admission::Found)));
+        for with_data in [&same, &imported, &restored] {
+            let place = DirIdentity { cluster_id: with_data.cluster_id, member_id: with_data.members[0].id };
+            assert_eq!(admit(&[&emptied, with_data]).unwrap(), Admission::Join(place, with_data.clone()));
+        }
+        assert!(matches!(admit(&[&imported]), Ok(Admission::Join(..))));
+        assert!(matches!(admit(&[&same, &restored]), Err(JoinError::TwoClusters(..))));
+        assert!(matches!(admit(&[&info(vec![served])]), Err(JoinError::Unlisted { .. })));
+    }
+
+    #[test]
+    fn a_blank_member_fits_only_a_cluster_that_lists_it_without_another_disk() {
+        let own = DirIdentity { cluster_id: ClusterId(1), member_id: MemberId(2) };
+        let fits = |info| check_blank(&[(&Default::default(), Ok(info))], own, 5).is_ok();
+        let with_disk = |disk_id| info(vec![MemberInfo { disk_id, ..member(2, &[]) }]);
+
+        assert!(fits(with_disk(None)) && fits(with_disk(Some(5))));
+        assert!(!fits(with_disk(Some(6))));
+        assert!(!fits(ClusterInfo { cluster_id: ClusterId(8), ..with_disk(None) }));
+        assert!(!fits(ClusterInfo { removed: vec![own.member_id], ..info(vec![member(3, &[])]) }));
     }
 
     #[test]

@@ -38,10 +38,10 @@ pub use hash_message::HashMessage;
 pub(crate) use hash_message::Step;
 use heartbeats::Heartbeats;
 pub(crate) use join::fetch_all;
-pub use join::{JoinError, check_not_bootstrapped, find_cluster};
+pub use join::{Admission, JoinError, admission, block_on, check_blank, find_cluster, has_data};
 pub use member_lookup::peer_members;
 use member_lookup::{AddressBook, URL_EVENTS_MAX, UrlEvent};
-pub use newcomer::{wait_for_cluster, wait_for_contacts};
+pub use newcomer::{Response, query_others, serve_as_newcomer, wait_for_contacts};
 pub use snapshots::{SnapshotTable, stop_if_damaged};
 use turns::Turns;
 
@@ -216,14 +216,18 @@ fn listen(
     sockets.into_iter().map(listen).collect()
 }
 
+/// Returns whether the running member `id` may have voted or may have data.
+pub fn standing(id: MemberId, published: &Published) -> Standing {
+    // A restore writes the cluster version. A new cluster sets it after its first election.
+    let is_restored = !published.cluster_version().is_empty();
+    Standing::of_member(id, Term(published.term()), LogIndex(published.applied()), is_restored)
+}
+
 /// Builds the cluster description that is served to joining members, from this member's local state.
 fn describe(me: Identity, published: &Published, disks: &KnownDisks, token: String) -> ClusterInfo {
     let members = published.members();
-    let (term, applied) = (Term(published.term()), LogIndex(published.applied()));
-    // A restore writes the cluster version. A new cluster sets it after its first election.
-    let is_restored = !published.cluster_version().is_empty();
     ClusterInfo {
-        standing: Standing::of_member(me.member, term, applied, is_restored),
+        standing: standing(me.member, published),
         cluster_id: me.cluster,
         members: members
             .iter()
@@ -305,6 +309,15 @@ impl Events {
                  created a second, empty cluster: keep all directories, and see \"Data is missing\" in the \
                  operations guide"
             ),
+            Event::Refused { by, refusal: Refusal::WrongCluster { .. } | Refusal::NotForMe { .. } }
+                if self.published.leader().is_none() =>
+            {
+                tracing::warn!(
+                    "remote-peer-id" = %by,
+                    "another member runs at the URL of this peer; if it has started empty, it may belong to a second \
+                     cluster: keep all directories, and see \"Data is missing\" in the operations guide"
+                );
+            }
             // Logged by the transport.
             Event::Refused { .. } => {}
             Event::UnknownMember { member } => drop(self.unknown_members.send_replace(Some(member))),

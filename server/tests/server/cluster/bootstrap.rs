@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use folkmoot_proto::etcdserverpb as pb;
-use folkmoot_server::{Server, StartError};
+use folkmoot_server::Server;
 
 use super::support::Cluster;
 
@@ -129,36 +129,27 @@ async fn a_restart_of_all_members_keeps_keys_and_members() {
     assert_eq!(cluster.put(leader, "more", "v").await, 52);
 }
 
-/// Restarts a member with an empty directory and a different cluster token. The start runs on a separate thread,
-/// because it blocks until a majority of the new cluster is up.
-async fn found_anew(cluster: &mut Cluster, at: usize) -> std::thread::JoinHandle<Result<Server, StartError>> {
-    cluster.stop(at).await;
-    let config = &mut cluster.nodes[at].config;
-    std::fs::remove_dir_all(&config.data_dir).expect("the directory is there");
-    config.initial_cluster_token = "new".into();
-    let config = config.clone();
-    std::thread::spawn(move || Server::start(config))
-}
-
 #[tokio::test]
-async fn a_new_token_founds_a_new_cluster_member_by_member_while_the_old_one_runs() {
+async fn a_new_token_founds_a_new_cluster_only_after_the_old_one_has_stopped() {
     let mut cluster = Cluster::start(3);
     cluster.put(0, "a", "old").await;
     let old = cluster.wait_for_members(3).await;
-    let first = found_anew(&mut cluster, 0).await;
-    // Two of three members of the old cluster are left.
-    cluster.put(1, "a", "older").await;
-    let second = found_anew(&mut cluster, 1).await;
-    for (at, start) in [(0, first), (1, second)] {
-        let server = tokio::task::spawn_blocking(|| start.join().expect("no panic")).await.expect("no panic");
-        cluster.nodes[at].server = Some(server.expect("the member starts"));
+    for node in &mut cluster.nodes {
+        node.config.data_dir.set_extension("new");
+        node.config.initial_cluster_token = "new".into();
     }
+    let config = cluster.nodes[0].config.clone();
+    let refusal = || Server::start(config.clone()).map(drop).expect_err("is refused").to_string();
+
+    cluster.stop(0).await;
+    assert!(refusal().contains("stop all old members"));
+    cluster.lose(1).await;
+    cluster.lose(2).await;
+    assert!(refusal().contains("remove the file LOCK"), "a repeated start must not create the cluster");
+
+    std::fs::remove_file(config.data_dir.join("LOCK")).unwrap();
+    cluster.start_again(&[0, 1, 2]);
     assert_eq!(cluster.get(0, "a").await, None);
-    cluster.put(0, "a", "new").await;
-    let third = found_anew(&mut cluster, 2).await;
-    let server = tokio::task::spawn_blocking(|| third.join().expect("no panic")).await.expect("no panic");
-    cluster.nodes[2].server = Some(server.expect("the member starts"));
-    assert_eq!(cluster.get(2, "a").await.as_deref(), Some("new"));
     let new = cluster.wait_for_members(3).await;
     assert!(new.iter().all(|member| old.iter().all(|old| old.id != member.id)));
 }

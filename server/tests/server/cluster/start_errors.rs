@@ -95,7 +95,7 @@ async fn a_static_member_that_lost_its_data_refuses_to_start() {
     let config = cluster.nodes[at].config.clone();
     fs::remove_dir_all(&config.data_dir).unwrap();
     assert_says(&refusal(config.clone()), &["has already been bootstrapped", "remove the member"]);
-    assert!(!config.data_dir.exists());
+    assert!(!config.data_dir.join("member").exists());
     // `--initial-cluster-state=existing` is refused as well.
     let existing = Config { initial_cluster_state: "existing".into(), ..config };
     assert_says(&refusal(existing), &["has already been bootstrapped"]);
@@ -128,7 +128,7 @@ async fn bootstrapping_into_a_reconfigured_cluster_is_refused_with_instructions(
         let add = format!("folkmoot member remove {id:x}, folkmoot member add {name} --peer-urls {url}");
         let text = refusal(config.clone());
         assert_says(&text, &[&format!("member {id:x} has already been bootstrapped"), &add]);
-        assert!(!config.data_dir.exists());
+        assert!(!config.data_dir.join("member").exists());
     }
 }
 

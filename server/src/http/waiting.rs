@@ -1,0 +1,75 @@
+//! Answers the health checks of a process that is not a member yet.
+
+use std::convert::Infallible;
+use std::io;
+use std::time::Duration;
+
+use folkmoot_tls::Acceptor;
+use http::{Request, StatusCode};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
+use serde_json::json;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::{Listener, Serves};
+use crate::member::acceptor_for;
+use crate::wire::plain_text;
+
+/// Further connections wait in the backlog of the listener.
+const CONNECTIONS_MAX: usize = 64;
+const CONNECTION_TIME_MAX: Duration = Duration::from_secs(2);
+/// Pause after a failed `accept`, for example without file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Responds with 503 and the latest `reason` on the metrics listeners, until the current runtime ends.
+///
+/// # Errors
+/// A listener cannot be registered with the runtime.
+pub fn serve(
+    listeners: &[Listener],
+    tls: Option<&Acceptor>,
+    reason: &watch::Sender<String>,
+) -> io::Result<()> {
+    for listener in listeners.iter().filter(|listener| listener.serves == Serves::Metrics) {
+        if let Some(socket) = listener.duplicate()? {
+            tokio::spawn(accept(socket, acceptor_for(&listener.urls, tls), reason.subscribe()));
+        }
+    }
+    Ok(())
+}
+
+async fn accept(listener: TcpListener, acceptor: Acceptor, reason: watch::Receiver<String>) {
+    let mut connections = JoinSet::new();
+    loop {
+        if connections.len() >= CONNECTIONS_MAX {
+            connections.join_next().await;
+        }
+        let Ok((tcp, _)) = listener.accept().await else {
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        let response = respond(tcp, acceptor.clone(), reason.borrow().clone());
+        connections.spawn(timeout(CONNECTION_TIME_MAX, response));
+    }
+}
+
+async fn respond(tcp: TcpStream, acceptor: Acceptor, reason: String) {
+    let Ok(stream) = acceptor.accept(tcp).await else { return };
+    let service = service_fn(move |request: Request<Incoming>| {
+        let body = match request.uri().path() {
+            "/health" => json!({ "health": "false", "reason": format!("NOT SERVING:{reason}") }).to_string(),
+            _ => format!("[-]data failed: {reason}"),
+        };
+        std::future::ready(Ok::<_, Infallible>(plain_text(StatusCode::SERVICE_UNAVAILABLE, body + "\n")))
+    });
+
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http1().keep_alive(false);
+    // The client reports a failure.
+    let _ = builder.serve_connection(TokioIo::new(stream), service).await;
+}

@@ -1,0 +1,90 @@
+//! The words in which an empty member reports its wait.
+
+use std::time::Duration;
+
+use folkmoot_core::cluster::auto::Standing;
+use folkmoot_core::types::ClusterId;
+
+use super::backups::{Choice, Listing, restore_command};
+use super::rules::{Awaited, Evidence, Founder, UNDECIDED};
+use crate::member::peer::Response;
+
+/// Returns the state and the advice. They contain no address or path, because health checks need no login.
+pub fn summary(awaited: &Awaited) -> String {
+    let event = match awaited {
+        Awaited::Silence => "a moment, in which members with data can connect",
+        Awaited::Description => "a member that may have data to describe its cluster",
+        Awaited::Destination(_) => {
+            "the destination of its backups, which may hold the data of this cluster: check --backup-to"
+        }
+        Awaited::Operator => {
+            "a restore of its backups: if a member still has data, start it; otherwise run the logged command on one \
+             member, or start all with --restore-if-empty; to start empty instead, add the logged flag"
+        }
+        Awaited::Choice => {
+            "a choice between histories of its backups, because a superseded one was written last: if a member still \
+             has data, start it; otherwise run one of the logged commands on one member"
+        }
+        Awaited::Restorer(name) => {
+            &format!("{name} to restore the newest backup; it needs --restore-if-empty, too")
+        }
+        Awaited::Directory => "the restore or import into its data directory; repeat it if it has failed",
+        Awaited::InitialMembers => {
+            "all initial members to report that they are empty, or for an existing cluster; if one is gone for good, \
+             and none has data, remove it from --initial-cluster"
+        }
+        Awaited::Addition => {
+            "the existing cluster to add this member; that needs a quorum, room within --max-learners, and a member \
+             with --initial-cluster-state=auto, the same token, and this one in its --initial-cluster; a member \
+             that an operator removed needs `member add --learner`; if the \
+             majority is lost for good, restart one member that has data with --force-new-cluster"
+        }
+    };
+    format!("member has no data, waiting for {event}")
+}
+
+/// Logs the summary, with the evidence and the commands.
+pub fn log(founder: &Founder<'_>, awaited: &Awaited, evidence: &Evidence<'_>, waited: Duration) {
+    let cluster_id = founder.new.identity.cluster_id;
+    let mut members =
+        Vec::from_iter(evidence.responses.iter().map(|response| describe(response, cluster_id)));
+    members.sort();
+    let diallers = evidence.diallers.iter();
+    members.extend(diallers.map(|dialler| format!("{} connects from {}", dialler.member, dialler.address)));
+
+    let error = if let Awaited::Destination(error) = awaited { Some(error) } else { None };
+    let warn = |choice: Option<&Choice>, consent: Option<&String>| {
+        tracing::warn!(
+            waited = format!("{}s", waited.as_secs()),
+            members = members.join("; "),
+            error,
+            data = choice.map(|choice| &choice.summary),
+            restore = choice.map(|choice| restore_command(founder.config, founder.cluster, &choice.name)),
+            abandon = consent.map(|consent| format!("--abandon-history={consent}")),
+            "{}",
+            summary(awaited)
+        );
+    };
+    match (awaited, &evidence.backups) {
+        (Awaited::Operator | Awaited::Choice, Listing::Found { choices, consent }) => {
+            choices.iter().for_each(|choice| warn(Some(choice), Some(consent)));
+        }
+        _ => warn(None, None),
+    }
+}
+
+fn describe((member, response): &Response<'_>, cluster_id: ClusterId) -> String {
+    let state = match response {
+        Err(error) => &Vec::from_iter(error.tried.iter().map(|(_, error)| error.to_string())).join(", "),
+        Ok(info) => match info.standing {
+            Standing::Used if info.members.is_empty() => "is receiving data",
+            Standing::Used if info.leader.is_some() => "has data and a leader",
+            Standing::Used => "has data, but no leader",
+            _ if info.cluster_id != cluster_id => "has another --initial-cluster or --initial-cluster-token",
+            UNDECIDED => "is empty and waits, see its log",
+            Standing::Blank(_) => "is empty",
+            Standing::Replacing { .. } => "waits for an existing cluster",
+        },
+    };
+    format!("{}: {state}", member.name)
+}

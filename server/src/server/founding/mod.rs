@@ -1,0 +1,302 @@
+//! The start of a member without data; see `docs/decisions/0053-founding.md`.
+//!
+//! An empty member never founds or outvotes a cluster while it can see that data exists: at a member that responds or
+//! connects, or in its `backups`. This module gathers the evidence in rounds, `rules` decides, and `advice` reports.
+//! Evidence never stops a member that has data or has voted.
+
+mod advice;
+mod backups;
+mod rules;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use folkmoot_core::cluster::auto::{Newcomer, Standing};
+use folkmoot_core::cluster::rows;
+use folkmoot_core::types::{ClusterId, MemberId};
+use folkmoot_peer::{ClusterInfo, Dialler, PeerTls};
+use folkmoot_storage::{CheckedStore, DataDir, StorageError};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use self::rules::{Awaited, Evidence, Founder, Step, UNDECIDED};
+use crate::config::{ClusterState, InitialCluster, ServiceUrl, Settings};
+use crate::http::{Listener, waiting};
+use crate::member::peer::{self, Admission, JoinError, PeerSocket};
+use crate::member::{Certificates, NodeHandle, StartError};
+
+/// Pause between two rounds. With `auto`, a member that misses the first election has to join as a replacement.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Time to listen for members on this machine. They dial a closed port at least every 100 ms.
+const LISTEN_LOCAL: Duration = Duration::from_millis(250);
+/// Time to listen for members elsewhere. If this machine was down, an attempt takes 1 s, and the pause up to 2 s.
+const LISTEN_REMOTE: Duration = Duration::from_secs(3);
+/// A member that has not connected for this long has stopped.
+const DIALLER_LIFETIME: Duration = Duration::from_secs(5);
+/// Further diallers displace the oldest one.
+const DIALLERS_MAX: usize = 64;
+/// A shorter wait is part of a normal start, and is not reported.
+const QUIET: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+/// Pause between two queries of a running member that has not voted yet.
+const BLANK_PAUSE: Duration = Duration::from_millis(500);
+
+/// The bound ports of a process that is not a member yet.
+#[derive(Clone, Copy)]
+pub struct Ports<'a> {
+    pub peers: &'a [PeerSocket],
+    pub clients: &'a [Listener],
+}
+
+/// Waits, without a limit, until a member with an empty directory may start. Returns `None` if the directory has
+/// received data meanwhile.
+///
+/// # Errors
+/// A cluster exists that the member cannot enter, the restore failed, or a port or the directory cannot be used.
+pub fn wait(
+    settings: &Settings,
+    ports: Ports<'_>,
+    certificates: &mut Certificates,
+) -> Result<Option<Admission>, StartError> {
+    let config = &settings.config;
+    let state = settings.cluster_state;
+    let cluster = settings.initial_cluster()?;
+    if state == ClusterState::Existing && config.backups.to.is_empty() {
+        return look_up(settings, &cluster, &certificates.peers).map(Some);
+    }
+
+    let new = settings.new_cluster()?;
+    let was_used = DataDir::was_used(&config.data_dir)?;
+    let newcomer = (state == ClusterState::Auto && new.members.len() > 1).then(|| Newcomer {
+        initial: new.identity.member_id,
+        offered: MemberId(rand::random::<u64>().max(1)),
+        cluster_exists: was_used,
+    });
+    if was_used && newcomer.is_some() {
+        tracing::warn!(
+            "data directory has held a member, so it creates no cluster; delete its file LOCK to allow that"
+        );
+    }
+
+    certificates.add_self_signed(settings, &config.data_dir)?;
+    let founder = Founder { config, state, cluster: &cluster, new: &new, newcomer };
+    let directory = Directory { path: config.data_dir.clone(), was_used };
+    let rounds = run_rounds(founder, settings, &directory, ports, certificates);
+    peer::block_on(rounds).map_err(StartError::Thread)?
+}
+
+/// Finds the place that an operator has added for this member.
+pub fn look_up(
+    settings: &Settings,
+    cluster: &InitialCluster,
+    tls: &PeerTls,
+) -> Result<Admission, StartError> {
+    let (identity, info) = peer::find_cluster(tls, cluster, &settings.config.name, &settings.advertise_peer)?;
+    Ok(Admission::Join(identity, info))
+}
+
+async fn run_rounds(
+    mut founder: Founder<'_>,
+    settings: &Settings,
+    directory: &Directory,
+    ports: Ports<'_>,
+    certificates: &Certificates,
+) -> Result<Option<Admission>, StartError> {
+    let new = founder.new;
+    let listing = backups::keep_listing(&founder.config.backups).map_err(StartError::Thread)?;
+    let port = PeerPort::open(new.identity.cluster_id, directory, ports.peers, certificates)?;
+    let mut reporter = Reporter::new(ports.clients, certificates);
+    let listen_until = Instant::now() + listen_time(settings);
+
+    loop {
+        let backups = listing.borrow().clone();
+        let responses = peer::query_others(&new.members, new.identity.member_id, &certificates.peers).await;
+        let listen_left = listen_until.saturating_duration_since(Instant::now());
+        let evidence =
+            Evidence { responses, diallers: port.diallers(), backups, has_listened: listen_left.is_zero() };
+
+        let step = match directory.has_changed() {
+            true if directory.is_complete()? => return Ok(None),
+            true => Step::Wait(Awaited::Directory),
+            false => founder.decide(&evidence).inspect_err(|error| directory.remember(error, &evidence))?,
+        };
+        match step {
+            Step::Start(admission) => return Ok(Some(admission)),
+            Step::LookUp => return look_up(settings, founder.cluster, &certificates.peers).map(Some),
+            Step::Restore(history) => {
+                tracing::warn!(history, "all initial members are empty, restoring the newest backup");
+                reporter.fail_health_checks("member is restoring the newest backup".into())?;
+                return backups::restore(founder.config, &history).await.map(|()| None);
+            }
+            Step::Wait(awaited) => reporter.report(&founder, &awaited, &evidence)?,
+        }
+
+        *port.standing.lock() = founder.standing(&evidence);
+        sleep(if evidence.has_listened { PAUSE } else { PAUSE.min(listen_left) }).await;
+    }
+}
+
+fn listen_time(settings: &Settings) -> Duration {
+    // No member table can list a port that the system has only just chosen.
+    if settings.listen_peer.iter().all(|url| url.port == 0) {
+        return Duration::ZERO;
+    }
+    let is_local = |url: &String| {
+        let ip = ServiceUrl::parse(url).ok().and_then(|url| url.bind_ip());
+        ip.is_some_and(|ip| ip.is_loopback() || ip.is_unspecified())
+    };
+    if settings.advertise_peer.iter().all(is_local) { LISTEN_LOCAL } else { LISTEN_REMOTE }
+}
+
+/// The empty data directory. It stays unlocked, so that a restore can fill it.
+#[derive(Clone)]
+struct Directory {
+    path: PathBuf,
+    was_used: bool,
+}
+
+impl Directory {
+    fn has_changed(&self) -> bool {
+        DataDir::has_data(&self.path).unwrap_or(true) || (!self.was_used && DataDir::looks_used(&self.path))
+    }
+
+    /// Returns whether it has data, and the process that wrote the data has released it.
+    fn is_complete(&self) -> Result<bool, StorageError> {
+        if matches!(DataDir::has_data(&self.path), Ok(false)) {
+            return Ok(false);
+        }
+        match DataDir::was_used(&self.path) {
+            Err(StorageError::Locked { .. }) => Ok(false),
+            _ => DataDir::has_data(&self.path),
+        }
+    }
+
+    /// Records that data exists. A supervisor repeats a refused start until the member with the data is down.
+    fn remember(&self, refusal: &JoinError, evidence: &Evidence<'_>) {
+        let data_exists = matches!(refusal, JoinError::Dialled(_)) || evidence.known().any(peer::has_data);
+        if data_exists && let Err(error) = DataDir::reserve(&self.path) {
+            tracing::warn!(%error, "cannot mark the data directory, a later start may create an empty cluster");
+        }
+    }
+}
+
+/// The state behind the peer ports.
+struct PeerPort {
+    standing: Mutex<Standing>,
+    /// Each dialler with the time of its last connection, oldest first.
+    dials: Mutex<Vec<(Dialler, Instant)>>,
+}
+
+impl PeerPort {
+    fn open(
+        cluster_id: ClusterId,
+        directory: &Directory,
+        sockets: &[PeerSocket],
+        certificates: &Certificates,
+    ) -> Result<Arc<Self>, StartError> {
+        let port = Arc::new(Self { standing: Mutex::new(UNDECIDED), dials: Mutex::default() });
+        let described = Arc::clone(&port);
+        let directory = directory.clone();
+        let describe = move || {
+            // The others act on the report that this directory is empty, so each report checks it again.
+            let standing = if directory.has_changed() { Standing::Used } else { *described.standing.lock() };
+            ClusterInfo::of_newcomer(cluster_id, standing)
+        };
+
+        let dialled = Arc::clone(&port);
+        peer::serve_as_newcomer(sockets, certificates, describe, move |dialler| dialled.record(dialler))?;
+        Ok(port)
+    }
+
+    fn record(&self, dialler: Dialler) {
+        let mut dials = self.dials.lock();
+        dials.retain(|(known, _)| *known != dialler);
+        if dials.len() == DIALLERS_MAX {
+            dials.remove(0);
+        }
+        dials.push((dialler, Instant::now()));
+    }
+
+    fn diallers(&self) -> Vec<Dialler> {
+        let dials = self.dials.lock();
+        dials.iter().filter(|(_, at)| at.elapsed() < DIALLER_LIFETIME).map(|(dialler, _)| *dialler).collect()
+    }
+}
+
+/// Shows the wait in the log and in health checks.
+struct Reporter<'a> {
+    listeners: &'a [Listener],
+    certificates: &'a Certificates,
+    reason: watch::Sender<String>,
+    began: Instant,
+    logged_at: Instant,
+}
+
+impl<'a> Reporter<'a> {
+    fn new(listeners: &'a [Listener], certificates: &'a Certificates) -> Self {
+        let began = Instant::now();
+        Self { listeners, certificates, reason: watch::Sender::default(), began, logged_at: began }
+    }
+
+    fn report(
+        &mut self,
+        founder: &Founder<'_>,
+        awaited: &Awaited,
+        evidence: &Evidence<'_>,
+    ) -> Result<(), StartError> {
+        let summary = advice::summary(awaited);
+        let interval = if *self.reason.borrow() == summary { LOG_INTERVAL } else { QUIET };
+        if self.logged_at.elapsed() < interval {
+            return Ok(());
+        }
+        self.logged_at = Instant::now();
+        advice::log(founder, awaited, evidence, self.began.elapsed());
+        self.fail_health_checks(summary)
+    }
+
+    fn fail_health_checks(&self, reason: String) -> Result<(), StartError> {
+        let is_first = self.reason.send_replace(reason).is_empty();
+        if is_first {
+            let tls = self.certificates.client_acceptor.as_ref();
+            waiting::serve(self.listeners, tls, &self.reason).map_err(StartError::Thread)?;
+        }
+        Ok(())
+    }
+}
+
+/// Queries the others if the store has only the first rows of a new cluster: such a member is still empty.
+///
+/// # Errors
+/// Another member has data that this one could outvote.
+pub fn check_blank_store(store: &CheckedStore, tls: &PeerTls) -> Result<(), StartError> {
+    let own = store.dir().identity();
+    let (members, _, version) = rows::load(store.engine())?;
+    let term = store.recovered().hard_state.term;
+    if Standing::of_member(own.member_id, term, store.applied().index, !version.is_empty()) == Standing::Used
+    {
+        return Ok(());
+    }
+    let members = Vec::from_iter(members.iter().cloned());
+    let responses =
+        peer::block_on(peer::query_others(&members, own.member_id, tls)).map_err(StartError::Thread)?;
+    Ok(peer::check_blank(&responses, own, store.dir().disk_id())?)
+}
+
+/// Repeats [`check_blank_store`] for a running member. Never returns once that member has voted.
+pub async fn watch_blank_member(node: &NodeHandle, tls: &PeerTls) -> JoinError {
+    let is_blank = || peer::standing(node.member_id(), node.status()) != Standing::Used;
+    let dir = node.data_dir();
+    while is_blank() {
+        sleep(BLANK_PAUSE).await;
+        let members = node.status().members();
+        let responses = peer::query_others(&members, node.member_id(), tls).await;
+        if let Err(error) = peer::check_blank(&responses, dir.identity(), dir.disk_id())
+            && is_blank()
+        {
+            return error;
+        }
+    }
+    std::future::pending().await
+}

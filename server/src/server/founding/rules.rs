@@ -1,0 +1,217 @@
+//! Decides on one round of evidence. Performs no I/O.
+
+use folkmoot_core::cluster::auto::{Decision, Newcomer, Report, Standing};
+use folkmoot_core::types::MemberId;
+use folkmoot_peer::{ClusterInfo, DialError, Dialler};
+use folkmoot_storage::DirIdentity;
+
+use super::backups::Listing;
+use crate::config::identity::NewCluster;
+use crate::config::{ClusterState, Config, DEFAULT_CLUSTER_TOKEN, InitialCluster};
+use crate::member::peer::{self, Admission, JoinError, Response};
+
+/// Standing of an empty process that has not ruled out existing data. No member has this id, so no other process
+/// counts it towards a bootstrap.
+pub const UNDECIDED: Standing = Standing::Blank(MemberId(0));
+
+/// The observations of one round.
+pub struct Evidence<'a> {
+    /// One for each other initial member.
+    pub responses: Vec<Response<'a>>,
+    /// The members that have connected lately.
+    pub diallers: Vec<Dialler>,
+    /// Older than `responses`, so that a cluster that has just written its first backup is found running.
+    pub backups: Listing,
+    /// Whether every running member that lists this peer URL has had the time to connect.
+    pub has_listened: bool,
+}
+
+impl Evidence<'_> {
+    /// Returns the descriptions from the processes that have responded.
+    pub fn known(&self) -> impl Iterator<Item = &ClusterInfo> {
+        self.responses.iter().flat_map(|(_, response)| response)
+    }
+
+    /// Returns the diallers that no response describes, which may therefore have data.
+    fn unknown_diallers(&self) -> impl Iterator<Item = &Dialler> {
+        self.diallers.iter().filter(|dialler| {
+            let of_cluster = self.known().filter(|info| info.cluster_id == dialler.cluster);
+            !of_cluster.flat_map(|info| &info.members).any(|member| member.id == dialler.member)
+        })
+    }
+
+    /// Returns whether an initial member connects, while the query did not reach it.
+    fn has_silent_dialler(&self) -> bool {
+        let is_silence =
+            |error: &DialError| matches!(error, DialError::Connect { .. } | DialError::TimedOut { .. });
+        self.responses.iter().any(|(member, response)| {
+            let is_silent =
+                response.as_ref().is_err_and(|error| error.tried.iter().all(|(_, error)| is_silence(error)));
+            is_silent && self.diallers.iter().any(|dialler| dialler.member == member.id)
+        })
+    }
+}
+
+/// The next step of an empty member.
+pub enum Step {
+    /// Create the data directory.
+    Start(Admission),
+    /// Join under the id that an operator has added.
+    LookUp,
+    /// Restore the history with this name.
+    Restore(String),
+    /// Begin another round.
+    Wait(Awaited),
+}
+
+/// The event that an empty member waits for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Awaited {
+    /// The end of the time in which members with data can connect.
+    Silence,
+    /// A response from a member that may have data.
+    Description,
+    /// A listing of the backups, which has failed for this reason.
+    Destination(String),
+    /// A decision of the operator about the backups.
+    Operator,
+    /// A decision of the operator between competing histories.
+    Choice,
+    /// The automatic restore by the member with this name.
+    Restorer(String),
+    /// The end of a restore or an import into the own directory.
+    Directory,
+    /// Responses from all initial members.
+    InitialMembers,
+    /// The addition of this member to its cluster.
+    Addition,
+}
+
+/// The settings of an empty member, and its memory between rounds.
+pub struct Founder<'a> {
+    pub config: &'a Config,
+    pub state: ClusterState,
+    pub cluster: &'a InitialCluster,
+    pub new: &'a NewCluster,
+    /// Present with `auto` and more than one initial member.
+    pub newcomer: Option<Newcomer>,
+}
+
+impl Founder<'_> {
+    /// Returns the standing to report after a round.
+    pub fn standing(&self, evidence: &Evidence<'_>) -> Standing {
+        let is_clear = evidence.has_listened && matches!(evidence.backups, Listing::Clear);
+        match &self.newcomer {
+            Some(newcomer) if newcomer.cluster_exists || is_clear => newcomer.standing(),
+            _ => UNDECIDED,
+        }
+    }
+
+    /// Weighs the members before the backups, because their data is newer.
+    ///
+    /// # Errors
+    /// A cluster exists that this member cannot enter without an operator.
+    pub fn decide(&mut self, evidence: &Evidence<'_>) -> Result<Step, JoinError> {
+        if evidence.known().any(peer::has_data) {
+            return self.enter_existing(evidence);
+        }
+        // A member without a table is receiving a snapshot, or is being restored.
+        if evidence.known().any(|info| info.standing == Standing::Used) || evidence.has_silent_dialler() {
+            return Ok(Step::Wait(Awaited::Description));
+        }
+        if !evidence.has_listened {
+            return Ok(Step::Wait(Awaited::Silence));
+        }
+
+        if let Some(dialler) = evidence.unknown_diallers().find(|dialler| !self.is_initial(dialler)) {
+            let Some(newcomer) = &mut self.newcomer else { return Err(JoinError::Dialled(*dialler)) };
+            newcomer.cluster_exists = true;
+            return Ok(Step::Wait(Awaited::Addition));
+        }
+
+        match &evidence.backups {
+            Listing::Unknown(reason) => Ok(Step::Wait(Awaited::Destination(reason.clone()))),
+            Listing::Found { choices, .. } => Ok(match choices.as_slice() {
+                [only] => self.recover(&only.name, evidence),
+                _ => Step::Wait(Awaited::Choice),
+            }),
+            Listing::Clear => self.follow_flags(evidence),
+        }
+    }
+
+    fn is_initial(&self, dialler: &Dialler) -> bool {
+        let is_listed = self.new.members.iter().any(|member| member.id == dialler.member);
+        is_listed && dialler.cluster == self.new.identity.cluster_id
+    }
+
+    fn enter_existing(&mut self, evidence: &Evidence<'_>) -> Result<Step, JoinError> {
+        let has_run = |info: &ClusterInfo| {
+            info.leader.is_some() || info.members.iter().any(|member| member.disk_id.is_some())
+        };
+        // A restored minority has no quorum to replace a member. It need not: no member has served in that cluster.
+        if self.newcomer.is_some()
+            && !evidence.known().any(has_run)
+            && let Ok(join @ Admission::Join(..)) = self.admission(evidence)
+        {
+            let is_certain = evidence.known().count() == evidence.responses.len();
+            return Ok(if is_certain { Step::Start(join) } else { Step::Wait(Awaited::InitialMembers) });
+        }
+        self.follow_flags(evidence)
+    }
+
+    /// Only one member restores, and the others join it. Several restores could each choose another state.
+    fn recover(&self, history: &str, evidence: &Evidence<'_>) -> Step {
+        if !self.config.backups.restore_if_empty {
+            return Step::Wait(Awaited::Operator);
+        }
+        // A member that is down may have newer data than the backups.
+        let empty = evidence.known().filter(|info| info.cluster_id == self.new.identity.cluster_id);
+        if empty.count() < evidence.responses.len() {
+            return Step::Wait(Awaited::InitialMembers);
+        }
+
+        let restorer = &self.new.members[0];
+        match restorer.id == self.new.identity.member_id {
+            true => Step::Restore(history.to_owned()),
+            false => Step::Wait(Awaited::Restorer(restorer.name.clone())),
+        }
+    }
+
+    fn admission(&self, evidence: &Evidence<'_>) -> Result<Admission, JoinError> {
+        let known = Vec::from_iter(evidence.known().cloned());
+        let token =
+            Some(self.config.initial_cluster_token.as_str()).filter(|token| *token != DEFAULT_CLUSTER_TOKEN);
+        peer::admission(&known, self.cluster, &self.config.name, self.new.identity, token)
+    }
+
+    /// Applies the rules of `--initial-cluster-state`.
+    fn follow_flags(&mut self, evidence: &Evidence<'_>) -> Result<Step, JoinError> {
+        if self.state == ClusterState::Existing {
+            return Ok(Step::LookUp);
+        }
+        let Some(newcomer) = &mut self.newcomer else { return self.admission(evidence).map(Step::Start) };
+
+        // A blank member with another initial cluster does not count, because that may name a member with data.
+        let counts = |info: &&ClusterInfo| {
+            info.standing == Standing::Used || info.cluster_id == self.new.identity.cluster_id
+        };
+        let report = |info: &ClusterInfo| Report {
+            standing: info.standing,
+            members: info.members.iter().map(|member| member.id).collect(),
+        };
+        let responses = evidence.responses.iter();
+        let reports =
+            responses.map(|(member, response)| (member.id, response.iter().find(counts).map(report)));
+
+        Ok(match newcomer.decide(&Vec::from_iter(reports)) {
+            Decision::Bootstrap => Step::Start(Admission::Found),
+            Decision::Join(at) => {
+                let info = evidence.responses[at].1.as_ref().expect("has given a report");
+                let place = DirIdentity { cluster_id: info.cluster_id, member_id: newcomer.offered };
+                Step::Start(Admission::Join(place, info.clone()))
+            }
+            Decision::Wait if newcomer.cluster_exists => Step::Wait(Awaited::Addition),
+            Decision::Wait => Step::Wait(Awaited::InitialMembers),
+        })
+    }
+}

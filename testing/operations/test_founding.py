@@ -1,0 +1,201 @@
+"""Empty members beside data: at a member that responds or connects, or in the backups."""
+
+import json
+import shlex
+import shutil
+import signal
+import urllib.error
+import urllib.request
+
+import pytest
+from harness import form_cluster, start_all, until
+
+QUICK = ["--heartbeat-interval=30", "--election-timeout=300"]
+
+
+def values(member):
+    return [(key["key"], key["value"]) for key in until(lambda: [member.keys()])[0]]
+
+
+def wipe(member):
+    member.kill()
+    shutil.rmtree(member.data_dir)
+
+
+def waits(member, text):
+    """Returns the log line with `text` of a member that has created no data."""
+
+    def find():
+        assert member.is_running() and not (member.data_dir / "member").exists(), member.log_tail()
+        return next((line for line in member.latest_log().split("\n")[:-1] if text in line), None)
+
+    return json.loads(until(find))
+
+
+def refuses(member, text):
+    assert not member.comes_up() and text in member.latest_log(), member.log_tail()
+
+
+def imported_on_one(site):
+    """Returns three stopped members and their data, which only the first has, under the id of their empty cluster."""
+    members = start_all(site.cluster(flags=[*QUICK, "--auto-repair"]))
+    first = members[0]
+    until(lambda: first.put("key", "value"))
+    data = values(first)
+    cluster_id = first.call("maintenance/status")["header"]["cluster_id"]
+    first.run("snapshot", "save", "etcd.db", "--format=etcd")
+    for member in members:
+        wipe(member)
+    site.run("import", "etcd.db", "--cluster-id", cluster_id, *first.identity())
+    return members, data
+
+
+def lost_with_backups(site, count):
+    """Returns stopped, empty members, and the data in their backups."""
+    (site.folder / "key").write_text("k" * 44)
+    flags = [*QUICK, f"--backup-to=file://{site.folder}/team's backups", "--backup-key-file=key"]
+    source = site.member(flags=flags).start()
+    source.put("key", "value")
+    source.run("backup", "now")
+    data = values(source)
+    source.kill()
+    return site.cluster(count, flags=flags), data
+
+
+def listens(member):
+    until(lambda: "cannot connect to a peer" in member.latest_log())
+
+
+@pytest.mark.parametrize("flag", ["--initial-cluster-state=new", "--initial-cluster-token=other"])
+def test_empty_members_copy_an_import_that_ran_on_one_member(site, flag):
+    (first, *empty), data = imported_on_one(site)
+    listens(first.launch())
+    start_all(empty, flag)
+    assert all(values(member) == data for member in (first, *empty))
+
+
+def test_an_empty_cluster_that_started_first_does_not_replace_an_import(site):
+    (first, *empty), data = imported_on_one(site)
+    start_all(empty)
+    first.launch()
+    until(lambda: "second cluster" in first.latest_log() and "rejected a peer" in first.latest_log())
+    assert "ID mismatch" not in first.latest_log(), "start scripts discard the data after this text"
+
+    for member in empty:
+        wipe(member)
+    assert all(values(member) == data for member in start_all(empty))
+
+
+def test_a_founder_that_has_not_voted_gives_way_to_data(site):
+    (first, second, _), data = imported_on_one(site)
+    listens(second.launch())
+    first.launch()
+    refuses(second, "was created empty")
+    refuses(second.launch(), "was created empty")
+    assert "opened the data directory" not in second.latest_log()
+
+    wipe(second)
+    assert values(second.start()) == data
+
+
+def test_the_first_member_of_a_grown_cluster_does_not_found_it_again(site):
+    first = site.member(flags=QUICK).start()
+    alone = first.initial_cluster
+    _, second = form_cluster([first, site.member(flags=QUICK)])
+    first.run("member", "add", second.name, "--peer-urls", second.peer)
+    second.start("--initial-cluster-state=existing")
+    wipe(first)
+
+    # With a host name it listens for longer, which a busy machine needs.
+    named = f"{first.peer},http://first.invalid:1"
+    flags = [f"--initial-advertise-peer-urls={named}", f"--initial-cluster={alone},{first.name}=http://first.invalid:1"]
+    refuses(first.launch(*flags), "a member of an existing cluster has connected")
+    second.kill()
+    refuses(first.launch(*flags), "remove the file LOCK")
+
+
+def test_empty_members_wait_beside_their_backups_until_the_logged_command_has_run(site):
+    members, data = lost_with_backups(site, 3)
+    for member in members:
+        member.launch()
+    commands = [waits(member, "a restore of its backups")["restore"] for member in members]
+    site.run(*shlex.split(commands[1])[1:])
+    assert all(values(member.ready()) == data for member in members)
+
+
+@pytest.mark.parametrize("state", ["new", "existing", "auto"])
+def test_members_restore_by_themselves_only_when_all_are_empty(site, state):
+    members, data = lost_with_backups(site, 3)
+    flags = ["--restore-if-empty", f"--initial-cluster-state={state}"]
+    for member in [member.launch(*flags) for member in members[:2]]:
+        waits(member, "waiting for all initial members")
+    members[2].launch(*flags)
+    assert all(values(member.ready()) == data for member in members)
+    assert sum("restored the newest backup" in member.latest_log() for member in members) == 1
+
+
+def test_a_flag_that_abandons_one_history_does_not_abandon_the_next(site):
+    (member,), _ = lost_with_backups(site, 1)
+    abandon = waits(member.launch(), "a restore of its backups")["abandon"]
+    member.stop()
+    assert values(member.start(abandon)) == []
+    member.put("key", "later")
+    member.run("backup", "now")
+    data = values(member)
+
+    wipe(member)
+    assert waits(member.launch(abandon), "a restore of its backups")["abandon"] != abandon
+    member.stop()
+    assert values(member.start(abandon, "--restore-if-empty")) == data
+
+
+@pytest.mark.parametrize("successor", ["abandon", "restore"])
+@pytest.mark.parametrize("volume", ["current", "early"])
+def test_an_old_volume_that_returns_is_reported_and_ends_every_automatic_choice(site, successor, volume):
+    member = site.member(flags=[*QUICK, f"--backup-to=file://{site.folder}/backups"])
+    for copy in "early", "current":
+        member.start()
+        for _ in range(10):
+            member.put("key", copy)
+        member.run("backup", "now")
+        member.stop()
+        shutil.copytree(member.data_dir, site.folder / copy)
+    shutil.rmtree(member.data_dir)
+
+    flags = ["--restore-if-empty"]
+    if successor == "abandon":
+        flags.append(waits(member.launch(), "a restore of its backups")["abandon"])
+        member.stop()
+    member.start(*flags).put("key", "successor")
+    member.run("backup", "now")
+    data = values(member)
+    wipe(member)
+
+    shutil.copytree(site.folder / volume, member.data_dir)
+    member.start(*flags).run("backup", "now")
+    assert "backups fail" in member.run("inspect", fails=True)
+    report = next(line for line in member.latest_log().splitlines() if "continues a superseded history" in line)
+    wipe(member)
+
+    choice = waits(member.launch(*flags), json.loads(report)["successor"])
+    assert "a choice between histories" in choice["msg"]
+    site.run(*shlex.split(choice["restore"])[1:])
+    assert values(member.ready()) == data
+
+
+def test_a_founder_waits_visibly_for_its_destination_but_a_late_member_joins(site):
+    obstacle = site.folder / "backups"
+    obstacle.touch()
+    metrics = f"http://{site.address()}"
+    first, second, late = site.cluster(flags=[*QUICK, f"--backup-to=file://{obstacle}"])
+    for member in (first.launch(), late.launch("--listen-metrics-urls", metrics)):
+        waits(member, "cannot list the backups")
+    with pytest.raises(urllib.error.HTTPError) as failure:
+        urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"{metrics}/readyz", timeout=60)
+    assert failure.value.code == 503 and b"waiting for the destination" in failure.value.read()
+    assert late.stop() == -signal.SIGTERM
+
+    obstacle.unlink()
+    second.start()
+    until(lambda: second.put("key", "value"))
+    assert values(late.start("--backup-to=file:///dev/null/backups")) == values(first)
