@@ -365,9 +365,11 @@ class Trial:
         is_alone = self.slip.first_lists_only_itself and 0 in unwarned
         if not self.full_backups:
             # With `auto`, a member founds only after all others have reported that they are empty.
-            founders = [at for at in unwarned if self.slip.states[at] == "new"]
+            states = [self.slip.states[at] for at in unwarned if self.slip.states[at] != "auto"]
+            # With `existing`, it joins a founder.
+            is_majority = len(states) >= 2 and "new" in states
             founds_alone = is_alone and self.slip.states[0] != "existing"
-            self.may_found = founds_alone or len(founders) >= 2 or not self.holders
+            self.may_found = founds_alone or is_majority or not self.holders
         elif is_alone or not self.holders:
             self.datasets.append(self.machines.backed_up[self.slip.origin])
 
