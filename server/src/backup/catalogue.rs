@@ -5,6 +5,7 @@
 //! HISTORY/changes-FIRST-LAST-TIME-POINT-POINT     leads from the first point to the second
 //! HISTORY/member-MARK                             empty; see `capture::marks`
 //! HISTORY/cluster-ID-INDEX-REVISION-MEMBERS       empty; the one with the highest log index is current
+//! revision-REVISION                               empty; a cluster has served at this revision or a later one
 //! ```
 //!
 //! Other names are ignored. FIRST is LAST + 1 if only leases or users have changed.
@@ -27,6 +28,8 @@ const COMMIT_MS_MAX: i64 = 10_000;
 const MEMBERS_BYTES_MAX: usize = 180;
 /// No cluster reaches this revision. A name with a higher one must not use up the revisions of a restored cluster.
 const REVISION_MAX: i64 = 1 << 61;
+/// Start of a name that records a revision.
+pub(super) const REVISION_PREFIX: &str = "revision-";
 
 /// Identifies a state of the store. A revision would not, because leases and users change without one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -198,7 +201,12 @@ impl fmt::Display for Cluster {
 pub(super) fn bump_above(histories: &[History], revision: i64) -> u64 {
     let of_objects = histories.iter().flat_map(|history| &history.objects).map(|object| object.revision);
     let of_clusters = histories.iter().flat_map(|history| &history.cluster).map(|cluster| cluster.revision);
-    let highest = of_objects.chain(of_clusters).filter(|one| *one <= REVISION_MAX).fold(revision, i64::max);
+    let recorded = histories.iter().map(|history| history.recorded_revision);
+    let highest = of_objects
+        .chain(of_clusters)
+        .chain(recorded)
+        .filter(|one| *one <= REVISION_MAX)
+        .fold(revision, i64::max);
     (highest.abs_diff(revision) + RECOVERY_REVISION_BUMP / 2).next_multiple_of(RECOVERY_REVISION_BUMP)
 }
 
@@ -212,6 +220,8 @@ pub struct History {
     /// The cluster that writes it, unless that name is missing, as in a partial copy.
     pub cluster: Option<Cluster>,
     pub(super) marks: BTreeSet<u64>,
+    /// The highest revision that a starting member has recorded. Such names are outside the folders.
+    recorded_revision: i64,
 }
 
 impl History {
@@ -236,6 +246,9 @@ impl History {
                 let history =
                     all.entry(folder).or_insert_with(|| Self { name: folder.into(), ..Self::default() });
                 history.objects.extend(Object::parse(name, *bytes));
+                let recorded = name.strip_prefix(REVISION_PREFIX).and_then(|number| number.parse().ok());
+                let recorded = recorded.filter(|revision| *revision <= REVISION_MAX).unwrap_or(0);
+                history.recorded_revision = history.recorded_revision.max(recorded);
                 let clusters = history.cluster.take().into_iter().chain(Cluster::parse(name));
                 history.cluster = clusters.max_by_key(|cluster| cluster.index);
                 history
@@ -265,6 +278,20 @@ impl History {
             Some(cluster) => format!("{cluster}, {newest}"),
             None => newest,
         }
+    }
+
+    /// Returns the other histories with backups that began after this one's cluster did. They supersede it, unless an
+    /// operator decides otherwise.
+    pub(crate) fn successors<'a>(&self, all: &'a [Self]) -> Vec<&'a Self> {
+        // A disk that was put back begins a history, but its marks show the age of its cluster.
+        let related =
+            all.iter().filter(|other| !other.name.is_empty() && !other.marks.is_disjoint(&self.marks));
+        let first = related.map(|other| &other.name).fold(&self.name, Ord::min);
+
+        let is_successor = |other: &&Self| {
+            other.name > self.name || (other.name > *first && other.marks.is_disjoint(&self.marks))
+        };
+        all.iter().filter(|other| !other.objects.is_empty()).filter(is_successor).collect()
     }
 
     /// Keeps only the object with this name, and those that a restore of it needs.

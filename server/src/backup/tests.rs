@@ -103,6 +103,23 @@ fn an_encrypted_object_opens_only_unchanged_with_its_key_and_name() {
 
 proptest! {
     #[test]
+    fn a_history_is_superseded_unless_it_is_the_last_of_the_only_cluster_since_its_own_began(
+        disks in prop::collection::vec(0..3u64, 1..6),
+    ) {
+        let names = disks.iter().zip(0..).flat_map(|(disk, time_ms)| {
+            let folder = History::new(time_ms, 1);
+            [(folder.mark_path(*disk), 0), (folder.path(object(None, 1)), 1)]
+        });
+        let all = History::all(&Vec::from_iter(names));
+        let (last, earlier) = all.split_last().unwrap();
+        prop_assert!(earlier.iter().all(|one| !one.successors(&all).is_empty()));
+
+        let own = disks.last().unwrap();
+        let has_returned = disks.iter().skip_while(|disk| *disk != own).any(|disk| disk != own);
+        prop_assert_eq!(last.successors(&all).is_empty(), !has_returned);
+    }
+
+    #[test]
     fn each_restore_continues_above_all_histories_whichever_it_starts_from(
         restores in prop::collection::vec((any::<prop::sample::Index>(), 0..3_000_000_000i64), 1..8),
     ) {

@@ -8,6 +8,7 @@ use folkmoot_core::auth::rows::end_logins;
 use folkmoot_core::cluster::Member;
 use folkmoot_core::env::{Engine, WriteBatch};
 use folkmoot_core::error::Fatal;
+use folkmoot_core::limits::RECOVERY_REVISION_BUMP;
 use folkmoot_core::mvcc::Rows;
 use folkmoot_core::node::force_new_cluster;
 use folkmoot_peer::{DialError, PeerTls};
@@ -40,8 +41,13 @@ pub fn plan(
         );
         return Ok(None);
     }
-    let (me, state) = (store.dir().identity(), store.replay()?);
+    let (me, mut state) = (store.dir().identity(), store.replay()?);
     check_majority_is_lost(config, tls, me, &state.members)?;
+
+    // `force_new_cluster` adds the last step.
+    let bump = crate::backup::forced_bump(&config.backups, state.applied.revision) - RECOVERY_REVISION_BUMP;
+    state.applied.bump_revision(bump).ok_or_else(|| StartError::Force("revision is too large".into()))?;
+
     let removed = "this member was removed; to use its data, restore from folkmoot snapshot save --data-dir";
     force_new_cluster(state, me.member_id).map(Some).ok_or_else(|| StartError::Force(removed.into()))
 }

@@ -4,14 +4,14 @@
 //! gone before the last member is. Applied entries are committed, so they need no quorum. If two members continue the
 //! same object, a restore follows the file that reaches further, as it does after a change of the leader.
 
-use std::sync::{Arc, Weak, mpsc};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use folkmoot_storage::Database;
 use folkmoot_storage::archive::RowSource;
 use parking_lot::Mutex;
 
-use super::{Captured, Round, Schedule, spawn};
+use super::{Captured, Round, Schedule, in_time};
 use crate::backup::{History, Repository, Result, Target, capture};
 use crate::config::Backups;
 use crate::member::NodeHandle;
@@ -84,7 +84,9 @@ impl LastRound {
         // A thread that hangs at the destination must not keep the engine open.
         let engine = Arc::downgrade(&node.engine().current());
         // The first attempt can collide with an upload of the same name, by another member or an interrupted round.
-        match in_time(move || round.save_last(&engine, role).or_else(|_| round.save_last(&engine, role))) {
+        match in_time(TIME_MAX, move || {
+            round.save_last(&engine, role).or_else(|_| round.save_last(&engine, role))
+        }) {
             Ok(Some(revision)) => tracing::info!(revision, "saved the last changes"),
             Ok(None) => {}
             Err(error) => tracing::warn!(
@@ -94,14 +96,6 @@ impl LastRound {
             ),
         }
     }
-}
-
-fn in_time<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    let (sender, receiver) = mpsc::channel();
-    spawn(move || drop(sender.send(work())))?;
-    receiver
-        .recv_timeout(TIME_MAX)
-        .map_err(|_| format!("backup did not finish in time timeout={TIME_MAX:?}"))?
 }
 
 impl Round {

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::{self, Seek as _};
 use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Weak, mpsc};
 use std::time::{Duration, Instant};
 
 use folkmoot_core::apply::meta::Applied;
@@ -84,6 +84,8 @@ struct Cursor {
     tables: Option<WriteBatch>,
     /// Time of the newest full backup.
     full_ms: i64,
+    /// Name of the newest history that supersedes this one.
+    successor: Option<String>,
 }
 
 /// A full backup in progress.
@@ -105,6 +107,8 @@ pub(crate) struct Schedule {
     upload: Option<Upload>,
     /// Set after a full backup has failed: the time of the next attempt.
     retry_at: Option<Instant>,
+    /// The backups of a superseded history go on, but count as failing: no restore would select them by itself.
+    is_superseded: bool,
     /// Ends the work of the threads when the server stops.
     alive: Arc<()>,
 }
@@ -127,6 +131,7 @@ impl Schedule {
             history: Arc::default(),
             upload: None,
             retry_at: None,
+            is_superseded: false,
             alive: Arc::new(()),
         }))
     }
@@ -165,7 +170,11 @@ impl Schedule {
             }
             due = Instant::now() + self.round_interval();
             match watched(&node, self.round(&node, &mut requests)).await {
-                Ok(()) => node.counters().backups.failing.set(self.retry_at.is_some().into()),
+                Ok(()) => node
+                    .counters()
+                    .backups
+                    .failing
+                    .set((self.retry_at.is_some() || self.is_superseded).into()),
                 Err(error) => fail(&node, &error, requests),
             }
             // Otherwise a compaction would end the change files until the next full backup is complete.
@@ -221,6 +230,16 @@ impl Schedule {
         let Captured { mut cursor, marks, cluster, changes, time_ms, full } =
             captured.await.map_err(panicked)??;
         self.history.lock().clone_from(&cursor.history.name);
+        self.is_superseded = cursor.successor.is_some();
+        if let Some(successor) = &cursor.successor {
+            node.counters().backups.failures.increment();
+            tracing::warn!(
+                history = cursor.history.name,
+                successor = self.repository.url(successor),
+                "this cluster continues a superseded history of backups: if it runs on old volumes, stop it; otherwise \
+                 move the successor out of the destination, and run folkmoot backup now"
+            );
+        }
         if full.is_some() {
             self.upload = Some(Upload { result, requests: std::mem::take(requests), began: Instant::now() });
         }
@@ -253,7 +272,7 @@ impl Schedule {
                 let metrics = &node.counters().backups;
                 metrics.full_ms.set(time_ms.unsigned_abs());
                 metrics.current_ms.set(metrics.current_ms.get().max(time_ms.unsigned_abs()));
-                metrics.failing.set(0);
+                metrics.failing.set(self.is_superseded.into());
                 if let Some(error) = unpruned {
                     fail(node, &error, Vec::new());
                 }
@@ -302,6 +321,16 @@ pub(super) async fn on_thread<T: Send + 'static>(
     let (sender, receiver) = oneshot::channel();
     spawn(move || drop(sender.send(work())))?;
     receiver.await.map_err(panicked)?
+}
+
+/// Blocks for at most `limit`. The work may go on afterwards.
+pub(super) fn in_time<T: Send + 'static>(
+    limit: Duration,
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let (sender, receiver) = mpsc::channel();
+    spawn(move || drop(sender.send(work())))?;
+    receiver.recv_timeout(limit).map_err(|_| format!("backup did not finish in time timeout={limit:?}"))?
 }
 
 fn panicked<E>(_: E) -> BackupError {
@@ -443,13 +472,22 @@ impl Cursor {
         // Backups are ahead of a cluster whose disks were put back to an earlier state. It must not expire them.
         let is_ahead =
             |object: &Object| object.point.index > applied.index.0 || object.revision > applied.revision;
-        let own =
-            listing.into_iter().filter(|history| is_own(history) && !history.objects.iter().any(is_ahead));
+        let own = listing.iter().filter(|history| is_own(history) && !history.objects.iter().any(is_ahead));
         // A copy of a data directory has the same marks, and writes a history of its own.
         let own = own.max_by_key(|history| {
             (history.name == known, history.objects.last().map(|last| last.point.index))
         });
-        let mut history = own.unwrap_or_else(|| History::new(now_ms, rand::random()));
+        // A bump compacts the store, so all revisions since a recovery are above the compacted one.
+        let mut objects = listing.iter().flat_map(|history| &history.objects);
+        if own.is_none() && objects.any(|object| object.revision > applied.compact_revision) {
+            tracing::warn!(
+                "this cluster did not start above the revisions at --backup-to, so fencing tokens may repeat: to avoid \
+                 that, restore from that URL, or with a larger --bump-revision"
+            );
+        }
+
+        let mut history = own.cloned().unwrap_or_else(|| History::new(now_ms, rand::random()));
+        let successor = history.successors(&listing).last().map(|successor| successor.name.clone());
         let chain = history.chain(Target::Newest).unwrap_or_default();
         let last = match chain.last().copied() {
             Some(last) if fingerprint(last.revision)? == last.point.fingerprint => Some(last),
@@ -458,7 +496,7 @@ impl Cursor {
         let times =
             std::mem::take(&mut history.objects).into_iter().filter(Object::is_full).map(|full| full.time_ms);
         let full_ms = times.filter(|time_ms| *time_ms <= now_ms + CLOCK_SKEW_MS).max().unwrap_or(0);
-        Ok(Self { history, last, base: chain.first().copied(), tables: None, full_ms })
+        Ok(Self { history, last, base: chain.first().copied(), tables: None, full_ms, successor })
     }
 }
 

@@ -1,0 +1,63 @@
+//! Keeps revisions, and so fencing tokens, growing through all recoveries that share a destination.
+//!
+//! A recovery starts above all revisions that the destination knows, and the destination learns the new revision before
+//! any client does. A member with data must be able to start without its destination, so both waits are bounded.
+
+use std::io;
+use std::time::Duration;
+
+use folkmoot_core::limits::RECOVERY_REVISION_BUMP;
+
+use super::Repository;
+use super::catalogue::{REVISION_PREFIX, bump_above};
+use super::schedule::in_time;
+use crate::config::Backups;
+
+/// Longest delay of a forced start.
+const LIST_TIME_MAX: Duration = Duration::from_secs(15);
+/// Longest delay of any start.
+const RECORD_TIME_MAX: Duration = Duration::from_secs(5);
+/// Records are rounded down to this, so that restarts add no objects. The margin of `bump_above` is five times as large.
+const RECORD_STEP: i64 = RECOVERY_REVISION_BUMP.cast_signed() / 10;
+
+/// Returns the bump for a forced start at `revision`, at least [`RECOVERY_REVISION_BUMP`].
+pub(crate) fn forced_bump(settings: &Backups, revision: i64) -> u64 {
+    if settings.to.is_empty() {
+        return RECOVERY_REVISION_BUMP;
+    }
+    let url = settings.to.clone();
+    match in_time(LIST_TIME_MAX, move || Repository::new(&url, &[])?.list()) {
+        Ok(histories) => bump_above(&histories, revision),
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the revisions at --backup-to: fencing tokens of an earlier recovery may repeat");
+            RECOVERY_REVISION_BUMP
+        }
+    }
+}
+
+/// Makes the destination know `revision`, or logs a warning.
+///
+/// Every start calls this: a member that joins or restarts cannot tell whether a recovery was recorded.
+pub(crate) fn record_revision(settings: &Backups, revision: i64) {
+    if settings.to.is_empty() || revision < RECORD_STEP {
+        return;
+    }
+    let url = settings.to.clone();
+    let name = format!("{REVISION_PREFIX}{:012}", revision - revision % RECORD_STEP);
+    let recorded = in_time(RECORD_TIME_MAX, move || {
+        let destination = Repository::new(&url, &[])?.destination;
+        let exists = || destination.get(&name).is_ok();
+        // The upload can collide with that of another member.
+        if !exists()
+            && let Err(error) = destination.put(&name, &mut io::empty(), 0)
+            && !exists()
+        {
+            return Err(error.into());
+        }
+        Ok(())
+    });
+
+    if let Err(error) = recorded {
+        tracing::warn!(%error, "cannot record the revision at --backup-to: a recovery before the next backup may repeat fencing tokens");
+    }
+}
