@@ -219,8 +219,8 @@ pub enum StorageError {
     },
     /// A new member's log directory already holds a log from a member with the same id.
     #[error(
-        "directory contains the write-ahead log of a member with the same ID; choose another --wal-dir, or remove \
-         the directory if that member is gone: dir={}",
+        "directory contains the write-ahead log of a member with the same ID, which may have writes that no backup \
+         has; mount that member's data directory, or if it is lost, choose another --wal-dir: dir={}",
         dir.display()
     )]
     WalInUse {
