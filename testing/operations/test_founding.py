@@ -173,6 +173,8 @@ def test_an_old_volume_that_returns_is_reported_and_ends_every_automatic_choice(
 
     shutil.copytree(site.folder / volume, member.data_dir)
     member.start(*flags).run("backup", "now")
+    # An early volume begins a history of its own, which only the listing after its first backup contains.
+    member.run("backup", "now")
     assert "backups fail" in member.run("inspect", fails=True)
     report = next(line for line in member.latest_log().splitlines() if "continues a superseded history" in line)
     wipe(member)
