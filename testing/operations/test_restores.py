@@ -60,6 +60,15 @@ def in_tar(entries):
     return out.getvalue()
 
 
+def in_v7_tar(content):
+    packed = bytearray(in_tar({"snapshot": content}))
+    magic = slice(257, 265)
+    checksum = slice(148, 154)
+    packed[checksum] = b"%06o" % (int(packed[checksum], 8) - sum(packed[magic]))
+    packed[magic] = bytes(8)
+    return bytes(packed)
+
+
 def in_zstd(content, frame_bytes=10_000):
     """Returns stored frames, each after a skippable one as pzstd writes it. Python has zstd only from 3.14 on."""
     out = b""
@@ -72,6 +81,8 @@ def in_zstd(content, frame_bytes=10_000):
 
 CONTAINERS = {
     "gzip": lambda content: gzip.compress(content[:99], mtime=0) + gzip.compress(content[99:], mtime=0),
+    "padded gzip": lambda content: gzip.compress(content, mtime=0) + bytes(64),
+    "v7 tar": in_v7_tar,
     "zlib": zlib.compress,
     "zstd": in_zstd,
     "xz": lambda content: lzma.compress(content, preset=0),
@@ -121,6 +132,7 @@ def test_other_data_is_named_and_not_called_damaged(site):
         "gpg --decrypt": b"\x8c\x0d\x04\x09\x03\x02",
         "openssl enc": b"Salted__\1\2",
         "bzip2 -d": bz2.compress(SNAPSHOT),
+        "zstd -d --long": b"\x28\xb5\x2f\xfd\0\x90\1\0\0",
         "base64": base64.b64encode(SNAPSHOT),
         "error page": b"<Error><Code>AccessDenied</Code></Error>",
         "empty file": b"",
@@ -202,6 +214,43 @@ def test_revisions_grow_through_repeated_restores_of_one_history(site, url):
 
     late = document(site, "snapshot", "restore", first["url"], *site.member().identity(), "--bump-revision", BUMP)
     assert late["revision"] // BUMP == 1 and f"--bump-revision {4 * BUMP}" in late["warnings"][0]
+
+
+def test_revisions_grow_through_recoveries_that_die_before_their_first_backup(site, url):
+    member = site.member(flags=["--backup-to", url, "--restore-if-empty"]).start()
+    member.run("backup", "now")
+    member.stop()
+    shutil.copytree(member.data_dir, site.folder / "old")
+    first = files(site, "full")[0].parent
+
+    # Each kind of recovery follows each kind.
+    for count, flags in enumerate([[], [], ["--force-new-cluster"], ["--force-new-cluster"], []], 1):
+        shutil.rmtree(member.data_dir)
+        if flags:
+            shutil.copytree(site.folder / "old", member.data_dir)
+        assert member.start(*flags).put("k", "v") // BUMP == count
+        member.kill()
+        for path in first.parent.iterdir():
+            if path.is_dir() and path != first:
+                shutil.rmtree(path)
+
+
+def test_a_forced_member_warns_and_serves_without_its_destination(site):
+    member = site.member().start()
+    member.stop()
+    assert member.start("--force-new-cluster", "--backup-to=file:///dev/null/backups").put("k", "v") // BUMP == 1
+    assert "cannot read the revisions" in member.latest_log() and "cannot record the revision" in member.latest_log()
+
+
+def test_the_second_restore_of_one_file_warns_of_repeated_tokens(site, url):
+    site.member().start().run("snapshot", "save", "one.db")
+    for is_repeat in False, True:
+        member = site.member()
+        site.run("snapshot", "restore", "one.db", *member.identity())
+        member.start("--backup-to", url).put("k", "v")
+        member.run("backup", "now")
+        member.stop()
+        assert ("fencing tokens may repeat" in member.latest_log()) == is_repeat
 
 
 @pytest.mark.parametrize("interval", ["1h", "0"])

@@ -9,7 +9,7 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::path::Path;
 use std::sync::Arc;
 
-use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
+use flate2::bufread::{GzDecoder, ZlibDecoder};
 use folkmoot_storage::StorageError;
 use lzma_rust2::XzReader;
 use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
@@ -90,7 +90,7 @@ fn unpack_layer(
 ) -> io::Result<File> {
     let file = BufReader::new(file);
     match container {
-        Container::Gzip => spool_if_known(MultiGzDecoder::new(file), scratch),
+        Container::Gzip => spool_if_known(GzipParts(Some(GzDecoder::new(file))), scratch),
         Container::Zlib => spool_if_known(ZlibDecoder::new(file), scratch),
         Container::Zstd => spool_if_known(ZstdFrames { file, frame: FrameDecoder::new() }, scratch),
         Container::Xz => spool_if_known(XzReader::new_mem_limit(file, true, XZ_MEMORY_KIB_MAX), scratch),
@@ -266,6 +266,27 @@ impl Seek for Metered<'_> {
     }
 }
 
+/// Reads all parts of a gzip file. The library's reader fails at the zeros with which tapes and `dd` fill a block.
+struct GzipParts(Option<GzDecoder<BufReader<File>>>);
+
+impl Read for GzipParts {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let count = self.0.as_mut().map_or(Ok(0), |part| part.read(bytes))?;
+            let has_ended = count == 0 && !bytes.is_empty();
+            let Some(part) = self.0.take_if(|_| has_ended) else { return Ok(count) };
+
+            let mut file = part.into_inner();
+            while file.fill_buf()?.first() == Some(&0) {
+                file.consume(1);
+            }
+            if !file.fill_buf()?.is_empty() {
+                self.0 = Some(GzDecoder::new(file));
+            }
+        }
+    }
+}
+
 /// Reads all frames of a zstd file. The library's reader ends after the first, and does not compare its checksum.
 struct ZstdFrames {
     file: BufReader<File>,
@@ -294,6 +315,9 @@ impl Read for ZstdFrames {
                     ..
                 })) => {
                     self.file.seek_relative(length.into())?;
+                }
+                Err(FrameDecoderError::WindowSizeTooBig { .. }) => {
+                    return Err(refusal(Other::Packed("zstd -d --long=31")));
                 }
                 result => result.map_err(io::Error::other)?,
             }

@@ -12,7 +12,6 @@ use crate::backup::{ENCRYPTED_MAGIC, Object};
 pub(super) const HEAD_BYTES: u64 = 65 << 10;
 /// Most entries that are examined in a container or a directory.
 pub(super) const ENTRIES_MAX: usize = 10_000;
-const TAR_MAGIC_OFFSET: usize = 257;
 
 /// The kind of a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -95,8 +94,7 @@ impl Content {
     /// Recognises a file by its first [`HEAD_BYTES`].
     pub fn of(head: &[u8]) -> Self {
         // A tar file comes first: it begins with any name, and a database in it lies where a second meta page could.
-        if head.get(TAR_MAGIC_OFFSET..).is_some_and(|rest| rest.starts_with(b"ustar")) && is_tar_header(head)
-        {
+        if is_tar_header(head) {
             return Self::Container(Container::Tar);
         }
         if let Some((_, content)) = MAGICS.iter().find(|(magic, _)| head.starts_with(magic)) {
@@ -121,7 +119,7 @@ impl Content {
     }
 }
 
-/// Compares the checksum, because a compressed tar file can show the magic of its content at the same offset.
+/// Compares the checksum. The oldest format has no magic, and a compressed tar file can show that of its content.
 fn is_tar_header(head: &[u8]) -> bool {
     tar::Archive::new(head).entries().is_ok_and(|entries| matches!(entries.raw(true).next(), Some(Ok(_))))
 }
