@@ -134,6 +134,11 @@ impl PeerHandle {
         self.shared.peer(peer)?.connected()
     }
 
+    /// Returns whether a peer is connected, and has recently accepted a new connection at one of its current URLs.
+    pub fn is_reachable(&self, peer: MemberId) -> bool {
+        self.shared.peer(peer).is_some_and(|peer| peer.connected().is_some() && peer.was_reached())
+    }
+
     /// Returns the round-trip times of pings to `peer` since the last call. About one is measured per second, and only
     /// the newest 128 are kept.
     pub fn take_round_trips(&self, peer: MemberId) -> Vec<Duration> {

@@ -16,6 +16,7 @@ use crate::evidence;
 use crate::frame::Kind;
 use crate::handshake::{Refusal, Welcome};
 use crate::inbound::log_end;
+use crate::request::probe;
 use crate::roster::check_disk;
 use crate::shared::{Peer, Purpose, Shared};
 use crate::warnings::Subject;
@@ -24,6 +25,8 @@ use crate::warnings::Subject;
 const BATCH_BYTES: usize = 256 * 1024;
 /// Interval between measurements of the round trip.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between checks that a connected peer still accepts new connections.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout for sending the remaining messages to a peer that has left the membership.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -52,6 +55,7 @@ async fn keep_connected(shared: &Arc<Shared>, peer: &Arc<Peer>) {
             Ok(link) => {
                 let start = Instant::now();
                 let generation = link.welcome.generation;
+                *peer.reached_at.lock() = Some(target.urls[first_url].clone());
                 let error = run_connection(shared, peer, link).await;
                 if matches!(error, ConnectionError::Closed | ConnectionError::Io(_)) {
                     let url = target.urls[first_url].clone();
@@ -146,8 +150,45 @@ async fn run_connection(shared: &Shared, peer: &Peer, link: Link) -> ConnectionE
         refusal = wrong_disk(peer, welcome.disk_id) => ConnectionError::Refusing(refusal),
         error = listen(&mut reader) => error,
         never = measure(peer, start, pings) => match never {},
+        never = keep_probing(shared, peer) => match never {},
         error = write(shared, peer, &mut writer, start) => error,
     }
+}
+
+/// Checks that the next connection would succeed. The open one outlives a wrong URL, DNS record, firewall rule or
+/// certificate. It stays open after a failure, because the repair may need the quorum.
+async fn keep_probing(shared: &Shared, peer: &Peer) -> Infallible {
+    let mut probed = Instant::now();
+    loop {
+        sleep(shared.config.backoff_max).await;
+        if peer.was_reached() && probed.elapsed() < PROBE_INTERVAL {
+            continue;
+        }
+
+        let result = responding_url(shared, peer).await;
+        probed = Instant::now();
+        if let Err(error) = &result
+            && let Some(suppressed) = shared.warnings.admit(Subject::Peer(peer.id), "probe")
+        {
+            tracing::warn!(peer = %peer.id, error, suppressed, "a peer is connected, but a new connection fails");
+        }
+        *peer.reached_at.lock() = result.ok();
+    }
+}
+
+/// Returns the first URL of a peer that leads to it, or the failure of the last one.
+async fn responding_url(shared: &Shared, peer: &Peer) -> Result<String, String> {
+    let config = &shared.config;
+    let urls = peer.target.lock().urls.clone();
+    let mut failure = DialError::NoUrl.to_string();
+    for url in urls {
+        failure = match probe(&config.tls, &url, config.dial_timeout + config.handshake_timeout).await {
+            Ok(found) if found.cluster_id == shared.me.cluster && found.member == peer.id => return Ok(url),
+            Ok(found) => format!("another member responds: url={url} member={}", found.member),
+            Err(error) => error.to_string(),
+        };
+    }
+    Err(failure)
 }
 
 /// Reads from the peer, which sends only pings on this connection, and at most one refusal.

@@ -49,6 +49,8 @@ pub(crate) struct Peer {
     pub gone: Notify,
     left: AtomicBool,
     pub problem: Mutex<Problem>,
+    /// The URL at which the latest attempt to connect has reached the peer; `None` if it has failed.
+    pub reached_at: Mutex<Option<String>>,
     /// Round-trip times measured since the last `take_round_trips`, oldest first.
     round_trips: Mutex<VecDeque<Duration>>,
 }
@@ -74,6 +76,7 @@ impl Peer {
             gone: Notify::new(),
             left: AtomicBool::new(false),
             problem: Mutex::default(),
+            reached_at: Mutex::default(),
             round_trips: Mutex::default(),
         }
     }
@@ -94,6 +97,12 @@ impl Peer {
 
     pub fn connected(&self) -> Option<Instant> {
         self.outbox.lock().since()
+    }
+
+    /// Returns whether the latest attempt has reached the peer, at a URL that it still has.
+    pub fn was_reached(&self) -> bool {
+        let url = self.reached_at.lock().clone();
+        url.is_some_and(|url| self.target.lock().urls.contains(&url))
     }
 
     /// Marks the peer as no longer a member.

@@ -417,4 +417,9 @@ impl Peers {
     pub fn connected(&self, member: MemberId) -> Option<Instant> {
         self.handle.connected(member)
     }
+
+    /// Returns whether a member is connected, and has recently accepted a new connection.
+    pub fn is_reachable(&self, member: MemberId) -> bool {
+        self.handle.is_reachable(member)
+    }
 }
