@@ -248,10 +248,19 @@ groups:
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootmemberlags
       - alert: FolkmootPeerDisconnected
         expr: >-
-          etcd_network_active_peers{job="folkmoot"} == 0
+          folkmoot_peers_unreachable{job="folkmoot"} > 0
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }} has no connection to member {{ $labels.Remote }}'
+          summary: '{{ $labels.instance }} cannot connect to {{ $value }} of the other members'
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootpeerdisconnected
+      - alert: FolkmootSettingUnusable
+        expr: >-
+          folkmoot_settings_unusable{job="folkmoot"} > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} lacks a file or an address for its next start'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootsettingunusable

@@ -9,6 +9,7 @@ from datetime import datetime, timedelta, timezone
 
 import pytest
 from harness import HOST, b64, until
+from test_inspect import expect
 
 OFTEN = "--backup-changes-interval=100ms"
 # Only `backup now`, a start and a change of users then end a change file.
@@ -36,6 +37,13 @@ def saved(site, url, revision):
 
 def metric(member, name):
     return float(re.search(f"^{re.escape(name)} (.*)", member.request("/metrics").decode(), re.M)[1])
+
+
+def founded(site):
+    """Returns a stopped member with data. An empty one would wait for a destination that fails."""
+    member = site.member().start()
+    member.stop()
+    return member
 
 
 def restored(site, url, *flags):
@@ -138,6 +146,7 @@ def test_leaders_continue_one_history_and_a_cluster_is_restored_from_it(site, ur
         site.run("move-leader", f"{int(id):x}", "--endpoints", ",".join(one.endpoint for one in members))
     assert len(files(site, "full")) == 1
     members[0].run("backup", "now")
+    expect(members[0], "sound")
     assert "Backups: all writes up to" in members[0].run("inspect")
     assert metric(members[2], 'folkmoot_backup_last_success_timestamp_seconds{kind="full"}') > 0
     last, keys = saved(site, url, members[0].put("end", "after")), members[0].keys()
@@ -249,10 +258,10 @@ def test_a_member_serves_while_its_destination_fails_and_then_catches_up(site, u
     revision = member.put("end", "")
     until(lambda: metric(member, FAILURES))
     assert "Not a directory" in member.run("backup", "now", fails=True)
-    assert "backups fail" in member.run("inspect") and "backup failed" in member.log.read_text()
+    assert "backups fail" in expect(member, "degraded", "backup-fails") and "backup failed" in member.log.read_text()
     point_to("disk")
     saved(site, url, revision)
-    until(lambda: "backups fail" not in member.run("inspect"))
+    expect(member, "sound")
     assert len(histories(site, url)[0]["restorable"]) == 1
 
 
@@ -260,8 +269,8 @@ def test_a_member_serves_and_stops_while_s3_hangs(site):
     port = site.port()
     with socket.create_server((HOST, port)):
         env = {"AWS_ENDPOINT_URL": f"http://{HOST}:{port}", "AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b"}
-        patient = site.member().start("--backup-to=s3://b", env=env | {"AWS_TIMEOUT": "1h"})
-        member = site.member().start("--backup-to=s3://b", env=env | {"AWS_TIMEOUT": "50ms"})
+        patient = founded(site).start("--backup-to=s3://b", env=env | {"AWS_TIMEOUT": "1h"})
+        member = founded(site).start("--backup-to=s3://b", env=env | {"AWS_TIMEOUT": "50ms"})
         until(lambda: metric(member, FAILURES))
         assert "timed out" in member.log.read_text()
         patient.put("k", "v")
@@ -276,6 +285,8 @@ def test_invalid_settings_are_refused_without_their_secrets(site, url):
         (["--backup-to=s3://b"], {"AWS_SESSION_TOKEN": "hunter2\n"}, "AWS_SESSION_TOKEN"),
         (["--backup-to=s3://b"], {"AWS_ENDPOINT_URL": "localhost:9000"}, "AWS_ENDPOINT_URL"),
         (["--backup-to", url, "--backup-key-file=short"], {}, "32 to 1024"),
+        (["--data-dir=data", f"--backup-to=file://{site.folder}/data/backups"], {}, "inside the data directory"),
+        (["--restore-if-empty"], {}, "set --backup-to"),
         (["--backup-keep=0d"], {}, "24h,7d,4w"),
         (["--backup-interval=0"], {}, "backup-interval"),
     ]:

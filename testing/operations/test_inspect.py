@@ -117,7 +117,7 @@ def test_the_answer_takes_under_five_seconds_however_many_members_hang(site, log
 
 @contextlib.contextmanager
 def forwarded(port, target_port):
-    """Forwards connections until the end of the block, and then cuts them."""
+    """Forwards connections until the end of the block, and then cuts them. Yields the listener."""
     listener = socket.create_server((HOST, port))
     sockets = [listener]
 
@@ -137,7 +137,7 @@ def forwarded(port, target_port):
 
     threading.Thread(target=accept, daemon=True).start()
     try:
-        yield
+        yield listener
     finally:
         for one in sockets:
             with one, contextlib.suppress(OSError):
@@ -152,8 +152,31 @@ def test_a_member_that_only_clients_reach_is_reported(site):
         lead(first, start_all(members))
         expect(first, "sound")
 
-    assert "m1 has no connection to m3" in expect(first, "degraded", "member-stalled peers-disconnected", QUICKLY)
+    assert "m1 cannot connect to m3" in expect(first, "degraded", "member-stalled peers-disconnected", QUICKLY)
     assert "PeerDisconnected" in firing(*members)
+
+
+def test_a_wrong_peer_url_is_reported_while_the_old_connections_work(site):
+    first, second, third = members = start_all(site.cluster())
+    update = ["member", "update", f"{id_of(third):x}", "--peer-urls"]
+    first.run(*update, second.peer.replace("http", "https"))
+    assert "cannot connect to m3" in expect(first, "degraded", "peers-disconnected")
+    assert firing(*members) == {"PeerDisconnected"}
+
+    first.run(*update, third.peer)
+    expect(first, "sound")
+
+
+@pytest.mark.soak
+def test_a_firewall_that_blocks_only_new_connections_is_reported(site):
+    first, _, third = members = site.cluster()
+    hidden_port = site.port()
+    third.listen_peer = f"http://{HOST}:{hidden_port}"
+    with forwarded(int(third.peer.rpartition(":")[2]), hidden_port) as listener:
+        start_all(members)
+        expect(first, "sound")
+        listener.shutdown(socket.SHUT_RDWR)
+        assert "cannot connect to m3" in expect(first, "degraded", "peers-disconnected")
 
 
 def test_each_step_of_an_unfinished_growth_is_reported(site):
@@ -230,6 +253,36 @@ def test_files_that_vanish_below_a_running_member_are_reported(site, engine):
     (member.data_dir / "member/meta").unlink()
     expect(member, "degraded", "data-missing")
     assert firing(member) == {"DataMissing"}
+
+
+def test_each_file_that_the_next_start_needs_is_reported_until_it_returns(site):
+    member = site.member()
+    with_files = {
+        "auth-file": "etc/users",
+        "auth-token": "jwt,sign-method=HS256,priv-key=etc/secret",
+        "backup-key-file": "etc/secret",
+        "audit-log": "etc/audit",
+        "log-outputs": ["stderr", "etc/log"],
+    }
+    urls = {f"{kind}-client-urls": member.url for kind in ("listen", "advertise")}
+    urls |= {f"{kind}-peer-urls": member.peer for kind in ("listen", "initial-advertise")}
+    settings = with_files | urls | {"backup-to": f"file://{site.folder}/backups", "bcrypt-cost": 4}
+    secret = "k" * 44
+    folder = site.folder / "etc"
+    folder.mkdir()
+    (folder / "secret").write_text(secret)
+    (folder / "users").write_text(json.dumps({"root": {"password-file": "etc/secret"}}))
+    (folder / "config").write_text(json.dumps(settings))
+    member.start("--config-file=etc/config")
+
+    login = f"--user=root:{secret}"
+    moved = folder.rename(site.folder / "moved")
+    for setting in [*with_files, "config-file"]:
+        until(lambda: f"its --{setting}:" in expect(member, "degraded", "next-start", login))
+    assert firing(member) == {"SettingUnusable"}
+
+    moved.rename(folder)
+    expect(member, "sound", "", login)
 
 
 def test_limits_are_reported_before_they_are_reached(site):

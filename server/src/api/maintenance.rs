@@ -124,6 +124,8 @@ impl maintenance_server::Maintenance for Maintenance {
         if request.metadata().contains_key("folkmoot-real-version") {
             response.version = env!("CARGO_PKG_VERSION").into();
             response.vitals = Some(super::vitals(&self.node));
+            let unusable = self.node.counters().next_start.unusable();
+            response.errors.extend(unusable.iter().map(|name| format!("{}{name}", super::UNUSABLE_SETTING)));
         }
         Ok(Response::new(response))
     }

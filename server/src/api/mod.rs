@@ -20,6 +20,7 @@ mod maintenance;
 mod recipe;
 mod response_stream;
 mod snapshot;
+mod vitals;
 mod watch;
 mod watch_access;
 mod watch_limits;
@@ -36,7 +37,9 @@ pub use kv::Kv;
 pub use lease::{Lease, time_to_live};
 pub use lock::Lock;
 pub use maintenance::Maintenance;
+pub use recipe::prefix_end;
 pub use response_stream::in_etcds_words;
+pub use vitals::{UNUSABLE_SETTING, vitals};
 pub use watch::{Watch, WatchCodec};
 
 /// Result of a call.

@@ -8,11 +8,14 @@ use folkmoot_tls::{Expiry, TlsState};
 use crate::member::NodeHandle;
 use crate::upkeep::state_memory_percent;
 
+/// Begins each error of a status that names a setting with which the member could not start again.
+pub const UNUSABLE_SETTING: &str = "next start would fail: ";
+
 /// Reads the vitals of a member. The cost does not grow with the store or with the number of clients.
 pub fn vitals(node: &NodeHandle) -> Vitals {
     let members = node.status().members();
     let others = members.iter().map(|member| member.id).filter(|id| *id != node.member_id());
-    let disconnected = others.filter(|id| node.peers().connected(*id).is_none());
+    let disconnected = others.filter(|id| !node.peers().is_reachable(*id));
 
     let disk = DiskSpace::of(node.data_dir().path()).ok();
     let tls =

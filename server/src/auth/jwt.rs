@@ -117,6 +117,7 @@ impl Algorithm {
 pub struct Jwt {
     algorithm: Algorithm,
     ttl: Duration,
+    pub(super) options: JwtOptions,
     /// Value of the `cluster` claim, which stops other clusters that share the key from accepting the token.
     cluster: String,
     keys: Arc<RwLock<Arc<Keys>>>,
@@ -159,6 +160,8 @@ impl Jwt {
         let keys = Arc::new(RwLock::new(Arc::new(keys)));
         let current = Arc::clone(&keys);
         let (alive, ended) = mpsc::channel::<()>();
+        let jwt =
+            Self { algorithm, ttl, options: options.clone(), cluster: String::new(), keys, _alive: alive };
         let follow = move || {
             let mut failure = String::new();
             while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(READ_EVERY) {
@@ -174,7 +177,13 @@ impl Jwt {
         };
         let thread = std::thread::Builder::new().name("token-keys".into()).spawn(follow);
         thread.map_err(AuthTokenError::Thread)?;
-        Ok(Self { algorithm, ttl, cluster: String::new(), keys, _alive: alive })
+        Ok(jwt)
+    }
+
+    /// Reads the key files, and fails like [`Self::load`].
+    pub(crate) fn check_keys(options: &JwtOptions) -> Result<(), AuthTokenError> {
+        let (_, outcome) = Keys::read_own(options)?.with_more(options);
+        outcome
     }
 
     /// Binds new tokens to a cluster, and rejects tokens that are bound to another one.

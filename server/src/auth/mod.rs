@@ -42,7 +42,7 @@ pub use options::AuthTokenError;
 #[doc(hidden)]
 pub use options::JwtOptions;
 use options::{TokenOptions, parse};
-pub use passwords::{Passwords, Secret};
+pub use passwords::{PASSWORD_BYTES_MAX, Passwords, Secret};
 use tokens::Tokens;
 
 /// gRPC metadata keys that may carry the token. The first one that is present is used.
@@ -117,6 +117,14 @@ impl Authenticator {
     /// Returns whether authentication is enabled.
     pub fn is_enabled(&self) -> bool {
         self.auth.is_enabled()
+    }
+
+    /// Returns the options of signed tokens; `None` with simple tokens.
+    pub(crate) fn jwt_options(&self) -> Option<&JwtOptions> {
+        match &self.provider {
+            Provider::Simple(_) => None,
+            Provider::Jwt(jwt) => Some(&jwt.options),
+        }
     }
 
     /// Returns the password hasher.

@@ -10,9 +10,9 @@ use reqwest::{NoProxy, Proxy, redirect};
 use tokio_rustls::rustls::{self, CertificateError, ClientConfig};
 use url::Url;
 
+use super::CA_BUNDLE;
 use crate::config::parse_duration;
 
-const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 /// These addresses mean another machine at a proxy. Clouds serve credentials on the last two networks, so a member
 /// would receive those of the proxy.
 const NEVER_PROXIED: &str = "localhost,127.0.0.0/8,::1,169.254.0.0/16,fd00:ec2::/32";
@@ -115,6 +115,9 @@ fn explain(error: &(dyn Error + 'static)) -> String {
         }
         Some(rustls::Error::InvalidCertificate(error)) => folkmoot_trust::explain(error, "the server"),
         // The type of a proxy's errors is private.
-        _ => error.to_string().replace("tunnel error", "cannot connect through HTTPS_PROXY"),
+        _ => error
+            .to_string()
+            .replace("error: unsuccessful", "error: it rejects CONNECT, allow the host and port there")
+            .replace("tunnel error", "cannot connect through HTTPS_PROXY"),
     }
 }

@@ -16,18 +16,26 @@ mod destination;
 mod envelope;
 #[cfg(feature = "s3")]
 mod http;
+mod local_files;
 mod provenance;
 mod restore;
+mod revisions;
 #[cfg(feature = "s3")]
 mod s3;
 mod schedule;
+mod standby;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use capture::begin_history;
-pub use catalogue::{History, Object, Range, Target};
+pub use catalogue::{Cluster, History, Object, Range, Target};
+pub(crate) use envelope::MAGIC as ENCRYPTED_MAGIC;
+pub(crate) use local_files::{CA_BUNDLE, ca_bundle, check_key, check_outside};
+pub use provenance::Provenance;
 pub use restore::{Plan, Repository};
-pub(crate) use schedule::{Schedule, request, status};
+pub(crate) use revisions::{forced_bump, record_revision};
+pub(crate) use schedule::{LastRound, Schedule, request, status};
+pub(crate) use standby::setup;
 
 /// Reason why a backup could not be written or read. It contains no secret.
 #[derive(Clone, Debug, thiserror::Error)]

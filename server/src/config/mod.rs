@@ -18,7 +18,7 @@ mod traces;
 mod url;
 mod validate;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use folkmoot_core::limits;
@@ -69,6 +69,15 @@ pub enum LogFormat {
     Json,
     /// Tab-separated fields, for people.
     Console,
+}
+
+/// The file from which the program has read the settings.
+#[derive(Clone, Debug)]
+pub struct ConfigFile {
+    /// `--config-file`.
+    pub path: PathBuf,
+    /// Reads the file again, and returns the reason if a start would refuse it.
+    pub check: fn(&Path) -> Result<(), String>,
 }
 
 /// Settings as given, with etcd's names.
@@ -141,6 +150,8 @@ pub struct Config {
     pub write_prefixes: Vec<String>,
     /// `--prefix-quotas`: limits on the keys and bytes below prefixes.
     pub prefix_quotas: Vec<Quota>,
+    /// The origin of these settings, if it is a file.
+    pub file: Option<ConfigFile>,
     /// Makes the program's allocator return unused memory to the system. Does nothing by default.
     pub release_memory: fn(),
     /// `--grpc-keepalive-interval`: interval of pings on idle connections. Zero disables them.
@@ -185,6 +196,8 @@ pub struct Config {
     pub auth_token_ttl: Duration,
     /// `--bcrypt-cost`: cost of password hashes, 4 to 31.
     pub bcrypt_cost: u32,
+    /// `--auth-file`: users that exist, with authentication enabled, before this member accepts clients.
+    pub auth_file: Option<PathBuf>,
     /// `--audit-log`: file that records one line per authorization decision. `None` disables the audit log.
     pub audit_log: Option<PathBuf>,
     /// `--listen-client-http-urls`: client listeners for non-gRPC HTTP requests. If any are set, `listen_client_urls`
@@ -263,6 +276,7 @@ impl Default for Config {
                 .map(|kind| format!("/registry/{kind}/"))
                 .into(),
             prefix_quotas: Vec::new(),
+            file: None,
             release_memory: || {},
             keepalive_interval: Duration::from_secs(2 * 3600),
             keepalive_timeout: Duration::from_secs(20),
@@ -285,6 +299,7 @@ impl Default for Config {
             auth_token: "simple".into(),
             auth_token_ttl: Duration::from_secs(300),
             bcrypt_cost: 10,
+            auth_file: None,
             audit_log: None,
             listen_client_http_urls: Vec::new(),
             listen_metrics_urls: Vec::new(),

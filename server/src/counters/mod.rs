@@ -8,6 +8,7 @@ mod backups;
 mod health;
 mod instruments;
 mod member;
+mod next_start;
 mod peers;
 mod renderer;
 mod runtime;
@@ -26,6 +27,7 @@ use health::HealthMetrics;
 pub use instruments::{BusyClock, Distribution, Histogram, Operation, Stages};
 use instruments::{Counter, InProgress};
 pub use member::{ApplyTimer, CoreMetrics, EngineMetrics, LogMetrics};
+pub use next_start::NextStart;
 pub use peers::PeerMetrics;
 use peers::PeerTable;
 use renderer::Renderer;
@@ -48,6 +50,8 @@ pub struct Metrics {
     pub backups: BackupMetrics,
     /// TLS acceptors and connectors, labelled with the purpose of their certificates.
     pub tls: Vec<(&'static str, Acceptor, Connector)>,
+    /// Results of the checks of the files and addresses that the next start needs.
+    pub next_start: Arc<NextStart>,
     /// Scrapes in progress.
     pub scrapes_running: InProgress,
     /// Completed scrapes.
@@ -71,6 +75,7 @@ impl Metrics {
             health: HealthMetrics::default(),
             backups: BackupMetrics::default(),
             tls: Vec::new(),
+            next_start: Arc::default(),
             scrapes_running: InProgress::default(),
             scrapes: Counter::default(),
             renderer: Arc::default(),

@@ -251,8 +251,17 @@ metrics! {
         |view, out| out.value(view.metrics.engine.installing.get() > 0);
     "etcd_server_version" Gauge ["server_version"] "Version of etcd whose API this member serves, as a label." =>
         |_, out| out.labelled(&[ETCD_VERSION], true);
+    "folkmoot_backup_destination_info" Gauge ["fingerprint"] "Fingerprint of the destination and the key for backups, or none, as a label. Observers omit it." =>
+        |view, out| if view.can_lead() {
+            let fingerprint = view.vitals.backup_setup.map(|setup| format!("{:x}", setup.fingerprint));
+            out.labelled(&[fingerprint.as_deref().unwrap_or("none")], true);
+        };
     "folkmoot_backup_failures_total" Counter [] "Failed attempts to list, upload, verify or delete backups." =>
         |view, out| out.value(view.metrics.backups.failures.get());
+    "folkmoot_backup_found" Gauge [] "Whether this member finds a recent full backup at its destination. Lone members and observers omit it." =>
+        |view, out| if view.can_lead() && view.others().next().is_some() {
+            view.vitals.backup_setup.iter().for_each(|setup| out.value(setup.finds_backups));
+        };
     "folkmoot_backup_interval_seconds" Gauge ["kind"] "Time between full backups, and between change files." =>
         |view, out| backup_kinds(view).for_each(|(kind, seconds, _)| out.labelled(&[kind], seconds));
     "folkmoot_backup_last_success_timestamp_seconds" Gauge ["kind"]
@@ -260,20 +269,33 @@ metrics! {
         |view, out| backup_kinds(view).for_each(|(kind, _, ms)| out.labelled(&[kind], ms as f64 / 1e3));
     "folkmoot_build_info" Gauge ["version"] "Version of Folkmoot, as a label." =>
         |_, out| out.labelled(&[env!("CARGO_PKG_VERSION")], true);
-    "folkmoot_certificate_expiry_timestamp_seconds" Gauge ["purpose"] "Expiry of the TLS certificates in use, in seconds since 1970." =>
-        |view, out| for (purpose, acceptor) in &view.metrics.acceptors {
-            if let Some(expiry) = acceptor.certificate_expiry() {
-                out.labelled(&[purpose], expiry);
+    "folkmoot_certificate_expiry_timestamp_seconds" Gauge ["purpose"] "First expiry of the TLS certificates and authorities in use, in seconds since 1970." =>
+        |view, out| for tls in &view.vitals.tls {
+            if let Some(expiry) = &tls.certificate {
+                out.labelled(&[&tls.purpose], expiry.time_seconds);
             }
+            if let Some(expiry) = &tls.authority {
+                out.labelled(&[&format!("{}-authority", tls.purpose)], expiry.time_seconds);
+            }
+        };
+    "folkmoot_certificate_unusable" Gauge ["purpose"] "Whether the TLS files would fail at the next start or the next connection to a peer." =>
+        |view, out| for tls in &view.vitals.tls {
+            out.labelled(&[&tls.purpose], tls.unusable || tls.untrusted);
         };
     "folkmoot_connections" Gauge [] "Open connections of clients." =>
         |view, out| out.value(view.sum(|runtime| runtime.connections.get()));
+    "folkmoot_data_missing" Gauge [] "Whether the data directory was deleted, moved or cannot be read." =>
+        |view, out| out.value(view.vitals.data_missing);
     "folkmoot_disk_free_bytes" Gauge [] "Free space on the disk of the data directory." =>
         |view, out| view.disk.iter().for_each(|disk| out.value(disk.free_bytes));
     "folkmoot_disk_reserved_bytes" Gauge [] "Free space below which this member raises the alarm NOSPACE." =>
         |view, out| view.disk.iter().for_each(|disk| out.value(disk.reserved_bytes()));
     "folkmoot_leases" Gauge [] "Leases." =>
         |view, out| out.value(view.counts.leases);
+    "folkmoot_limit_used_ratio" Gauge ["limit"] "Used part of a limit that all clients share." =>
+        |view, out| for usage in &view.vitals.limits {
+            out.labelled(&[&usage.name], usage.percent as f64 / 100.0);
+        };
     "folkmoot_limited_total" Counter ["limit"] "Work that was refused or had to wait because of a limit." =>
         |_, out| for limit in Limit::ALL {
             out.labelled(&[limit.name()], limited_count(*limit));
@@ -286,6 +308,8 @@ metrics! {
         };
     "folkmoot_memory_limit_bytes" Gauge [] "Resident memory above which the member closes connections." =>
         |view, out| out.value(view.node.limits().memory_bytes);
+    "folkmoot_peers_unreachable" Gauge [] "Other members that are disconnected, or accept no new connection at their peer URLs." =>
+        |view, out| out.value(view.vitals.disconnected_peers.len());
     "folkmoot_prefix_quota_limit" Gauge ["prefix" "unit"] "Keys or bytes that --prefix-quotas allows below a prefix." =>
         |view, out| for usage in view.node.reader().quota_usages() {
             out.labelled(&[&usage.quota.prefix, usage.quota.unit()], usage.quota.max);
@@ -296,10 +320,14 @@ metrics! {
         };
     "folkmoot_quota_compactions_total" Counter [] "Compactions that this member has caused because its database was near the quota." =>
         |view, out| out.value(view.metrics.engine.quota_compactions.get());
+    "folkmoot_settings_unusable" Gauge [] "Settings whose file or address would fail the next start." =>
+        |view, out| out.value(view.metrics.next_start.unusable().len());
     "folkmoot_state_corrupt" Gauge [] "Whether this member's state differs from that of the other members." =>
         |view, out| out.value(view.status.corrupt());
     "folkmoot_storage_engine_info" Gauge ["engine"] "Storage engine, as a label." =>
         |view, out| out.labelled(&[view.node.engine().current().kind().name()], true);
+    "folkmoot_voters" Gauge [] "Members that count for the quorum, whether they run or not." =>
+        |view, out| out.value(view.status.members().iter().filter(|member| !member.learner).count());
     "folkmoot_write_queue_connections" Gauge [] "Connections whose writes wait for their fair share." =>
         |view, out| out.value(view.node.budgets().writes.queued_connections());
     "folkmoot_write_queue_length" Gauge ["prefix"] "Writes that wait for their fair share." =>

@@ -5,10 +5,13 @@
 //! and accept clients.
 //!
 //! Stop: hand leadership over, end watch streams and calls, then stop the core, the transport and the log. The engine
-//! is last: it is flushed, so that the next start replays less of the log.
+//! is last: it is flushed, so that the next start replays less of the log. Its last changes then go to the backups.
 
+mod auth_file;
 mod auto;
 mod force;
+mod founding;
+mod next_start;
 mod signals;
 mod store;
 
@@ -22,10 +25,12 @@ use folkmoot_core::codec;
 use folkmoot_core::command::{Command, Kind};
 use folkmoot_core::error::Error;
 use folkmoot_core::node::Input;
+use folkmoot_peer::PeerTls;
 use folkmoot_tls::Acceptor;
 use tokio::sync::watch;
 
-use crate::backup::Schedule;
+use self::auth_file::AuthFile;
+use crate::backup::{LastRound, Schedule, record_revision};
 use crate::config::{ClusterState, Config, ServiceUrl, Settings};
 use crate::http::{Listener, Runtimes, Serves, Service, by_address, listener};
 use crate::limits::MemoryMonitor;
@@ -59,6 +64,7 @@ pub struct Server {
     stopping: watch::Sender<bool>,
     runtimes: Option<Runtimes>,
     threads: Threads,
+    last_backup: Option<LastRound>,
 }
 
 impl Server {
@@ -69,32 +75,39 @@ impl Server {
     pub fn start(config: Config) -> Result<Self, StartError> {
         let mut settings = config.validate()?;
         log_settings(&settings);
+        let auth_file = config.auth_file.as_deref().map(AuthFile::load).transpose()?;
         let backups = Schedule::new(&config.backups)?;
+        crate::backup::check_outside(&config.backups, &config.data_dir)?;
         let mut certificates = Certificates::load(&settings)?;
         let listeners = listener::bind(&settings)?;
         let peer_sockets = take_ports(&settings.listen_peer)?;
         if settings.advertise_client.is_empty() {
             settings.advertise_client = advertised(&listeners);
         }
-        let opened = store::open(&settings, &peer_sockets, &mut certificates)?;
+        let ports = founding::Ports { peers: &peer_sockets, clients: &listeners };
+        let opened = store::open(&settings, ports, &mut certificates)?;
         certificates.add_self_signed(&settings, &settings.config.data_dir)?;
         let client_acceptor = certificates.client_acceptor.clone();
         let peer_tls = certificates.peers.clone();
         let mut server = Self::around(start_member(settings, opened, peer_sockets, certificates)?)?;
         if let (ClusterState::Auto, Some(runtimes)) = (server.node.settings().cluster_state, &server.runtimes)
         {
-            runtimes.spawn(auto::replace_lost_members(server.node.clone(), peer_tls));
+            runtimes.spawn(auto::replace_lost_members(server.node.clone(), peer_tls.clone()));
         }
         if let (Some(backups), Some(runtimes)) = (backups, &server.runtimes) {
+            server.last_backup = Some(LastRound::of(&backups));
+            runtimes.spawn(backups.standby(server.node.clone()));
             runtimes.spawn(backups.run(server.node.clone()));
         }
         let (for_metrics, for_clients) =
             listeners.into_iter().partition(|listener: &Listener| listener.serves == Serves::Metrics);
         // Start these listeners before there is a leader, so that health checks can report its absence.
         server.accept(for_metrics, client_acceptor.as_ref())?;
-        server.announce()?;
+        server.announce(peer_tls, auth_file)?;
         // A removed member cannot catch up, so it would serve old keys, and accept old tokens.
         if !server.node.status().is_removed() {
+            // Not before there is a leader: members that are still being restored would get a larger bump.
+            record_revision(&config.backups, server.node.reader().revision());
             server.node.status().set_accepts_clients();
             server.accept(for_clients, client_acceptor.as_ref())?;
         }
@@ -108,6 +121,7 @@ impl Server {
         let monitor = Arc::downgrade(&node.budgets().memory);
         spawn_thread("memory", node.fatal_handler(), move || MemoryMonitor::run(&monitor), || {})
             .map_err(StartError::Thread)?;
+        next_start::watch(&node).map_err(StartError::Thread)?;
         let runtimes = Runtimes::start(nodes).map_err(StartError::Thread)?;
         runtimes.spawn(upkeep::watch_for_a_leader(node.clone(), leaderless));
         runtimes.spawn(upkeep::compact_from_time_to_time(node.clone()));
@@ -116,7 +130,7 @@ impl Server {
         runtimes.spawn(upkeep::watch_the_disk(node.clone()));
         runtimes.spawn(upkeep::check_for_corruption(node.clone(), hash_messages));
         let (addresses, metrics_addresses, runtimes) = (Vec::new(), Vec::new(), Some(runtimes));
-        Ok(Self { addresses, metrics_addresses, node, stopping, runtimes, threads })
+        Ok(Self { addresses, metrics_addresses, node, stopping, runtimes, threads, last_backup: None })
     }
 
     /// Returns the first address on which clients are served.
@@ -170,18 +184,20 @@ impl Server {
     /// All acknowledged writes are kept.
     #[doc(hidden)]
     pub fn abandon(mut self) {
+        self.last_backup = None;
         self.end();
     }
 
-    /// Waits for a leader, and publishes name and client URLs to the cluster.
-    fn announce(&mut self) -> Result<(), StartError> {
+    /// Waits for a leader, publishes name and client URLs to the cluster, and applies `auth_file`.
+    fn announce(&mut self, peer_tls: PeerTls, auth_file: Option<AuthFile>) -> Result<(), StartError> {
         let runtimes = self.runtimes.as_ref().expect("not stopped yet");
         let (sender, receiver) = std::sync::mpsc::channel();
         let node = self.node.clone();
         runtimes.spawn(async move {
             let result = tokio::select! {
-                checked = announce(&node) => checked,
+                checked = announce(&node, auth_file) => checked,
                 () = removed(&node) => Ok(()),
+                error = founding::watch_blank_member(&node, &peer_tls) => Err(error.to_string()),
                 reason = node.fatal_handler().failed() => Err(reason),
             };
             // The starting thread waits for the result.
@@ -230,8 +246,16 @@ impl Server {
     }
 
     fn stop(&mut self) {
-        self.hand_over();
-        self.end();
+        let node = self.node.clone();
+        let last_backup = self.last_backup.take();
+        let mut stop = || {
+            self.hand_over();
+            self.end();
+        };
+        match last_backup {
+            Some(last_backup) => last_backup.run_after(&node, stop),
+            None => stop(),
+        }
     }
 
     fn end(&mut self) {
@@ -305,7 +329,10 @@ pub fn run(config: Config, ready: impl FnOnce(&Server)) -> Result<(), RunError> 
                 error = "the member has been permanently removed from the cluster",
                 "server error"
             );
-            tracing::warn!("data-dir used by this member must be removed");
+            tracing::warn!(
+                advice = "after --force-new-cluster, keep a copy: it may have writes that the cluster lacks",
+                "data-dir used by this member must be removed"
+            );
             server.shutdown().map_err(RunError::Failed)?;
             tracing::info!("closed etcd server");
             Ok(())
@@ -405,8 +432,8 @@ async fn removed(node: &NodeHandle) {
 /// Publishes this member's name, URLs and disk id to the cluster, as soon as there is a leader.
 ///
 /// # Errors
-/// The initial corruption check is enabled and found this member corrupt.
-async fn announce(node: &NodeHandle) -> Result<(), String> {
+/// The initial corruption check is enabled and found this member corrupt, or `auth_file` is refused.
+async fn announce(node: &NodeHandle, auth_file: Option<AuthFile>) -> Result<(), String> {
     let settings = node.settings();
     if settings.initial_corrupt_check {
         check_state(node).await?;
@@ -436,6 +463,9 @@ async fn announce(node: &NodeHandle) -> Result<(), String> {
     if major_minor(&node.status().cluster_version()) < major_minor(CLUSTER_VERSION) {
         let version = Command::new(Kind::ClusterVersion, CLUSTER_VERSION);
         propose_until_done(node, version, "set the cluster version").await;
+    }
+    if let Some(auth_file) = auth_file {
+        auth_file.apply(node).await?;
     }
     Ok(())
 }

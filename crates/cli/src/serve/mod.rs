@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use folkmoot_server::Server;
-use folkmoot_server::config::{Config, LogFormat};
+use folkmoot_server::config::{Config, ConfigFile, LogFormat};
 use folkmoot_server::log;
 use folkmoot_server::version::ETCD_VERSION;
 
@@ -27,7 +27,7 @@ pub use line::is_flag;
 pub use settings::default_data_dir;
 
 use line::Request;
-use settings::{ResolvedConfig, SETTINGS, SettingValue, choose};
+use settings::{ResolvedConfig, SETTINGS, SettingValue, check_file, choose};
 
 const EXAMPLES: &str = "\
 Each flag is also read from the environment: --data-dir from ETCD_DATA_DIR or
@@ -107,7 +107,9 @@ pub fn run(words: Vec<OsString>, agent: Option<DevAgent>) -> Result<()> {
     let chosen = ready.map_err(|reason| refused(&reason))?;
     log_origins(&chosen);
     let format = chosen.config.log_format;
-    serve(chosen.config, agent).map_err(|failure| logged(format, "server stopped", failure.message()))
+    let file = chosen.file.map(|path| ConfigFile { path: path.into(), check: check_file });
+    serve(Config { file, ..chosen.config }, agent)
+        .map_err(|failure| logged(format, "server stopped", failure.message()))
 }
 
 fn choose_from_flags(flags: &[SettingValue]) -> Result<()> {

@@ -44,6 +44,7 @@ pub enum Check {
     MemberStalled,
     PeersDisconnected,
     DataMissing,
+    NextStart,
     Disk,
     Quota,
     Limit,

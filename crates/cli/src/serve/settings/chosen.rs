@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use folkmoot_server::config::{Config, REQUEST_BYTES_MAX, parse_duration};
 
@@ -56,13 +56,22 @@ pub fn choose(
     let is_file = |given: &&SettingValue| given.setting.flag == CONFIG_FILE && !given.value.is_empty();
     // As in etcd, `--config-file` takes precedence over its environment variable.
     if let Some(path) = flags.iter().rev().chain(&variables).find(is_file).map(|given| given.value.clone()) {
-        let text = fs::read_to_string(&path)
-            .map_err(|error| format!("cannot read the configuration file: {error}; path={path}"))?;
-        let values = file::read(&text).map_err(|reason| format!("{reason}; path={path}"))?;
-        let chosen = apply(values).map_err(|reason| format!("{reason}; path={path}"))?;
+        let chosen = read_file(Path::new(&path))?;
         return Ok(ResolvedConfig { file: Some(path), ..chosen });
     }
     Ok(ResolvedConfig { unknown_variables, ..apply(flags.into_iter().chain(variables).collect())? })
+}
+
+fn read_file(path: &Path) -> Result<ResolvedConfig, String> {
+    let text =
+        fs::read_to_string(path).map_err(|error| format!("cannot read the configuration file: {error}"));
+    let chosen = text.and_then(|text| apply(file::read(&text)?));
+    chosen.map_err(|reason| format!("{reason}; path={}", path.display()))
+}
+
+/// Fails if a start would refuse the settings in a configuration file.
+pub fn check_file(path: &Path) -> Result<(), String> {
+    read_file(path)?.config.validate().map(drop).map_err(|error| error.to_string())
 }
 
 /// Returns the environment variables that match a setting, and the names of any unrecognized `ETCD_*` or `FOLKMOOT_*`

@@ -11,6 +11,7 @@ mod tests;
 use std::time::Duration;
 
 use folkmoot_proto::etcdserverpb::{AlarmMember, StatusResponse, Vitals};
+use folkmoot_server::api::UNUSABLE_SETTING;
 use folkmoot_tls::Expiry;
 
 use super::advice::{Advice, Check, FirstStep};
@@ -39,8 +40,15 @@ impl Cluster {
 
     /// Runs all checks. Returns the most urgent advice first.
     pub fn advice(&self) -> Vec<Advice> {
-        let checks =
-            [quorum::check, data::check, space::check, certificates::check, backups::check, without_vitals];
+        let checks = [
+            quorum::check,
+            data::check,
+            space::check,
+            certificates::check,
+            backups::check,
+            next_start,
+            without_vitals,
+        ];
         let mut all: Vec<_> = checks.iter().flat_map(|check| check(self)).collect();
         all.sort_by_key(|advice| advice.check);
         all
@@ -91,6 +99,21 @@ impl Cluster {
 fn labels<'a>(members: impl Iterator<Item = &'a MemberReport>) -> Option<String> {
     let labels: Vec<_> = members.map(MemberReport::label).collect();
     (!labels.is_empty()).then(|| labels.join(", "))
+}
+
+fn next_start(cluster: &Cluster) -> Vec<Advice> {
+    let mut all = Vec::new();
+    for (member, status) in cluster.statuses() {
+        for setting in status.errors.iter().filter_map(|error| error.strip_prefix(UNUSABLE_SETTING)) {
+            let problem = format!(
+                "{} could not start again with its {setting}: keep it running, and repair that file or address; \
+                 its log has the reason",
+                member.label()
+            );
+            all.push(Advice::new(Check::NextStart, problem, FirstStep::Snapshot(member.endpoint())));
+        }
+    }
+    all
 }
 
 fn without_vitals(cluster: &Cluster) -> Vec<Advice> {

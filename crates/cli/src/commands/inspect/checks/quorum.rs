@@ -105,7 +105,7 @@ fn disconnected(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
     let names = labels(needed.filter(|peer| ids.contains(&peer.member.id)))?;
 
     let problem = format!(
-        "{} has no connection to {names}: check peer URLs, firewalls and peer certificates; its log has the reason",
+        "{} cannot connect to {names}: check peer URLs, firewalls and peer certificates; its log has the reason",
         member.label()
     );
     Some(Advice::new(Check::PeersDisconnected, problem, FirstStep::MemberList))

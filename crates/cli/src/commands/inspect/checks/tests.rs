@@ -138,6 +138,7 @@ const HARMS: &[(Check, Harm)] = &[
     }),
     (Check::PeersDisconnected, |all| all.vitals_at(FOLLOWER).disconnected_peers.push(3)),
     (Check::DataMissing, |all| all.vitals_at(FOLLOWER).data_missing = true),
+    (Check::NextStart, |all| all.status_at(FOLLOWER).errors.push(format!("{UNUSABLE_SETTING}--auth-file"))),
     (Check::Disk, |all| all.vitals_at(FOLLOWER).disk_free_bytes -= 1),
     (Check::Quota, |all| all.status_at(FOLLOWER).db_size = 7 << 28),
     (Check::Limit, |all| all.vitals_at(FOLLOWER).limits[0].percent += 1),
