@@ -1,6 +1,7 @@
 """Empty members beside data: at a member that responds or connects, or in the backups."""
 
 import json
+import re
 import shlex
 import shutil
 import signal
@@ -9,6 +10,7 @@ import urllib.request
 
 import pytest
 from harness import form_cluster, start_all, until
+from test_inspect import expect
 
 QUICK = ["--heartbeat-interval=30", "--election-timeout=300"]
 
@@ -54,12 +56,13 @@ def lost_with_backups(site, count):
     """Returns stopped, empty members, and the data in their backups."""
     (site.folder / "key").write_text("k" * 44)
     flags = [*QUICK, f"--backup-to=file://{site.folder}/team's backups", "--backup-key-file=key"]
-    source = site.member(flags=flags).start()
+    members = site.cluster(count, flags=flags)
+    source = site.member(name=members[0].name, flags=flags).start()
     source.put("key", "value")
     source.run("backup", "now")
     data = values(source)
-    source.kill()
-    return site.cluster(count, flags=flags), data
+    wipe(source)
+    return members, data
 
 
 def listens(member):
@@ -201,3 +204,79 @@ def test_a_founder_waits_visibly_for_its_destination_but_a_late_member_joins(sit
     second.start()
     until(lambda: second.put("key", "value"))
     assert values(late.start("--backup-to=file:///dev/null/backups")) == values(first)
+
+
+def rolled_back(site):
+    """Returns a stopped member whose volume lacks the last write, and the data in its backups."""
+    member = site.member(flags=[*QUICK, f"--backup-to=file://{site.folder}/backups"]).start()
+    member.run("backup", "now")
+    member.stop()
+    shutil.copytree(member.data_dir, site.folder / "early")
+
+    member.start().put("key", "value")
+    member.run("backup", "now")
+    data = values(member)
+    wipe(member)
+    shutil.copytree(site.folder / "early", member.data_dir)
+    return member, data
+
+
+@pytest.mark.parametrize("advice", ["restore", "abandon"])
+def test_a_member_behind_its_backups_is_forced_only_with_consent(site, advice):
+    member, data = rolled_back(site)
+    refuses(member.launch("--force-new-cluster"), "the backups have writes after")
+    refusal = member.latest_log()
+    if advice == "restore":
+        wipe(member)
+        site.run(*shlex.split(re.search("`folkmoot (.*?)`", refusal)[1]))
+        assert values(member.start()) == data
+    else:
+        consent = re.search(r"--abandon-history=[\w.-]+", refusal)[0]
+        assert values(member.start("--force-new-cluster", consent)) == []
+    expect(member, "sound")
+
+
+def test_a_start_below_the_backups_is_reported_until_an_operator_chooses(site):
+    member, _ = rolled_back(site)
+    for _ in range(2):
+        member.start().put("key", "stale")
+        member.run("backup", "now")
+        expect(member, "degraded", "backup-fails")
+        member.stop()
+
+    member.data_dir.rename(site.folder / "stale")
+    waits(member.launch("--restore-if-empty"), "a choice between histories")
+    member.stop()
+    shutil.rmtree(min((site.folder / "backups").iterdir()))
+    shutil.copytree(site.folder / "stale", member.data_dir, dirs_exist_ok=True)
+    expect(member.start(), "sound")
+
+
+def test_a_drill_and_its_original_do_not_restore_each_other_by_themselves(site):
+    (original,), data = lost_with_backups(site, 1)
+    drill = site.member(flags=original.flags).launch("--restore-if-empty")
+    command = waits(drill, "other names or hosts")["restore"]
+    site.run(*shlex.split(command)[1:])
+    drill.ready().put("key", "drill")
+    drill.run("backup", "now")
+
+    choice = waits(original.launch("--restore-if-empty"), f"({original.name}@")
+    site.run(*shlex.split(choice["restore"])[1:])
+    assert values(original.ready()) == data
+
+
+def test_an_overwritten_key_for_backups_is_reported(site):
+    (member,), _ = lost_with_backups(site, 1)
+    member.start("--restore-if-empty")
+    (site.folder / "key").write_text("x" * 44)
+    assert "--backup-key-file" in expect(member, "degraded", "next-start")
+
+
+def test_the_advice_completes_a_restore_while_one_machine_is_gone(site):
+    (first, second, _), data = lost_with_backups(site, 3)
+    for member in first, second:
+        member.launch("--initial-cluster-state=auto")
+    site.run(*shlex.split(waits(first, "a restore of its backups")["restore"])[1:])
+    advice = waits(second, "before it copies")["msg"]
+    second.stop()
+    assert values(second.start(advice.split()[-1])) == data

@@ -5,6 +5,7 @@
 //! HISTORY/changes-FIRST-LAST-TIME-POINT-POINT     leads from the first point to the second
 //! HISTORY/member-MARK                             empty; see `capture::marks`
 //! HISTORY/cluster-ID-INDEX-REVISION-MEMBERS       empty; the one with the highest log index is current
+//! HISTORY/behind-REVISION                         empty; it began without the backed-up writes above this revision
 //! revision-REVISION                               empty; a cluster has served at this revision or a later one
 //! ```
 //!
@@ -17,10 +18,11 @@ use folkmoot_core::apply::meta::Applied;
 use folkmoot_core::cluster::Member;
 use folkmoot_core::limits::RECOVERY_REVISION_BUMP;
 use jiff::Timestamp;
+use sha2::{Digest as _, Sha256};
 
 use super::Result;
 use super::provenance::{is_safe, label};
-use crate::config::Retention;
+use crate::config::{InitialCluster, Retention};
 
 /// A write may be committed this long after the leader has stamped it.
 const COMMIT_MS_MAX: i64 = 10_000;
@@ -30,6 +32,8 @@ const MEMBERS_BYTES_MAX: usize = 180;
 const REVISION_MAX: i64 = 1 << 61;
 /// Start of a name that records a revision.
 pub(super) const REVISION_PREFIX: &str = "revision-";
+/// Start of a name that records [`History::behind`].
+pub(super) const BEHIND_PREFIX: &str = "behind-";
 
 /// Identifies a state of the store. A revision would not, because leases and users change without one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -198,7 +202,7 @@ impl fmt::Display for Cluster {
 /// Returns the bump that takes `revision` at least half of [`RECOVERY_REVISION_BUMP`] above all of these histories.
 ///
 /// It is rounded to whole steps, so that all members get the same one while another cluster still writes backups.
-pub(super) fn bump_above(histories: &[History], revision: i64) -> u64 {
+pub(crate) fn bump_above(histories: &[History], revision: i64) -> u64 {
     let of_objects = histories.iter().flat_map(|history| &history.objects).map(|object| object.revision);
     let of_clusters = histories.iter().flat_map(|history| &history.cluster).map(|cluster| cluster.revision);
     let recorded = histories.iter().map(|history| history.recorded_revision);
@@ -208,6 +212,21 @@ pub(super) fn bump_above(histories: &[History], revision: i64) -> u64 {
         .filter(|one| *one <= REVISION_MAX)
         .fold(revision, i64::max);
     (highest.abs_diff(revision) + RECOVERY_REVISION_BUMP / 2).next_multiple_of(RECOVERY_REVISION_BUMP)
+}
+
+/// Returns the value of `--abandon-history` that covers exactly the backups in these histories, if there are any.
+///
+/// It changes with each backup, whatever the clock of its writer.
+pub(crate) fn consent<'a>(histories: impl Iterator<Item = &'a History>) -> Option<String> {
+    let histories = Vec::from_iter(histories.filter(|history| history.is_written()));
+    let newest = histories.iter().max_by_key(|history| history.last_written_ms())?;
+
+    let mut hash = Sha256::new();
+    for history in &histories {
+        history.objects.iter().for_each(|object| hash.update(history.path(object)));
+    }
+    let digest = u32::from_be_bytes(*hash.finalize().first_chunk().expect("has 32 bytes"));
+    Some(format!("{}-{digest:08x}", newest.name))
 }
 
 /// The backups of one cluster, from its bootstrap, restore or forced start on.
@@ -220,6 +239,8 @@ pub struct History {
     /// The cluster that writes it, unless that name is missing, as in a partial copy.
     pub cluster: Option<Cluster>,
     pub(super) marks: BTreeSet<u64>,
+    /// Set if its cluster began below the revisions of other histories. It may lack their writes above this revision.
+    pub(super) behind: Option<i64>,
     /// The highest revision that a starting member has recorded. Such names are outside the folders.
     recorded_revision: i64,
 }
@@ -249,6 +270,8 @@ impl History {
                 let recorded = name.strip_prefix(REVISION_PREFIX).and_then(|number| number.parse().ok());
                 let recorded = recorded.filter(|revision| *revision <= REVISION_MAX).unwrap_or(0);
                 history.recorded_revision = history.recorded_revision.max(recorded);
+                let behind = name.strip_prefix(BEHIND_PREFIX).and_then(|number| number.parse().ok());
+                history.behind = history.behind.or(behind);
                 let clusters = history.cluster.take().into_iter().chain(Cluster::parse(name));
                 history.cluster = clusters.max_by_key(|cluster| cluster.index);
                 history
@@ -280,8 +303,29 @@ impl History {
         }
     }
 
-    /// Returns the other histories with backups that began after this one's cluster did. They supersede it, unless an
-    /// operator decides otherwise.
+    /// Returns whether a member has saved backups in it. Members write only into folders.
+    pub(crate) fn is_written(&self) -> bool {
+        !self.name.is_empty() && !self.objects.is_empty()
+    }
+
+    /// Returns the time of its newest backup, in milliseconds since 1970.
+    pub(crate) fn last_written_ms(&self) -> Option<i64> {
+        self.objects.iter().map(|object| object.time_ms).max()
+    }
+
+    /// Returns whether a member has saved a later revision in it.
+    pub(crate) fn exceeds(&self, revision: i64) -> bool {
+        self.is_written() && self.objects.iter().any(|object| object.revision > revision)
+    }
+
+    /// Returns whether one of its recorded members has the name and the host of an initial member.
+    pub(crate) fn shares_member(&self, initial: &InitialCluster) -> bool {
+        let mut recorded = self.cluster.iter().flat_map(|cluster| cluster.members.split(','));
+        recorded.any(|one| initial.members.iter().any(|member| label(&member.name, &member.peer_urls) == one))
+    }
+
+    /// Returns the other histories with backups that began after this one's cluster did, or that were ahead of it when
+    /// it began. They supersede it, unless an operator decides otherwise.
     pub(crate) fn successors<'a>(&self, all: &'a [Self]) -> Vec<&'a Self> {
         // A disk that was put back begins a history, but its marks show the age of its cluster.
         let related =
@@ -289,7 +333,11 @@ impl History {
         let first = related.map(|other| &other.name).fold(&self.name, Ord::min);
 
         let is_successor = |other: &&Self| {
-            other.name > self.name || (other.name > *first && other.marks.is_disjoint(&self.marks))
+            let was_ahead =
+                other.name != self.name && self.behind.is_some_and(|revision| other.exceeds(revision));
+            was_ahead
+                || other.name > self.name
+                || (other.name > *first && other.marks.is_disjoint(&self.marks))
         };
         all.iter().filter(|other| !other.objects.is_empty()).filter(is_successor).collect()
     }

@@ -3,6 +3,8 @@
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
+use sha2::{Digest as _, Sha256};
+
 use super::Result;
 use super::envelope::Key;
 use super::schedule::in_time;
@@ -19,9 +21,27 @@ pub(crate) fn ca_bundle(settings: &Backups) -> Option<PathBuf> {
     std::env::var_os(CA_BUNDLE).filter(|path| is_bucket && !path.is_empty()).map(PathBuf::from)
 }
 
-/// Fails unless the file has a valid key.
-pub(crate) fn check_key(path: &Path) -> Result<()> {
-    Key::load(path).map(drop)
+/// Identifies a key without revealing it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct KeyDigest([u8; 32]);
+
+impl KeyDigest {
+    pub(super) fn of(key: &Key) -> Self {
+        Self(Sha256::digest(key.0.as_slice()).into())
+    }
+}
+
+/// Fails unless the file has the key that is in use.
+pub(crate) fn check_key(path: &Path, in_use: KeyDigest) -> Result<()> {
+    if KeyDigest::of(&Key::load(path)?) == in_use {
+        return Ok(());
+    }
+    let advice = "put the old key back; to change the key, restart each member and run folkmoot backup now";
+    Err(format!(
+        "backups are encrypted with another key than this file has: {advice}; file={}",
+        path.display()
+    )
+    .into())
 }
 
 /// Refuses backups, or their key, inside the data directory: its loss is the case for which they exist.

@@ -29,11 +29,12 @@ mod tests;
 
 pub(crate) use capture::begin_history;
 pub use catalogue::{Cluster, History, Object, Range, Target};
+pub(crate) use catalogue::{bump_above, consent};
 pub(crate) use envelope::MAGIC as ENCRYPTED_MAGIC;
-pub(crate) use local_files::{CA_BUNDLE, ca_bundle, check_key, check_outside};
+pub(crate) use local_files::{CA_BUNDLE, KeyDigest, ca_bundle, check_key, check_outside};
 pub use provenance::Provenance;
 pub use restore::{Plan, Repository};
-pub(crate) use revisions::{forced_bump, record_revision};
+pub(crate) use revisions::{list_before_force, record_revision};
 pub(crate) use schedule::{LastRound, Schedule, request, status};
 pub(crate) use standby::setup;
 

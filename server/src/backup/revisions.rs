@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use folkmoot_core::limits::RECOVERY_REVISION_BUMP;
 
-use super::Repository;
-use super::catalogue::{REVISION_PREFIX, bump_above};
+use super::catalogue::REVISION_PREFIX;
 use super::schedule::in_time;
+use super::{History, Repository};
 use crate::config::Backups;
 
 /// Longest delay of a forced start.
@@ -20,19 +20,20 @@ const RECORD_TIME_MAX: Duration = Duration::from_secs(5);
 /// Records are rounded down to this, so that restarts add no objects. The margin of `bump_above` is five times as large.
 const RECORD_STEP: i64 = RECOVERY_REVISION_BUMP.cast_signed() / 10;
 
-/// Returns the bump for a forced start at `revision`, at least [`RECOVERY_REVISION_BUMP`].
-pub(crate) fn forced_bump(settings: &Backups, revision: i64) -> u64 {
+/// Returns the histories that a forced start must respect. A destination that fails has none, and causes a warning.
+pub(crate) fn list_before_force(settings: &Backups) -> Vec<History> {
     if settings.to.is_empty() {
-        return RECOVERY_REVISION_BUMP;
+        return Vec::new();
     }
     let url = settings.to.clone();
-    match in_time(LIST_TIME_MAX, move || Repository::new(&url, &[])?.list()) {
-        Ok(histories) => bump_above(&histories, revision),
-        Err(error) => {
-            tracing::warn!(%error, "cannot read the revisions at --backup-to: fencing tokens of an earlier recovery may repeat");
-            RECOVERY_REVISION_BUMP
-        }
-    }
+    in_time(LIST_TIME_MAX, move || Repository::new(&url, &[])?.list()).unwrap_or_else(|error| {
+        tracing::warn!(
+            %error,
+            "cannot read the revisions at --backup-to: the backups may have writes that this member lacks, and \
+             fencing tokens of an earlier recovery may repeat"
+        );
+        Vec::new()
+    })
 }
 
 /// Makes the destination know `revision`, or logs a warning.

@@ -1,6 +1,7 @@
 //! Decides whether `--force-new-cluster` acts at this start.
 //!
 //! The flag acts only if the previous start did not have it, and only if the cluster cannot continue without it.
+//! It drops writes that the backups have only with `--abandon-history`.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,9 @@ use folkmoot_core::node::force_new_cluster;
 use folkmoot_peer::{DialError, PeerTls};
 use folkmoot_storage::{CheckedStore, DirIdentity, Marker};
 
-use crate::config::Config;
+use super::founding::check_not_behind;
+use crate::backup::{bump_above, list_before_force};
+use crate::config::{Config, InitialCluster, Settings};
 use crate::member::{StartError, peer};
 
 /// Pause between two queries of the other members.
@@ -26,11 +29,12 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// # Errors
 /// `Force` if the flag is refused.
 pub fn plan(
-    config: &Config,
+    settings: &Settings,
     tls: &PeerTls,
     store: &CheckedStore,
     is_new: bool,
 ) -> Result<Option<Rows>, StartError> {
+    let config = &settings.config;
     if !config.force_new_cluster {
         return Ok(None);
     }
@@ -44,8 +48,15 @@ pub fn plan(
     let (me, mut state) = (store.dir().identity(), store.replay()?);
     check_majority_is_lost(config, tls, me, &state.members)?;
 
+    let histories = list_before_force(&config.backups);
+    // A member with data needs no valid initial cluster.
+    let cluster = settings
+        .initial_cluster()
+        .unwrap_or_else(|_| InitialCluster::alone(&config.name, &settings.advertise_peer));
+    check_not_behind(config, &cluster, &histories, state.applied.revision)?;
+
     // `force_new_cluster` adds the last step.
-    let bump = crate::backup::forced_bump(&config.backups, state.applied.revision) - RECOVERY_REVISION_BUMP;
+    let bump = bump_above(&histories, state.applied.revision) - RECOVERY_REVISION_BUMP;
     state.applied.bump_revision(bump).ok_or_else(|| StartError::Force("revision is too large".into()))?;
 
     let removed = "this member was removed; to use its data, restore from folkmoot snapshot save --data-dir";

@@ -90,6 +90,8 @@ impl Server {
         let client_acceptor = certificates.client_acceptor.clone();
         let peer_tls = certificates.peers.clone();
         let mut server = Self::around(start_member(settings, opened, peer_sockets, certificates)?)?;
+        let backup_key = backups.as_ref().and_then(Schedule::key_digest);
+        next_start::watch(&server.node, backup_key).map_err(StartError::Thread)?;
         if let (ClusterState::Auto, Some(runtimes)) = (server.node.settings().cluster_state, &server.runtimes)
         {
             runtimes.spawn(auto::replace_lost_members(server.node.clone(), peer_tls.clone()));
@@ -121,7 +123,6 @@ impl Server {
         let monitor = Arc::downgrade(&node.budgets().memory);
         spawn_thread("memory", node.fatal_handler(), move || MemoryMonitor::run(&monitor), || {})
             .map_err(StartError::Thread)?;
-        next_start::watch(&node).map_err(StartError::Thread)?;
         let runtimes = Runtimes::start(nodes).map_err(StartError::Thread)?;
         runtimes.spawn(upkeep::watch_for_a_leader(node.clone(), leaderless));
         runtimes.spawn(upkeep::compact_from_time_to_time(node.clone()));

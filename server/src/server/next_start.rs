@@ -14,7 +14,7 @@ use rustix::io::Errno;
 
 use super::auth_file::AuthFile;
 use crate::auth::{Jwt, JwtOptions};
-use crate::backup;
+use crate::backup::{self, KeyDigest};
 use crate::config::{Config, ConfigFile, STREAM_OUTPUTS, ServiceUrl, Settings};
 use crate::counters::NextStart;
 use crate::member::{NodeHandle, spawn_thread};
@@ -25,7 +25,7 @@ type Outcome = Result<(), String>;
 
 /// Starts a thread that repeats the checks until the member is dropped. It holds no part of the member, because a read
 /// may hang.
-pub(super) fn watch(node: &NodeHandle) -> io::Result<()> {
+pub(super) fn watch(node: &NodeHandle, backup_key: Option<KeyDigest>) -> io::Result<()> {
     let settings = Settings::clone(node.settings());
     let token_options = node.authenticator().jwt_options().cloned();
     let results = Arc::downgrade(&node.counters().next_start);
@@ -33,7 +33,7 @@ pub(super) fn watch(node: &NodeHandle) -> io::Result<()> {
         loop {
             std::thread::sleep(CHECK_INTERVAL);
             let Some(results) = results.upgrade() else { return };
-            check_inputs(&settings.config, token_options.as_ref(), &results);
+            check_inputs(&settings.config, token_options.as_ref(), backup_key, &results);
             check_outputs(&settings, &results);
         }
     };
@@ -41,7 +41,12 @@ pub(super) fn watch(node: &NodeHandle) -> io::Result<()> {
 }
 
 /// Loads each file with the function that the start uses.
-fn check_inputs(config: &Config, token_options: Option<&JwtOptions>, results: &NextStart) {
+fn check_inputs(
+    config: &Config,
+    token_options: Option<&JwtOptions>,
+    backup_key: Option<KeyDigest>,
+    results: &NextStart,
+) {
     if let Some(ConfigFile { path, check }) = &config.file {
         results.record("--config-file", || loads(path, check));
     }
@@ -52,8 +57,8 @@ fn check_inputs(config: &Config, token_options: Option<&JwtOptions>, results: &N
         results.record("--auth-token", || Jwt::check_keys(options).map_err(|error| error.to_string()));
     }
 
-    if let Some(path) = config.backups.key_file.as_ref().filter(|_| !config.backups.to.is_empty()) {
-        results.record("--backup-key-file", || loads(path, backup::check_key));
+    if let (Some(path), Some(in_use)) = (&config.backups.key_file, backup_key) {
+        results.record("--backup-key-file", || loads(path, |path| backup::check_key(path, in_use)));
     }
     if let Some(path) = backup::ca_bundle(&config.backups) {
         let load = |path: &Path| folkmoot_tls::https_config(backup::CA_BUNDLE, Some(path));
@@ -127,7 +132,7 @@ mod tests {
     #[test]
     fn a_stream_is_not_read_again() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(loads(Path::new("/dev/null"), backup::check_key), Ok(()));
-        assert!(loads(dir.path(), backup::check_key).is_err());
+        assert_eq!(loads(Path::new("/dev/null"), AuthFile::load), Ok(()));
+        assert!(loads(dir.path(), AuthFile::load).is_err());
     }
 }

@@ -123,7 +123,7 @@ pub fn open(
     }
     let disks = KnownDisks::read(&checked)?;
     disks.check_unknown(&checked, tls)?;
-    let forced = super::force::plan(config, tls, &checked, !has_data || beginner.is_some())?;
+    let forced = super::force::plan(settings, tls, &checked, !has_data || beginner.is_some())?;
     let Store { dir, engine, wal, recovered } = checked.open()?;
     if let Some(applied) = folkmoot_core::apply::meta::Applied::load(&*engine)? {
         folkmoot_core::mvcc::remove_early_rows(&*engine, applied.revision)?;

@@ -108,7 +108,7 @@ impl Round {
 
         let is_listed =
             listing.iter().any(|history| history.name == self.history && !history.marks.is_empty());
-        let history = self.own_history(listing, &capture::marks(&*view, &self.members)?);
+        let history = self.own_history(&listing, &capture::marks(&*view, &self.members)?);
         let newest = history.as_ref().and_then(|history| history.objects.last().copied());
         if let (Some(history), Some(newest)) = (&history, newest) {
             let is_saved = newest.point.index == applied.index.0 && history.chain(Target::Newest).is_ok();
@@ -124,7 +124,7 @@ impl Round {
             Role::LastLeader | Role::Follower => complete_until_ms(&*view, newest.map(|one| one.time_ms))?,
         };
         let Captured { mut cursor, marks, cluster, changes, full, .. } =
-            self.capture(&*view, None, Vec::from_iter(history), time_ms)?;
+            self.capture(&*view, None, history.map_or(listing, |own| vec![own]), time_ms)?;
         let spooled = match (changes, full) {
             (Some(changes), _) => changes,
             (None, Some(full)) => self.spool(&*view, full)?,
@@ -142,10 +142,10 @@ impl Round {
     }
 
     /// Returns the history that this member has written, or else the newest one of its cluster.
-    fn own_history(&self, listing: Vec<History>, marks: &[u64]) -> Option<History> {
+    fn own_history(&self, listing: &[History], marks: &[u64]) -> Option<History> {
         let is_marked = |history: &History| marks.iter().any(|mark| history.marks.contains(mark));
-        let own = listing.into_iter().filter(|history| !history.name.is_empty() && is_marked(history));
-        own.max_by_key(|history| history.name == self.history)
+        let own = listing.iter().filter(|history| !history.name.is_empty() && is_marked(history));
+        own.max_by_key(|history| history.name == self.history).cloned()
     }
 }
 

@@ -27,8 +27,8 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::last_round::LastRound;
 use super::capture::{self, Changes};
-use super::catalogue::Point;
-use super::{BackupError, Cluster, History, Object, Repository, Result, Target, envelope};
+use super::catalogue::{BEHIND_PREFIX, Point, consent};
+use super::{BackupError, Cluster, History, KeyDigest, Object, Repository, Result, Target, envelope};
 use crate::config::{Backups, ConfigError};
 use crate::limits::CopyWriter;
 use crate::member::{BackupRequest, NodeHandle};
@@ -39,6 +39,8 @@ const POLL: Duration = Duration::from_millis(50);
 const ROUND_INTERVAL: Duration = Duration::from_secs(10);
 /// A round counts as failed each time that it lasts this long. A call to a network file system cannot be cancelled.
 const ROUND_TIME_MAX: Duration = Duration::from_secs(60);
+/// Time after which a round lists the destination again, to find a history that supersedes this one.
+const LIST_INTERVAL: Duration = Duration::from_secs(50);
 /// A backup from further in the future was written under a wrong clock, and does not postpone the next one.
 const CLOCK_SKEW_MS: i64 = 60_000;
 
@@ -102,6 +104,7 @@ pub(crate) struct Schedule {
     settings: Backups,
     /// `None` if the next round must list the destination.
     cursor: Option<Cursor>,
+    listed_at: Instant,
     /// Name of the history of the previous round. The [`LastRound`] continues it.
     history: Arc<Mutex<String>>,
     upload: Option<Upload>,
@@ -128,6 +131,7 @@ impl Schedule {
             repository,
             settings: settings.clone(),
             cursor: None,
+            listed_at: Instant::now(),
             history: Arc::default(),
             upload: None,
             retry_at: None,
@@ -188,22 +192,34 @@ impl Schedule {
         super::standby::watch(node, Arc::clone(&self.repository))
     }
 
+    /// Identifies the key that encrypts the backups, if there is one.
+    pub fn key_digest(&self) -> Option<KeyDigest> {
+        self.repository.keys.first().map(KeyDigest::of)
+    }
+
     fn round_interval(&self) -> Duration {
         let Backups { interval, changes_interval, .. } = self.settings;
         interval.min(if changes_interval.is_zero() { ROUND_INTERVAL } else { changes_interval })
     }
 
     async fn round(&mut self, node: &NodeHandle, requests: &mut Vec<BackupRequest>) -> Result<()> {
-        let (cursor, repository) = (self.cursor.take(), Arc::clone(&self.repository));
+        let mut cursor = self.cursor.take();
+        let repository = Arc::clone(&self.repository);
         let base = cursor.as_ref().and_then(|cursor| Some(cursor.history.path(cursor.base?)));
-        let listing = match base {
-            _ if cursor.is_none() => on_thread(move || repository.list()).await?,
-            // An upload ends with the deletion of old backups, and then with a new listing.
-            Some(path) if self.upload.is_none() => {
-                on_thread(move || repository.check_exists(&path)).await.map(|()| Vec::new())?
+        // An upload ends with the deletion of old backups, and then with a new listing.
+        if let Some(path) = base.filter(|_| self.upload.is_none()) {
+            let repository = Arc::clone(&repository);
+            on_thread(move || repository.check_exists(&path)).await?;
+        }
+        let mut listing = Vec::new();
+        if cursor.is_none() || self.listed_at.elapsed() >= LIST_INTERVAL {
+            listing = on_thread(move || repository.list()).await?;
+            self.listed_at = Instant::now();
+            if let Some(cursor) = &mut cursor {
+                cursor.successor = newest_successor(&cursor.history, &listing);
             }
-            _ => Vec::new(),
-        };
+        }
+
         // A member without a quorum would save old data. The view then also includes all that the listing has.
         node.read_index().await.map_err(|error| crate::wire::status(error).message().to_owned())?;
         if node.status().corrupt() {
@@ -236,7 +252,8 @@ impl Schedule {
             tracing::warn!(
                 history = cursor.history.name,
                 successor = self.repository.url(successor),
-                "this cluster continues a superseded history of backups: if it runs on old volumes, stop it; otherwise \
+                "this cluster continues a superseded history of backups, and may lack the writes of its successor: if it \
+                 runs on old volumes or a repeated import, stop it, and restore the successor; otherwise \
                  move the successor out of the destination, and run folkmoot backup now"
             );
         }
@@ -286,6 +303,10 @@ impl Schedule {
             }
         }
     }
+}
+
+fn newest_successor(history: &History, listing: &[History]) -> Option<String> {
+    history.successors(listing).last().map(|successor| successor.name.clone())
 }
 
 async fn watched(node: &NodeHandle, round: impl Future<Output = Result<()>>) -> Result<()> {
@@ -402,7 +423,7 @@ impl Round {
         let fingerprint = |revision| capture::fingerprint(view, revision, self.repository.keys.first());
         let mut cursor = match cursor {
             Some(cursor) => cursor,
-            None => Cursor::find(listing, &self.history, &marks, &applied, time_ms, fingerprint)?,
+            None => Cursor::find(listing, self, &marks, &applied, time_ms, fingerprint)?,
         };
         let has_changes = !self.settings.changes_interval.is_zero();
         let collected = gc::load(&view.meta()?)?.map_or(0, |scan| scan.to);
@@ -460,7 +481,7 @@ impl Cursor {
     /// Finds the end of this cluster's history in a listing, or begins a new history.
     fn find(
         listing: Vec<History>,
-        known: &str,
+        round: &Round,
         marks: &[u64],
         applied: &Applied,
         now_ms: i64,
@@ -475,19 +496,24 @@ impl Cursor {
         let own = listing.iter().filter(|history| is_own(history) && !history.objects.iter().any(is_ahead));
         // A copy of a data directory has the same marks, and writes a history of its own.
         let own = own.max_by_key(|history| {
-            (history.name == known, history.objects.last().map(|last| last.point.index))
+            (history.name == round.history, history.objects.last().map(|last| last.point.index))
         });
+        let mut history = own.cloned().unwrap_or_else(|| History::new(now_ms, rand::random()));
+
         // A bump compacts the store, so all revisions since a recovery are above the compacted one.
-        let mut objects = listing.iter().flat_map(|history| &history.objects);
-        if own.is_none() && objects.any(|object| object.revision > applied.compact_revision) {
+        let start = applied.compact_revision.max(0);
+        let others = || listing.iter().filter(|other| other.name != round.history);
+        if own.is_none() && others().any(|other| other.exceeds(start)) {
+            let is_abandoned =
+                consent(others()).is_some_and(|value| value == round.settings.abandoned_history);
+            history.behind = (!is_abandoned).then_some(start);
             tracing::warn!(
                 "this cluster did not start above the revisions at --backup-to, so fencing tokens may repeat: to avoid \
                  that, restore from that URL, or with a larger --bump-revision"
             );
         }
 
-        let mut history = own.cloned().unwrap_or_else(|| History::new(now_ms, rand::random()));
-        let successor = history.successors(&listing).last().map(|successor| successor.name.clone());
+        let successor = newest_successor(&history, &listing);
         let chain = history.chain(Target::Newest).unwrap_or_default();
         let last = match chain.last().copied() {
             Some(last) if fingerprint(last.revision)? == last.point.fingerprint => Some(last),
@@ -515,6 +541,10 @@ impl Repository {
                 .put(&path, &mut io::empty(), 0)
                 .map_err(|error| self.failed("upload a backup", &path, error))
         };
+        // This comes first, because a later leader continues any history that has a mark.
+        if let Some(revision) = history.behind.filter(|_| history.marks.is_empty()) {
+            put(history.path(format!("{BEHIND_PREFIX}{revision}")))?;
+        }
         for &mark in marks {
             if history.marks.insert(mark) {
                 put(history.mark_path(mark))?;

@@ -21,17 +21,26 @@ pub fn summary(awaited: &Awaited) -> String {
             "a restore of its backups: if a member still has data, start it; otherwise run the logged command on one \
              member, or start all with --restore-if-empty; to start empty instead, add the logged flag"
         }
+        Awaited::Adoption => {
+            "a restore of its backups, which members with other names or hosts wrote: if their cluster still exists, \
+             give this one another --backup-to; otherwise run the logged command on one member; to start empty \
+             instead, add the logged flag"
+        }
         Awaited::Choice => {
-            "a choice between histories of its backups, because a superseded one was written last: if a member still \
+            "a choice between histories of its backups, because each may have writes of its own: if a member still \
              has data, start it; otherwise run one of the logged commands on one member"
         }
-        Awaited::Restorer(name) => {
-            &format!("{name} to restore the newest backup; it needs --restore-if-empty, too")
-        }
+        Awaited::Restorer(name) => &format!(
+            "{name} to restore the newest backup; see its log, and check that it has --restore-if-empty"
+        ),
         Awaited::Directory => "the restore or import into its data directory; repeat it if it has failed",
         Awaited::InitialMembers => {
             "all initial members to report that they are empty, or for an existing cluster; if one is gone for good, \
              and none has data, remove it from --initial-cluster"
+        }
+        Awaited::Witnesses => {
+            "all initial members to respond, before it copies restored or imported data: start them; if those that \
+             are down have lost their data, start this member once with --initial-cluster-state=new"
         }
         Awaited::Addition => {
             "the existing cluster to add this member; that needs a quorum, room within --max-learners, and a member \
@@ -66,7 +75,7 @@ pub fn log(founder: &Founder<'_>, awaited: &Awaited, evidence: &Evidence<'_>, wa
         );
     };
     match (awaited, &evidence.backups) {
-        (Awaited::Operator | Awaited::Choice, Listing::Found { choices, consent }) => {
+        (Awaited::Operator | Awaited::Adoption | Awaited::Choice, Listing::Found { choices, consent }) => {
             choices.iter().for_each(|choice| warn(Some(choice), Some(consent)));
         }
         _ => warn(None, None),

@@ -1,12 +1,11 @@
-//! The backups of an empty member, as evidence that its cluster had data.
+//! The backups, as evidence of data that an empty or a forced member lacks.
 
 use std::io;
 use std::time::Duration;
 
-use sha2::{Digest as _, Sha256};
 use tokio::sync::{oneshot, watch};
 
-use crate::backup::{BackupError, History, Repository, Target};
+use crate::backup::{History, Repository, Target, consent};
 use crate::config::{Backups, Config, InitialCluster};
 use crate::member::StartError;
 use crate::offline::restore::{RestoreChanges, RestoreError, restore_plan};
@@ -25,7 +24,7 @@ pub enum Listing {
     Clear,
     /// There are backups.
     Found {
-        /// The history with the newest backup, followed by those that supersede it.
+        /// See [`competing`].
         choices: Vec<Choice>,
         /// The value of `--abandon-history` that covers exactly these backups.
         consent: String,
@@ -37,50 +36,86 @@ pub enum Listing {
 pub struct Choice {
     pub name: String,
     pub summary: String,
+    /// Whether its cluster had one of the initial members.
+    pub is_own: bool,
 }
 
 /// Lists the destination until the receiver is dropped. Uses a thread of its own, because the destination may hang.
-pub fn keep_listing(settings: &Backups) -> io::Result<watch::Receiver<Listing>> {
+pub fn keep_listing(settings: &Backups, cluster: &InitialCluster) -> io::Result<watch::Receiver<Listing>> {
     if settings.to.is_empty() {
         return Ok(watch::channel(Listing::Clear).1);
     }
     let (sender, receiver) = watch::channel(Listing::Unknown("no response yet".into()));
     let settings = settings.clone();
+    let cluster = cluster.clone();
     std::thread::Builder::new().name("backup".into()).spawn(move || {
         while !sender.is_closed() {
-            sender.send_replace(list(&settings).unwrap_or_else(|error| Listing::Unknown(error.to_string())));
+            sender.send_replace(list(&settings, &cluster));
             std::thread::sleep(LIST_INTERVAL);
         }
     })?;
     Ok(receiver)
 }
 
-fn list(settings: &Backups) -> Result<Listing, BackupError> {
-    let mut histories = Repository::new(&settings.to, &[])?.histories()?;
-    // Members write only into folders.
-    histories.retain(|history| !history.name.is_empty());
-
-    let last_written = |history: &History| history.objects.iter().map(|object| object.time_ms).max();
-    let Some(newest) = histories.iter().max_by_key(|history| last_written(history)) else {
-        return Ok(Listing::Clear);
+fn list(settings: &Backups, cluster: &InitialCluster) -> Listing {
+    let histories = match Repository::new(&settings.to, &[]).and_then(|repository| repository.histories()) {
+        Ok(histories) => histories,
+        Err(error) => return Listing::Unknown(error.to_string()),
     };
-    let consent = format!("{}-{:08x}", newest.name, digest(&histories));
-    if consent == settings.abandoned_history {
-        return Ok(Listing::Clear);
-    }
+    let Some(consent) = missing_consent(settings, &histories) else { return Listing::Clear };
 
-    let competing = std::iter::once(newest).chain(newest.successors(&histories).into_iter().rev());
-    let choices = competing.map(|history| Choice { name: history.name.clone(), summary: history.summary() });
-    Ok(Listing::Found { choices: choices.take(CHOICES_MAX).collect(), consent })
+    let choices = competing(&histories, cluster).into_iter().map(|history| Choice {
+        name: history.name.clone(),
+        summary: history.summary(),
+        is_own: history.shares_member(cluster),
+    });
+    Listing::Found { choices: choices.collect(), consent }
 }
 
-/// Returns a number that changes with each backup in any history, whatever the clock of its writer.
-fn digest(histories: &[History]) -> u32 {
-    let mut hash = Sha256::new();
-    for history in histories {
-        history.objects.iter().for_each(|object| hash.update(history.path(object)));
+/// Returns the value for `--abandon-history`, unless it is given or there are no backups.
+fn missing_consent(settings: &Backups, histories: &[History]) -> Option<String> {
+    consent(histories.iter()).filter(|value| *value != settings.abandoned_history)
+}
+
+/// Returns the history with the newest backup, those that supersede it, and the newest one of the initial members.
+fn competing<'a>(histories: &'a [History], cluster: &InitialCluster) -> Vec<&'a History> {
+    let mut by_time = Vec::from_iter(histories.iter().filter(|history| history.is_written()));
+    by_time.sort_by_key(|history| history.last_written_ms());
+    let Some(&newest) = by_time.last() else { return Vec::new() };
+
+    let mut all = vec![newest];
+    all.extend(newest.successors(histories).into_iter().rev());
+    all.truncate(CHOICES_MAX);
+    if !all.iter().any(|history| history.shares_member(cluster)) {
+        all.extend(by_time.into_iter().rfind(|history| history.shares_member(cluster)));
     }
-    u32::from_be_bytes(*hash.finalize().first_chunk().expect("has 32 bytes"))
+    all
+}
+
+/// Checks that a forced start at `revision` drops no write that the backups have.
+///
+/// # Errors
+/// `Force`, with the commands that restore these writes, and the flag that abandons them.
+pub fn check_not_behind(
+    config: &Config,
+    cluster: &InitialCluster,
+    histories: &[History],
+    revision: i64,
+) -> Result<(), StartError> {
+    let Some(consent) = missing_consent(&config.backups, histories) else { return Ok(()) };
+    let newer = competing(histories, cluster).into_iter().filter(|history| history.exceeds(revision));
+    let commands = Vec::from_iter(newer.map(|history| {
+        format!("`{}` for {}", restore_command(config, cluster, &history.name), history.summary())
+    }));
+    if commands.is_empty() {
+        return Ok(());
+    }
+
+    Err(StartError::Force(format!(
+        "the backups have writes after this member's revision {revision}: move its data aside, run {}, and start it \
+         without the flag; to drop these writes instead, add --abandon-history={consent}",
+        commands.join(" or ")
+    )))
 }
 
 fn url_of(settings: &Backups, history: &str) -> String {

@@ -2,7 +2,7 @@
 //!
 //! An empty member never founds or outvotes a cluster while it can see that data exists: at a member that responds or
 //! connects, or in its `backups`. This module gathers the evidence in rounds, `rules` decides, and `advice` reports.
-//! Evidence never stops a member that has data or has voted.
+//! Evidence never stops a member that has data or has voted, unless it is forced.
 
 mod advice;
 mod backups;
@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+pub use self::backups::check_not_behind;
 use self::rules::{Awaited, Evidence, Founder, Step, UNDECIDED};
 use crate::config::{ClusterState, InitialCluster, ServiceUrl, Settings};
 use crate::http::{Listener, waiting};
@@ -105,7 +106,8 @@ async fn run_rounds(
     certificates: &Certificates,
 ) -> Result<Option<Admission>, StartError> {
     let new = founder.new;
-    let listing = backups::keep_listing(&founder.config.backups).map_err(StartError::Thread)?;
+    let listing =
+        backups::keep_listing(&founder.config.backups, founder.cluster).map_err(StartError::Thread)?;
     let port = PeerPort::open(new.identity.cluster_id, directory, ports.peers, certificates)?;
     let mut reporter = Reporter::new(ports.clients, certificates);
     let listen_until = Instant::now() + listen_time(settings);

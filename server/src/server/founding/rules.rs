@@ -5,7 +5,7 @@ use folkmoot_core::types::MemberId;
 use folkmoot_peer::{ClusterInfo, DialError, Dialler};
 use folkmoot_storage::DirIdentity;
 
-use super::backups::Listing;
+use super::backups::{Choice, Listing};
 use crate::config::identity::NewCluster;
 use crate::config::{ClusterState, Config, DEFAULT_CLUSTER_TOKEN, InitialCluster};
 use crate::member::peer::{self, Admission, JoinError, Response};
@@ -75,6 +75,8 @@ pub enum Awaited {
     Destination(String),
     /// A decision of the operator about the backups.
     Operator,
+    /// A decision of the operator about backups that other members wrote.
+    Adoption,
     /// A decision of the operator between competing histories.
     Choice,
     /// The automatic restore by the member with this name.
@@ -83,6 +85,8 @@ pub enum Awaited {
     Directory,
     /// Responses from all initial members.
     InitialMembers,
+    /// Responses from all initial members, while one has restored or imported data that has never served.
+    Witnesses,
     /// The addition of this member to its cluster.
     Addition,
 }
@@ -132,7 +136,7 @@ impl Founder<'_> {
         match &evidence.backups {
             Listing::Unknown(reason) => Ok(Step::Wait(Awaited::Destination(reason.clone()))),
             Listing::Found { choices, .. } => Ok(match choices.as_slice() {
-                [only] => self.recover(&only.name, evidence),
+                [only] => self.recover(only, evidence),
                 _ => Step::Wait(Awaited::Choice),
             }),
             Listing::Clear => self.follow_flags(evidence),
@@ -154,13 +158,17 @@ impl Founder<'_> {
             && let Ok(join @ Admission::Join(..)) = self.admission(evidence)
         {
             let is_certain = evidence.known().count() == evidence.responses.len();
-            return Ok(if is_certain { Step::Start(join) } else { Step::Wait(Awaited::InitialMembers) });
+            return Ok(if is_certain { Step::Start(join) } else { Step::Wait(Awaited::Witnesses) });
         }
         self.follow_flags(evidence)
     }
 
     /// Only one member restores, and the others join it. Several restores could each choose another state.
-    fn recover(&self, history: &str, evidence: &Evidence<'_>) -> Step {
+    fn recover(&self, history: &Choice, evidence: &Evidence<'_>) -> Step {
+        // The cluster that wrote it may still run, and would be superseded.
+        if !history.is_own {
+            return Step::Wait(Awaited::Adoption);
+        }
         if !self.config.backups.restore_if_empty {
             return Step::Wait(Awaited::Operator);
         }
@@ -172,7 +180,7 @@ impl Founder<'_> {
 
         let restorer = &self.new.members[0];
         match restorer.id == self.new.identity.member_id {
-            true => Step::Restore(history.to_owned()),
+            true => Step::Restore(history.name.clone()),
             false => Step::Wait(Awaited::Restorer(restorer.name.clone())),
         }
     }

@@ -84,8 +84,10 @@ fn not_saved(cluster: &Cluster) -> Option<Advice> {
     };
     if backup.failing {
         let label = leader.label();
-        let problem =
-            format!("backups fail ({saved}): repair the destination; the log of {label} has the reason");
+        let problem = format!(
+            "backups fail ({saved}): the destination needs repair, or has another history with writes that \
+             this cluster may lack; the log of {label} has the reason"
+        );
         return Some(Advice::new(Check::BackupFails, problem, FirstStep::BackUp));
     }
 
