@@ -33,6 +33,9 @@ const FAILURES_WITHIN: Duration = Duration::from_secs(60);
 /// Maximum number of sources (pairs of address and user) for which failed logins are tracked.
 const SOURCES_MAX: usize = 10_000;
 
+/// Longest password that bcrypt hashes completely.
+pub const PASSWORD_BYTES_MAX: usize = 72;
+
 /// A password. Its memory is overwritten when it is dropped, and it has no readable `Debug` output.
 #[derive(Clone)]
 pub struct Secret(Arc<Zeroizing<String>>);
@@ -83,8 +86,7 @@ impl Passwords {
     /// # Errors
     /// `PasswordTooLong` if the password exceeds 72 bytes, or `TooManyRequests` if the hashing queue is full.
     pub async fn hash(&self, password: Secret) -> Result<String, Error> {
-        const BYTES_MAX: usize = 72;
-        if password.0.len() > BYTES_MAX {
+        if password.0.len() > PASSWORD_BYTES_MAX {
             return Err(Error::PasswordTooLong);
         }
         let cost = self.cost;

@@ -1,0 +1,202 @@
+//! `--auth-file`: users that exist, with authentication enabled, before a member accepts its first client.
+//!
+//! Each start proposes only the changes that the cluster lacks. So members may start together, and a start completes the
+//! work of one that has crashed. Passwords of existing users, other users and other roles never change.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use folkmoot_core::auth::{Caller, Permission, ROOT, permission_type};
+use folkmoot_core::codec::auth::{encode, permission_to_wire};
+use folkmoot_core::command::Kind;
+use folkmoot_core::error::Error;
+use folkmoot_core::limits::USER_NAME_BYTES_MAX;
+use folkmoot_proto::etcdserverpb as pb;
+use serde::Deserialize;
+use zeroize::Zeroizing;
+
+use crate::api::prefix_end;
+use crate::auth::{PASSWORD_BYTES_MAX, Secret};
+use crate::config::ConfigError;
+use crate::member::NodeHandle;
+use crate::wire::CallError;
+
+const FILE_BYTES_MAX: u64 = 1 << 20;
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Separates the roles that the file owns from those of operators.
+const ROLE_PREFIX: &str = "auth-file:";
+
+/// A user, as the file describes it.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+struct Entry {
+    password_file: PathBuf,
+    #[serde(default)]
+    read: Vec<String>,
+    #[serde(default)]
+    readwrite: Vec<String>,
+}
+
+struct User {
+    name: String,
+    password: Secret,
+    permissions: Vec<Permission>,
+}
+
+/// The checked content of the file.
+pub struct AuthFile {
+    users: Vec<User>,
+}
+
+impl AuthFile {
+    /// Reads the file, and the passwords that it names.
+    ///
+    /// # Errors
+    /// A file is unreadable or invalid. The error repeats no value, which could be a password.
+    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        let entries: BTreeMap<String, Entry> = serde_json::from_str(&read(path)?).map_err(|error| {
+            let form = r#"{"USER": {"password-file": "FILE", "read": ["PREFIX"], "readwrite": ["PREFIX"]}}"#;
+            invalid(path, &format!("expected {form}; line={} column={}", error.line(), error.column()))
+        })?;
+        if !entries.contains_key(ROOT) {
+            return Err(invalid(path, "the user root is missing"));
+        }
+
+        let users = entries.into_iter().map(|(name, entry)| User::load(path, name, &entry));
+        Ok(Self { users: users.collect::<Result<_, _>>()? })
+    }
+
+    /// Returns once the users exist, and authentication is enabled on this member.
+    ///
+    /// # Errors
+    /// Enabling authentication would lock the operator out. Nothing has changed then.
+    pub async fn apply(&self, node: &NodeHandle) -> Result<(), String> {
+        let lacks_password = node.authenticator().load().user(ROOT).is_some_and(|root| root.no_password);
+        if lacks_password && !node.authenticator().is_enabled() {
+            return Err("cannot use --auth-file: the user root exists without a password; start without the flag, and \
+                        run `user delete root`, or `auth enable` if root has a certificate".into());
+        }
+
+        while let Err(error) = self.try_apply(node).await {
+            tracing::warn!(?error, "cannot apply --auth-file, retrying");
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    async fn try_apply(&self, node: &NodeHandle) -> Result<(), CallError> {
+        for user in &self.users {
+            user.apply(node).await?;
+        }
+        if !node.authenticator().is_enabled() {
+            propose(node, Kind::AuthEnable, pb::AuthEnableRequest {}).await?;
+            tracing::info!("enabled authentication for --auth-file");
+        }
+        Ok(())
+    }
+}
+
+impl User {
+    fn load(path: &Path, name: String, entry: &Entry) -> Result<Self, ConfigError> {
+        if !(1..=USER_NAME_BYTES_MAX).contains(&name.len()) {
+            return Err(invalid(path, &format!("a name must have 1 to {USER_NAME_BYTES_MAX} bytes")));
+        }
+
+        // A role has one permission for each range, so `readwrite` replaces `read`.
+        let mut kinds = BTreeMap::from_iter(entry.read.iter().map(|prefix| (prefix, permission_type::READ)));
+        kinds.extend(entry.readwrite.iter().map(|prefix| (prefix, permission_type::READ_WRITE)));
+        if kinds.keys().any(|prefix| prefix.is_empty()) {
+            return Err(invalid(path, &format!("a prefix must not be empty; user={name}")));
+        }
+        if name == ROOT && !kinds.is_empty() {
+            return Err(invalid(path, "root has all permissions: remove its prefixes"));
+        }
+        let permissions = kinds.into_iter().map(|(prefix, kind)| Permission {
+            kind,
+            key: Bytes::from(prefix.clone()),
+            range_end: prefix_end(prefix.as_bytes()),
+        });
+
+        let text = read(&entry.password_file)?;
+        let password = text.trim_end_matches(['\r', '\n']);
+        if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
+            let reason = format!("a password must have 1 to {PASSWORD_BYTES_MAX} bytes");
+            return Err(invalid(&entry.password_file, &reason));
+        }
+        Ok(Self { name, password: Secret::new(password.to_owned()), permissions: permissions.collect() })
+    }
+
+    async fn apply(&self, node: &NodeHandle) -> Result<(), CallError> {
+        let state = node.authenticator().load();
+        let role = if self.name == ROOT { ROOT.to_owned() } else { format!("{ROLE_PREFIX}{}", self.name) };
+        if !state.roles().any(|(name, _)| **name == *role) {
+            propose(node, Kind::RoleAdd, pb::AuthRoleAddRequest { name: role.clone() }).await?;
+        }
+        if self.name != ROOT {
+            self.set_permissions(node, &role).await?;
+        }
+
+        let existing = state.user(&self.name);
+        if existing.is_none() {
+            let hash = node.authenticator().passwords().hash(self.password.clone()).await?;
+            let hashed_password = STANDARD.encode(hash);
+            let request =
+                pb::AuthUserAddRequest { name: self.name.clone(), hashed_password, ..Default::default() };
+            propose(node, Kind::UserAdd, request).await?;
+        }
+        if !existing.is_some_and(|user| user.has_role(&role)) {
+            let request = pb::AuthUserGrantRoleRequest { user: self.name.clone(), role };
+            propose(node, Kind::UserGrantRole, request).await?;
+        }
+        Ok(())
+    }
+
+    /// Grants before it revokes, so that watches on keys that stay permitted continue.
+    async fn set_permissions(&self, node: &NodeHandle, role: &str) -> Result<(), CallError> {
+        let before = node.authenticator().load().permissions(role)?;
+        for missing in self.permissions.iter().filter(|permission| !before.contains(permission)) {
+            let perm = Some(permission_to_wire(missing.clone()));
+            let request = pb::AuthRoleGrantPermissionRequest { name: role.to_owned(), perm };
+            propose(node, Kind::RoleGrantPermission, request).await?;
+        }
+
+        for Permission { key, range_end, .. } in before {
+            if !self.permissions.iter().any(|wanted| wanted.key == key && wanted.range_end == range_end) {
+                let request = pb::AuthRoleRevokePermissionRequest { role: role.to_owned(), key, range_end };
+                propose(node, Kind::RoleRevokePermission, request).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn propose(node: &NodeHandle, kind: Kind, request: impl prost::Message) -> Result<(), CallError> {
+    match node.propose(&Caller::Member, encode(kind, &request)).await {
+        // Another member was faster.
+        Err(CallError::Request(
+            Error::UserAlreadyExist | Error::RoleAlreadyExist | Error::PermissionNotGranted,
+        )) => Ok(()),
+        result => result.map(drop),
+    }
+}
+
+fn read(path: &Path) -> Result<Zeroizing<String>, ConfigError> {
+    let mut text = Zeroizing::new(String::new());
+    let length = File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
+        .map_err(|error| invalid(path, &error.to_string()))?;
+    if length as u64 > FILE_BYTES_MAX {
+        return Err(invalid(path, &format!("the file exceeds {FILE_BYTES_MAX} bytes")));
+    }
+    Ok(text)
+}
+
+fn invalid(path: &Path, reason: &str) -> ConfigError {
+    ConfigError(format!("cannot use --auth-file: {reason}; path={}", path.display()))
+}

@@ -1,0 +1,73 @@
+"""`--auth-file`: no client is served before authentication is enabled."""
+
+import json
+
+import pytest
+from harness import until
+
+PASSWORD = "first-secret"
+USER = {"password-file": "password"}
+
+
+def flags(site, users, password=PASSWORD):
+    (site.folder / "password").write_text(f"{password}\n")
+    (site.folder / "users.json").write_text(json.dumps(users))
+    return "--auth-file=users.json", "--bcrypt-cost=4"
+
+
+def test_the_first_response_of_each_member_has_authentication_enabled(site):
+    given = flags(site, {"root": USER, "agent": USER | {"read": ["services/"]}})
+    members = [member.launch(*given) for member in site.cluster()]
+    for member in members:
+        assert until(lambda: member.call("auth/status"))["enabled"]
+
+    member = members[0]
+    member.run(f"--user=root:{PASSWORD}", "put", "services/api", "value")
+    assert "value" in member.run(f"--user=agent:{PASSWORD}", "get", "services/api")
+    for line in "put services/api other", "get config/api":
+        assert "permission denied" in member.run(f"--user=agent:{PASSWORD}", *line.split(), fails=True)
+
+
+def test_a_start_completes_the_users_and_updates_their_prefixes_but_keeps_passwords(site):
+    member = site.member().start("--bcrypt-cost=4")
+    member.run("user", "add", "root:kept")
+
+    def restart(**prefixes):
+        member.stop()
+        member.launch(*flags(site, {"root": USER, "agent": USER | prefixes}))
+        return until(lambda: member.call("auth/status"))["authRevision"]
+
+    assert restart(readwrite=["a/", "b/"]) == restart(read=["a/"], readwrite=["a/", "b/"])
+    member.run(f"--user=agent:{PASSWORD}", "put", "a/key", "value")
+    restart(read=["a/"])
+    assert "value" in member.run(f"--user=agent:{PASSWORD}", "get", "a/key")
+    for line in "put a/key other", "get b/key":
+        assert "permission denied" in member.run(f"--user=agent:{PASSWORD}", *line.split(), fails=True)
+    member.run("--user=root:kept", "user", "list")
+
+
+def test_a_root_without_a_password_does_not_lock_the_operator_out(site):
+    member = site.member().start()
+    member.run("user", "add", "root", "--no-password")
+    member.stop()
+    assert member.launch(*flags(site, {"root": USER})).wait() == 1 and "user delete root" in member.latest_log()
+    member.start().run("user", "delete", "root")
+
+
+@pytest.mark.parametrize(
+    "users, password, error",
+    [
+        ({"root": PASSWORD}, PASSWORD, "line=1"),
+        ({"root": USER | {"reed": ["a"]}}, PASSWORD, "line=1"),
+        ({"agent": USER}, PASSWORD, "root is missing"),
+        ({"root": USER | {"read": ["a"]}}, PASSWORD, "root has all permissions"),
+        ({"root": USER, "agent": USER | {"read": [""]}}, PASSWORD, "must not be empty"),
+        ({"root": {"password-file": "/dev/zero"}}, PASSWORD, "exceeds"),
+        ({"root": USER}, "", "1 to 72 bytes"),
+        ({"root": USER}, PASSWORD * 7, "1 to 72 bytes"),
+    ],
+)
+def test_a_bad_file_is_refused_before_data_is_created(site, users, password, error):
+    member = site.member().launch(*flags(site, users, password))
+    assert member.wait() == 1 and not member.data_dir.exists()
+    assert error in member.log.read_text() and PASSWORD not in member.log.read_text()
