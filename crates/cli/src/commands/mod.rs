@@ -37,6 +37,7 @@ pub mod registry;
 pub mod render;
 pub mod role;
 pub mod snapshot;
+pub mod statefulset;
 pub mod top;
 pub mod txn;
 pub mod user;
@@ -102,6 +103,7 @@ pub enum ClientCommand {
     User(user::UserArgs),
     Role(role::RoleArgs),
     Auth(auth::AuthArgs),
+    Statefulset(statefulset::StatefulsetArgs),
 }
 
 impl ClientCommand {
@@ -143,6 +145,7 @@ impl ClientCommand {
             Self::User(args) => args.run(context).await,
             Self::Role(args) => args.run(context).await,
             Self::Auth(args) => args.run(context).await,
+            Self::Statefulset(args) => args.run(context).await,
         }
     }
 }

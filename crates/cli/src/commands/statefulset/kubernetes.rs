@@ -1,0 +1,208 @@
+//! The few calls to the API server of Kubernetes that these commands need.
+
+use std::error::Error;
+use std::path::Path;
+use std::time::Duration;
+
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Method, RequestBuilder, StatusCode};
+use serde_json::{Value, json};
+
+use super::plan::{Health, Pod};
+use crate::failure::{Failure, Result};
+
+const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
+/// Largest value of `replicas` in the chart, whose role names each pod.
+const PODS_MAX: u64 = 7;
+
+/// The pods that a StatefulSet should have.
+pub struct Rollout {
+    /// In the order of their numbers. Their health is `Down` or `Unready` until they are probed.
+    pub pods: Vec<Pod>,
+    /// Time for which a pod must serve before others rely on it.
+    pub steady_after: Duration,
+}
+
+/// A client for one namespace.
+pub struct Kubernetes {
+    http: reqwest::Client,
+    server: String,
+    namespace: String,
+}
+
+impl Kubernetes {
+    /// Returns a client with the service account of this pod. Fails outside a pod.
+    pub fn of_this_pod() -> Result<Self> {
+        let variable = |name| {
+            std::env::var(name).map_err(|_| {
+                Failure::new(format!(
+                    "a variable is missing: run this command in a pod of the chart; name={name}"
+                ))
+            })
+        };
+        let host = variable("KUBERNETES_SERVICE_HOST")?;
+        let host = if host.contains(':') { format!("[{host}]") } else { host };
+        let server = format!("https://{host}:{}", variable("KUBERNETES_SERVICE_PORT")?);
+        let namespace = account_file("namespace")?;
+
+        let authority = Path::new(ACCOUNT_DIR).join("ca.crt");
+        let tls = folkmoot_tls::https_config("the service account", Some(&authority)).map_err(failed)?;
+        let http = reqwest::Client::builder()
+            .tls_backend_preconfigured(tls)
+            .no_proxy()
+            .redirect(reqwest::redirect::Policy::none())
+            .timeout(TIMEOUT)
+            .build()
+            .map_err(failed)?;
+        Ok(Self { http, server, namespace })
+    }
+
+    /// Returns the StatefulSet, or `None` if it does not exist.
+    pub async fn statefulset(&self, name: &str) -> Result<Option<Value>> {
+        self.call(Method::GET, "apis/apps/v1", &format!("statefulsets/{name}"), None).await
+    }
+
+    /// Reads the pods of a StatefulSet. Fails until Kubernetes has processed its latest change.
+    pub async fn rollout(&self, name: &str) -> Result<Rollout> {
+        let set = self.statefulset(name).await?;
+        let set = set.ok_or_else(|| Failure::new(format!("StatefulSet not found; name={name}")))?;
+        if set["status"]["observedGeneration"] != set["metadata"]["generation"] {
+            return Err(Failure::new(
+                "Kubernetes has not processed the latest change of the StatefulSet yet",
+            ));
+        }
+
+        let replicas = set["spec"]["replicas"].as_u64().unwrap_or_default();
+        let mut pods = Vec::new();
+        for number in 0..replicas.min(PODS_MAX) {
+            let name = format!("{name}-{number}");
+            pods.push(match self.call(Method::GET, "api/v1", &format!("pods/{name}"), None).await? {
+                Some(object) => read_pod(name, &object, &set["status"]["updateRevision"]),
+                None => Pod { name, ..Pod::default() },
+            });
+        }
+        let steady_after = Duration::from_secs(set["spec"]["minReadySeconds"].as_u64().unwrap_or_default());
+        Ok(Rollout { pods, steady_after })
+    }
+
+    /// Deletes a pod, but never its successor.
+    pub async fn delete(&self, pod: &Pod) -> Result<()> {
+        let options = json!({ "preconditions": { "uid": pod.uid } });
+        self.call(Method::DELETE, "api/v1", &format!("pods/{}", pod.name), Some(options)).await.map(drop)
+    }
+
+    /// Like [`Self::delete`], but fails if the disruption budget is used up.
+    pub async fn evict(&self, pod: &Pod) -> Result<()> {
+        let eviction = json!({
+            "apiVersion": "policy/v1",
+            "kind": "Eviction",
+            "metadata": { "name": pod.name },
+            "deleteOptions": { "preconditions": { "uid": pod.uid } },
+        });
+        self.call(Method::POST, "api/v1", &format!("pods/{}/eviction", pod.name), Some(eviction))
+            .await
+            .map(drop)
+    }
+
+    /// Returns the number of pods that would use all volume claims of a StatefulSet, and at least `replicas`.
+    pub async fn pods_for_claims(&self, name: &str, replicas: u64) -> Result<u64> {
+        for number in (replicas..PODS_MAX).rev() {
+            let object = format!("persistentvolumeclaims/data-{name}-{number}");
+            let claim = self.call(Method::GET, "api/v1", &object, None).await?;
+            if claim.is_some_and(|claim| claim["metadata"]["deletionTimestamp"].is_null()) {
+                return Ok(number + 1);
+            }
+        }
+        Ok(replicas)
+    }
+
+    /// Deletes the volume claim of a pod, if it exists. Kubernetes keeps the volume until the pod has ended.
+    pub async fn delete_claim(&self, pod: &str) -> Result<()> {
+        self.call(Method::DELETE, "api/v1", &format!("persistentvolumeclaims/data-{pod}"), None)
+            .await
+            .map(drop)
+    }
+
+    /// Requests a URL of a pod, without credentials.
+    pub async fn fetch(&self, url: &str) -> Result<(StatusCode, Vec<u8>)> {
+        send(self.http.get(url)).await
+    }
+
+    /// Returns the response, or `None` if the object does not exist.
+    async fn call(
+        &self,
+        method: Method,
+        group: &str,
+        object: &str,
+        body: Option<Value>,
+    ) -> Result<Option<Value>> {
+        let url = format!("{}/{group}/namespaces/{}/{object}", self.server, self.namespace);
+        // The kubelet replaces the token before it expires.
+        let mut request = self.http.request(method, url).bearer_auth(account_file("token")?);
+        if let Some(body) = body {
+            request = request.header(CONTENT_TYPE, "application/json").body(body.to_string());
+        }
+
+        let (status, bytes) = send(request).await?;
+        let response = serde_json::from_slice::<Value>(&bytes);
+        if status == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        if !status.is_success() {
+            return Err(Failure::new(format!(
+                "API server rejected a request; object={object} status={} reason={}",
+                status.as_u16(),
+                response.unwrap_or_default()["message"],
+            )));
+        }
+        response.map(Some).map_err(failed)
+    }
+}
+
+fn read_pod(name: String, object: &Value, current_revision: &Value) -> Pod {
+    let metadata = &object["metadata"];
+    let status = &object["status"];
+    let entries = |list: &str| status[list].as_array().into_iter().flatten();
+
+    let is_terminating = !metadata["deletionTimestamp"].is_null();
+    let is_ready = entries("conditions").any(|one| one["type"] == "Ready" && one["status"] == "True");
+    let has_started =
+        entries("containerStatuses").any(|one| one["name"] == "member" && one["started"] == true);
+    Pod {
+        name,
+        uid: metadata["uid"].as_str().unwrap_or_default().to_owned(),
+        address: status["podIP"].as_str().and_then(|text| text.parse().ok()),
+        is_outdated: metadata["labels"]["controller-revision-hash"] != *current_revision,
+        is_terminating,
+        is_ready: is_ready && !is_terminating,
+        health: if has_started { Health::Unready } else { Health::Down },
+    }
+}
+
+async fn send(request: RequestBuilder) -> Result<(StatusCode, Vec<u8>)> {
+    let mut response = request.send().await.map_err(failed)?;
+    let mut bytes = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(failed)? {
+        bytes.extend_from_slice(&chunk);
+        if bytes.len() > RESPONSE_BYTES_MAX {
+            return Err(Failure::new(format!("response is too large; url={}", response.url())));
+        }
+    }
+    Ok((response.status(), bytes))
+}
+
+fn account_file(name: &str) -> Result<String> {
+    let path = Path::new(ACCOUNT_DIR).join(name);
+    let text = std::fs::read_to_string(&path).map_err(|error| {
+        Failure::new(format!("cannot read the service account of this pod: {error}; path={}", path.display()))
+    })?;
+    Ok(text.trim().to_owned())
+}
+
+/// Includes the causes, because the errors of `reqwest` name only the URL.
+fn failed(error: impl Error) -> Failure {
+    let causes = std::iter::successors(error.source(), |cause| (*cause).source());
+    Failure::new(causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}")))
+}
