@@ -1,16 +1,27 @@
-# docs/install.md describes the chart.
+# docs/chart.md describes the chart.
 
 image:
   # Required: no image is published yet.
   repository: ""
   # The default is the version of the chart.
   tag: ""
+  # sha256:..., which takes the place of the tag.
+  digest: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# These two are fixed at the installation.
-members: 3
+# 1, 3, 5 or 7. Change it with `helm upgrade`, never with `kubectl scale`. Shrinking deletes the surplus volumes.
+replicas: 3
+# Fixed at the installation.
 clusterDomain: cluster.local
+
+# Creates the certificates and passwords that are missing. Set it to false with Argo CD or `helm template`: they cannot
+# read existing secrets, and would replace them each time.
+generateSecrets: true
+
+auth:
+  # Members create the users root and agent, and enable authentication, before they accept a client.
+  enabled: true
 
 # More flags of `folkmoot serve`, without the dashes.
 settings:
@@ -20,13 +31,28 @@ tls:
   # mutual: clients need a certificate. server: only members have one. none: no TLS for clients.
   # Members always use mutual TLS among themselves, with an authority of their own.
   clients: mutual
-  # Creates the secrets that are missing. Set it to false with Argo CD or `helm template`: they cannot read existing
-  # secrets, and would replace the authorities each time.
-  generate: true
-  # More DNS names in the certificate that members show to clients.
+  # More DNS names and IP addresses in the certificate that members show to clients.
   hosts: []
 
+# The service for clients.
+service:
+  type: ClusterIP
+  annotations: {}
+  loadBalancerSourceRanges: []
+
+# Only members reach the peer port. The lists have the form of `from` in a NetworkPolicy; an empty one admits only
+# the pods of this chart.
+networkPolicy:
+  enabled: true
+  # All pods of this namespace. Clients behind a load balancer need an ipBlock.
+  clients: [{ podSelector: {} }]
+  # All pods of all namespaces.
+  metrics: [{ namespaceSelector: {} }]
+  # The same, because the cluster's DNS forwards queries to the agents from its own namespace.
+  agents: [{ namespaceSelector: {} }]
+
 storage:
+  # A change needs the steps in docs/chart.md#larger-volumes.
   size: 8Gi
   # The default is the cluster's default class. Each write waits for this disk.
   className: ""
@@ -42,10 +68,13 @@ backup:
   keySecret: ""
   # A ReadWriteMany claim, which all members mount at /var/backups/folkmoot.
   claim: ""
+  # If all volumes are empty and backups exist, the members wait. With this value they restore the newest backup.
+  restoreIfEmpty: false
+  # With the name from their log field `abandon`, they start without data instead. Both values may stay set.
+  abandonHistory: ""
 
-# Arguments of `folkmoot snapshot restore`, which then fills the empty volumes of a new installation. Remove them once
-# the members are ready: a restore refuses a volume with data, so a pod could not start again.
-restore: []
+# Arguments of `folkmoot import`, which fills empty volumes from etcd: see docs/chart.md#move-in-from-etcd.
+importArgs: []
 
 monitoring:
   # A PodMonitor and a PrometheusRule for the Prometheus operator, with these labels.
@@ -61,12 +90,27 @@ resources:
 
 # false allows several members on one node, whose failure can then cost the quorum.
 oneMemberPerNode: true
-nodeSelector: {}
-tolerations: []
-priorityClassName: ""
+# These values are for the members. `affinity` adds to the rule above.
+affinity: {}
+# The default spreads the members over zones where possible.
+topologySpreadConstraints: []
+podLabels: {}
 podAnnotations: {}
+extraEnv: []
+extraEnvFrom: []
+extraVolumes: []
+extraVolumeMounts: []
 # For a workload identity with access to the bucket.
 serviceAccountAnnotations: {}
+
+# For all pods but the agents.
+nodeSelector: {}
+tolerations: []
+
+# For all objects and pods.
+commonLabels: {}
+commonAnnotations: {}
+priorityClassName: ""
 # On OpenShift, set the three ids to null.
 podSecurityContext:
   runAsUser: 65532
@@ -76,13 +120,28 @@ podSecurityContext:
   runAsNonRoot: true
   seccompProfile: { type: RuntimeDefault }
 
+# The pod that replaces outdated members, and the job that changes their number.
+rollout:
+  # Time for which all members must serve before the next one stops. It must cover the cache of the cluster's DNS.
+  minReadySeconds: 30
+  affinity: {}
+  podLabels: {}
+  podAnnotations: {}
+  resources:
+    requests: { cpu: 10m, memory: 32Mi }
+    limits: { memory: 256Mi }
+
 # One agent on each node, for DNS, Consul's API and xDS.
 agent:
   enabled: false
   # Required with agents: a secret whose entry "tokens" is the token file of the HTTP API.
   tokenSecret: ""
+  # Namespaces of the registry that agents export. The user agent may read only these.
+  namespaces: [default]
+  # Lets that user also register instances, in the first namespace.
+  register: false
   # Networks whose DNS queries are answered.
-  dnsAllow: [10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16]
+  dnsAllow: [10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, "fc00::/7"]
   # More arguments of `folkmoot agent`.
   args: []
   resources:
@@ -90,3 +149,9 @@ agent:
     limits: { memory: 512Mi }
   nodeSelector: {}
   tolerations: []
+  affinity: {}
+  podLabels: {}
+  podAnnotations: {}
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []

@@ -1,7 +1,9 @@
 """Tools for the tests of deploy/: packages, a machine in namespaces, and Kubernetes on Folkmoot."""
 
+import base64
 import contextlib
 import functools
+import itertools
 import json
 import os
 import subprocess
@@ -64,15 +66,18 @@ class Kubernetes:
 
     def __init__(self, machine):
         self.machine = machine
+        self.volume_numbers = itertools.count()
         # The store may run in another network namespace, so only the API server can wait for it.
         store = machine.site.member([*machine.enter, FOLKMOOT]).launch("--unsafe-no-fsync")
         port = machine.site.port()
         machine.run(*"openssl ecparam -genkey -noout -name prime256v1 -out accounts.key".split())
         machine.write("tokens.csv", "token,admin,1,system:masters")
-        flags = f"""--etcd-servers={store.url} --bind-address={HOST} --secure-port={port} --advertise-address={NODE}
+        # Pods reach the API server only on a machine with a network of its own.
+        bind = "0.0.0.0" if machine.enter else HOST
+        flags = f"""--etcd-servers={store.url} --bind-address={bind} --secure-port={port} --advertise-address={NODE}
             --cert-dir=. --token-auth-file=tokens.csv --service-cluster-ip-range=10.78.0.0/24
             --service-account-key-file=accounts.key --service-account-signing-key-file=accounts.key
-            --service-account-issuer=test --kubelet-preferred-address-types=InternalIP"""
+            --service-account-issuer=test --kubelet-preferred-address-types=InternalIP --authorization-mode=RBAC"""
         machine.spawn(tool("kube-apiserver"), *flags.split())
         cluster = {"server": f"https://{HOST}:{port}", "insecure-skip-tls-verify": True}
         config = {
@@ -102,8 +107,14 @@ class Kubernetes:
             tool("helm"), verb, "folkmoot", CHART, "--set=image.repository=localhost/folkmoot", *words
         )
 
-    def start_node(self, image):
-        """Starts the controllers, and a node that has this image."""
+    def secret(self, name, entry):
+        return base64.b64decode(self.get("secret", name)["data"][entry]).decode()
+
+    def start_node(self, image, dns_seconds=30):
+        """Starts the controllers, and a node that has this image.
+
+        The old address of a replaced pod stays in DNS for up to `dns_seconds`. The default is that of kubeadm.
+        """
         machine, config = self.machine, "--kubeconfig=.kube/config"
         addresses = {"type": "host-local", "subnet": "10.77.0.0/24", "routes": [{"dst": "0.0.0.0/0"}]}
         bridge = {"cniVersion": "0.4.0", "name": "pods", "type": "bridge", "bridge": "pods", "isGateway": True}
@@ -130,19 +141,22 @@ class Kubernetes:
             "enforceNodeAllocatable": [],
             "failSwapOn": False,
             "oomScoreAdj": 0,
+            # Changed secrets reach pods after this time.
+            "syncFrequency": "10s",
             "protectKernelDefaults": True,
         }
         machine.spawn(tool("kubelet"), config, f"--node-ip={NODE}", "--config", machine.write("kubelet.json", kubelet))
         machine.spawn(tool("kube-proxy"), config, "--conntrack-max-per-core=0", "--masquerade-all", "--oom-score-adj=0")
-        for name in "kube-controller-manager", "kube-scheduler":
-            machine.spawn(tool(name), config, "--leader-elect=false", "--secure-port=0")
-        # The times are those of kubeadm: the old address of a replaced pod stays for up to 30 s.
-        zone = "cluster.local {\nkubernetes {\nkubeconfig .kube/config test\nttl 30\n}\ncache 30\n}\n"
+        alone = [config, "--leader-elect=false", "--secure-port=0"]
+        machine.spawn(tool("kube-controller-manager"), *alone, "--root-ca-file=apiserver.crt")
+        machine.spawn(tool("kube-scheduler"), *alone)
+        zone = "cluster.local {\nkubernetes {\nkubeconfig .kube/config test\nttl TTL\n}\ncache TTL\n}\n"
+        zone = zone.replace("TTL", str(dns_seconds))
         machine.spawn(tool("coredns"), "-conf", machine.write("Corefile", zone))
 
     def add_volume(self, claim):
         """Provides the volume for a claim, and returns its folder."""
-        folder = self.machine.site.folder / claim
+        folder = self.machine.site.folder / f"volume-{next(self.volume_numbers)}"
         folder.mkdir()
         # The kubelet leaves a local volume to root, and gives access by fsGroup, as with the disk of a cloud.
         term = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}
@@ -153,5 +167,5 @@ class Kubernetes:
             "local": {"path": str(folder)},
             "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
         }
-        self.create("PersistentVolume", claim, spec=spec)
+        self.create("PersistentVolume", folder.name, spec=spec)
         return folder

@@ -10,7 +10,8 @@ from harness import FOLKMOOT, ROOT
 from deployment import CHART, Kubernetes, Machine, release, run, tool
 
 FEATURES = (
-    "--set=agent.enabled=true,agent.tokenSecret=tokens,monitoring.dashboard=true,restore={s3://b/p},"
+    "--set=agent.enabled=true,agent.tokenSecret=tokens,monitoring.dashboard=true,importArgs={--follow},"
+    "backup.restoreIfEmpty=true,backup.abandonHistory=old,"
     "backup.to=s3://b/p,backup.credentialsSecret=s3,backup.keySecret=key,backup.claim=backups,storage.className=fast"
 )
 
@@ -42,7 +43,7 @@ def test_the_workflows_are_valid():
 
 
 def test_the_binary_has_every_setting_that_a_deployment_uses(site):
-    helps = "".join(site.run(*command.split(), "--help") for command in ("serve", "agent", "snapshot restore"))
+    helps = "".join(site.run(*command.split(), "--help") for command in ("serve", "agent", "import"))
     text = render(FEATURES) + run(tool("docker-compose"), "--file", ROOT / "deploy/compose.yaml", "config")
     text += (ROOT / "deploy/systemd/folkmoot.env").read_text()
     used = {name.lower().replace("_", "-") for name in re.findall(r'(?:- "?--|FOLKMOOT_)([-\w]+)', text)}
@@ -52,7 +53,9 @@ def test_the_binary_has_every_setting_that_a_deployment_uses(site):
 @pytest.mark.parametrize(
     "value, error",
     [
-        ("members=2", "members"),
+        ("replicas=2", "replicas"),
+        ("image.digest=latest", "digest"),
+        ("backup.restoreIfEmpty=true", "set backup.to"),
         ("backup.too=s3://b", "too"),
         ("backup.to=file:///var/backups/folkmoot", "set backup.claim"),
         ("agent.enabled=true", "tokenSecret is required"),
@@ -75,24 +78,106 @@ def test_the_alerts_of_the_chart_select_its_own_members(tmp_path):
     assert f" {count} rules" in run("promtool", "check", "rules", tmp_path / "rules")
 
 
-def test_an_api_server_accepts_the_chart_and_an_upgrade_keeps_members_and_authorities(site):
-    cluster = Kubernetes(Machine(site))
-    for values in FEATURES, "--set=tls.clients=none,members=1", "--set=tls.clients=server,tls.generate=false":
-        cluster.kubectl("create", "--dry-run=server", "--warnings-as-errors", "--filename=-", stdin=render(values))
+@pytest.mark.parametrize("failing", ["nothing", "--version", "moving", "--fence", "wait", "scale", "delete"])
+def test_the_script_for_moving_in_never_leads_clients_to_two_stores(failing):
+    guide = (ROOT / "docs/chart.md").read_text().partition("## Move in from etcd")[2]
+    script = re.search(r"```bash\n(.*?)```", guide, re.S)[1]
+    tools = f'kubectl() {{ [[ $* != *{failing}* ]] && echo "$*"; }}; helm() {{ echo "$*"; }}'
+    done = run("bash", "-c", f"{tools}\n({script})\ntrue")
 
-    def certificates():
-        secrets = cluster.get("secrets", "--field-selector=type=kubernetes.io/tls")["items"]
-        return {secret["metadata"]["name"]: base64.b64decode(secret["data"]["tls.crt"]) for secret in secrets}
+    while_etcd_runs, _, afterwards = done.partition("delete pod/etcd")
+    opens_a_service = r"set selector \S+ \S+component=member"
+    assert not re.search(opens_a_service, while_etcd_runs)
+    assert len(re.findall(opens_a_service, afterwards)) == (2 if failing in ("nothing", "--fence") else 0)
+    assert "--fence" not in done.partition("moving")[0]
+    assert ("alarm disarm" in done) == ("uninstall" in done) == (failing == "wait")
+
+
+def check_the_usual_values(cluster):
+    digest = "sha256:" + "0" * 64
+    required = "requiredDuringSchedulingIgnoredDuringExecution"
+    pod = {
+        "podLabels": {"tier": "store", "app.kubernetes.io/name": "other"},
+        "affinity": {"podAntiAffinity": {required: [{"topologyKey": "rack", "labelSelector": {}}]}},
+        "extraEnv": [{"name": "HTTPS_PROXY", "value": "http://proxy"}],
+        "extraVolumes": [{"name": "audit", "emptyDir": {}}],
+        "extraVolumeMounts": [{"name": "audit", "mountPath": "/audit"}],
+    }
+    values = pod | {
+        "agent": pod,
+        "commonLabels": {"team": "platform"},
+        "commonAnnotations": {"owner": "platform"},
+        "image": {"digest": digest},
+        "service": {"type": "LoadBalancer"},
+        "networkPolicy": {"clients": [], "agents": []},
+        "rollout": {"affinity": pod["affinity"]},
+    }
+    file = cluster.machine.site.folder / cluster.machine.write("values.json", values)
+    objects = accepted(cluster, FEATURES, "--values", file)
+
+    for one in objects.values():
+        assert one["metadata"]["labels"]["team"] == one["metadata"]["annotations"]["owner"] == "platform"
+    assert objects["Service", ""]["spec"]["type"] == "LoadBalancer"
+    # A rule without sources would admit all of them.
+    assert [len(rule["from"]) for rule in objects["NetworkPolicy", ""]["spec"]["ingress"]] == [1, 1, 2]
+    assert [len(rule["from"]) for rule in objects["NetworkPolicy", "-agent"]["spec"]["ingress"]] == [1]
+    for key in ("Deployment", "-roll"), ("Job", "-resize"):
+        assert objects[key]["spec"]["template"]["spec"]["affinity"] == pod["affinity"]
+    for key, terms in (("StatefulSet", ""), 2), (("DaemonSet", "-agent"), 1):
+        template = objects[key]["spec"]["template"]
+        (container,) = template["spec"]["containers"]
+        assert template["metadata"]["labels"]["tier"] == "store"
+        assert len(template["spec"]["affinity"]["podAntiAffinity"][required]) == terms
+        assert container["image"] == f"image@{digest}"
+        assert pod["extraEnv"][0] in container["env"] and pod["extraVolumeMounts"][0] in container["volumeMounts"]
+
+
+def accepted(cluster, *flags):
+    """Returns the objects as the API server would store them, by their kind and the suffix of their name."""
+    create = "create --dry-run=server --warnings-as-errors --filename=-".split()
+    lines = cluster.kubectl(*create, '--output=jsonpath={@}{"\\n"}', stdin=render(*flags)).splitlines()
+    return {(one["kind"], one["metadata"]["name"].removeprefix("store-folkmoot")): one for one in map(json.loads, lines)}
+
+
+def test_an_api_server_accepts_the_chart_and_an_upgrade_changes_only_the_secrets_that_it_must(site):
+    cluster = Kubernetes(Machine(site))
+    check_the_usual_values(cluster)
+    accepted(cluster, "--set=tls.clients=none,replicas=1,auth.enabled=false")
+    objects = accepted(cluster, "--set=tls.clients=server,replicas=7,generateSecrets=false")
+    assert not any(kind == "Secret" for kind, _ in objects)
+    assert all(rule["resourceNames"] for one in objects.values() for rule in one.get("rules", []))
+
+    def secrets():
+        items = cluster.get("secrets", "--selector=app.kubernetes.io/name=folkmoot")["items"]
+        return {secret["metadata"]["name"]: secret["data"] for secret in items}
+
+    for suffix, event, keeps_voters in ("-resize", "pre-upgrade", "false"), ("-rollback", "pre-rollback", "true"):
+        job = objects["Job", suffix]
+        assert job["metadata"]["annotations"]["helm.sh/hook"] == event
+        assert {"name": "KEEP_VOTERS", "value": keeps_voters} in job["spec"]["template"]["spec"]["containers"][0]["env"]
+
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    for number in 2, 4:
+        cluster.create("PersistentVolumeClaim", f"data-folkmoot-{number}", spec=claim)
+    for replicas in 1, 3:
+        with pytest.raises(OSError, match="at least 5 replicas"):
+            cluster.helm("install", f"--set=replicas={replicas}")
+    cluster.kubectl("delete", "pvc/data-folkmoot-4", "--wait=false")
 
     cluster.helm("install")
-    before = certificates()
+    before = secrets()
     cluster.kubectl("delete", "secret", "folkmoot-root")
-    cluster.helm("upgrade")
-    after = certificates()
-    assert [name for name in before if before[name] != after[name]] == ["folkmoot-root"]
-    for name, certificate in after.items():
-        (site.folder / name).write_bytes(certificate)
+    # A hook needs a node.
+    cluster.helm("upgrade", "--no-hooks", "--set=tls.hosts={store.example.com,10.1.2.3}")
+    after = secrets()
+    assert [name for name in before if before[name] != after[name]] == ["folkmoot-root", "folkmoot-server"]
+
+    del after["folkmoot-passwords"]
+    for name, data in after.items():
+        (site.folder / name).write_bytes(base64.b64decode(data["tls.crt"]))
+    hosts = "-verify_hostname store.example.com -verify_ip 10.1.2.3".split()
+    site.run("verify", "-CAfile", "folkmoot-client-ca", *hosts, "folkmoot-server", program="openssl")
     site.run("verify", "-CAfile", "folkmoot-client-ca", "folkmoot-root", program="openssl")
     site.run("verify", "-CAfile", "folkmoot-peer-ca", "folkmoot-root", program="openssl", fails=True)
-    with pytest.raises(OSError, match="cannot change"):
-        cluster.helm("upgrade", "--set=members=5")
+    with pytest.raises(OSError, match="larger-volumes"):
+        cluster.helm("upgrade", "--set=storage.size=16Gi")

@@ -1,17 +1,31 @@
 """Runs the image, the Compose file, the .deb and the chart, without a Docker engine. `pytest -s` prints the figures."""
 
+import contextlib
 import functools
+import itertools
 import json
 import os
 import platform
+import shlex
 import shutil
+import threading
 import time
 
 import pytest
 from harness import FOLKMOOT, ROOT, until
-from deployment import Kubernetes, isolated, release, run, tool
+from deployment import NODE, Kubernetes, isolated, release, run, tool
 
 BOOKWORM_GLIBC = (2, 36)
+STORE = "folkmoot.default.svc.cluster.local"
+MEMBERS = "folkmoot-members.default.svc.cluster.local"
+ONE_NODE = "--set=oneMemberPerNode=false,resources.requests.cpu=10m"
+# A short cache of DNS allows a quick rollout.
+QUICK_DNS_SECONDS = 3
+QUICK = [ONE_NODE, "--set=rollout.minReadySeconds=6"]
+WAIT = ["--wait", "--timeout=10m"]
+WAIT_SECONDS = 300
+# Allows for a request that times out at a pod that has just ended, and for an election.
+WRITE_GAP_SECONDS_MAX = 8
 IS_SKIPPED = os.geteuid() != 0 and not os.environ.get("CI")
 pytestmark = [pytest.mark.soak, pytest.mark.skipif(IS_SKIPPED, reason="containers need root")]
 
@@ -115,45 +129,217 @@ def test_the_deb_runs_under_systemd_and_never_restarts_a_member_or_deletes_its_d
     shutil.rmtree(system)
 
 
+def credentials(cluster, user):
+    """Writes the certificate of a user to files, and returns the flags for them, which curl takes, too."""
+    flags = []
+    for flag, entry in ("--cacert", "ca.crt"), ("--cert", "tls.crt"), ("--key", "tls.key"):
+        flags += [flag, cluster.machine.write(f"{user}/{entry}", cluster.secret(f"folkmoot-{user}", entry))]
+    return flags
+
+
+def in_pod(cluster, number, *words):
+    return cluster.kubectl("exec", f"folkmoot-{number}", "--", "folkmoot", *words, "--endpoints=localhost:2379")
+
+
+def voter_ids(cluster, number):
+    members = json.loads(in_pod(cluster, number, "member", "list", "--write-out=json"))["members"]
+    assert not any(member.get("isLearner") for member in members)
+    return {member["ID"] for member in members}
+
+
+def processes(cluster, *numbers):
+    """Returns a value that changes if one of these members stops."""
+    pods = [cluster.get(f"pod/folkmoot-{number}") for number in numbers]
+    assert not any("deletionTimestamp" in pod["metadata"] for pod in pods)
+    return [pod["status"]["containerStatuses"][0]["containerID"] for pod in pods]
+
+
+def wait_for_log(cluster, source, text, *flags):
+    until(lambda: text in cluster.kubectl("logs", source, *flags), WAIT_SECONDS)
+
+
+class Writer:
+    """Writes new keys during each step, and checks the quorum and all acknowledged keys after it."""
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+        self.flags = credentials(cluster, "root")
+        self.numbers = itertools.count()
+        self.acknowledged = set()
+
+    def write(self, times, stop):
+        while not stop.wait(0.1):
+            number = next(self.numbers)
+            endpoint = f"--endpoints=folkmoot-{number % 3}.{MEMBERS}:2379"
+            put = ["put", f"written/{number}", "value", "--command-timeout=1s", "--dial-timeout=500ms"]
+            try:
+                self.cluster.machine.run(FOLKMOOT, endpoint, *self.flags, *put)
+            except OSError as error:
+                if time.monotonic() - times[-1] > WRITE_GAP_SECONDS_MAX / 2:
+                    print(time.strftime("%X"), str(error).splitlines()[-1], flush=True)
+            else:
+                self.acknowledged.add(f"written/{number}")
+                times.append(time.monotonic())
+
+    @contextlib.contextmanager
+    def during(self, step, voters):
+        times = [time.monotonic()]
+        stop = threading.Event()
+        thread = threading.Thread(target=self.write, args=(times, stop))
+        thread.start()
+        try:
+            yield
+        finally:
+            stop.set()
+            thread.join()
+
+        gap = max(later - earlier for earlier, later in itertools.pairwise([*times, time.monotonic()]))
+        print(f"{step}: {times[-1] - times[0]:.0f} s, {len(times) - 1} writes, longest gap {gap:.1f} s", flush=True)
+        assert gap < WRITE_GAP_SECONDS_MAX
+        assert len(voter_ids(self.cluster, 0)) == voters
+        for number in range(voters):
+            stored = until(lambda: in_pod(self.cluster, number, "get", "--prefix", "--keys-only", "written/"))
+            assert not self.acknowledged - set(stored.split())
+
+
+def test_the_chart_keeps_the_quorum_and_all_writes_through_resizes_and_bad_upgrades(machine, image):
+    cluster = Kubernetes(machine)
+    cluster.start_node(image, QUICK_DNS_SECONDS)
+    volumes = [cluster.add_volume(f"data-folkmoot-{number}") for number in range(5)]
+    upgrade = functools.partial(cluster.helm, "upgrade", "--reuse-values")
+    cluster.helm("install", *QUICK, *WAIT)
+    writer = Writer(cluster)
+
+    def check_that_the_rollout_waits(outdated, down):
+        names = ",".join(f"folkmoot-{number}" for number in outdated)
+        wait_for_log(cluster, "deploy/folkmoot-roll", f"outdated={names} not-serving=folkmoot-{down}\n")
+        with pytest.raises(OSError, match="timed out"):
+            cluster.kubectl("rollout", "status", "deploy/folkmoot-roll", "--timeout=20s")
+
+    with writer.during("resize to 5", voters=5):
+        upgrade("--set=replicas=5", *WAIT)
+        with pytest.raises(OSError):
+            machine.run(tool("helm"), "rollback", "folkmoot")
+        assert "removes no voter" in cluster.kubectl("logs", "job/folkmoot-rollback")
+        # Helm leaves a refused rollback pending, and accepts no upgrade until it has returned to the deployed revision.
+        machine.run(tool("helm"), "rollback", "folkmoot", 2, *WAIT)
+    with writer.during("resize to 3", voters=3):
+        upgrade("--set=replicas=3", *WAIT)
+    until(lambda: len(cluster.get("pvc")["items"]) == 3)
+
+    with writer.during("upgrade with a pod down", voters=3):
+        others = processes(cluster, 1, 2)
+        meta = volumes[0] / "data/member/meta"
+        hidden = meta.rename(volumes[0] / "meta")
+        cluster.kubectl("delete", "pod/folkmoot-0")
+        upgrade("--set=settings.max-txn-ops=200")
+        good_revision = json.loads(machine.run(tool("helm"), "status", "folkmoot", "--output=json"))["version"]
+        check_that_the_rollout_waits(outdated=[1, 2], down=0)
+        with pytest.raises(OSError, match="pre-upgrade hooks failed"):
+            upgrade("--set=replicas=1")
+        assert "folkmoot-0" in cluster.kubectl("logs", "job/folkmoot-resize")
+        assert processes(cluster, 1, 2) == others
+
+        hidden.rename(meta)
+        cluster.kubectl("delete", "pod/folkmoot-0")
+        cluster.kubectl("rollout", "status", "deploy/folkmoot-roll", "--timeout=10m")
+        assert not set(processes(cluster, 1, 2)) & set(others)
+
+    with writer.during("upgrade to a broken image", voters=3):
+        before = processes(cluster, 0, 1, 2)
+        with pytest.raises(OSError, match="pre-upgrade hooks failed"):
+            upgrade("--set=image.repository=localhost/pause", "--set-string=image.tag=1")
+        assert processes(cluster, 0, 1, 2) == before
+
+    with writer.during("upgrade in which only the server fails, and rollback", voters=3):
+        others = processes(cluster, 0, 1)
+        upgrade("--set=settings.no-such-flag=1")
+        check_that_the_rollout_waits(outdated=[0, 1], down=2)
+        machine.run(tool("helm"), "rollback", "folkmoot", good_revision, *WAIT)
+        assert processes(cluster, 0, 1) == others
+
+    with writer.during("new StatefulSet for larger volumes, and new hosts", voters=3):
+        before = processes(cluster, 0, 1, 2)
+        cluster.kubectl("delete", "statefulset/folkmoot", "--cascade=orphan")
+        upgrade("--set=storage.size=16Gi,tls.hosts={store.example.com}", *WAIT)
+        for number in range(3):
+            route = ["--connect-to", f"::folkmoot-{number}.{MEMBERS}:"]
+            until(lambda: machine.run("curl", "-fsS", *writer.flags, *route, "https://store.example.com:2379/readyz"))
+        assert processes(cluster, 0, 1, 2) == before
+
+
+def test_the_chart_moves_in_from_etcd_and_returns_from_one_member_with_passwords(machine, image):
+    cluster = Kubernetes(machine)
+    cluster.start_node(image, QUICK_DNS_SECONDS)
+    for number in range(3):
+        cluster.add_volume(f"data-folkmoot-{number}")
+    upgrade = functools.partial(cluster.helm, "upgrade", "--reuse-values", *WAIT)
+    etcd = f"http://{NODE}:2379"
+    program = run(ROOT / "scripts/setup", "which-etcd").strip()
+    machine.spawn(program, f"--listen-client-urls={etcd}", f"--advertise-client-urls={etcd}")
+    until(lambda: machine.run(FOLKMOOT, "--endpoints", etcd, "put", "early", "kept"))
+
+    values = f"--set=tls.clients=none,auth.enabled=false,importArgs={{--from={etcd},--follow}}"
+    cluster.helm("install", *QUICK, values)
+    for number in range(3):
+        wait_for_log(cluster, f"folkmoot-{number}", "Caught up", "--container=import")
+    machine.run(FOLKMOOT, "--endpoints", etcd, "put", "late", "kept")
+    # The fence ends the container in which it runs.
+    with contextlib.suppress(OSError):
+        cluster.kubectl("exec", "folkmoot-0", "-c", "import", "--", "folkmoot", "import", "--from", etcd, "--fence")
+    cluster.kubectl("rollout", "status", "deploy/folkmoot-roll", "--timeout=5m")
+    get_all = ["get", "--prefix", ""]
+    assert until(lambda: machine.run(FOLKMOOT, f"--endpoints={STORE}:2379", *get_all)).count("kept") == 2
+    cluster.kubectl("delete", "pod/folkmoot-2")
+    wait_for_log(cluster, "folkmoot-2", "nothing is imported", "--container=import")
+
+    upgrade("--set-json=importArgs=[]", "--set=auth.enabled=true")
+    with pytest.raises(OSError, match="user name is empty"):
+        machine.run(FOLKMOOT, f"--endpoints={STORE}:2379", *get_all)
+    upgrade("--set=replicas=1")
+    assert len(voter_ids(cluster, 0)) == 1
+    until(lambda: len(cluster.get("pvc")["items"]) == 1)
+    for number in 1, 2:
+        cluster.add_volume(f"data-folkmoot-{number}")
+    upgrade("--set=replicas=3")
+    assert len(voter_ids(cluster, 0)) == 3
+    assert all(until(lambda: in_pod(cluster, number, *get_all)).count("kept") == 2 for number in range(3))
+
+
 def test_the_chart_survives_the_loss_of_one_volume_and_then_of_all(machine, image):
     cluster = Kubernetes(machine)
     cluster.start_node(image)
     volumes = [cluster.add_volume(f"data-folkmoot-{number}") for number in range(3)]
-    backups = cluster.add_volume("backups")
+    cluster.add_volume("backups")
     claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
     cluster.create("PersistentVolumeClaim", "backups", spec=claim)
     token, url = "0123456789abcdef" * 2, "file:///var/backups/folkmoot"
     cluster.create("Secret", "secrets", stringData={"tokens": f"{token} read register:*", "key": "A" * 43 + "="})
     values = [
-        "--set=oneMemberPerNode=false,agent.enabled=true,agent.tokenSecret=secrets",
+        ONE_NODE,
+        "--set=agent.enabled=true,agent.register=true,agent.tokenSecret=secrets",
         f"--set=backup.to={url},backup.claim=backups,backup.keySecret=secrets",
-        "--wait",
     ]
-
-    def folkmoot(number, *words):
-        return cluster.kubectl("exec", f"folkmoot-{number}", "--", "folkmoot", *words, "--endpoints=localhost:2379")
-
-    def voters(number):
-        members = json.loads(folkmoot(number, "member", "list", "--write-out=json"))["members"]
-        return {member["ID"] for member in members if not member.get("isLearner")}
+    folkmoot = functools.partial(in_pod, cluster)
+    voters = functools.partial(voter_ids, cluster)
 
     def evict(name):
         body = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}})
         return cluster.kubectl("create", f"--raw=/api/v1/namespaces/default/pods/{name}/eviction", "-f-", stdin=body)
 
-    cluster.helm("install", *values)
+    cluster.helm("install", *values, *WAIT)
     folkmoot(0, "put", "key", "kept")
-    cluster.kubectl("exec", "folkmoot-0", "--", "folkmoot", "inspect")
+    until(lambda: cluster.kubectl("exec", "folkmoot-0", "--", "folkmoot", "inspect"))
 
     # The services, by their names and with verified certificates.
-    for name in "ca.crt", "tls.crt", "tls.key":
-        template = '--template={{index .data "%s" | base64decode}}' % name
-        machine.write(name, cluster.kubectl("get", "secret", "folkmoot-root", template))
-    curl = functools.partial(machine.run, "curl", "-fsS", "--max-time", "20", "--cacert", "ca.crt")
-    store, agent = "https://folkmoot.default.svc.cluster.local:2379", "folkmoot-agent.default.svc.cluster.local"
-    until(lambda: curl("--cert", "tls.crt", "--key", "tls.key", f"{store}/readyz"))
+    root = credentials(cluster, "root")
+    curl = functools.partial(machine.run, "curl", "-fsS", "--max-time", "20", "--cacert", "root/ca.crt")
+    store, agent = f"https://{STORE}:2379", "folkmoot-agent.default.svc.cluster.local"
+    until(lambda: curl(*root, f"{store}/readyz"))
     with pytest.raises(OSError):
         curl(f"{store}/readyz")
+    with pytest.raises(OSError, match="permission denied"):
+        machine.run(FOLKMOOT, "--endpoints", store, *credentials(cluster, "agent"), "get", "key")
     service = '{"Name": "api", "Address": "10.1.2.3"}'
     curl("-XPUT", "--oauth2-bearer", token, "--json", service, f"https://{agent}:8500/v1/agent/service/register")
     until(lambda: "10.1.2.3" in machine.run("dig", f"@{agent}", "api.service.folkmoot"))
@@ -178,14 +364,31 @@ def test_the_chart_survives_the_loss_of_one_volume_and_then_of_all(machine, imag
     assert "kept" in folkmoot(0, "get", "key")
 
     folkmoot(1, "backup", "now")
-    machine.run(tool("helm"), "uninstall", "folkmoot", "--cascade=foreground", "--wait")
-    until(lambda: not cluster.get("pods")["items"])
-    for volume in volumes:
-        shutil.rmtree(volume / "data")
-    (history,) = backups.iterdir()
-    cluster.helm("install", *values, f"--set=restore[0]={url}/{history.name}")
-    cluster.helm("upgrade", "--reuse-values", "--set-json=restore=[]")
-    cluster.kubectl("rollout", "status", "statefulset/folkmoot", "--timeout=10m")
-    assert all("kept" in folkmoot(number, "get", "key") for number in range(3))
-    for pod in cluster.get("pods")["items"]:
-        assert "initContainers" not in pod["spec"] and pod["status"]["containerStatuses"][0]["restartCount"] == 0
+
+    def install_on_empty_volumes():
+        machine.run(tool("helm"), "uninstall", "folkmoot", "--cascade=foreground", "--wait")
+        until(lambda: not cluster.get("pods")["items"])
+        for volume in volumes:
+            shutil.rmtree(volume / "data")
+        cluster.helm("install", *values)
+        wait_for_log(cluster, "folkmoot-0", "a restore of its backups")
+
+    def check_restored():
+        for number in range(3):
+            assert "kept" in until(lambda: folkmoot(number, "get", "key"), WAIT_SECONDS)
+        assert "Status: true" in folkmoot(0, "auth", "status")
+
+    install_on_empty_volumes()
+    lines = map(json.loads, cluster.kubectl("logs", "folkmoot-0").splitlines())
+    command = next(line["restore"] for line in lines if "restore" in line)
+    cluster.kubectl("exec", "folkmoot-0", "--", *shlex.split(command))
+    check_restored()
+
+    install_on_empty_volumes()
+    cluster.helm("upgrade", "--reuse-values", "--set=backup.restoreIfEmpty=true", *WAIT)
+    check_restored()
+    before = json.loads(folkmoot(0, "put", "later", "kept", "--write-out=json"))["header"]["revision"]
+    cluster.kubectl("delete", "pods", "--selector=app.kubernetes.io/component=member")
+    check_restored()
+    # Another restore would raise the revision by a billion.
+    assert 0 <= json.loads(folkmoot(0, "get", "later", "--write-out=json"))["header"]["revision"] - before < 1000

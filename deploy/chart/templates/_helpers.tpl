@@ -13,13 +13,13 @@
 {{- end }}
 
 {{- define "folkmoot.endpoints" -}}
-{{ range until (int .Values.members) }}{{ if . }},{{ end -}}
+{{ range until (int .Values.replicas) }}{{ if . }},{{ end -}}
 {{ include "folkmoot.scheme" $ }}://{{ include "folkmoot.name" $ }}-{{ . }}.{{ include "folkmoot.domain" $ }}:2379
 {{- end }}
 {{- end }}
 
 {{- define "folkmoot.cluster" -}}
-{{ range until (int .Values.members) }}{{ if . }},{{ end -}}
+{{ range until (int .Values.replicas) }}{{ if . }},{{ end -}}
 {{ include "folkmoot.name" $ }}-{{ . }}=https://{{ include "folkmoot.name" $ }}-{{ . }}.{{ include "folkmoot.domain" $ }}:2380
 {{- end }}
 {{- end }}
@@ -35,17 +35,28 @@ app.kubernetes.io/name: folkmoot, app.kubernetes.io/instance: {{ quote .Release.
 {{ include "folkmoot.labels" . }}, app.kubernetes.io/component: agent
 {{- end }}
 
+{{/*
+Labels and annotations of an object or a pod. Takes a dictionary with "root" and "component", and optionally "labels" and
+"annotations". The labels that selectors use cannot be overridden.
+*/}}
+{{- define "folkmoot.metadata" -}}
+{{- $own := printf "labels: { %s, app.kubernetes.io/component: %s }" (include "folkmoot.labels" .root) .component | fromYaml -}}
+labels: {{ merge $own.labels (.labels | default dict) .root.Values.commonLabels | toJson }}
+annotations: {{ merge dict (.annotations | default dict) .root.Values.commonAnnotations | toJson }}
+{{- end }}
+
 {{/* Service links are off, because variables such as FOLKMOOT_PORT would be read as settings. */}}
 {{- define "folkmoot.pod" -}}
 enableServiceLinks: false
-automountServiceAccountToken: false
 imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
 priorityClassName: {{ quote .Values.priorityClassName }}
 securityContext: {{ toJson .Values.podSecurityContext }}
 {{- end }}
 
 {{- define "folkmoot.container" -}}
-image: "{{ required "image.repository is required: see docs/install.md" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+{{- $version := print ":" (.Values.image.tag | default .Chart.AppVersion) }}
+{{- with .Values.image.digest }}{{ $version = print "@" . }}{{ end -}}
+image: "{{ required "image.repository is required: see docs/chart.md" .Values.image.repository }}{{ $version }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
@@ -54,17 +65,22 @@ securityContext:
   capabilities: { drop: [ALL] }
 {{- end }}
 
-{{/* Variables for the agent, and for commands under `kubectl exec`. */}}
+{{/* Variables with which commands in a pod connect. Takes a dictionary with "root" and "user". */}}
 {{- define "folkmoot.client" -}}
-- { name: FOLKMOOT_ENDPOINTS, value: {{ include "folkmoot.endpoints" . | quote }} }
-{{- if ne .Values.tls.clients "none" }}
+{{- $values := .root.Values -}}
+- { name: FOLKMOOT_ENDPOINTS, value: {{ include "folkmoot.endpoints" .root | quote }} }
+{{- if ne $values.tls.clients "none" }}
 - { name: FOLKMOOT_CACERT, value: /etc/folkmoot/client/ca.crt }
 - { name: FOLKMOOT_CERT, value: /etc/folkmoot/client/tls.crt }
 - { name: FOLKMOOT_KEY, value: /etc/folkmoot/client/tls.key }
 {{- end }}
+{{- if and $values.auth.enabled (ne $values.tls.clients "mutual") }}
+- { name: FOLKMOOT_USER, value: {{ .user }} }
+- { name: FOLKMOOT_PASSWORD_FILE, value: /etc/folkmoot/passwords/{{ .user }} }
+{{- end }}
 {{- end }}
 
-{{/* The flags that `serve` and `snapshot restore` share. */}}
+{{/* The flags that `serve` and `import` share. */}}
 {{- define "folkmoot.identity" -}}
 - --name=$(POD)
 - --data-dir=/var/lib/folkmoot/data
@@ -72,27 +88,38 @@ securityContext:
 - --initial-cluster={{ include "folkmoot.cluster" . }}
 {{- end }}
 
-{{/* The fields that the containers of these two commands share. */}}
-{{- define "folkmoot.member" -}}
-{{ include "folkmoot.container" . }}
-resources: {{ toJson .Values.resources }}
-env:
-  - { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
-  {{- include "folkmoot.client" . | nindent 2 }}
-{{- with .Values.backup.credentialsSecret }}
-envFrom: [{ secretRef: { name: {{ quote . }} } }]
+{{/* The content of --auth-file. Without agents their user has no rights, so that disabling them revokes these. */}}
+{{- define "folkmoot.users" -}}
+{{- $read := list }}
+{{- $write := list }}
+{{- if .Values.agent.enabled }}
+  {{- range .Values.agent.namespaces }}{{ $read = append $read (printf "services/%s/" .) }}{{ end }}
+  {{- if .Values.agent.register }}{{ $write = list (first $read) }}{{ end }}
 {{- end }}
-volumeMounts:
-  - { name: data, mountPath: /var/lib/folkmoot }
-  - { name: peer, mountPath: /etc/folkmoot/peer }
-  {{- if ne .Values.tls.clients "none" }}
-  - { name: server, mountPath: /etc/folkmoot/server }
-  - { name: client, mountPath: /etc/folkmoot/client }
-  {{- end }}
-  {{- if .Values.backup.keySecret }}
-  - { name: backup-key, mountPath: /etc/folkmoot/backup }
-  {{- end }}
-  {{- if .Values.backup.claim }}
-  - { name: backups, mountPath: /var/backups/folkmoot }
-  {{- end }}
+{{- $agent := dict "password-file" "/etc/folkmoot/passwords/agent" "read" $read "readwrite" $write }}
+{{- dict "root" (dict "password-file" "/etc/folkmoot/passwords/root") "agent" $agent | toJson }}
+{{- end }}
+
+{{/* A service account with a role. Takes the dictionary of "folkmoot.metadata". The rules follow the call. */}}
+{{- define "folkmoot.account" -}}
+{{- $name := print (include "folkmoot.name" .root) "-" .component -}}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}
+  {{- include "folkmoot.metadata" . | nindent 2 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $name }}
+  {{- include "folkmoot.metadata" . | nindent 2 }}
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }} }
+subjects: [{ kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .root.Release.Namespace }} }]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ $name }}
+  {{- include "folkmoot.metadata" . | nindent 2 }}
 {{- end }}

@@ -1,20 +1,22 @@
 {{- if .Values.agent.enabled }}
 {{- $name := print (include "folkmoot.name" .) "-agent" }}
 {{- $labels := include "folkmoot.agents" . }}
-{{- $tokens := required "agent.tokenSecret is required: see docs/install.md" .Values.agent.tokenSecret }}
+{{- $tokens := required "agent.tokenSecret is required: see docs/chart.md" .Values.agent.tokenSecret }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
   name: {{ $name }}
-  labels: { {{ $labels }} }
+  {{- include "folkmoot.metadata" (dict "root" $ "component" "agent") | nindent 2 }}
 spec:
   selector:
     matchLabels: { {{ $labels }} }
   template:
     metadata:
-      labels: { {{ $labels }} }
+      {{- include "folkmoot.metadata" (dict "root" $ "component" "agent" "labels" .Values.agent.podLabels "annotations" .Values.agent.podAnnotations) | nindent 6 }}
     spec:
       {{- include "folkmoot.pod" . | nindent 6 }}
+      automountServiceAccountToken: false
+      affinity: {{ toJson .Values.agent.affinity }}
       nodeSelector: {{ toJson .Values.agent.nodeSelector }}
       tolerations: {{ toJson .Values.agent.tolerations }}
       containers:
@@ -23,10 +25,14 @@ spec:
           resources: {{ toJson .Values.agent.resources }}
           env:
             - { name: NODE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
-            {{- include "folkmoot.client" . | nindent 12 }}
+            {{- include "folkmoot.client" (dict "root" $ "user" "agent") | nindent 12 }}
+            {{- with .Values.agent.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           args:
             - agent
             - --node=$(NODE)
+            {{- range .Values.agent.namespaces }}
+            - --namespace={{ . }}
+            {{- end }}
             - --log-format=json
             - --dns-listen=0.0.0.0:8600
             {{- range .Values.agent.dnsAllow }}
@@ -55,16 +61,28 @@ spec:
             - { name: data, mountPath: /var/lib/folkmoot }
             - { name: client, mountPath: /etc/folkmoot/client }
             - { name: tokens, mountPath: /etc/folkmoot/http }
+            {{- if .Values.auth.enabled }}
+            - { name: passwords, mountPath: /etc/folkmoot/passwords }
+            {{- end }}
+            {{- with .Values.agent.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - { name: data, emptyDir: {} }
         - { name: client, secret: { secretName: {{ $name }}, defaultMode: 0440 } }
         - { name: tokens, secret: { secretName: {{ quote $tokens }}, defaultMode: 0440 } }
+        {{- if .Values.auth.enabled }}
+        - name: passwords
+          secret:
+            secretName: {{ include "folkmoot.name" . }}-passwords
+            items: [{ key: agent, path: agent }]
+            defaultMode: 0440
+        {{- end }}
+        {{- with .Values.agent.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
 ---
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}
-  labels: { {{ $labels }} }
+  {{- include "folkmoot.metadata" (dict "root" $ "component" "agent") | nindent 2 }}
 spec:
   # A registration belongs to one agent, so a pod must always reach the same one.
   internalTrafficPolicy: Local

@@ -1,5 +1,8 @@
-{{- /* Existing secrets are kept. Members have their own authority, so that a client cannot pose as a member. */}}
-{{- if .Values.tls.generate }}
+{{- /*
+Existing secrets are kept, unless their hosts change. Members have their own authority, so that a client cannot pose as a
+member.
+*/}}
+{{- if .Values.generateSecrets }}
 {{- $name := include "folkmoot.name" . }}
 {{- $members := print "*." (include "folkmoot.domain" .) }}
 {{- $server := concat (list $members "localhost") .Values.tls.hosts }}
@@ -13,6 +16,7 @@
 {{- if .Values.agent.enabled }}{{ $_ := set $clients "agent" $agent }}{{ end }}
 
 {{- $secrets := dict }}
+{{- $hostsOf := dict }}
 {{- range $authority, $holders := dict "peer-ca" (dict "peer" (list $members)) "client-ca" $clients }}
   {{- $ca := (lookup "v1" "Secret" $.Release.Namespace (print $name "-" $authority)).data }}
   {{- if $ca }}
@@ -22,9 +26,16 @@
   {{- end }}
   {{- $_ := set $secrets $authority (dict "tls.crt" (b64enc $ca.Cert) "tls.key" (b64enc $ca.Key)) }}
   {{- range $holder, $hosts := $holders }}
-    {{- $data := (lookup "v1" "Secret" $.Release.Namespace (print $name "-" $holder)).data }}
-    {{- if not $data }}
-      {{- $new := genSignedCertWithKey $holder nil $hosts 3650 $ca (genPrivateKey "ecdsa") }}
+    {{- $installed := lookup "v1" "Secret" $.Release.Namespace (print $name "-" $holder) }}
+    {{- $data := $installed.data }}
+    {{- $_ := set $hostsOf $holder (join "," $hosts) }}
+    {{- if or (not $data) (ne (get $hostsOf $holder) (dig "metadata" "annotations" "folkmoot/hosts" "" $installed)) }}
+      {{- $addresses := list }}
+      {{- $names := list }}
+      {{- range $hosts }}
+        {{- if regexMatch "^[0-9.]+$|:" . }}{{ $addresses = append $addresses . }}{{ else }}{{ $names = append $names . }}{{ end }}
+      {{- end }}
+      {{- $new := genSignedCertWithKey $holder $addresses $names 3650 $ca (genPrivateKey "ecdsa") }}
       {{- $data = dict "ca.crt" (b64enc $ca.Cert) "tls.crt" (b64enc $new.Cert) "tls.key" (b64enc $new.Key) }}
     {{- end }}
     {{- $_ := set $secrets $holder $data }}
@@ -38,9 +49,9 @@ kind: Secret
 type: kubernetes.io/tls
 metadata:
   name: {{ $name }}-{{ $suffix }}
-  labels: { {{ include "folkmoot.labels" $ }} }
   # The certificates of clients must stay valid after a new installation, as for a restore.
-  annotations: { helm.sh/resource-policy: keep }
+  {{- $annotations := dict "helm.sh/resource-policy" "keep" "folkmoot/hosts" (get $hostsOf $suffix) }}
+  {{- include "folkmoot.metadata" (dict "root" $ "component" "secret" "annotations" $annotations) | nindent 2 }}
 data: {{ toJson $data }}
 {{- end }}
 {{- end }}

@@ -1,75 +1,137 @@
 {{- $name := include "folkmoot.name" . }}
 {{- $labels := include "folkmoot.members" . }}
 {{- $scheme := include "folkmoot.scheme" . }}
-{{- $cluster := include "folkmoot.cluster" . }}
+{{- $storage := toJson .Values.storage }}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- if ne $cluster (dig "metadata" "annotations" "folkmoot/cluster" $cluster $installed) }}
-{{- fail "members and clusterDomain cannot change: restore a backup into a new installation" }}
+{{- if ne $storage (dig "metadata" "annotations" "folkmoot/storage" $storage $installed) }}
+{{- fail "Kubernetes cannot change the storage of a StatefulSet: follow docs/chart.md#larger-volumes" }}
+{{- end }}
+{{- /* Volumes outlive their StatefulSet. Argo CD cannot look them up, but runs the job of resize.yaml, which does. */}}
+{{- if not $installed }}
+  {{- $replicasMax := 7 }}
+  {{- range untilStep (int .Values.replicas) $replicasMax 1 | reverse }}
+    {{- $claim := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (print "data-" $name "-" .) }}
+    {{- if and $claim (not $claim.metadata.deletionTimestamp) }}
+      {{- fail (printf "volumes of a larger cluster remain: install with at least %d replicas, and shrink afterwards" (add1 .)) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- if and (or .Values.backup.restoreIfEmpty .Values.backup.abandonHistory) (not .Values.backup.to) }}
+{{- fail "backup.restoreIfEmpty and backup.abandonHistory need a destination: set backup.to" }}
 {{- end }}
 {{- if and (hasPrefix "file:" .Values.backup.to) (not .Values.backup.claim) }}
 {{- fail "backup.to names a directory: set backup.claim to a volume that all members share" }}
+{{- end }}
+
+{{- $annotations := dict "folkmoot/cluster" (include "folkmoot.cluster" .) "folkmoot/storage" $storage }}
+{{- $podAnnotations := deepCopy .Values.podAnnotations }}
+{{- /* A member reads its users at its start. As an annotation, they change together with the pod. */}}
+{{- if .Values.auth.enabled }}{{ $_ := set $podAnnotations "folkmoot/users" (include "folkmoot.users" .) }}{{ end }}
+
+{{- $affinity := deepCopy .Values.affinity }}
+{{- if .Values.oneMemberPerNode }}
+  {{- $required := "requiredDuringSchedulingIgnoredDuringExecution" }}
+  {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (printf "matchLabels: { %s }" $labels | fromYaml) }}
+  {{- $terms := append (dig "podAntiAffinity" $required list $affinity) $term }}
+  {{- $affinity = mergeOverwrite $affinity (dict "podAntiAffinity" (dict $required $terms)) }}
 {{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
-  labels: { {{ $labels }} }
-  annotations: { folkmoot/cluster: {{ quote $cluster }} }
+  {{- include "folkmoot.metadata" (dict "root" $ "component" "member" "annotations" $annotations) | nindent 2 }}
 spec:
-  replicas: {{ .Values.members }}
+  replicas: {{ .Values.replicas }}
   serviceName: {{ $name }}-members
-  # No member is ready without a quorum. Updates still replace one pod at a time.
+  # No member is ready without a quorum, so all must start together.
   podManagementPolicy: Parallel
-  # Leaves time for cached addresses of a replaced pod to expire before the next pod stops.
-  minReadySeconds: 30
+  # A rolling update would stop a pod while another one is down. The pod of roll.yaml replaces them instead.
+  updateStrategy: { type: OnDelete }
+  minReadySeconds: {{ .Values.rollout.minReadySeconds }}
   selector:
     matchLabels: { {{ $labels }} }
   template:
     metadata:
-      labels: { {{ $labels }} }
-      annotations: {{ toJson .Values.podAnnotations }}
+      {{- include "folkmoot.metadata" (dict "root" $ "component" "member" "labels" .Values.podLabels "annotations" $podAnnotations) | nindent 6 }}
     spec:
       {{- include "folkmoot.pod" . | nindent 6 }}
       serviceAccountName: {{ $name }}
+      automountServiceAccountToken: false
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}
-      {{- if .Values.oneMemberPerNode }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector: { matchLabels: { {{ $labels }} } }
-      {{- end }}
+      affinity: {{ toJson $affinity }}
       topologySpreadConstraints:
+        {{- with .Values.topologySpreadConstraints }}
+        {{- toYaml . | nindent 8 }}
+        {{- else }}
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector: { matchLabels: { {{ $labels }} } }
+        {{- end }}
       # The names of members are complete, so a lookup can skip the search domains.
       dnsConfig: { options: [{ name: ndots, value: "3" }] }
-      {{- if .Values.restore }}
+      {{- if .Values.importArgs }}
       initContainers:
-        - name: restore
-          {{- include "folkmoot.member" . | nindent 10 }}
+        - name: import
+          {{- include "folkmoot.container" . | nindent 10 }}
+          resources: {{ toJson .Values.resources }}
+          env:
+            - { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+          envFrom: {{ toJson .Values.extraEnvFrom }}
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/folkmoot }
+            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
           args:
-            - snapshot
-            - restore
+            - import
+            - --skip-existing
             {{- include "folkmoot.identity" . | nindent 12 }}
             {{- with index .Values.settings "storage-engine" }}
             - --storage-engine={{ . }}
             {{- end }}
-            {{- if .Values.backup.keySecret }}
-            - --backup-key-file=/etc/folkmoot/backup/key
-            {{- end }}
-            {{- toStrings .Values.restore | toYaml | nindent 12 }}
+            {{- toStrings .Values.importArgs | toYaml | nindent 12 }}
       {{- end }}
       containers:
         - name: member
-          {{- include "folkmoot.member" . | nindent 10 }}
+          {{- include "folkmoot.container" . | nindent 10 }}
+          resources: {{ toJson .Values.resources }}
+          env:
+            - { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            {{- include "folkmoot.client" (dict "root" $ "user" "root") | nindent 12 }}
+            {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+          envFrom:
+            {{- with .Values.backup.credentialsSecret }}
+            - secretRef: { name: {{ quote . }} }
+            {{- end }}
+            {{- with .Values.extraEnvFrom }}{{ toYaml . | nindent 12 }}{{ end }}
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/folkmoot }
+            - { name: peer, mountPath: /etc/folkmoot/peer }
+            {{- if ne .Values.tls.clients "none" }}
+            - { name: server, mountPath: /etc/folkmoot/server }
+            - { name: client, mountPath: /etc/folkmoot/client }
+            {{- end }}
+            {{- if .Values.auth.enabled }}
+            - { name: auth, mountPath: /etc/folkmoot/auth }
+            - { name: passwords, mountPath: /etc/folkmoot/passwords }
+            {{- end }}
+            {{- if .Values.backup.keySecret }}
+            - { name: backup-key, mountPath: /etc/folkmoot/backup }
+            {{- end }}
+            {{- if .Values.backup.claim }}
+            - { name: backups, mountPath: /var/backups/folkmoot }
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
           args:
             - serve
             {{- include "folkmoot.identity" . | nindent 12 }}
             - --initial-cluster-state=auto
+            # Growing from one member to seven adds six learners at once.
+            - --max-learners=6
+            {{- if .Values.auth.enabled }}
+            - --auth-file=/etc/folkmoot/auth/users.json
+            {{- end }}
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --listen-peer-urls=https://0.0.0.0:2380
             - --peer-cert-file=/etc/folkmoot/peer/tls.crt
@@ -90,6 +152,12 @@ spec:
             - --backup-to={{ .Values.backup.to }}
             - --backup-interval={{ .Values.backup.interval }}
             - --backup-keep={{ .Values.backup.keep }}
+            {{- if .Values.backup.restoreIfEmpty }}
+            - --restore-if-empty
+            {{- end }}
+            {{- with .Values.backup.abandonHistory }}
+            - --abandon-history={{ . }}
+            {{- end }}
             {{- if .Values.backup.keySecret }}
             - --backup-key-file=/etc/folkmoot/backup/key
             {{- end }}
@@ -102,17 +170,13 @@ spec:
             - { name: client, containerPort: 2379 }
             - { name: peer, containerPort: 2380 }
             - { name: metrics, containerPort: 2381 }
-          # The client port is silent without a quorum, and a restart would not bring the quorum back.
-          # An empty member answers no probe while it waits for the others, so the start may take an hour.
+          # No probe restarts a member: one that is too busy to answer may still be needed for the quorum. This probe
+          # only marks the moment from which the member may vote.
           startupProbe:
-            httpGet: { path: /livez, port: metrics }
+            httpGet: { path: "/livez?exclude=serializable_read", port: metrics }
             periodSeconds: 2
             timeoutSeconds: 5
-            failureThreshold: 1800
-          livenessProbe:
-            httpGet: { path: /livez, port: metrics }
-            timeoutSeconds: 10
-            failureThreshold: 6
+            failureThreshold: 2147483647
           readinessProbe:
             httpGet: { path: /readyz, port: metrics }
             periodSeconds: 3
@@ -123,12 +187,19 @@ spec:
         - { name: server, secret: { secretName: {{ $name }}-server, defaultMode: 0440 } }
         - { name: client, secret: { secretName: {{ $name }}-root, defaultMode: 0440 } }
         {{- end }}
+        {{- if .Values.auth.enabled }}
+        - name: auth
+          downwardAPI:
+            items: [{ path: users.json, fieldRef: { apiVersion: v1, fieldPath: "metadata.annotations['folkmoot/users']" } }]
+        - { name: passwords, secret: { secretName: {{ $name }}-passwords, defaultMode: 0440 } }
+        {{- end }}
         {{- with .Values.backup.keySecret }}
         - { name: backup-key, secret: { secretName: {{ quote . }}, defaultMode: 0440 } }
         {{- end }}
         {{- with .Values.backup.claim }}
         - { name: backups, persistentVolumeClaim: { claimName: {{ quote . }} } }
         {{- end }}
+        {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
@@ -144,7 +215,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}-members
-  labels: { {{ $labels }} }
+  {{- include "folkmoot.metadata" (dict "root" $ "component" "member") | nindent 2 }}
 spec:
   clusterIP: None
   # Members must find each other to become ready.
@@ -158,8 +229,12 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}
-  labels: { {{ $labels }} }
+  {{- include "folkmoot.metadata" (dict "root" $ "component" "member" "annotations" .Values.service.annotations) | nindent 2 }}
 spec:
+  type: {{ .Values.service.type }}
+  {{- with .Values.service.loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{ toJson . }}
+  {{- end }}
   selector: { {{ $labels }} }
   ports:
     - { name: client, port: 2379 }
@@ -168,14 +243,13 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ $name }}
-  labels: { {{ $labels }} }
-  annotations: {{ toJson .Values.serviceAccountAnnotations }}
+  {{- include "folkmoot.metadata" (dict "root" $ "component" "member" "annotations" .Values.serviceAccountAnnotations) | nindent 2 }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: {{ $name }}
-  labels: { {{ $labels }} }
+  {{- include "folkmoot.metadata" (dict "root" $ "component" "member") | nindent 2 }}
 spec:
   maxUnavailable: 1
   selector:

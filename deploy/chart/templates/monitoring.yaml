@@ -7,7 +7,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: {{ $name }}
-  labels: {{ toJson .Values.monitoring.labels }}
+  {{- include "folkmoot.metadata" (dict "root" $ "component" "monitoring" "labels" .Values.monitoring.labels) | nindent 2 }}
 spec:
   selector:
     matchLabels: { {{ include "folkmoot.members" . }} }
@@ -21,7 +21,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: {{ $name }}
-  labels: {{ toJson .Values.monitoring.labels }}
+  {{- include "folkmoot.metadata" (dict "root" $ "component" "monitoring" "labels" .Values.monitoring.labels) | nindent 2 }}
 spec:
   groups:
     {{- $alerts := .Files.Get "files/alerts.yaml" | replace `job="folkmoot"` (printf "job=%q" $job) | fromYaml }}
@@ -30,7 +30,7 @@ spec:
     - name: folkmoot-pods
       rules:
         - alert: FolkmootPodMissing
-          expr: (count(up{job="{{ $job }}"}) or vector(0)) < {{ .Values.members }}
+          expr: (count(up{job="{{ $job }}"}) or vector(0)) < {{ .Values.replicas }}
           for: 5m
           labels: { severity: critical, job: {{ $job }} }
           annotations: { summary: "A member of {{ $job }} has no running pod: see kubectl describe pod" }
@@ -41,7 +41,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}-dashboard
-  labels: { {{ include "folkmoot.labels" . }}, grafana_dashboard: "1" }
+  {{- include "folkmoot.metadata" (dict "root" $ "component" "monitoring" "labels" (dict "grafana_dashboard" "1")) | nindent 2 }}
 data:
   folkmoot.json: {{ .Files.Get "files/grafana-dashboard.json" | toJson }}
 {{- end }}
