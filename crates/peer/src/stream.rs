@@ -37,6 +37,11 @@ impl PeerTls {
         Ok(Self { options: options.clone(), connector: Connector::new(options, protocol)? })
     }
 
+    /// Returns the connector for outgoing connections.
+    pub fn connector(&self) -> &Connector {
+        &self.connector
+    }
+
     /// Returns the acceptor for the connections of other members. `options` may name a self-signed certificate that
     /// this member created after [`Self::new`].
     ///

@@ -15,6 +15,7 @@ use crate::files::{Identity, SettingFile, authorities_of_the_system};
 use crate::protocol::Protocol;
 use crate::reload::Reloaded;
 use crate::revocation::Revocations;
+use crate::state::{Credentials, TlsState};
 use crate::verify::{Remote, verifier, with_remote};
 use crate::{Socket, Stream, TlsError, TlsOptions, TlsProtocol};
 
@@ -27,8 +28,14 @@ pub struct Connector {
 
 struct Handshakes {
     options: TlsOptions,
-    config: Reloaded<ClientConfig>,
+    config: Reloaded<Settings>,
     revocations: Arc<Revocations>,
+}
+
+/// Settings loaded from the certificate, key and CA files.
+struct Settings {
+    client: Arc<ClientConfig>,
+    credentials: Credentials,
 }
 
 /// Returns whether verification of server certificates is skipped. It is skipped with auto-TLS, whose self-signed
@@ -66,7 +73,9 @@ impl Connector {
         let revocations = Revocations::start(None)?;
         let mut config = load(&options, &TlsProtocol::default().parse()?, None, &revocations, true)?;
         config.alpn_protocols = vec![alpn.to_vec()];
-        let config = Reloaded::start(Vec::new(), move || Ok(config.clone()), |_| ())?;
+        let make =
+            move || Ok(Settings { client: Arc::new(config.clone()), credentials: Credentials::default() });
+        let config = Reloaded::start(Vec::new(), make, |_| ())?;
         Ok(Self { tls: Some(Arc::new(Handshakes { options, config, revocations })) })
     }
 
@@ -85,9 +94,24 @@ impl Connector {
             identity.iter().flat_map(Identity::paths).chain(options.trusted_ca_file.clone()).collect();
         let revocations = Revocations::start(options.crl_file.as_deref())?;
         let (loaded, revoked) = (options.clone(), Arc::clone(&revocations));
-        let make = move || load(&loaded, &protocol, identity.as_ref(), &revoked, is_anonymous);
+        let make = move || {
+            let client = Arc::new(load(&loaded, &protocol, identity.as_ref(), &revoked, is_anonymous)?);
+            let credentials = Credentials::load(&loaded, identity.as_ref(), &protocol.provider)?;
+            Ok(Settings { client, credentials })
+        };
         let config = Reloaded::start(files, make, |_| ())?;
         Ok(Self { tls: Some(Arc::new(Handshakes { options: options.clone(), config, revocations })) })
+    }
+
+    /// Returns the state of the certificates in use. Verifies one chain, as a handshake does.
+    pub fn state(&self) -> TlsState {
+        let Some(tls) = &self.tls else { return TlsState::default() };
+        let settings = tls.config.current();
+        TlsState {
+            is_unusable: tls.config.is_stale() || tls.revocations.is_stale(),
+            is_untrusted: settings.credentials.refuses_itself(&tls.revocations),
+            ..settings.credentials.expiries.clone()
+        }
     }
 
     /// Performs the handshake of an outgoing connection. The server's certificate must cover `host`, a name or an
@@ -103,7 +127,7 @@ impl Connector {
         let socket = socket.into();
         socket.set_nodelay()?;
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let handshake = TlsConnector::from(tls.config.current()).connect(name, socket);
+        let handshake = TlsConnector::from(Arc::clone(&tls.config.current().client)).connect(name, socket);
         let (result, Remote { certificate, chain }) = with_remote(handshake).await;
         let stream = TlsStream::Client(result?);
         if let Some(certificate) = &certificate {

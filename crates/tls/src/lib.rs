@@ -26,6 +26,7 @@ mod reload;
 mod revocation;
 mod self_signed;
 mod socket;
+mod state;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -38,4 +39,5 @@ pub use error::{TlsError, explain};
 pub use https::https_config;
 pub use options::{TlsOptions, TlsProtocol};
 pub use socket::Socket;
+pub use state::{Expiry, TlsState};
 pub use stream::Stream;

@@ -30,7 +30,7 @@ Examples:
 
 docs/migration.md has all steps, and the way back.")]
 pub struct ImportArgs {
-    /// Snapshot file, also in gzip, or data directory of a stopped etcd
+    /// Snapshot file, also in zip, tar, gzip, zstd or xz, or data directory of a stopped etcd
     #[arg(value_name = "FILE|DIR", required_unless_present = "from")]
     source: Option<PathBuf>,
     /// Client addresses of a running etcd; the client options apply to it
@@ -48,6 +48,9 @@ pub struct ImportArgs {
     /// Accept a data directory whose log has writes that its database lacks; they are lost
     #[arg(long)]
     ignore_log_tail: bool,
+    /// Succeed without a change if the data directory has a member, as an init container must at a restart
+    #[arg(long, requires = "data_dir")]
+    skip_existing: bool,
     #[command(flatten)]
     target: TargetArgs,
 }
@@ -64,6 +67,11 @@ fn failed(error: impl ToString) -> Failure {
 impl ImportArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let (config, changes) = (self.target.config(), self.target.changes(0)?);
+        if self.skip_existing && folkmoot_server::DataDir::has_data(&config.data_dir).map_err(failed)? {
+            note("The data directory already has a member: nothing is imported.");
+            return Ok(());
+        }
+
         let restored = match &self.from {
             None => self.import_files(&config, changes)?,
             Some(from) => {

@@ -192,6 +192,10 @@ settings! {
             |config, text| text.parse().map(|keep| config.backups.keep = keep).map_err(str::to_owned);
         "backup-key-file" "FILE" "" "Encrypt backups with the 32 or more random bytes in this file" differs "not in etcd" =>
             |config, text| path_into(&mut config.backups.key_file, text);
+        "restore-if-empty" SWITCH "false" "Restore the newest backup of --backup-to if all initial members are empty" differs "not in etcd" =>
+            |config, text| switch_into(&mut config.backups.restore_if_empty, text);
+        "abandon-history" "NAME" "" "Allow a start without the writes in the current backups; the log has NAME" differs "not in etcd" =>
+            |config, text| text_into(&mut config.backups.abandoned_history, text);
     }
     "Security" {
         "cert-file" "FILE" "" "Certificate for clients (PEM); enables TLS" in "client-transport-security.cert-file" =>
@@ -263,6 +267,8 @@ settings! {
                 Ok(cost @ 4..=31) => { config.bcrypt_cost = cost; Ok(()) }
                 _ => Err("expected a number from 4 to 31".into()),
             };
+        "auth-file" "FILE" "" "Create the users in this JSON file and enable authentication, before accepting clients" differs "not in etcd" =>
+            |config, text| path_into(&mut config.auth_file, text);
         "audit-log" "FILE" "" "Write one line per decision about a request to this file" differs "not in etcd" =>
             |config, text| path_into(&mut config.audit_log, text);
     }
