@@ -59,8 +59,10 @@ nav:
           - Programs written for Consul: gateways/consul-clients.md
       - Run Folkmoot:
           - Install: install.md
+          - The Helm chart: chart.md
           - Start a cluster: cluster.md
           - Move from etcd, and back: migration.md
+          - Check a cluster: inspect.md
           - Monitor, back up and repair: operations.md
           - Scheduled backups: backups.md
           - Upgrade and roll back: upgrades.md
