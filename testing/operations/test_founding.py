@@ -239,7 +239,9 @@ def test_a_member_behind_its_backups_is_forced_only_with_consent(site, advice):
 def test_a_start_below_the_backups_is_reported_until_an_operator_chooses(site):
     member, _ = rolled_back(site)
     for _ in range(2):
-        member.start().put("key", "stale")
+        # The first round compares the positions, so the write must not precede it.
+        member.start().run("backup", "now")
+        member.put("key", "stale")
         member.run("backup", "now")
         expect(member, "degraded", "backup-fails")
         member.stop()
