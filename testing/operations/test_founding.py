@@ -206,14 +206,14 @@ def test_a_founder_waits_visibly_for_its_destination_but_a_late_member_joins(sit
     assert values(late.start("--backup-to=file:///dev/null/backups")) == values(first)
 
 
-def rolled_back(site):
+def rolled_back(site, write="put key value"):
     """Returns a stopped member whose volume lacks the last write, and the data in its backups."""
     member = site.member(flags=[*QUICK, f"--backup-to=file://{site.folder}/backups"]).start()
     member.run("backup", "now")
     member.stop()
     shutil.copytree(member.data_dir, site.folder / "early")
 
-    member.start().put("key", "value")
+    member.start().run(*write.split())
     member.run("backup", "now")
     data = values(member)
     wipe(member)
@@ -222,14 +222,15 @@ def rolled_back(site):
 
 
 @pytest.mark.parametrize("advice", ["restore", "abandon"])
-def test_a_member_behind_its_backups_is_forced_only_with_consent(site, advice):
-    member, data = rolled_back(site)
+@pytest.mark.parametrize("write", ["put key value", "role add without-revision"])
+def test_a_member_behind_its_backups_is_forced_only_with_consent(site, advice, write):
+    member, data = rolled_back(site, write)
     refuses(member.launch("--force-new-cluster"), "the backups have writes after")
     refusal = member.latest_log()
     if advice == "restore":
         wipe(member)
         site.run(*shlex.split(re.search("`folkmoot (.*?)`", refusal)[1]))
-        assert values(member.start()) == data
+        assert values(member.start("--force-new-cluster")) == data
     else:
         consent = re.search(r"--abandon-history=[\w.-]+", refusal)[0]
         assert values(member.start("--force-new-cluster", consent)) == []

@@ -318,6 +318,13 @@ impl History {
         self.is_written() && self.objects.iter().any(|object| object.revision > revision)
     }
 
+    /// Returns whether a member has saved a later state in it. Users, rights and leases change without a revision.
+    pub(crate) fn is_ahead_of(&self, applied: &Applied) -> bool {
+        let is_later =
+            |object: &Object| (object.revision, object.point.index) > (applied.revision, applied.index.0);
+        self.is_written() && self.objects.iter().any(is_later)
+    }
+
     /// Returns whether one of its recorded members has the name and the host of an initial member.
     pub(crate) fn shares_member(&self, initial: &InitialCluster) -> bool {
         let mut recorded = self.cluster.iter().flat_map(|cluster| cluster.members.split(','));

@@ -53,7 +53,7 @@ pub fn plan(
     let cluster = settings
         .initial_cluster()
         .unwrap_or_else(|_| InitialCluster::alone(&config.name, &settings.advertise_peer));
-    check_not_behind(config, &cluster, &histories, state.applied.revision)?;
+    check_not_behind(config, &cluster, &histories, &state.applied)?;
 
     // `force_new_cluster` adds the last step.
     let bump = bump_above(&histories, state.applied.revision) - RECOVERY_REVISION_BUMP;

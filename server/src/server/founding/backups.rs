@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use folkmoot_core::apply::meta::Applied;
 use tokio::sync::{oneshot, watch};
 
 use crate::backup::{History, Repository, Target, consent};
@@ -92,7 +93,7 @@ fn competing<'a>(histories: &'a [History], cluster: &InitialCluster) -> Vec<&'a 
     all
 }
 
-/// Checks that a forced start at `revision` drops no write that the backups have.
+/// Checks that a forced start at `applied` drops no write that the backups have.
 ///
 /// # Errors
 /// `Force`, with the commands that restore these writes, and the flag that abandons them.
@@ -100,10 +101,10 @@ pub fn check_not_behind(
     config: &Config,
     cluster: &InitialCluster,
     histories: &[History],
-    revision: i64,
+    applied: &Applied,
 ) -> Result<(), StartError> {
     let Some(consent) = missing_consent(&config.backups, histories) else { return Ok(()) };
-    let newer = competing(histories, cluster).into_iter().filter(|history| history.exceeds(revision));
+    let newer = competing(histories, cluster).into_iter().filter(|history| history.is_ahead_of(applied));
     let commands = Vec::from_iter(newer.map(|history| {
         format!("`{}` for {}", restore_command(config, cluster, &history.name), history.summary())
     }));
@@ -112,8 +113,10 @@ pub fn check_not_behind(
     }
 
     Err(StartError::Force(format!(
-        "the backups have writes after this member's revision {revision}: move its data aside, run {}, and start it \
-         without the flag; to drop these writes instead, add --abandon-history={consent}",
+        "the backups have writes after this member's log index {}, revision {}: move its data aside, run {}, and \
+         repeat this start; to drop these writes instead, add --abandon-history={consent}",
+        applied.index.0,
+        applied.revision,
         commands.join(" or ")
     )))
 }
