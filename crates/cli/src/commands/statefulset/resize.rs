@@ -72,8 +72,8 @@ async fn attempt(
     if surplus.any(|member| !member.is_learner) {
         if keep_voters {
             return Err(Failure::usage(format!(
-                "a rollback removes no voter and deletes no volume of one: upgrade to the earlier values with \
-                 --set replicas={}",
+                "a rollback removes no voter and deletes no volume of one: roll back to the revision that grew the \
+                 cluster, then upgrade to the earlier values with --set replicas={}",
                 installed.len()
             )));
         }
