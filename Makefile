@@ -54,8 +54,8 @@ minimal-build: ## build with the oldest supported Rust and without RocksDB, and 
 PARTS ?= programs client-tools then clients \
 	then idle:sim unit oracle quick-starts virtual-time doctests crash slips certificates attacks-dose \
 	python-lint node-lint console-lint examples-lint \
-	then conformance python-test node-test examples-test deadlines software jvm compat recipes spring ruby \
-	then console-test discovery operations fixtures tour then chaos
+	then operations conformance python-test node-test examples-test deadlines software jvm compat recipes spring ruby \
+	then console-test discovery fixtures tour then chaos
 # The soak also runs five members, and the scenarios and examples on etcd.
 test: export ROUNDS = 2
 test: export SIZES = 3
