@@ -237,6 +237,25 @@ def test_a_member_behind_its_backups_is_forced_only_with_consent(site, advice, w
     expect(member, "sound")
 
 
+def test_a_forced_member_is_not_called_behind_a_restore_that_lacks_its_writes(site):
+    url = f"file://{site.folder}/backups"
+    member = site.member(flags=[*QUICK, f"--backup-to={url}", "--backup-changes-interval=0"]).start()
+    member.run("backup", "now")
+    member.put("key", "in no backup")
+    data = values(member)
+    member.kill()
+
+    premature = site.member(flags=member.flags)
+    site.run("snapshot", "restore", url, *premature.identity())
+    premature.start().run("backup", "now")
+    premature.kill()
+
+    refuses(member.launch("--force-new-cluster"), "it has writes that its own backups lack")
+    consent = re.search(r"--abandon-history=[\w.-]+", member.latest_log())[0]
+    assert values(member.start("--force-new-cluster", consent)) == data
+    expect(member, "sound")
+
+
 def test_a_start_below_the_backups_is_reported_until_an_operator_chooses(site):
     member, _ = rolled_back(site)
     for _ in range(2):

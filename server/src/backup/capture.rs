@@ -27,7 +27,7 @@ pub(crate) fn begin_history(engine: &dyn Engine) -> std::result::Result<(), Engi
 
 /// Returns the numbers by which a cluster recognises its history. They follow from the random ids of the members'
 /// disks, which every bootstrap and restore replaces.
-pub(super) fn marks(view: &dyn RowSource, members: &[Member]) -> Result<Vec<u64>> {
+pub(crate) fn marks(view: &dyn RowSource, members: &[Member]) -> Result<Vec<u64>> {
     let forced = view.meta()?.get(Family::Meta, FORCED)?.and_then(|row| row.first_chunk().copied());
     let disks = members.iter().map(|member| member.disk_id).filter(|id| *id != 0);
     Ok(disks.map(|id| id ^ forced.map_or(0, u64::from_le_bytes)).collect())

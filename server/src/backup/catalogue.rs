@@ -308,6 +308,11 @@ impl History {
         !self.name.is_empty() && !self.objects.is_empty()
     }
 
+    /// Returns whether a cluster with one of these marks has written it.
+    pub(crate) fn has_mark(&self, marks: &[u64]) -> bool {
+        !self.name.is_empty() && marks.iter().any(|mark| self.marks.contains(mark))
+    }
+
     /// Returns the time of its newest backup, in milliseconds since 1970.
     pub(crate) fn last_written_ms(&self) -> Option<i64> {
         self.objects.iter().map(|object| object.time_ms).max()

@@ -16,7 +16,7 @@ use folkmoot_peer::{DialError, PeerTls};
 use folkmoot_storage::{CheckedStore, DirIdentity, Marker};
 
 use super::founding::check_not_behind;
-use crate::backup::{bump_above, list_before_force};
+use crate::backup::{bump_above, list_before_force, marks};
 use crate::config::{Config, InitialCluster, Settings};
 use crate::member::{StartError, peer};
 
@@ -45,7 +45,8 @@ pub fn plan(
         );
         return Ok(None);
     }
-    let (me, mut state) = (store.dir().identity(), store.replay()?);
+    let me = store.dir().identity();
+    let mut state = store.replay()?;
     check_majority_is_lost(config, tls, me, &state.members)?;
 
     let histories = list_before_force(&config.backups);
@@ -53,7 +54,9 @@ pub fn plan(
     let cluster = settings
         .initial_cluster()
         .unwrap_or_else(|_| InitialCluster::alone(&config.name, &settings.advertise_peer));
-    check_not_behind(config, &cluster, &histories, &state.applied)?;
+    let marks = marks(&*store.engine().view(), &state.members)
+        .map_err(|error| StartError::Force(error.to_string()))?;
+    check_not_behind(config, &cluster, &histories, &marks, &state.applied)?;
 
     // `force_new_cluster` adds the last step.
     let bump = bump_above(&histories, state.applied.revision) - RECOVERY_REVISION_BUMP;

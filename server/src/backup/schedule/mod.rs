@@ -487,13 +487,11 @@ impl Cursor {
         now_ms: i64,
         fingerprint: impl Fn(i64) -> Result<u32>,
     ) -> Result<Self> {
-        let is_own = |history: &History| {
-            !history.name.is_empty() && marks.iter().any(|mark| history.marks.contains(mark))
-        };
         // Backups are ahead of a cluster whose disks were put back to an earlier state. It must not expire them.
         let is_ahead =
             |object: &Object| object.point.index > applied.index.0 || object.revision > applied.revision;
-        let own = listing.iter().filter(|history| is_own(history) && !history.objects.iter().any(is_ahead));
+        let own =
+            listing.iter().filter(|history| history.has_mark(marks) && !history.objects.iter().any(is_ahead));
         // A copy of a data directory has the same marks, and writes a history of its own.
         let own = own.max_by_key(|history| {
             (history.name == round.history, history.objects.last().map(|last| last.point.index))

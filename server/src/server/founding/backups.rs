@@ -93,31 +93,53 @@ fn competing<'a>(histories: &'a [History], cluster: &InitialCluster) -> Vec<&'a 
     all
 }
 
-/// Checks that a forced start at `applied` drops no write that the backups have.
+/// Checks that a forced start at `applied` drops no write that the backups have. `marks` identify the member's history.
 ///
 /// # Errors
-/// `Force`, with the commands that restore these writes, and the flag that abandons them.
+/// `Force`. It advises a restore only if the backups contain the member's data. Otherwise it describes both sides.
 pub fn check_not_behind(
     config: &Config,
     cluster: &InitialCluster,
     histories: &[History],
+    marks: &[u64],
     applied: &Applied,
 ) -> Result<(), StartError> {
     let Some(consent) = missing_consent(&config.backups, histories) else { return Ok(()) };
-    let newer = competing(histories, cluster).into_iter().filter(|history| history.is_ahead_of(applied));
-    let commands = Vec::from_iter(newer.map(|history| {
-        format!("`{}` for {}", restore_command(config, cluster, &history.name), history.summary())
-    }));
-    if commands.is_empty() {
+    let mut newer = competing(histories, cluster);
+    newer.retain(|history| history.is_ahead_of(applied));
+    if newer.is_empty() {
         return Ok(());
     }
 
+    let position = format!("log index {}, revision {}", applied.index.0, applied.revision);
+    let directories = if config.wal_dir.is_some() { "--data-dir and --wal-dir" } else { "--data-dir" };
+    let commands = Vec::from_iter(newer.iter().map(|history| {
+        format!("`{}` for {}", restore_command(config, cluster, &history.name), history.summary())
+    }));
+    let restore =
+        format!("move its {directories} aside, run {}, and repeat this start", commands.join(" or "));
+
+    // Positions compare only within one history: a recovery bumps the revision, and a copied disk repeats it.
+    let own =
+        Vec::from_iter(histories.iter().filter(|history| history.is_written() && history.has_mark(marks)));
+    let is_contained = matches!((&own[..], &newer[..]), ([own], [newer]) if own.name == newer.name);
+    if is_contained {
+        return Err(StartError::Force(format!(
+            "the backups have writes after this member's {position}: {restore}; to drop these writes instead, add \
+             --abandon-history={consent}"
+        )));
+    }
+
+    let state = match own[..] {
+        [own] if own.is_ahead_of(applied) => format!("it lacks writes of its own backups in {}", own.name),
+        [own] if !own.exceeds(applied.revision - 1) => "it has writes that its own backups lack".into(),
+        _ => "the other cluster may have begun from an older state".into(),
+    };
     Err(StartError::Force(format!(
-        "the backups have writes after this member's log index {}, revision {}: move its data aside, run {}, and \
-         repeat this start; to drop these writes instead, add --abandon-history={consent}",
-        applied.index.0,
-        applied.revision,
-        commands.join(" or ")
+        "this member and the backups have diverged, so either choice can drop acknowledged writes: the backups \
+         continue another cluster, as after a restore; this member is at {position}, and {state}; to keep its \
+         data and drop the writes of the other cluster, stop that cluster and add --abandon-history={consent}, \
+         which deletes no backup; to keep the other cluster's data and drop this member's, {restore}"
     )))
 }
 
