@@ -67,11 +67,25 @@ pub enum JoinError {
     #[error(
         "member {id} has already been bootstrapped, but its data directory is empty: if the data was lost, \
          remove the member and add it again (folkmoot member remove {id}, folkmoot member add {name} \
-         --peer-urls {urls}), then start with --initial-cluster-state=existing and an empty data directory; \
+         --peer-urls {urls}), then start with the flags that the second command prints; \
          {WITHOUT_MAJORITY}; {TO_START_EMPTY}"
     )]
     Bootstrapped {
         /// Id of this member.
+        id: MemberId,
+        /// Value of `--name`.
+        name: String,
+        /// Its peer URLs in `--initial-cluster`.
+        urls: String,
+    },
+    /// The member has been removed, by an operator or by a forced start of another member.
+    #[error(
+        "member {id} has already been bootstrapped, and was removed from the cluster: to let it return, run \
+         (folkmoot member add {name} --peer-urls {urls}), then start with the flags that this command prints; \
+         {TO_START_EMPTY}"
+    )]
+    FormerMember {
+        /// Its former id.
         id: MemberId,
         /// Value of `--name`.
         name: String,
@@ -402,7 +416,12 @@ fn check_new(
                 awaited = Some(JoinError::Awaited { cluster: info.cluster_id, id: own.id });
             }
             None if info.removed.contains(&identity.member_id) => {
-                return Err(bootstrapped(identity.member_id, cluster, own_name));
+                let name = own_name.to_owned();
+                return Err(JoinError::FormerMember {
+                    id: identity.member_id,
+                    name,
+                    urls: own_urls.join(","),
+                });
             }
             _ => {}
         }
