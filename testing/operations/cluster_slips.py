@@ -247,7 +247,8 @@ class Machines:
         self._write(origin)
 
     def _lose(self, members):
-        for member in self.members:
+        # A survivor dies last. Otherwise the others can elect a leader, and back up an entry that it lacks.
+        for member in [*members, *self.members]:
             member.kill()
         for member in members:
             shutil.rmtree(member.data_dir)
