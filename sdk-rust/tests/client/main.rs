@@ -18,4 +18,5 @@ mod registry;
 mod releases;
 mod session;
 mod tls;
+mod turns;
 mod watch;

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use folkmoot_client::recipes::config::{Publish, ReleaseKind};
+use folkmoot_client::recipes::config::{ConfigEvent, Publish, ReaderState, ReleaseKind};
 use folkmoot_client::{ErrorKind, Get};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, stream};
@@ -66,15 +66,51 @@ on_each! {
         let error = config.wait_for_readers(first, Duration::from_millis(100), true).await.unwrap_err();
         assert!(error.message().contains(r#"lagging=["slow"]"#), "{error}");
         let second = config.publish().set("a", "2").commit().await.unwrap();
-        slow.confirm(second, Err("no".into()));
+        let mut events = slow.clone();
+        while let ConfigEvent::Changed(change) = events.next().await.unwrap() {
+            slow.confirm(&change, Err("no".into())).await;
+            if change.revision >= second {
+                break;
+            }
+        }
         let error = config.wait_for_readers(first, HANG_TIMEOUT, true).await.unwrap_err();
-        assert!(error.message().contains("rollback failed"), "{error}");
+        assert_eq!(error.kind(), ErrorKind::Conflict, "{error}");
         assert_eq!(config.get("a").await.unwrap().unwrap(), "2");
         client.lease_revoke(client.leases().await.unwrap()[0]).await.unwrap();
         eventually("a new report", async || config.readers().await.unwrap().pop()).await;
         let third = config.publish().set("a", "3").label("id", "typo").commit().await.unwrap();
-        let error = config.wait_for_readers(third, HANG_TIMEOUT, false).await.unwrap_err();
+        let error = config.wait_for_readers(third, Duration::ZERO, false).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::FailedPrecondition);
+    }
+
+    async fn cf_20_a_reader_that_ends_without_a_response_fails_the_wait_until_it_returns(server) {
+        let config = server.client().await.config("c");
+        let open = |id| config.typed::<Value>().id(id);
+        let until_states = async |states: &[ReaderState]| {
+            eventually("the reports", async || {
+                config.readers().await.unwrap().iter().map(|reader| &reader.state).eq(states).then_some(())
+            })
+            .await;
+        };
+        let _steady = open("a").open().await.unwrap();
+        let crashing = open("b").confirm_manually().open().await.unwrap();
+        eventually("both reports", async || (config.readers().await.unwrap().len() == 2).then_some(())).await;
+        let revision = config.publish().set("a", "1").commit().await.unwrap();
+        drop(crashing);
+        until_states(&[ReaderState::Current]).await;
+
+        let wait = || config.wait(revision).timeout(Duration::ZERO);
+        let error = wait().min_readers(0).finish().await.unwrap_err();
+        assert!(error.message().contains(r#"gone=["b"]"#), "{error}");
+
+        let _returned = open("b").open().await.unwrap();
+        until_states(&[ReaderState::Current; 2]).await;
+        assert_eq!(wait().finish().await.unwrap().len(), 2);
+        assert_eq!(wait().min_readers(3).finish().await.unwrap_err().kind(), ErrorKind::FailedPrecondition);
+
+        config.publish().set("a", "2").commit().await.unwrap();
+        until_states(&[ReaderState::Current; 2]).await;
+        assert_eq!(wait().finish().await.unwrap_err().kind(), ErrorKind::Conflict);
     }
 
     async fn cf_7_a_rejected_release_is_taken_back_with_its_schema_and_a_promotion_always_can_be(server) {

@@ -1,4 +1,4 @@
-//! On-disk cache of the last valid configuration, so that a process can start while the store is unavailable.
+//! On-disk cache of the last accepted configuration, so that a process can start while the store is unavailable.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -24,6 +24,8 @@ pub(crate) struct Cache {
     pub namespaces: Vec<String>,
     /// Key prefix of the client.
     pub prefix: Bytes,
+    /// Readers with other profiles accept other releases, so they use another file.
+    pub profiles: Vec<String>,
     /// The client's endpoints, used to pick a file when the directory holds files from several clusters. The cluster id
     /// cannot be used for that, because it is unknown until the store responds.
     pub endpoints: Vec<String>,
@@ -36,6 +38,14 @@ pub(crate) struct Cached {
     pub revision: i64,
     /// Items by namespace.
     pub layers: BTreeMap<String, Items>,
+    pub rejected: Option<RejectedRelease>,
+}
+
+/// A later release with which the program has failed. The next process does not start with it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct RejectedRelease {
+    pub version: String,
+    pub reason: String,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -45,6 +55,7 @@ struct File {
     revision: i64,
     sha256: String,
     content: Content,
+    rejected: Option<RejectedRelease>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -66,16 +77,20 @@ impl Content {
 }
 
 impl Cache {
-    /// Returns the file name: the last namespace, plus a hash if there are other namespaces or a key prefix.
+    /// Returns the file name: the last namespace, plus a hash if there are other namespaces, profiles or a key prefix.
     fn file_name(&self) -> String {
         let name = self.namespaces.last().expect("there is at least one");
         let (name, is_plain) = if super::is_plain(name) { ("keys", true) } else { (&**name, false) };
-        if self.prefix.is_empty() && self.namespaces.len() == 1 && !is_plain {
+        if self.prefix.is_empty() && self.namespaces.len() == 1 && self.profiles.is_empty() && !is_plain {
             return format!("{name}.json");
         }
         let mut what = self.namespaces.join("/").into_bytes();
         what.push(b'/');
         what.extend_from_slice(&self.prefix);
+        for profile in &self.profiles {
+            what.push(0);
+            what.extend_from_slice(profile.as_bytes());
+        }
         format!("{name}@{}.json", &digest(&what)[..16])
     }
 
@@ -93,6 +108,7 @@ impl Cache {
             revision: cached.revision,
             sha256: content.digest(),
             content,
+            rejected: cached.rejected.clone(),
         };
         let folder = self.dir.join(&file.cluster_id);
         let path = folder.join(self.file_name());
@@ -140,7 +156,8 @@ impl Cache {
     /// Decodes a cache file if it is valid and belongs to this configuration. Also returns whether the file lists one
     /// of this client's endpoints.
     fn decode(&self, bytes: &[u8]) -> Option<(Cached, bool)> {
-        let File { format, cluster_id, revision, sha256, content } = serde_json::from_slice(bytes).ok()?;
+        let File { format, cluster_id, revision, sha256, content, rejected } =
+            serde_json::from_slice(bytes).ok()?;
         if format != FORMAT || sha256 != content.digest() || !self.is_ours(&content) {
             return None;
         }
@@ -154,7 +171,7 @@ impl Cache {
             layers.insert(name, decoded);
         }
         let cluster_id = u64::from_str_radix(&cluster_id, 16).ok()?;
-        Some((Cached { cluster_id, revision, layers }, is_near))
+        Some((Cached { cluster_id, revision, layers, rejected }, is_near))
     }
 
     fn is_ours(&self, content: &Content) -> bool {
@@ -171,7 +188,12 @@ mod tests {
 
     fn cached() -> Cached {
         let items = Items::from([("a".to_owned(), "1".into()), ("b.bin".to_owned(), vec![0, 255].into())]);
-        Cached { cluster_id: 0xabc, revision: 7, layers: BTreeMap::from([("gw".to_owned(), items)]) }
+        Cached {
+            cluster_id: 0xabc,
+            revision: 7,
+            layers: BTreeMap::from([("gw".to_owned(), items)]),
+            rejected: None,
+        }
     }
 
     fn cache(dir: &Path) -> Cache {
@@ -179,6 +201,7 @@ mod tests {
             dir: dir.to_owned(),
             namespaces: vec!["gw".to_owned()],
             prefix: Bytes::new(),
+            profiles: Vec::new(),
             endpoints: vec!["http://a:2379".to_owned(), "http://b:2379".to_owned()],
         }
     }
@@ -220,7 +243,8 @@ mod tests {
         assert_eq!(moved.read(), Some(cached()), "only one cluster is cached");
         let tenant = Cache { prefix: "t1/".into(), ..plain.clone() };
         let over = |base: &str| Cache { namespaces: vec![base.into(), "gw".into()], ..plain.clone() };
-        for other in [&tenant, &over("eu")] {
+        let dev = Cache { profiles: vec!["dev".into()], ..plain.clone() };
+        for other in [&tenant, &dev, &over("eu")] {
             assert_eq!(other.read(), None, "{other:?}");
         }
         // Each configuration has a file of its own, so none overwrites another.

@@ -45,6 +45,17 @@ pub(super) fn read(namespace: &str, view: &PrefixView, identity: Option<&Identit
     (head.release, items)
 }
 
+/// Returns the path of each item from [`read`], and the revision that has written its value.
+pub(super) fn writes(namespace: &str, view: &PrefixView, items: &Items) -> Vec<(String, Option<i64>)> {
+    let prefix = items_prefix(namespace);
+    let staged = view.get(key_of(namespace, STAGED).as_bytes());
+    let writes = items.iter().map(|(path, value)| {
+        let stable = view.get(format!("{prefix}{path}").as_bytes()).filter(|kv| kv.value == value);
+        (path.clone(), stable.or(staged).map(|kv| kv.mod_revision))
+    });
+    writes.collect()
+}
+
 /// Drops the keys with which other tools mark a folder.
 fn without_folders(items: &Items) -> Items {
     let has_children = |folder: String| {

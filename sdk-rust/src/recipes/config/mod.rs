@@ -19,38 +19,55 @@
 //! other keys.
 
 mod cache;
+mod delivery;
+mod fallback;
+mod feed;
 mod formats;
 mod history;
 mod layer;
 mod ledger;
 mod limits;
 mod model;
+mod profiles;
 mod properties;
 mod publish;
 mod reader;
 mod readers;
 mod redact;
+mod removal;
 mod report;
+mod responses;
+mod scalars;
 mod schema;
 mod secrets;
+mod spring;
 mod task;
 mod tree;
+mod turn_wait;
+mod turns;
+mod wait;
 mod watcher;
 mod writer;
+mod yaml;
 
+#[doc(hidden)]
+pub use formats::{Reading, parse_as_written};
 pub use history::{ItemChange, Release, ReleaseKind};
 pub use publish::Publish;
 pub use reader::ConfigWatch;
 pub use readers::{ReaderState, ReaderStatus};
+pub use responses::WaitProgress;
 pub use secrets::Secrets;
+pub use turns::Turns;
+pub use wait::Wait;
 pub use watcher::{ConfigBuilder, ConfigChange, ConfigEvent, Rejection, Source};
 #[doc(hidden)]
-pub use {model::Refusal, publish::PublishOptions, watcher::ConfigOptions};
+pub use {model::Refusal, publish::PublishOptions, redact::redact, watcher::ConfigOptions};
 
 use bytes::Bytes;
 
 use crate::client::Client;
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Get, Keys};
 
 /// A configuration namespace.
@@ -119,6 +136,14 @@ impl Config {
     pub async fn exists(&self) -> Result<bool> {
         Ok(check_namespace(&self.namespace).is_ok()
             && self.client.get(Get::new(live_keys(&self.namespace)).count_only()).await?.count > 0)
+    }
+
+    fn refusal(&self, why: &str) -> Error {
+        Error::new(ErrorKind::FailedPrecondition, format!("{why} namespace={:?}", self.namespace))
+    }
+
+    fn not_found(&self) -> Error {
+        self.refusal("configuration namespace does not exist").with_kind(ErrorKind::NotFound)
     }
 
     fn key(&self, path: &str) -> Result<String> {

@@ -1,4 +1,4 @@
-//! Read handle for a configuration that is kept in sync with the store by the task in [`super::task`].
+//! Read handle for a configuration that is kept in sync with the store by the task in [`super::delivery`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,8 +6,9 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, Guard};
 use futures_util::Stream;
 use serde_json::Value;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, oneshot, watch};
 
+use super::delivery::{Call, Request};
 use super::report::Progress;
 use super::tree::{self, Items};
 use super::watcher::{ConfigChange, ConfigEvent, Rejection, Source};
@@ -22,8 +23,17 @@ pub(super) struct Loaded<T> {
     pub layers: BTreeMap<String, Items>,
 }
 
+impl<T> Loaded<T> {
+    pub fn has_same_values(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other) || tree::is_same(&self.tree, &other.tree)
+    }
+}
+
 pub(super) struct State<T> {
     pub loaded: Arc<Loaded<T>>,
+    /// Counts the returns to the accepted configuration. Each needs a confirmation, also from a program that has skipped
+    /// the change before it.
+    pub returns: u64,
     /// The most recently rejected update, with its sequence number.
     pub rejected: Option<(u64, Rejection)>,
     /// Whether the connection to the store is lost.
@@ -37,6 +47,7 @@ pub(super) struct Follower<T> {
     pub task: tokio::task::AbortHandle,
     /// The reporter ends with its last sender.
     pub progress: watch::Sender<Progress>,
+    pub call: mpsc::Sender<Call<T>>,
 }
 
 impl<T> Drop for Follower<T> {
@@ -45,7 +56,7 @@ impl<T> Drop for Follower<T> {
             self.task.abort();
         } else {
             // The last receiver would take a lock that a thread of the parent may have held during the fork.
-            std::mem::forget((self.states.clone(), self.progress.clone()));
+            std::mem::forget((self.states.clone(), self.progress.clone(), self.call.clone()));
         }
     }
 }
@@ -63,6 +74,7 @@ pub(super) struct Shared<T> {
 pub struct ConfigWatch<T> {
     shared: Arc<Shared<T>>,
     seen: Option<Arc<Loaded<T>>>,
+    returns: u64,
     /// Number of the last rejection that this clone has delivered.
     rejected: u64,
     was_stale: bool,
@@ -83,7 +95,7 @@ impl<T> Clone for ConfigWatch<T> {
 
 impl<T> ConfigWatch<T> {
     pub(super) fn new(shared: Shared<T>) -> Self {
-        Self { shared: Arc::new(shared), seen: None, rejected: 0, was_stale: false }
+        Self { shared: Arc::new(shared), seen: None, returns: 0, rejected: 0, was_stale: false }
     }
 
     fn follower(&self) -> Result<Guard<Arc<Follower<T>>>> {
@@ -107,16 +119,33 @@ impl<T> ConfigWatch<T> {
         self.follower().ok().is_none_or(|follower| follower.states.borrow().is_stale)
     }
 
-    /// Reports whether the program has put the change at `revision` into effect, after
+    /// Reports whether the program works with `change`, after
     /// [`ConfigBuilder::confirm_manually`](super::ConfigBuilder::confirm_manually). Publishers see the error, so it must
-    /// not contain a secret.
-    pub fn confirm(&self, revision: i64, outcome: Result<(), String>) {
-        let confirmed = (Some(revision), outcome.err());
-        let Ok(follower) = self.follower() else { return };
-        follower.progress.send_if_modified(|progress| {
-            progress.awaited.is_some()
-                && std::mem::replace(&mut progress.confirmed, confirmed.clone()) != confirmed
-        });
+    /// not contain a secret. Call it again when the outcome changes.
+    ///
+    /// A success caches the configuration. After an error, returns whether [`next`](Self::next) has another one to apply
+    /// and confirm: the last accepted one, or at the start that of the cache or of another reader.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the outcome may or may not be recorded.
+    pub async fn confirm(&self, change: &ConfigChange<T>, outcome: Result<(), String>) -> bool {
+        self.call(Request::Confirm(change.new.clone(), outcome)).await.unwrap_or(false)
+    }
+
+    /// Takes back the program's rejection of the newest release, which is then delivered again, in turn.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the rejection may or may not remain.
+    pub async fn retry(&self) {
+        self.call(Request::Retry).await;
+    }
+
+    /// Returns `None` if the client was closed, which `next` reports.
+    async fn call(&self, request: Request<T>) -> Option<bool> {
+        let call = self.follower().ok()?.call.clone();
+        let (reply, replied) = oneshot::channel();
+        call.send((request, reply)).await.ok()?;
+        replied.await.ok()
     }
 
     /// Ends the reports of this reader and its clones, and waits until the last one is deleted. Call it before the
@@ -149,7 +178,8 @@ impl<T> ConfigWatch<T> {
             {
                 let state = states.borrow_and_update();
                 let has_changed = self.seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &state.loaded));
-                if has_changed {
+                if has_changed || self.returns != state.returns {
+                    self.returns = state.returns;
                     let loaded = state.loaded.clone();
                     let old = self.seen.replace(loaded.clone());
                     let nothing = Value::Object(serde_json::Map::new());

@@ -1,13 +1,17 @@
-//! The task that reports a reader's release on a lease (CF-17). Its failures never affect the configuration.
+//! The task that reports a reader's release on a lease (CF-17), and requests its turns with these reports (CF-22).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch};
 
 use super::ledger::{self, READERS};
 use super::limits::record_bytes;
+use super::task::ConfigTask;
+use super::turn_wait::{Position, TurnWait};
+use super::turns::{Standing, TurnTerms, Turns};
 use super::{is_plain, key_of};
 use crate::backoff::Backoff;
 use crate::client::Client;
@@ -57,6 +61,10 @@ impl Identity {
             let (name, value) = label.trim().split_once('=').ok_or_else(invalid)?;
             labels.entry(name.to_owned()).or_insert_with(|| value.to_owned());
         }
+        if labels.contains_key("id") {
+            return Err(Error::invalid("the label id is reserved, set the id of the reader instead"));
+        }
+
         let id = id.or_else(|| environment::variable("READER_ID")).unwrap_or_else(environment::host);
         let identity = Self { id, labels };
 
@@ -75,85 +83,214 @@ pub(super) struct Report {
     #[serde(flatten)]
     pub identity: Identity,
     pub process: String,
-    /// The release that the reader runs.
+    /// The release that the program has accepted last; 0 for none.
     pub release: i64,
-    /// Revision of the newest configuration that it has accepted or rejected.
+    /// Revision of the newest configuration, once the reader has accepted or rejected it; else 0.
     pub revision: i64,
     pub rejection: Option<String>,
+    #[serde(default)]
+    pub phase: Phase,
+    /// `None` for a reader that takes no turns.
+    pub turns: Option<TurnTerms>,
+    /// Names the newest configuration among readers. Empty in a namespace that the reader only extends.
+    #[serde(default)]
+    pub version: String,
+    /// Whether the rejection stops the readers that wait for the same version.
+    #[serde(default)]
+    pub stops_release: bool,
 }
 
-/// The state of a reader. Its lists have one element for each namespace, or none before the store has responded.
-#[derive(Clone, Debug, Default)]
+/// A reader's step in applying a release.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Phase {
+    /// The reader has accepted or rejected it.
+    #[default]
+    Settled,
+    /// The reader waits for its turn.
+    Waiting,
+    /// The program starts or reloads. With a rejection, it returns to the earlier values.
+    Trial,
+    /// The reader does not try it, because another one has rejected it. The rejection names that reader.
+    Stopped,
+}
+
+/// A reader's response to the newest configuration.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) enum Response {
+    #[default]
+    Pending,
+    Accepted,
+    Rejected {
+        reason: String,
+        stops_release: bool,
+    },
+}
+
+/// The state of a reader. Its lists have one element for each namespace, or none while they are unknown.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Progress {
     pub revisions: Vec<i64>,
+    pub version: String,
     /// The releases of the last accepted configuration.
     pub releases: Vec<i64>,
-    pub rejection: Option<String>,
-    /// Revision of the last accepted configuration, if the program confirms each one.
-    pub awaited: Option<i64>,
-    /// Revision of the configuration that the program has confirmed last, and its error.
-    pub confirmed: (Option<i64>, Option<String>),
+    pub response: Response,
+    pub phase: Phase,
+    /// Number of the request for a turn.
+    pub turn: u64,
     pub is_withdrawn: bool,
 }
 
-async fn put_report(client: &Client, key: &str, lease: i64, report: &mut Report) -> Result<()> {
+/// Returns the revision of the written report.
+async fn put_report(client: &Client, key: &str, lease: i64, mut report: Report) -> Result<i64> {
     let put = |report: &Report| Put::new(key, ledger::encode(report)).lease(lease);
-    let written_at = client.put_with(put(report)).await?.header.revision;
+    let written_at = client.put_with(put(&report)).await?.header.revision;
+    if report.revision < written_at {
+        return Ok(written_at);
+    }
 
     // The store was restored to an earlier revision, and publishers ignore a report about the future (CF-18).
-    if report.revision >= written_at {
-        report.revision = written_at;
-        client.put_with(put(report)).await?;
-    }
-    Ok(())
+    report.revision = written_at;
+    Ok(client.put_with(put(&report)).await?.header.revision)
 }
 
 pub(super) struct Reporter {
     client: Client,
     namespaces: Vec<String>,
-    /// One for each namespace.
-    reports: Vec<Report>,
+    identity: Identity,
     session: Option<Session>,
-    /// Shows a warning to a person.
-    warn: fn(&str),
+    notice: fn(&str),
     /// The namespaces for which the missing right has caused a warning.
     denied: BTreeSet<String>,
+
+    turns: Option<Turns>,
+    /// The number of the last request for a turn, and its standing.
+    turn: u64,
+    standing: Standing,
+    /// Sends the number of each granted request.
+    grant: watch::Sender<u64>,
 }
 
 impl Reporter {
-    pub fn new(client: Client, namespaces: Vec<String>, identity: Identity, warn: fn(&str)) -> Self {
-        let reports =
-            vec![Report { identity, process: environment::process(), ..Report::default() }; namespaces.len()];
-        Self { client, namespaces, reports, session: None, warn, denied: BTreeSet::new() }
+    pub fn new<T>(task: &ConfigTask<T>, identity: Identity, grant: watch::Sender<u64>) -> Self {
+        Self {
+            client: task.client.clone(),
+            namespaces: task.namespaces.clone(),
+            identity,
+            session: None,
+            notice: task.notice,
+            denied: BTreeSet::new(),
+            turns: task.turns,
+            turn: 0,
+            standing: Standing::Waiting,
+            grant,
+        }
     }
 
     /// Reports until the reader ends. Drops `started` after the first attempt.
-    pub async fn run(mut self, mut progress: watch::Receiver<Progress>, started: oneshot::Sender<()>) {
-        let (mut backoff, mut started) = (Backoff::default(), Some(started));
+    pub async fn run(
+        mut self,
+        mut progress: watch::Receiver<Progress>,
+        mut started: Option<oneshot::Sender<()>>,
+    ) {
+        let mut backoff = Backoff::default();
+        let mut wait = None;
+        // There is nothing to report before the store has responded.
+        if progress.wait_for(|now| now.is_withdrawn || !now.revisions.is_empty()).await.is_err() {
+            return;
+        }
+
         loop {
             let now = progress.borrow_and_update().clone();
             if now.is_withdrawn {
                 break;
             }
-            let result = if now.revisions.is_empty() { Ok(()) } else { self.report(now).await };
+            if now.turn != self.turn || now.phase != Phase::Waiting {
+                self.turn = now.turn;
+                self.standing = Standing::Waiting;
+            }
+            let written = self.report(&now).await;
             started.take();
-            let again = async {
-                match (result, &self.session) {
-                    (Ok(()), Some(session)) => {
-                        backoff.reset();
-                        session.lost().await;
-                    }
-                    (Err(error), _) if error.kind() != ErrorKind::Closed => {
-                        tracing::debug!(%error, "release could not be reported, will retry");
-                        backoff.wait().await;
-                    }
-                    _ => std::future::pending().await,
-                }
-            };
+
+            // The turn begins only after the other readers can see it.
+            match &written {
+                Ok(_) if self.standing == Standing::Granted => _ = self.grant.send_replace(self.turn),
+                Ok(_) => {}
+                Err(_) => self.requeue(),
+            }
+            let turns =
+                self.turns.filter(|_| now.phase == Phase::Waiting && self.standing != Standing::Granted);
+            wait = turns.map(|turns| {
+                wait.take().unwrap_or_else(|| TurnWait::new(self.client.clone(), turns, self.notice))
+            });
+
             tokio::select! {
                 changed = progress.changed() => if changed.is_err() { break },
-                () = again => {}
+                () = self.until_due(&now, written, wait.as_mut(), &mut backoff) => {}
             }
+        }
+
+        let last = progress.borrow().clone();
+        self.close(last).await;
+    }
+
+    /// Gives up a turn that has not begun, because the reader's place in the queue may be lost.
+    fn requeue(&mut self) {
+        if self.standing == Standing::Granted && *self.grant.borrow() != self.turn {
+            self.standing = Standing::Waiting;
+        }
+    }
+
+    /// Waits until the report must be written again although the reader's state is the same.
+    async fn until_due(
+        &mut self,
+        now: &Progress,
+        written: Result<Option<Position>>,
+        wait: Option<&mut TurnWait>,
+        backoff: &mut Backoff,
+    ) {
+        let position = match written {
+            Ok(position) => position,
+            Err(error) if error.kind() == ErrorKind::Closed => return std::future::pending().await,
+            Err(error) => {
+                tracing::debug!(%error, "release could not be reported, will retry");
+                if let Some(wait) = wait {
+                    wait.announce(&format!(
+                        "release waits, because the request for a turn has failed: {error}"
+                    ));
+                }
+                return backoff.wait().await;
+            }
+        };
+        backoff.reset();
+
+        let lost = OptionFuture::from(self.session.as_ref().map(Session::lost));
+        let next = OptionFuture::from(
+            wait.map(|wait| Box::pin(wait.next(&now.version, position.as_ref(), &self.standing))),
+        );
+        let standing = tokio::select! {
+            Some(_) = lost => return,
+            Some(standing) = next => standing,
+            else => std::future::pending().await,
+        };
+        if let Standing::Stopped { id, reason } = &standing
+            && standing != self.standing
+        {
+            (self.notice)(&format!(
+                "release stopped, because another reader rejected it; publish another release, \
+                 or repair and restart that reader; reader={id:?} reason={reason:?}"
+            ));
+        }
+        self.standing = standing;
+    }
+
+    async fn close(mut self, last: Progress) {
+        // A turn would outlast its report, and the rejection that ends a program must reach the others.
+        let has_news = self.turns.is_some() || matches!(last.response, Response::Rejected { .. });
+        if has_news && self.session.as_ref().is_some_and(|session| session.check().is_ok()) {
+            self.standing = Standing::Waiting;
+            // If the write fails, the turn ends at its limit.
+            let _ = self.report(&Progress { phase: Phase::Settled, ..last }).await;
         }
         if let Some(session) = self.session {
             // If the revocation fails, the lease expires.
@@ -161,38 +298,71 @@ impl Reporter {
         }
     }
 
-    async fn report(&mut self, progress: Progress) -> Result<()> {
-        let Progress { revisions, releases, rejection, awaited, confirmed: (confirmed, failure), .. } =
-            progress;
-        for (index, report) in self.reports.iter_mut().enumerate().filter(|_| awaited == confirmed) {
-            let reason = rejection.as_ref().or(failure.as_ref());
-            report.rejection = reason.map(|reason| reason.chars().take(REJECTION_CHARS_MAX).collect());
-            report.revision = revisions[index];
-            report.release = *releases.get(index).filter(|_| failure.is_none()).unwrap_or(&report.release);
-        }
-        let session = match self.session.take().filter(|session| session.check().is_ok()) {
-            Some(session) => session,
-            None => self.client.session().ttl(TTL).open().await?,
+    /// Returns the report for the namespace at `index`, without a version.
+    fn content(&self, progress: &Progress, index: usize) -> Report {
+        let (phase, response) = match &self.standing {
+            Standing::Waiting => (progress.phase, progress.response.clone()),
+            Standing::Granted => (Phase::Trial, Response::Pending),
+            Standing::Stopped { id, reason } => {
+                let reason = format!("stopped, because reader {id} rejected the release: {reason}");
+                (Phase::Stopped, Response::Rejected { reason, stops_release: false })
+            }
         };
-        let (lease, mut is_permitted) = (self.session.insert(session).lease(), false);
-        for (namespace, report) in
-            self.namespaces.iter().zip(&mut self.reports).filter(|(name, _)| !is_plain(name))
-        {
+
+        let mut report = Report {
+            identity: self.identity.clone(),
+            process: environment::process(),
+            release: progress.releases.get(index).copied().unwrap_or(0),
+            revision: if response == Response::Pending { 0 } else { progress.revisions[index] },
+            phase,
+            turns: self.turns.map(Turns::terms),
+            ..Report::default()
+        };
+        if let Response::Rejected { reason, stops_release } = response {
+            report.rejection = Some(reason.chars().take(REJECTION_CHARS_MAX).collect());
+            report.stops_release = stops_release;
+        }
+        report
+    }
+
+    /// Writes the reports. Returns the place of the one that counts for turns, if the reader may write it.
+    async fn report(&mut self, progress: &Progress) -> Result<Option<Position>> {
+        let Some(own) = self.namespaces.iter().rposition(|name| !is_plain(name)) else { return Ok(None) };
+        if self.session.take_if(|session| session.check().is_err()).is_some() {
+            self.requeue();
+        }
+        let lease = match &self.session {
+            Some(session) => session.lease(),
+            None => self.session.insert(self.client.session().ttl(TTL).open().await?).lease(),
+        };
+
+        let mut is_permitted = false;
+        let mut position = None;
+        for (index, namespace) in self.namespaces.iter().enumerate().filter(|(_, name)| !is_plain(name)) {
+            let mut report = self.content(progress, index);
+            if index == own {
+                report.version.clone_from(&progress.version);
+            }
+
             // A key that ends with a slash and its lease would count as a lock.
             let key = key_of(namespace, &format!("{READERS}{lease:x}.json"));
             match put_report(&self.client, &key, lease, report).await {
+                Ok(revision) => {
+                    is_permitted = true;
+                    position = (index == own).then(|| Position { namespace: namespace.clone(), revision });
+                }
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                     if self.denied.insert(namespace.clone()) {
-                        (self.warn)(&format!(
+                        (self.notice)(&format!(
                             "user may not report its release, so publishers do not wait for this reader; \
                              grant role permit --config-report namespace={namespace:?}"
                         ));
                     }
                 }
-                result => is_permitted = result.map(|()| true)?,
+                Err(error) => return Err(error),
             }
         }
         self.session.take_if(|_| !is_permitted);
-        Ok(())
+        Ok(position)
     }
 }

@@ -9,13 +9,17 @@ use arc_swap::ArcSwap;
 use serde::de::DeserializeOwned;
 
 use super::cache::Cache;
+use super::delivery::Delivery;
+use super::formats::Reading;
 use super::model::{Refusal, Validate};
 use super::reader::{ConfigWatch, Shared};
 use super::report::Identity;
 use super::task::ConfigTask;
+use super::tree::Selection;
+use super::turns::Turns;
 use super::{Config, is_plain};
 use crate::client::Client;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::runtime;
 use crate::transport::endpoint::ConfiguredEndpoint;
 
@@ -32,6 +36,8 @@ pub enum Source {
     Live,
     /// The disk cache, used when the store is unavailable or has no valid configuration. It may be outdated.
     DiskCache,
+    /// An older release that another reader runs. This reader has rejected the newest one at its start, and has no cache.
+    Fallback,
 }
 
 /// A new configuration.
@@ -88,6 +94,12 @@ pub struct ConfigOptions {
     pub id: Option<String>,
     /// Labels of the reader, in addition to `FOLKMOOT_LABELS`.
     pub labels: BTreeMap<String, String>,
+    /// Profiles that select the documents of YAML and properties items.
+    pub profiles: Vec<String>,
+    /// Whether to deliver one flat object of texts, with the names and values that Spring Boot reads.
+    pub spring_properties: bool,
+    /// Whether a number or boolean that would print differently, such as `0123`, is delivered as its written text.
+    pub as_written: bool,
 }
 
 /// Options for reading a namespace as a typed configuration.
@@ -97,9 +109,14 @@ pub struct ConfigBuilder<T> {
     namespace: String,
     validate: Option<Validate<T>>,
     options: ConfigOptions,
+    reading: Reading,
     is_passive: bool,
     confirms_manually: bool,
-    warn_unreported: fn(&str),
+    turns: Option<Turns>,
+    is_once: bool,
+    /// A label that was given two values.
+    ambiguous_label: Option<String>,
+    notice: fn(&str),
 }
 
 impl<T> std::fmt::Debug for ConfigBuilder<T> {
@@ -124,9 +141,13 @@ impl Config {
             namespace: self.namespace.clone(),
             validate: None,
             options: ConfigOptions::default(),
+            reading: Reading::Default,
             is_passive: false,
             confirms_manually: false,
-            warn_unreported: |text| tracing::warn!("{text}"),
+            turns: None,
+            is_once: false,
+            ambiguous_label: None,
+            notice: |text| tracing::warn!("{text}"),
         }
     }
 }
@@ -144,6 +165,22 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     /// Base namespaces added earlier take precedence over those added later.
     pub fn extends(mut self, namespace: impl Into<String>) -> Self {
         self.options.extends.push(namespace.into());
+        self
+    }
+
+    /// Activates a profile. As in Spring, a document of a YAML or properties item applies only if its
+    /// `spring.config.activate.on-profile` matches the active profiles.
+    ///
+    /// Without this call, the profiles in `spring.profiles.active` are active, or else the profile `default`.
+    pub fn profile(mut self, name: impl Into<String>) -> Self {
+        self.options.profiles.push(name.into());
+        self
+    }
+
+    /// Selects the meaning of unquoted values.
+    #[doc(hidden)]
+    pub fn reading(mut self, reading: Reading) -> Self {
+        self.reading = reading;
         self
     }
 
@@ -226,33 +263,55 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
 
     /// Adds a label by which a rollout can select this reader. `FOLKMOOT_LABELS` adds more, as in `zone=eu,tier=web`.
     pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
-        self.options.labels.insert(name.into(), value.into());
+        let name = name.into();
+        let value = value.into();
+        if self.options.labels.insert(name.clone(), value.clone()).is_some_and(|before| before != value) {
+            self.ambiguous_label = Some(name);
+        }
         self
     }
 
-    /// Neither reports nor takes part in rollouts, as suits a program that only displays the configuration.
+    /// Neither reports nor takes part in rollouts and turns, as suits a program that only displays the configuration.
     pub fn passive(mut self) -> Self {
         self.is_passive = true;
         self
     }
 
-    /// Reports each change only after [`ConfigWatch::confirm`], as suits a program whose reload can fail.
+    /// Puts each change on trial until [`ConfigWatch::confirm`], as suits a program whose reload can fail.
+    ///
+    /// A configuration on trial is neither cached nor reported as running, and only a rollback replaces it. The program
+    /// must therefore confirm each change, also the first.
     pub fn confirm_manually(mut self) -> Self {
         self.confirms_manually = true;
         self
     }
 
-    /// Receives the warning that the user lacks the right to report, for a program that has no log.
+    /// Delivers a release only in this reader's turn, and not at all if another reader has rejected it (CF-22). Implies
+    /// [`confirm_manually`](Self::confirm_manually): the confirmation ends the turn.
+    ///
+    /// A reader that may not report takes a random delay instead, and logs a warning.
+    pub fn in_turns(mut self, turns: Turns) -> Self {
+        self.turns = Some(turns);
+        self.confirm_manually()
+    }
+
+    /// Delivers only the first configuration. The reader does not report, and never starts with another reader's release.
+    pub fn once(mut self) -> Self {
+        self.is_once = true;
+        self
+    }
+
+    /// Receives the warnings about turns, reports and the cache, for a program that has no log.
     #[doc(hidden)]
-    pub fn warn_unreported(mut self, warn: fn(&str)) -> Self {
-        self.warn_unreported = warn;
+    pub fn on_notice(mut self, notice: fn(&str)) -> Self {
+        self.notice = notice;
         self
     }
 
     /// Reads the configuration and starts watching it for changes.
     ///
     /// # Errors
-    /// If neither the store nor the cache has a valid configuration:
+    /// If neither the store, the cache nor [another reader](Source::Fallback) has a valid configuration:
     /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig) if the store's configuration cannot be parsed or does not fit
     /// the type, [`Rejected`](crate::ErrorKind::Rejected) if the validator rejects it,
     /// [`Unavailable`](crate::ErrorKind::Unavailable) if the store does not answer.
@@ -260,7 +319,22 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn open(self) -> Result<ConfigWatch<T>> {
-        let ConfigOptions { extends, cache_dir, initial_timeout, debounce, id, labels } = self.options;
+        if let Some(name) = &self.ambiguous_label {
+            return Err(Error::invalid(format!("label has two values, give it one label={name:?}")));
+        }
+        if let Some(Turns { percent, .. }) = self.turns.filter(|turns| !(1..=100).contains(&turns.percent)) {
+            return Err(Error::invalid(format!("share of a turn must be from 1 to 100 percent={percent}")));
+        }
+
+        let reading = if self.options.spring_properties {
+            Reading::Spring
+        } else if self.options.as_written {
+            Reading::Written
+        } else {
+            self.reading
+        };
+        let selection = Selection::new(reading, self.options.profiles.clone())?;
+        let ConfigOptions { extends, cache_dir, initial_timeout, debounce, id, labels, .. } = self.options;
         let mut namespaces: Vec<String> = extends.into_iter().rev().collect();
         namespaces.push(self.namespace.clone());
         for namespace in &namespaces {
@@ -271,47 +345,40 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
             dir,
             namespaces: namespaces.clone(),
             prefix: self.client.keys().key(b""),
+            profiles: self.options.profiles,
             endpoints: connections.options.endpoints.iter().map(ConfiguredEndpoint::name).collect(),
         });
-        let reports = !self.is_passive && !namespaces.iter().all(|name| is_plain(name));
-        let mut driver = ConfigTask {
+        let turns = self.turns.filter(|_| !self.is_passive);
+        let has_releases = !namespaces.iter().all(|name| is_plain(name));
+        if !has_releases && (id.is_some() || !labels.is_empty()) {
+            (self.notice)(
+                "id and labels have no effect on plain keys, which have neither reports nor rollouts",
+            );
+        }
+        let reports = turns.is_some() || (has_releases && !self.is_passive);
+        let task = ConfigTask {
             identity: reports.then(|| Identity::new(id, labels)).transpose()?,
             confirms_manually: self.confirms_manually,
-            warn_unreported: self.warn_unreported,
+            turns,
+            is_once: self.is_once,
+            notice: self.notice,
             client: self.client,
             namespaces,
+            selection,
             validate: self.validate,
             cache,
             debounce: debounce.unwrap_or(DEBOUNCE),
-            views: Vec::new(),
         };
-        let timeout = initial_timeout.unwrap_or(INITIAL_TIMEOUT);
-        let first = async {
-            let live = match tokio::time::timeout(timeout, driver.connect()).await {
-                Ok(Ok(())) => driver.load(None).await.inspect(|loaded| driver.store(loaded)),
-                Ok(Err(error)) => Err(error),
-                Err(_) => {
-                    let text = format!("no response from the store initial_timeout={timeout:?}");
-                    Err(Error::new(ErrorKind::Unavailable, text).at(&connections.endpoints().join(",")))
-                }
-            };
-            match live {
-                Ok(loaded) => Ok(loaded),
-                Err(error) if is_store_unavailable(error.kind()) => match driver.load_cached().await {
-                    Some(loaded) => {
-                        tracing::warn!(%error, "using the cached configuration");
-                        Ok(loaded)
-                    }
-                    None => Err(error),
-                },
-                Err(error) => Err(error),
-            }
-        };
-        let loaded = Arc::new(runtime::within(&connections.handle, first).await?);
-        let current = Arc::new(ArcSwap::new(loaded));
-        let (template, last) = (driver.without_views(), current.clone());
-        let restart = Box::new(move || Ok(template.without_views().spawn(last.clone())?.0));
-        let (follower, reported) = driver.spawn(current.clone())?;
+
+        let start = Box::pin(task.start(initial_timeout.unwrap_or(INITIAL_TIMEOUT)));
+        let start = runtime::within(&connections.handle, start).await?;
+        let current = Arc::new(ArcSwap::new(start.first.loaded.clone()));
+        let (follower, reported) = Delivery::spawn(task.clone(), start, current.clone())?;
+        let last = current.clone();
+        let restart = Box::new(move || {
+            Ok(Delivery::spawn(task.clone(), task.resume(last.load_full()), last.clone())?.0)
+        });
+
         // A publisher that waits for the readers must find this one from now on.
         let _ = runtime::within(&connections.handle, async {
             tokio::time::timeout(FIRST_REPORT_MAX, reported).await
@@ -320,10 +387,4 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         let follower = ArcSwap::from_pointee(follower);
         Ok(ConfigWatch::new(Shared { current, follower, restart }))
     }
-}
-
-/// Returns whether the cache may be used after this error: the store is unavailable or has no valid configuration.
-fn is_store_unavailable(kind: ErrorKind) -> bool {
-    kind.is_retryable()
-        || matches!(kind, ErrorKind::ClusterReset | ErrorKind::InvalidConfig | ErrorKind::Rejected)
 }

@@ -1,0 +1,416 @@
+//! Decides which configuration a program receives, and which one counts as accepted (CF-4, CF-6, CF-22).
+//!
+//! A valid configuration from the store is the *target*. It is delivered in the reader's turn, is on trial until the
+//! program confirms it, and is then accepted. Only an accepted configuration is cached, and reported as running.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use arc_swap::ArcSwap;
+use futures_util::{StreamExt as _, stream};
+use serde::de::DeserializeOwned;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::cache::RejectedRelease;
+use super::feed::{Feed, Received, Update};
+use super::reader::{Follower, Loaded, State};
+use super::report::{Phase, Progress, Reporter, Response};
+use super::task::{Candidate, ConfigTask, Start};
+use super::watcher::{Rejection, Source};
+use crate::error::{Error, Result};
+use crate::runtime;
+
+/// Numbers the rejections. A forked child continues the sequence that its readers have seen.
+static REJECTIONS: AtomicU64 = AtomicU64::new(1);
+
+/// A call of the program.
+pub(super) enum Request<T> {
+    Confirm(Arc<T>, Result<(), String>),
+    Retry,
+}
+
+/// A request, and the channel for whether another configuration has replaced a failed one.
+pub(super) type Call<T> = (Request<T>, oneshot::Sender<bool>);
+
+/// The program's state with the configuration that it has received last.
+#[derive(PartialEq)]
+enum Condition {
+    OnTrial { was_failing: bool },
+    Working,
+    Failing(Failure),
+}
+
+#[derive(Clone, PartialEq)]
+struct Failure {
+    reason: String,
+    /// Whether the program has worked until the newest configuration, which is therefore the likely cause.
+    blames_release: bool,
+}
+
+pub(super) struct Delivery<T> {
+    task: ConfigTask<T>,
+    state: watch::Sender<State<T>>,
+    current: Arc<ArcSwap<Loaded<T>>>,
+    progress: watch::Sender<Progress>,
+
+    /// The store's content; `None` before its first response.
+    newest: Option<Received>,
+    /// The configuration from `newest`, or the reason why it is invalid.
+    target: Option<Result<Candidate<T>, String>>,
+    /// The program's rejection of the target.
+    rejection: Option<Failure>,
+    is_too_large: bool,
+
+    delivered: Candidate<T>,
+    condition: Condition,
+    accepted: Option<Candidate<T>>,
+    may_fall_back: bool,
+    /// Number of the current request for a turn. A grant is valid only for its request.
+    turn: u64,
+}
+
+impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
+    /// Starts the tasks of a reader. Also returns a channel that closes after the first attempt to report.
+    pub fn spawn(
+        task: ConfigTask<T>,
+        start: Start<T>,
+        current: Arc<ArcSwap<Loaded<T>>>,
+    ) -> Result<(Follower<T>, oneshot::Receiver<()>)> {
+        let Start { feed, received, first, rejection } = start;
+        let handle = task.client.connections()?.handle.clone();
+        let is_stale = received.is_none();
+        let (state, states) =
+            watch::channel(State { loaded: first.loaded.clone(), returns: 0, rejected: None, is_stale });
+        let progress = watch::Sender::default();
+        let (grant, grants) = watch::channel(0);
+        // If it is full, the caller waits.
+        let (call, calls) = mpsc::channel(1);
+
+        let (started, reported) = oneshot::channel();
+        if let Some(identity) = task.identity.clone().filter(|_| !task.is_once) {
+            let reporter = Reporter::new(&task, identity, grant);
+            handle.spawn(reporter.run(progress.subscribe(), (!is_stale).then_some(started)));
+        }
+
+        let is_on_trial = task.confirms_manually;
+        let delivery = Self {
+            state,
+            current,
+            progress: progress.clone(),
+            newest: received,
+            target: None,
+            rejection: rejection.map(|reason| Failure { reason, blames_release: true }),
+            is_too_large: false,
+            condition: if is_on_trial {
+                Condition::OnTrial { was_failing: false }
+            } else {
+                Condition::Working
+            },
+            accepted: (!is_on_trial).then(|| first.clone()),
+            may_fall_back: first.loaded.source != Source::Fallback,
+            delivered: first,
+            turn: 1,
+            task,
+        };
+        let task = handle.spawn(delivery.run(feed, calls, grants)).abort_handle();
+        Ok((Follower { pid: runtime::pid(), states, task, progress, call }, reported))
+    }
+
+    async fn run(mut self, feed: Feed, mut calls: mpsc::Receiver<Call<T>>, mut grants: watch::Receiver<u64>) {
+        // The stream keeps an unfinished update while a call is served.
+        let mut updates = pin!(stream::unfold(feed, |mut feed| async { Some((feed.next().await?, feed)) }));
+        if let Some(received) = self.newest.clone().filter(|_| !self.task.is_once) {
+            self.receive(received).await;
+        }
+
+        loop {
+            self.report();
+            tokio::select! {
+                update = updates.next(), if !self.task.is_once => match update {
+                    Some(Update::Received(received)) => self.receive(received).await,
+                    Some(Update::Stale) => self.announce_stale(true),
+                    Some(Update::TooLarge(error)) => self.announce_too_large(error),
+                    None => return,
+                },
+                call = calls.recv() => {
+                    let Some((request, reply)) = call else { return };
+                    // The caller may have dropped its future.
+                    let _ = reply.send(self.serve(request).await);
+                }
+                Ok(()) = grants.changed() => {
+                    let is_granted = *grants.borrow_and_update() == self.turn;
+                    self.advance(is_granted);
+                }
+            }
+        }
+    }
+
+    async fn receive(&mut self, received: Received) {
+        let has_same_items = self.newest.as_ref().is_some_and(|newest| newest.layers == received.layers);
+        let has_same_version = self.newest.as_ref().is_some_and(|newest| newest.version == received.version);
+        if !(has_same_items && has_same_version) {
+            // A process that has started during an outage receives the rejected release only now.
+            let remembered = self.task.remembered(&received).filter(|_| self.newest.is_none());
+            self.rejection = remembered.map(|reason| Failure { reason, blames_release: true });
+            self.turn += 1;
+            if let Condition::Failing(failure) = &mut self.condition {
+                failure.blames_release = false;
+            }
+        }
+
+        let target = self.validate(&received).await;
+        let was_too_large = std::mem::take(&mut self.is_too_large);
+        let is_announced = has_same_items && !was_too_large && matches!(self.target, Some(Err(_)));
+        match &target {
+            Ok(_) => _ = self.state.send_if_modified(|state| state.rejected.take().is_some()),
+            Err(_) if is_announced => {}
+            Err(error) => self.announce_rejection(received.revision(), error.clone()),
+        }
+
+        let is_stale = received.is_stale;
+        self.target = Some(target.map_err(|error| error.message().to_owned()));
+        self.newest = Some(received);
+        self.advance(false);
+        self.announce_stale(is_stale);
+    }
+
+    async fn validate(&self, received: &Received) -> Result<Candidate<T>> {
+        let last_good = self.accepted.as_ref().unwrap_or(&self.delivered);
+        // A release for other readers, or the return to the running one, needs no validation.
+        for known in [&self.delivered.loaded, &last_good.loaded] {
+            if known.source == Source::Live && known.layers == received.layers {
+                return Ok(Candidate { loaded: known.clone(), releases: received.releases.clone() });
+            }
+        }
+        self.task.load(received, Some(&last_good.loaded)).await
+    }
+
+    /// Returns the target, unless it is invalid or the program has rejected it.
+    fn usable_target(&self) -> Option<&Candidate<T>> {
+        self.target.as_ref()?.as_ref().ok().filter(|_| self.rejection.is_none())
+    }
+
+    fn has_target_values(&self, candidate: &Candidate<T>) -> bool {
+        self.usable_target().is_some_and(|target| target.loaded.has_same_values(&candidate.loaded))
+    }
+
+    fn is_on_trial(&self) -> bool {
+        matches!(self.condition, Condition::OnTrial { .. })
+    }
+
+    fn is_delivered_accepted(&self) -> bool {
+        self.accepted.as_ref().is_some_and(|accepted| Arc::ptr_eq(&accepted.loaded, &self.delivered.loaded))
+    }
+
+    /// Delivers the target if it is due.
+    fn advance(&mut self, has_turn: bool) {
+        let Some(target) = self.usable_target().cloned() else { return };
+        let is_unchanged = self.has_target_values(&self.delivered);
+        if is_unchanged && self.delivered.loaded.source == Source::Live {
+            self.delivered.releases = target.releases;
+            if self.is_delivered_accepted() {
+                self.accepted = Some(self.delivered.clone());
+            }
+            return;
+        }
+
+        let is_due = if self.is_on_trial() {
+            // Only a rollback interrupts a trial. Readers that start together are all on trial, without a turn.
+            !is_unchanged && self.accepted.as_ref().is_some_and(|accepted| self.has_target_values(accepted))
+        } else {
+            is_unchanged || has_turn || self.task.turns.is_none()
+        };
+        if is_due {
+            self.deliver(target);
+        }
+    }
+
+    fn deliver(&mut self, candidate: Candidate<T>) {
+        self.delivered = candidate;
+        self.turn += 1;
+        let is_return = self.is_delivered_accepted();
+        if self.task.confirms_manually {
+            let was_failing = matches!(self.condition, Condition::Failing(_));
+            self.condition = Condition::OnTrial { was_failing };
+        } else {
+            self.accept();
+        }
+
+        self.current.store(self.delivered.loaded.clone());
+        self.state.send_modify(|state| {
+            state.loaded = self.delivered.loaded.clone();
+            state.returns += u64::from(is_return);
+        });
+    }
+
+    async fn serve(&mut self, request: Request<T>) -> bool {
+        let mut is_replaced = false;
+        match request {
+            Request::Retry => self.set_rejection(None),
+            Request::Confirm(..) if !self.task.confirms_manually => {}
+            Request::Confirm(value, outcome) if !Arc::ptr_eq(&value, &self.delivered.loaded.value) => {
+                is_replaced = outcome.is_err();
+            }
+            Request::Confirm(_, Ok(())) => self.accept(),
+            Request::Confirm(_, Err(reason)) => is_replaced = self.fail(reason).await,
+        }
+        self.advance(false);
+        // The program may withdraw as soon as it has the reply.
+        self.report();
+        is_replaced
+    }
+
+    fn accept(&mut self) {
+        // The program has failed with the fallback too, so the cause was not the release, and has now passed.
+        if self.accepted.is_none() && matches!(self.condition, Condition::Failing(_)) {
+            self.set_rejection(None);
+        }
+        if !self.is_delivered_accepted() {
+            self.task.store(&self.delivered.loaded, self.rejected_release());
+        }
+        self.accepted = Some(self.delivered.clone());
+        self.condition = Condition::Working;
+    }
+
+    /// Handles a failure of the delivered configuration. Returns whether another one replaces it.
+    async fn fail(&mut self, reason: String) -> bool {
+        let is_target = self.has_target_values(&self.delivered);
+        let blames_release = match &self.condition {
+            Condition::Working => is_target,
+            Condition::Failing(failure) => failure.blames_release,
+            &Condition::OnTrial { was_failing } => {
+                if let Some(replacement) = self.replacement().await {
+                    if is_target {
+                        self.set_rejection(Some(Failure { reason, blames_release: !was_failing }));
+                    }
+                    self.deliver(replacement);
+                    return true;
+                }
+                // The earlier values fail too, so the next process has no reason to prefer them.
+                self.task.remember(None);
+                false
+            }
+        };
+        self.condition = Condition::Failing(Failure { reason, blames_release });
+        false
+    }
+
+    /// Returns the configuration to try after a failed trial.
+    async fn replacement(&mut self) -> Option<Candidate<T>> {
+        if let Some(accepted) = &self.accepted {
+            return (!accepted.loaded.has_same_values(&self.delivered.loaded)).then(|| accepted.clone());
+        }
+
+        // This rejection is from an earlier process. A newer program may need just that release.
+        if self.may_fall_back && self.rejection.is_some() {
+            self.may_fall_back = false;
+            self.set_rejection(None);
+        }
+        // The program has never worked, so a newer release needs no turn.
+        if let Some(target) = self.usable_target().filter(|_| !self.has_target_values(&self.delivered)) {
+            return Some(target.clone());
+        }
+
+        if !std::mem::take(&mut self.may_fall_back) || self.task.is_once {
+            return None;
+        }
+        match self.task.load_cached().await {
+            // Cached values that fail have worked before, so an older release is no remedy.
+            Some(cached) if cached.loaded.has_same_values(&self.delivered.loaded) => None,
+            Some(cached) => {
+                (self.task.notice)("newest release rejected, starting with the cached configuration");
+                Some(cached)
+            }
+            None => self.task.load_fallback(&self.delivered.loaded.layers).await,
+        }
+    }
+
+    fn set_rejection(&mut self, rejection: Option<Failure>) {
+        if self.rejection != rejection {
+            self.rejection = rejection;
+            self.task.remember(self.rejected_release());
+        }
+    }
+
+    fn rejected_release(&self) -> Option<RejectedRelease> {
+        let failure = self.rejection.as_ref().filter(|failure| failure.blames_release)?;
+        Some(RejectedRelease {
+            version: self.newest.as_ref()?.version.clone(),
+            reason: failure.reason.clone(),
+        })
+    }
+
+    /// Returns the response to the newest configuration, as far as there is evidence.
+    fn response(&self) -> Response {
+        let rejected = |reason: &str, blames_release: bool| Response::Rejected {
+            reason: reason.to_owned(),
+            // A program that has never worked is no evidence against a release.
+            stops_release: blames_release && self.accepted.is_some(),
+        };
+        if let Some(Err(reason)) = &self.target {
+            return rejected(reason, true);
+        }
+        if let Some(failure) = &self.rejection {
+            return rejected(&failure.reason, failure.blames_release);
+        }
+        match &self.condition {
+            _ if !self.has_target_values(&self.delivered) => Response::Pending,
+            Condition::OnTrial { .. } => Response::Pending,
+            Condition::Working => Response::Accepted,
+            Condition::Failing(failure) => rejected(&failure.reason, failure.blames_release),
+        }
+    }
+
+    fn report(&self) {
+        let Some(newest) = &self.newest else { return };
+        let response = self.response();
+        let phase = match response {
+            _ if self.is_on_trial() => Phase::Trial,
+            Response::Pending => Phase::Waiting,
+            _ => Phase::Settled,
+        };
+        self.progress.send_if_modified(|progress| {
+            let next = Progress {
+                revisions: newest.revisions.clone(),
+                version: newest.version.clone(),
+                releases: self
+                    .accepted
+                    .as_ref()
+                    .map(|accepted| accepted.releases.clone())
+                    .unwrap_or_default(),
+                response,
+                phase,
+                turn: self.turn,
+                is_withdrawn: progress.is_withdrawn,
+            };
+            std::mem::replace(progress, next) != *progress
+        });
+    }
+
+    fn announce_stale(&self, is_stale: bool) {
+        self.state.send_if_modified(|state| {
+            let has_changed = state.is_stale != is_stale;
+            if has_changed && is_stale {
+                tracing::warn!("store unreachable, configuration may be stale");
+            } else if has_changed {
+                tracing::info!("store reachable again");
+            }
+            state.is_stale = is_stale;
+            has_changed
+        });
+    }
+
+    fn announce_too_large(&mut self, error: Error) {
+        if !std::mem::replace(&mut self.is_too_large, true) {
+            // The revision that made it too large is unknown.
+            self.announce_rejection(self.delivered.loaded.revision, error);
+        }
+    }
+
+    fn announce_rejection(&self, revision: i64, error: Error) {
+        tracing::warn!(%error, "configuration rejected, keeping the last valid one");
+        let number = REJECTIONS.fetch_add(1, Ordering::Relaxed);
+        self.state.send_modify(|state| state.rejected = Some((number, Rejection { revision, error })));
+    }
+}

@@ -1,0 +1,68 @@
+//! Finds the release with which a new reader starts after it has rejected the newest one (CF-4).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::history::ReleaseKind;
+use super::is_plain;
+use super::tree::Items;
+use crate::client::Client;
+use crate::error::{ErrorKind, Result};
+
+/// Most combinations of releases whose values are read.
+const CANDIDATES_MAX: usize = 16;
+
+pub(super) struct Fallback {
+    pub layers: BTreeMap<String, Items>,
+    /// One for each namespace; 0 where the current items stay.
+    pub releases: Vec<i64>,
+    pub revision: i64,
+}
+
+/// Returns the newest releases that one other reader runs, and whose items differ from the rejected ones.
+///
+/// A report supplies only a number. The values come from the history, which readers cannot write.
+pub(super) async fn find(
+    client: &Client,
+    namespaces: &[String],
+    rejected: &BTreeMap<String, Items>,
+) -> Result<Option<Fallback>> {
+    let mut snapshots = BTreeMap::new();
+    let mut by_reader = BTreeMap::new();
+    for (index, namespace) in namespaces.iter().enumerate().rev().filter(|(_, name)| !is_plain(name)) {
+        let config = client.config(namespace);
+        let snapshot = config.snapshot().await?;
+        for reader in config.readers().await? {
+            let record = snapshot.ledger.0.get(&reader.release);
+            // The values of a rollout are meant only for its readers.
+            let is_for_all = record.is_some_and(|record| record.kind != ReleaseKind::Rollout);
+            let instance = (reader.id, reader.process);
+            // Other services also read a base namespace, and prove nothing about this one.
+            if snapshots.is_empty() {
+                by_reader.insert(instance.clone(), vec![0; namespaces.len()]);
+            }
+            if let Some(releases) = by_reader.get_mut(&instance).filter(|_| is_for_all) {
+                releases[index] = reader.release;
+            }
+        }
+        snapshots.insert(index, snapshot);
+    }
+
+    let candidates: BTreeSet<_> = by_reader.into_values().collect();
+    'candidates: for releases in candidates.into_iter().rev().take(CANDIDATES_MAX) {
+        let mut layers = rejected.clone();
+        let mut revision = 0;
+        for (&index, snapshot) in snapshots.iter().filter(|(index, _)| releases[**index] > 0) {
+            let Ok(manifest) = snapshot.manifest(releases[index]) else { continue 'candidates };
+            let items = match client.config(&namespaces[index]).values(snapshot, manifest).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => continue 'candidates,
+                items => items?,
+            };
+            layers.insert(namespaces[index].clone(), items);
+            revision = revision.max(snapshot.ledger.0[&releases[index]].revision);
+        }
+        if layers != *rejected {
+            return Ok(Some(Fallback { layers, releases, revision }));
+        }
+    }
+    Ok(None)
+}

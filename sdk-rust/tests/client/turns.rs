@@ -1,0 +1,120 @@
+//! Tests of turns, trials and the start of a new reader against real servers.
+
+#![cfg(feature = "config")]
+
+use std::time::Duration;
+
+use folkmoot_client::recipes::config::{
+    Config, ConfigBuilder, ConfigChange, ConfigEvent, ConfigWatch, Source, Turns,
+};
+use serde_json::Value;
+
+use crate::support::{HANG_TIMEOUT, eventually};
+
+const TURNS: Turns = Turns { percent: 25, limit: Duration::from_secs(3600), typical: Duration::ZERO };
+
+async fn next(watch: &mut ConfigWatch<Value>, mode: &str) -> ConfigChange<Value> {
+    loop {
+        let event = tokio::time::timeout(HANG_TIMEOUT, watch.next()).await.expect("a change is due");
+        if let ConfigEvent::Changed(change) = event.unwrap() {
+            assert_eq!(change.new["mode"], mode);
+            return change;
+        }
+    }
+}
+
+async fn accept(watch: &mut ConfigWatch<Value>, mode: &str) -> Source {
+    let change = next(watch, mode).await;
+    watch.confirm(&change, Ok(())).await;
+    change.source
+}
+
+/// Returns whether another configuration follows.
+async fn reject(watch: &mut ConfigWatch<Value>, mode: &str) -> bool {
+    let change = next(watch, mode).await;
+    watch.confirm(&change, Err("crashed".into())).await
+}
+
+async fn publish(config: &Config, mode: &str) {
+    config.publish().set("mode", mode).commit().await.unwrap();
+}
+
+fn reader(config: &Config, id: &str) -> ConfigBuilder<Value> {
+    config.typed().id(id).in_turns(TURNS)
+}
+
+on_each! {
+    async fn cf_22_the_first_failure_stops_the_release_and_the_next_release_starts_afresh(server) {
+        let config = server.client().await.config("c");
+        publish(&config, "good").await;
+        let mut first = reader(&config, "a").open().await.unwrap();
+        accept(&mut first, "good").await;
+        let mut second = reader(&config, "b").open().await.unwrap();
+        accept(&mut second, "good").await;
+
+        publish(&config, "bad").await;
+        let has_turn = |watch: &ConfigWatch<Value>| watch.current()["mode"] == "bad";
+        eventually("a turn", async || (has_turn(&first) || has_turn(&second)).then_some(())).await;
+        if has_turn(&second) {
+            std::mem::swap(&mut first, &mut second);
+        }
+        assert!(reject(&mut first, "bad").await);
+        accept(&mut first, "good").await;
+        eventually("the stop", async || {
+            config.readers().await.unwrap().into_iter().find(|reader| reader.reason.starts_with("stopped"))
+        })
+        .await;
+        assert!(!has_turn(&second));
+
+        publish(&config, "better").await;
+        tokio::join!(accept(&mut first, "better"), accept(&mut second, "better"));
+    }
+
+    async fn cf_22_a_rollback_interrupts_a_trial(server) {
+        let config = server.client().await.config("c");
+        publish(&config, "good").await;
+        let mut watch = reader(&config, "a").open().await.unwrap();
+        accept(&mut watch, "good").await;
+
+        publish(&config, "hangs").await;
+        next(&mut watch, "hangs").await;
+        let rollback = config.rollback(None, "").await.unwrap();
+        accept(&mut watch, "good").await;
+        config.wait_for_readers(rollback.revision, HANG_TIMEOUT, false).await.unwrap();
+    }
+
+    async fn cf_6_the_cache_holds_only_what_the_program_has_accepted(server) {
+        let config = server.client().await.config("c");
+        let dir = tempfile::tempdir().unwrap();
+        let open = async || config.typed::<Value>().confirm_manually().cache_dir(dir.path()).open().await.unwrap();
+        publish(&config, "good").await;
+        accept(&mut open().await, "good").await;
+
+        // The first process dies during the trial, and the second one after its rejection.
+        publish(&config, "bad").await;
+        next(&mut open().await, "bad").await;
+        assert!(reject(&mut open().await, "bad").await);
+        assert_eq!(accept(&mut open().await, "good").await, Source::DiskCache);
+
+        let mut newer_program = open().await;
+        assert!(reject(&mut newer_program, "good").await);
+        assert_eq!(accept(&mut newer_program, "bad").await, Source::Live);
+    }
+
+    async fn cf_4_a_new_reader_tries_once_the_release_that_another_one_runs(server) {
+        let config = server.client().await.config("c");
+        let careful = || config.typed::<Value>().validate(|_, new| if new["mode"] == "bad" { Err("no") } else { Ok(()) });
+        publish(&config, "older").await;
+        publish(&config, "good").await;
+        let _running = careful().id("a").open().await.unwrap();
+        eventually("its report", async || config.readers().await.unwrap().pop()).await;
+        publish(&config, "bad").await;
+
+        careful().once().open().await.unwrap_err();
+        assert_eq!(next(&mut careful().open().await.unwrap(), "good").await.source, Source::Fallback);
+
+        let mut broken = reader(&config, "b").open().await.unwrap();
+        assert!(reject(&mut broken, "bad").await);
+        assert!(!reject(&mut broken, "good").await);
+    }
+}
