@@ -49,17 +49,13 @@ test('each kind of change invalidates an open publication and an open rollback',
   for (const change of changes) {
     const { revision, state } = await stage.call('config/get', { namespace: 'shop', reveal: false })
     await stage.run(change)
-    const request = {
-      namespace: 'shop',
-      message: '',
-      items: { z: '1' },
-      labels: {},
-      based_on: revision,
-      seen: state,
-      action: { rollback: 0 },
+    const requests = {
+      'config/publish': { message: '', items: { z: '1' }, labels: {}, based_on: revision },
+      'config/conclude': { message: '', seen: state, action: { rollback: 0 } },
+      'config/delete': { seen: state },
     }
-    for (const name of ['config/publish', 'config/conclude'])
-      expect((await stage.call(name, request)).code, change).toBe('CONFLICT')
+    for (const [name, request] of Object.entries(requests))
+      expect((await stage.call(name, { namespace: 'shop', ...request })).code, change).toBe('CONFLICT')
   }
 })
 
@@ -125,7 +121,7 @@ test('markup from clients stays text on each page', async ({ stage, page }) => {
     stage.run('role add', x),
     stage.run('user add --no-password', x),
   ])
-  stage.start(['config', 'exec', x, '--', 'sleep', '600'])
+  stage.start(['config', 'exec', x, '--prefix=X_', '--min-uptime=0', '--', 'sleep', '600'])
   const tabs = ['items', 'releases', 'readers'].map((tab) => `configuration?namespace=${q}&tab=${tab}`)
   for (const address of [
     'services',
@@ -211,4 +207,16 @@ test('a configuration that takes gigabytes to evaluate does not grow the member'
   expect((await stage.call('config/preview', draft)).message).toMatch(/too much memory|too long/)
   expect(peak() - before).toBeLessThan(64e6)
   expect(await stage.call('config/preview', { ...draft, schema: '' })).toBeNull()
+})
+
+test('a mistyped field publishes nothing, and a mistyped namespace can be deleted', async ({ stage, ui }) => {
+  await stage.members()
+  await stage.run('config set shpo a 1')
+  const draft = { namespace: 'shpo', items: { a: '2' }, based_on: 2, message: '', labels: {}, precent: 5 }
+  expect((await stage.call('config/publish', draft)).code).toBe('INVALID_ARGUMENT')
+
+  await stage.open('configuration?namespace=shpo&tab=releases')
+  await ui.button('Delete namespace').click()
+  await ui.dialog.getByRole('button', { name: 'Delete', exact: true }).click()
+  await expect(ui.main).toContainText('No releases yet')
 })

@@ -64,7 +64,8 @@ def test_cf_16_a_folder_is_one_release_and_no_command_prints_its_secret(stage):
 def test_exec_restarts_only_for_a_usable_change_and_a_dead_reader_is_named(stage):
     stage.cli("config", "set", "shop", "limits/rps", "010")
     script = "echo rps=$LIMITS_RPS; test $LIMITS_RPS != bad && sleep 600"
-    process = start(stage, "exec", "config", "exec", "shop", "--id=one", "--min-uptime=5s", "--", "sh", "-c", script)
+    flags = ["--only=LIMITS_RPS", "--id=one", "--min-uptime=2s"]
+    process = start(stage, "exec", "config", "exec", "shop", *flags, "--", "sh", "-c", script)
     until(lambda: "rps=010" in stage.log("exec"))
     until_current(stage, "shop")
     assert 'rejected=["one"]' in refusal(stage, "config", "set", "shop", "limits_rps", "5", "--rollback-on-reject")
@@ -76,13 +77,41 @@ def test_exec_restarts_only_for_a_usable_change_and_a_dead_reader_is_named(stage
     assert 'gone=["one"]' in refusal(stage, "config", "rollback", "shop", "--wait", "--timeout=2m")
 
 
+def test_cf_22_a_failed_health_check_reaches_one_instance_and_a_new_one_falls_back(stage):
+    def start_instance(name):
+        ready = stage.folder / f"{name}.ready"
+        script = f"trap 'rm -f {ready}; exit' TERM; echo mode=$MODE; test $MODE = good && touch {ready}; sleep 600"
+        trial = ["--min-uptime=0", "--start-timeout=4s", f"--check-command=ls {ready}"]
+        start(stage, name, "config", "exec", "shop", "--only=MODE", f"--id={name}", *trial, "--", "sh", "-c", script)
+
+    def until_readers(state, count):
+        expected = [(state, 1)] * count
+        until(lambda: [(one["state"], one["release"]) for one in read(stage, "config", "readers", "shop")] == expected)
+
+    stage.cli("config", "set", "shop", "mode", "good")
+    for name in "ab":
+        start_instance(name)
+    until_readers("current", 2)
+
+    stage.cli("config", "set", "shop", "mode", "bad")
+    until(lambda: "mode=bad" in stage.log("a") + stage.log("b"))
+    start_instance("c")
+    until_readers("rejected", 3)
+    assert sorted("mode=bad" in stage.log(name) for name in "ab") == [False, True]
+    assert "older release" in stage.log("c")
+    stage.cli("config", "rollback", "shop", "--wait")
+
+
 def test_exec_reads_plain_keys_and_signals(stage):
     stage.cli("put", "/myapp/db", "")
     stage.cli("put", "/myapp/db/host", "h")
-    script = "trap 'exit 7' USR1; echo host=$DB_HOST; while sleep 0.1; do :; done"
-    process = start(stage, "exec", "config", "exec", "/myapp/", "--signal=USR1", "--", "sh", "-c", script)
+    script = "trap 'echo signalled' USR1; trap 'exit 7' TERM; echo host=$DB_HOST; while sleep 0.1; do :; done"
+    flags = ["--only=DB_HOST", "--signal=USR1", "--min-uptime=0"]
+    process = start(stage, "exec", "config", "exec", "/myapp/", *flags, "--", "sh", "-c", script)
     until(lambda: "host=h" in stage.log("exec"))
     stage.cli("put", "/myapp/db/host", "other")
+    until(lambda: "signalled" in stage.log("exec"))
+    process.terminate()
     assert process.wait(PATIENCE) == 7
 
 
@@ -157,16 +186,18 @@ def test_cf_17_rights_limit_reports_history_and_activity(stage):
         user grant-role ann ann; role grant-permission ann read config/shop/items/ --prefix; auth enable"""
     for words in re.split("[;\n]", setup):
         stage.cli(*words.split())
-    start(stage, "exec", "--user=ann:pw", "config", "exec", "shop", "--", "sh", "-c", "echo rps=$RPS; sleep 600")
+    as_ann = ["--user=ann:pw", "config", "exec", "shop", "--only=RPS", "--min-uptime=100ms"]
+    start(stage, "exec", *as_ann, "--", "sh", "-c", "echo rps=$RPS; sleep 600")
     until(lambda: "rps=1" in stage.log("exec"))
-    stage.cli("--user=root:pw", "config", "set", "shop", "rps", "2", "--wait")
+    stage.cli("--user=root:pw", "config", "set", "shop", "rps", "2", "--wait", "--allow-no-readers")
     until(lambda: "rps=2" in stage.log("exec"))
     assert [one["user"] for one in read(stage, "--user=ann:pw", "history", "config/shop/items/rps")] == ["root", ""]
     assert stage.log("exec").count("--config-report") == 1
+    assert "random delay" in stage.log("exec")
     for words in ["history", "other"], ["get", "other", "--at=1s ago"], ["undo", "config/shop/items/rps"], ["top"]:
         assert "permission denied" in refusal(stage, "--user=ann:pw", *words)
     stage.cli("--user=root:pw", "role", "permit", "ann", "--config-report=shop")
-    start(stage, "exec", "--user=ann:pw", "config", "exec", "shop", "--", "sleep", "600")
+    start(stage, "exec", *as_ann, "--", "sleep", "600")
     until(lambda: read(stage, "--user=ann:pw", "config", "readers", "shop"))
 
 
@@ -197,7 +228,7 @@ def test_cf_18_a_report_names_its_user_and_ends_with_it(stage, end):
         text = json.dumps({**report, "revision": revision})
         stage.cli(EVE, "put", f"config/shop/readers/{lease}.json", text, f"--lease={lease}")
 
-    publish = [ROOT, "config", "set", "shop", "rps", "--rollback-on-reject"]
+    publish = [ROOT, "config", "set", "shop", "rps", "--rollback-on-reject", "--allow-no-readers"]
     reject(1 << 60)
     reject(read(stage, *publish, "2")["revision"])
     readers = read(stage, ROOT, "config", "readers", "shop")

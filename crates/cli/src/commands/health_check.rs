@@ -1,4 +1,4 @@
-//! The health checks of `registry register`.
+//! The health checks of `registry register` and `config exec`.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -12,7 +12,6 @@ use crate::args::duration;
 use crate::failure::{Failure, Result};
 
 #[derive(Args)]
-#[command(next_help_heading = "Health check (the instance is STARTING until its first success)")]
 pub struct HealthCheckArgs {
     /// Up on status 2xx, degraded on 429; a path is relative to the instance's address
     #[arg(long, group = "probe", value_name = "URL|PATH")]
@@ -41,6 +40,16 @@ pub struct HealthCheckArgs {
 }
 
 impl HealthCheckArgs {
+    /// Returns the probe for a program whose address is unknown, if a flag selects one.
+    pub fn absolute_probe(&self) -> Result<Option<Probe>> {
+        if self.check_http.as_ref().is_some_and(|url| url.starts_with('/')) {
+            return Err(Failure::usage(
+                "--check-http needs a whole URL, such as http://127.0.0.1:8080/health",
+            ));
+        }
+        self.probe("")
+    }
+
     /// Returns the probe for the instance at `address`, if a flag selects one.
     pub fn probe(&self, address: &str) -> Result<Option<Probe>> {
         let probe = match self {
@@ -65,19 +74,22 @@ impl HealthCheckArgs {
         probe.validated().map(Some).map_err(|error| Failure::usage(error.to_string()))
     }
 
-    /// Sets the health of the registration from the probe, for ever.
-    pub async fn run(&self, probe: Option<Probe>, registration: &Registration) -> Infallible {
-        let Some(probe) = probe else { return std::future::pending().await };
-        let default = Schedule::default();
-        let schedule = Schedule {
+    /// Returns `default` with the changes from the flags.
+    pub fn schedule(&self, default: Schedule) -> Schedule {
+        Schedule {
             interval: self.check_interval.unwrap_or(default.interval),
             timeout: self.check_timeout.unwrap_or(default.timeout),
             failures: self.check_failures.unwrap_or(default.failures),
             successes: self.check_successes.unwrap_or(default.successes),
-        };
+        }
+    }
+
+    /// Sets the health of the registration from the probe, for ever.
+    pub async fn run(&self, probe: Option<Probe>, registration: &Registration) -> Infallible {
+        let Some(probe) = probe else { return std::future::pending().await };
         checks::run(
             &probe,
-            schedule,
+            self.schedule(Schedule::default()),
             &Targets::Any,
             Health::Starting,
             |Report { status: health, output, .. }| {

@@ -141,7 +141,10 @@ struct RegisterArgs {
     drain: Duration,
     #[command(flatten)]
     child: ChildArgs,
-    #[command(flatten)]
+    #[command(
+        flatten,
+        next_help_heading = "Health check (the instance is STARTING until its first success)"
+    )]
     check: HealthCheckArgs,
 }
 

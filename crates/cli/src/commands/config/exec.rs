@@ -1,57 +1,55 @@
-//! `config exec`.
+//! `config exec`. The SDK decides which configuration is due; this module applies it, and confirms the outcome.
 
-use std::collections::BTreeMap;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::path::PathBuf;
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent, ConfigWatch};
+use folkmoot_client::recipes::config::{ConfigBuilder, ConfigChange, ConfigEvent, ConfigWatch};
 use rustix::process::Signal;
 use serde_json::{Map, Value};
 
-use super::{Context, LayerArgs, ReaderArgs, note_event, note_missing};
-use crate::args::duration_or_zero;
-use crate::child::{ChildArgs, Running, outcome};
-use crate::failure::{Failure, Result};
+use super::environment::EnvironmentArgs;
+use super::trial::{Rules, Trial, TrialArgs, Verdict};
+use super::{Context, LayerArgs, ReaderArgs, TurnArgs, note_event, note_missing};
+use crate::child::{ChildArgs, Running, is_ctrl_c, is_signalled, outcome};
+use crate::failure::Result;
 use crate::output::note;
 use crate::signals::StopRequests;
 
-/// Linux starts no program with a longer variable.
-const VARIABLE_BYTES_MAX: usize = (128 << 10) - 2;
-/// Half of the limit of macOS. The rest is left to the inherited environment.
-const ENVIRONMENT_BYTES_MAX: usize = 512 << 10;
+/// Time in a turn for starting the command and for reporting the verdict.
+const TURN_MARGIN: Duration = Duration::from_secs(5);
 
 /// Run a command with the configuration as environment variables, and restart it after each change
 ///
-/// limits/rps becomes LIMITS_RPS, and a list becomes JSON. A configuration is rejected if two values would
-/// have one name, or if one would replace PATH or a variable of the dynamic linker. Exits with the
-/// command's exit code.
+/// limits/rps becomes LIMITS_RPS, and a list becomes JSON. Variables can control a program, so bound their
+/// names with --prefix or --only.
+///
+/// The instances of a namespace restart in turn. A command that fails its trial returns to the previous
+/// values, and stops the release for the other instances. Exits with the command's exit code.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  folkmoot config exec shop -- ./server
-  folkmoot config exec shop --prefix SHOP_ --label zone=eu -- ./server
-  folkmoot config exec /myapp/ --once -- env       from plain keys")]
+  folkmoot config exec shop --prefix SHOP_ -- ./server
+  folkmoot config exec shop --only PORT,LIMITS_RPS --cache-dir cache \\
+    --check-http http://127.0.0.1:8080/health -- ./server
+  folkmoot config exec /myapp/ --prefix APP_ --once -- env    from plain keys")]
 pub(super) struct ExecArgs {
     /// Namespace
     namespace: String,
     /// Command with its arguments, after --
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
-    /// Text before the name of each variable
-    #[arg(long, default_value = "", hide_default_value = true)]
-    prefix: String,
+    #[command(flatten)]
+    environment: EnvironmentArgs,
     /// Send this signal instead of restarting; the variables of a running command keep their values
     #[arg(long, ignore_case = true)]
     signal: Option<ReloadSignal>,
-    /// If the restarted command fails within this time, reject the change and return to the old values
-    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration_or_zero)]
-    min_uptime: Duration,
-    /// Ignore later changes
+    /// Run the command once, and ignore later changes
     #[arg(long, conflicts_with = "signal")]
     once: bool,
-    /// Keep the last valid configuration here, to start while the store is unreachable
+    /// Keep the last accepted configuration here, to start despite an outage or a rejected release
     #[arg(long, value_name = "DIR")]
     cache_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -60,6 +58,10 @@ pub(super) struct ExecArgs {
     reader: ReaderArgs,
     #[command(flatten)]
     child: ChildArgs,
+    #[command(flatten)]
+    turns: TurnArgs,
+    #[command(flatten)]
+    trial: TrialArgs,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -74,125 +76,139 @@ enum ReloadSignal {
 
 impl ExecArgs {
     pub async fn run(self, context: &Context) -> Result<()> {
-        let (store, prefix) = (context.connect.lazy()?, self.prefix.clone());
+        let rules = self.trial.rules(self.environment.credentials)?;
+        let turn_limit = self.child.kill_after.saturating_add(rules.limit).saturating_add(TURN_MARGIN);
+        let turns = self.turns.with_times(turn_limit, rules.typical());
+
+        let store = context.connect.lazy()?;
         let mut builder =
             self.reader.builder(&store, &self.namespace).initial_timeout(context.connect.command_timeout);
         builder = self.layers.extends.iter().fold(builder, ConfigBuilder::extends);
         builder = self.cache_dir.iter().fold(builder, ConfigBuilder::cache_dir);
-        let mut config = builder.validate(move |_, tree| variables(&prefix, tree).map(drop)).open().await?;
+        builder = if self.once { builder.once() } else { builder.in_turns(turns) };
+        let environment = self.environment.clone();
+        let mut config =
+            builder.validate(move |_, tree| environment.variables(tree).map(drop)).open().await?;
         if config.current().as_object().is_some_and(Map::is_empty) {
             note_missing(&store, "values").await;
         }
-        let result = self.supervise(&mut config).await;
+
+        let result = self.supervise(&mut config, rules).await;
         config.withdraw().await;
         result
     }
 
-    fn start(&self, tree: &Value) -> Result<Running> {
-        let variables = variables(&self.prefix, tree).map_err(Failure::new)?;
-        Running::start(&self.command, variables.iter().map(|(name, value)| (&**name, OsStr::new(value))))
-    }
-
-    async fn supervise(&self, config: &mut ConfigWatch<Value>) -> Result<()> {
-        let mut stop_requests = StopRequests::listen_to_all()?;
-        let ConfigEvent::Changed(mut current) = config.next().await? else {
+    async fn supervise(&self, config: &mut ConfigWatch<Value>, rules: Rules) -> Result<()> {
+        let stop_requests = StopRequests::listen_to_all()?;
+        let ConfigEvent::Changed(current) = config.next().await? else {
             unreachable!("the first event is a change")
         };
-        let mut running = self.start(&current.new)?;
-        if self.once {
-            config.withdraw().await;
-        }
-        config.confirm(current.revision, Ok(()));
+        self.environment.note_omitted(&current.new);
+
+        let running = self.environment.start(&self.command, &current.new)?;
+        let trial = rules.begin();
+        let supervisor = Supervisor {
+            args: self,
+            config,
+            rules,
+            current,
+            running,
+            trial,
+            has_ended: false,
+            has_worked: false,
+        };
+        supervisor.run(stop_requests).await
+    }
+}
+
+struct Supervisor<'a> {
+    args: &'a ExecArgs,
+    config: &'a mut ConfigWatch<Value>,
+    rules: Rules,
+    current: ConfigChange<Value>,
+    running: Running,
+    trial: Trial,
+    /// Whether the command has ended, and waits for other values.
+    has_ended: bool,
+    /// Whether the command has passed any trial.
+    has_worked: bool,
+}
+
+impl Supervisor<'_> {
+    async fn run(mut self, mut stop_requests: StopRequests) -> Result<()> {
         loop {
-            let event = tokio::select! {
-                status = running.wait() => return outcome(status?),
-                () = stop_requests.next() => return outcome(running.stop(self.child.kill_after).await?),
-                event = config.next(), if !self.once => event?,
-            };
-            note_event(&event);
-            let ConfigEvent::Changed(change) = event else { continue };
-            match self.signal {
-                _ if variables(&self.prefix, &change.new) == variables(&self.prefix, &current.new) => {}
-                Some(ReloadSignal::Hup) => running.signal(Signal::HUP)?,
-                Some(ReloadSignal::Usr1) => running.signal(Signal::USR1)?,
-                Some(ReloadSignal::Usr2) => running.signal(Signal::USR2)?,
-                None => {
-                    note(&format!("restarting the command; changed={:?}", change.changed_paths));
-                    running.stop(self.child.kill_after).await?;
-                    running = self.start(&change.new)?;
-                    let ended =
-                        tokio::time::timeout(self.min_uptime, running.wait()).await.ok().transpose()?;
-                    if let Some(status) = ended.filter(|status| !status.success()) {
-                        note(&format!(
-                            "command failed with {status}, restarting it with the previous values"
-                        ));
-                        running.stop(self.child.kill_after).await?;
-                        running = self.start(&current.new)?;
-                        config.confirm(change.revision, Err(format!("command failed with {status}")));
-                        continue;
+            // A service manager signals the command too, whose end is then no failure.
+            tokio::select! {
+                biased;
+                () = stop_requests.next() => return outcome(self.running.stop(self.args.child.kill_after).await?),
+                status = self.running.wait(), if !self.has_ended => {
+                    let status = status?;
+                    self.has_ended = true;
+                    if !self.judge_exit(status).await {
+                        return outcome(status);
                     }
                 }
+                verdict = self.trial.next(), if !self.has_ended => {
+                    self.confirm(verdict).await;
+                }
+                event = self.config.next() => match event? {
+                    ConfigEvent::Changed(change) => self.apply(change).await?,
+                    event => note_event(&event),
+                },
             }
-            config.confirm(change.revision, Ok(()));
-            current = change;
         }
     }
-}
 
-fn variables(prefix: &str, tree: &Value) -> std::result::Result<BTreeMap<String, String>, String> {
-    let (mut variables, mut pending, mut bytes) = (BTreeMap::new(), vec![(String::new(), tree)], 0);
-    while let Some((path, value)) = pending.pop() {
-        let text = match value {
-            Value::Null => continue,
-            Value::Object(map) => {
-                pending.extend(map.iter().map(|(name, value)| (format!("{path}/{name}"), value)));
-                continue;
-            }
-            Value::String(text) => text.clone(),
-            other => other.to_string(),
+    /// Returns whether the command starts again, with other values.
+    async fn judge_exit(&mut self, status: ExitStatus) -> bool {
+        let is_on_trial = !self.trial.is_decided();
+        let verdict = match outcome(status) {
+            Err(failure) if is_ctrl_c(&failure) || (is_signalled(&failure) && !is_on_trial) => return false,
+            Err(_) => Err(format!("command failed with {status}")),
+            // It kept running with the earlier values, so this release would end one instance after the other.
+            Ok(()) if is_on_trial && self.has_worked => Err("command ended during its trial".to_owned()),
+            Ok(()) if is_on_trial => Ok(()),
+            Ok(()) => return false,
         };
-        let letters = path
-            .chars()
-            .skip(1)
-            .map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' });
-        let name: String = prefix.chars().chain(letters).collect();
-        bytes += name.len() + text.len() + 10;
-        let fault =
-            if name.is_empty() || name == "PATH" || name.starts_with("LD_") || name.starts_with("DYLD_") {
-                "variable is reserved, rename the item or pass --prefix"
-            } else if text.contains('\0')
-                || name.len() + text.len() > VARIABLE_BYTES_MAX
-                || bytes > ENVIRONMENT_BYTES_MAX
-            {
-                "value has a zero byte, or is too large for the environment"
-            } else if variables.insert(name.clone(), text).is_some() {
-                "two values have the same variable, rename one"
-            } else {
-                continue;
-            };
-        return Err(format!("{fault} variable={name}"));
+        self.confirm(verdict).await
     }
-    Ok(variables)
-}
 
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn each_value_has_a_variable_of_its_own_that_a_program_can_start_with() {
-        let made =
-            variables("X_", &json!({ "a": { "b-c": 1, "d": null }, "path": ["x"], "e": "01" })).unwrap();
-        assert_eq!(json!(made), json!({ "X_A_B_C": "1", "X_E": "01", "X_PATH": r#"["x"]"# }));
-        for tree in [
-            json!({ "a": { "b": 1 }, "a_b": 2 }),
-            json!({ "ld": { "preload": "x" } }),
-            json!({ "a": "\0" }),
-            json!({ "a": "x".repeat(128 << 10) }),
-        ] {
-            variables("", &tree).expect_err("is refused");
+    /// Returns whether other values follow a failure.
+    async fn confirm(&mut self, verdict: Verdict) -> bool {
+        let is_replaced = self.config.confirm(&self.current, verdict.clone()).await;
+        match verdict {
+            Ok(()) => self.has_worked = true,
+            Err(reason) if is_replaced => note(&format!("release rejected: {reason}")),
+            Err(_) if self.has_ended => {}
+            Err(reason) => note(&format!("command keeps running, but its {reason}")),
         }
+        is_replaced
+    }
+
+    async fn apply(&mut self, change: ConfigChange<Value>) -> Result<()> {
+        let environment = &self.args.environment;
+        environment.note_omitted(&change.new);
+        let is_unchanged = environment.variables(&change.new) == environment.variables(&self.current.new);
+        self.current = change;
+        if is_unchanged && !self.has_ended {
+            self.trial.repeat();
+            return Ok(());
+        }
+
+        // A signal cannot replace the variables with which the command has failed to start.
+        match self.args.signal.filter(|_| self.has_worked && !self.has_ended) {
+            Some(ReloadSignal::Hup) => self.running.signal(Signal::HUP)?,
+            Some(ReloadSignal::Usr1) => self.running.signal(Signal::USR1)?,
+            Some(ReloadSignal::Usr2) => self.running.signal(Signal::USR2)?,
+            None => {
+                note(&format!("restarting the command; changed={:?}", self.current.changed_paths));
+                // The whole process group ends first, so no old process can pass the new health check.
+                self.running.stop(self.args.child.kill_after).await?;
+                self.running = environment.start(&self.args.command, &self.current.new)?;
+                self.has_ended = false;
+            }
+        }
+        self.trial = self.rules.begin();
+        Ok(())
     }
 }

@@ -1,19 +1,23 @@
 //! Configuration: the commands below `config`.
 
 mod diff;
+mod environment;
 mod exec;
 mod publish;
 mod read;
 mod status;
+mod trial;
+mod wait;
 
 use std::io::{self, Read as _};
 use std::path::Path;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use folkmoot_client::Client;
-use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent, Secrets};
+use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent, Reading, Secrets, Turns};
 use serde_json::Value;
 
 use super::registry::attribute;
@@ -67,6 +71,19 @@ struct LayerArgs {
     extends: Vec<String>,
 }
 
+#[derive(Args)]
+struct ProfileArgs {
+    /// Also use the YAML and properties documents for this profile, as in Spring; may be repeated
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    profile: Vec<String>,
+}
+
+impl ProfileArgs {
+    fn select(&self, builder: ConfigBuilder<Value>) -> ConfigBuilder<Value> {
+        self.profile.iter().fold(builder, ConfigBuilder::profile)
+    }
+}
+
 #[derive(Args, Clone, Copy)]
 struct SecretArgs {
     /// Print the values that the schema marks as secret
@@ -90,14 +107,33 @@ pub struct ReaderArgs {
     /// Label by which a rollout can select this reader; may be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = attribute)]
     label: Vec<(String, String)>,
+    #[command(flatten)]
+    profiles: ProfileArgs,
 }
 
 impl ReaderArgs {
     /// Returns a reader that reports each change after the command has confirmed it.
     pub fn builder(&self, store: &Client, namespace: &str) -> ConfigBuilder<Value> {
-        let builder = store.config(namespace).typed().confirm_manually().warn_unreported(note);
+        let builder = store.config(namespace).typed().confirm_manually().on_notice(note);
+        let builder = self.profiles.select(builder).reading(Reading::Written);
         let builder = self.id.iter().fold(builder, ConfigBuilder::id);
         self.label.iter().fold(builder, |builder, (name, value)| builder.label(name, value))
+    }
+}
+
+/// The pace of a command that restarts or reloads a program.
+#[derive(Args)]
+pub struct TurnArgs {
+    /// Share of the namespace's instances that apply a release at once; at least one does
+    #[arg(long, value_name = "PERCENT", default_value_t = 25, conflicts_with = "once")]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=100))]
+    turn_percent: u8,
+}
+
+impl TurnArgs {
+    /// Returns turns that last at most `limit`, and usually `typical`.
+    pub fn with_times(&self, limit: Duration, typical: Duration) -> Turns {
+        Turns { percent: self.turn_percent, limit, typical }
     }
 }
 

@@ -1,0 +1,157 @@
+//! Judges whether a command of `config exec` works: by its uptime, and by its health check.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use clap::Args;
+use folkmoot_agent::checks::{self, Probe, Report, Schedule, Targets};
+use folkmoot_client::recipes::registry::Health;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::args::{duration, duration_or_zero};
+use crate::child::CredentialArgs;
+use crate::commands::health_check::HealthCheckArgs;
+use crate::failure::Result;
+
+/// Shorter than for the registry, so that a check which begins to fail does so within the trial.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Assumed time until a health check passes.
+const START_TYPICAL: Duration = Duration::from_secs(10);
+
+/// Whether the command works, or else the reason.
+pub(super) type Verdict = std::result::Result<(), String>;
+
+#[derive(Args)]
+#[command(next_help_heading = "Trial (a release is rejected unless the command passes it)")]
+#[command(mut_arg("check_http", |arg| arg.value_name("URL").help("Up on status 2xx")))]
+#[command(mut_arg("check_command", |arg| arg.help("Up on exit status 0; split at spaces, and run without a shell")))]
+#[command(mut_arg("check_interval", |arg| arg.help("Time between two checks, at least 1s [default: 1s]")))]
+#[command(mut_arg("check_failures", |arg| arg.help("Failures in a row after which the command is down [default: 3]")))]
+pub(super) struct TrialArgs {
+    /// Time for which the command must run; 0 leaves the trial to the health check
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration_or_zero)]
+    min_uptime: Duration,
+    /// Time from the start within which the health check must pass
+    #[arg(long, requires = "probe", value_name = "DURATION", default_value = "60s", value_parser = duration)]
+    start_timeout: Duration,
+    #[command(flatten)]
+    check: HealthCheckArgs,
+}
+
+impl TrialArgs {
+    /// # Errors
+    /// A usage error if the health check is malformed.
+    pub fn rules(&self, credentials: CredentialArgs) -> Result<Rules> {
+        let mut probe = self.check.absolute_probe()?;
+        if let Some(Probe::Command(words)) = &mut probe {
+            let removals = credentials.withheld().into_iter().flat_map(|name| ["-u".to_owned(), name]);
+            words.splice(..0, std::iter::once("env".to_owned()).chain(removals));
+        }
+
+        let limit = if probe.is_some() { self.min_uptime.max(self.start_timeout) } else { self.min_uptime };
+        let schedule = self.check.schedule(Schedule { interval: CHECK_INTERVAL, ..Schedule::default() });
+        Ok(Rules { min_uptime: self.min_uptime, limit, probe, schedule })
+    }
+}
+
+/// The conditions under which a command works.
+#[derive(Clone)]
+pub(super) struct Rules {
+    min_uptime: Duration,
+    /// Longest time until the first verdict.
+    pub limit: Duration,
+    probe: Option<Probe>,
+    schedule: Schedule,
+}
+
+/// The last result of a health check.
+#[derive(Default)]
+struct CheckState {
+    /// After the thresholds. Degraded is not enough, because most commands fail with the exit status 1.
+    is_up: bool,
+    has_failed: bool,
+    output: Option<String>,
+}
+
+impl CheckState {
+    fn failure(&self) -> String {
+        let output = self.output.as_deref().filter(|_| !self.is_up);
+        format!("health check failed: {}", output.unwrap_or("no success in time"))
+    }
+}
+
+impl Rules {
+    /// Returns the usual duration of a trial.
+    pub fn typical(&self) -> Duration {
+        self.min_uptime.max(self.limit.min(START_TYPICAL))
+    }
+
+    /// Begins the trial of a command that has just started. Results of earlier checks do not count for it.
+    pub fn begin(&self) -> Trial {
+        let (verdict, verdicts) = watch::channel(None);
+        let (result, results) =
+            watch::channel(CheckState { is_up: self.probe.is_none(), ..CheckState::default() });
+        let rules = self.clone();
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            tokio::join!(rules.check(&result), rules.judge(results, &verdict));
+        });
+        Trial { verdicts, _task: task }
+    }
+
+    async fn check(&self, state: &watch::Sender<CheckState>) {
+        let Some(probe) = &self.probe else { return };
+        let record = |report: Report| {
+            state.send_modify(|state| {
+                state.is_up = report.status == Health::Up;
+                state.has_failed = report.has_failed;
+                state.output = report.output.map(str::to_owned).or(state.output.take());
+            });
+        };
+        let _: Infallible = checks::run(probe, self.schedule, &Targets::Any, Health::Starting, record).await;
+    }
+
+    async fn judge(&self, mut check: watch::Receiver<CheckState>, verdict: &watch::Sender<Option<Verdict>>) {
+        sleep(self.min_uptime).await;
+        let rest = self.limit.saturating_sub(self.min_uptime);
+        let passes = |state: &CheckState| state.is_up && !state.has_failed;
+        let mut works = timeout(rest, check.wait_for(passes)).await.is_ok();
+
+        loop {
+            verdict.send_replace(Some(if works { Ok(()) } else { Err(check.borrow().failure()) }));
+            if check.wait_for(|state| if works { !state.is_up } else { passes(state) }).await.is_err() {
+                return;
+            }
+            works = !works;
+        }
+    }
+}
+
+/// The verdicts about one start of the command. The health check continues after the first, until this is dropped.
+pub(super) struct Trial {
+    verdicts: watch::Receiver<Option<Verdict>>,
+    _task: JoinSet<()>,
+}
+
+impl Trial {
+    pub fn is_decided(&self) -> bool {
+        self.verdicts.borrow().is_some()
+    }
+
+    /// Makes [`Self::next`] return the last verdict again, if there is one.
+    pub fn repeat(&mut self) {
+        self.verdicts.mark_changed();
+    }
+
+    /// Waits for the first verdict, or for its change. May be dropped and called again.
+    pub async fn next(&mut self) -> Verdict {
+        while self.verdicts.changed().await.is_ok() {
+            if let Some(verdict) = self.verdicts.borrow_and_update().clone() {
+                return verdict;
+            }
+        }
+        std::future::pending().await
+    }
+}
