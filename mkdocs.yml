@@ -36,8 +36,11 @@ nav:
           - Discover services: ../examples/gateway/README.md
           - Reload configuration: ../examples/config-watch/README.md
           - Write configuration items: config-items.md
+          - Read configuration in a program: typed-config.md
           - Release, stage and roll back: releases.md
+          - Require approval: approval.md
           - Variables and templates: templates.md
+          - Restart instances in turn: turns.md
           - Jobs and locks for commands: commands.md
           - Leaders in four languages: ../examples/leader-election/README.md
           - Change several keys at once: ../examples/transfer/README.md
