@@ -25,7 +25,7 @@ const COMMAND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const DIAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 /// Prefixes of the environment variables that stand in for flags. If a variable is set under both prefixes, the first
 /// prefix wins.
-const VARIABLE_PREFIXES: [&str; 2] = ["FOLKMOOT_", "ETCDCTL_"];
+pub const VARIABLE_PREFIXES: [&str; 2] = ["FOLKMOOT_", "ETCDCTL_"];
 
 /// A key-value and coordination store that speaks the etcd v3 API: server and client
 #[derive(Parser)]

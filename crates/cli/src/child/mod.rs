@@ -3,6 +3,7 @@
 //! A child runs in a process group of its own, and stopping it ends the whole group. A process that leaves the group,
 //! as with `setsid`, is not tracked.
 
+mod credentials;
 mod terminal;
 pub mod watchdog;
 
@@ -21,6 +22,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
+pub use self::credentials::CredentialArgs;
 use self::terminal::Terminal;
 use self::watchdog::Watchdog;
 use crate::args::duration;
@@ -58,7 +60,19 @@ impl Running {
         command: &[OsString],
         variables: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
     ) -> Result<Self> {
-        Self::spawn(command, variables, Stdio::inherit(), None)
+        Self::spawn(command, variables, &[], Stdio::inherit(), None)
+    }
+
+    /// Starts the command like [`Running::start`], without the variables that `credentials` withholds.
+    ///
+    /// # Errors
+    /// As [`Running::start`].
+    pub fn start_withholding<'a>(
+        command: &[OsString],
+        variables: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
+        credentials: CredentialArgs,
+    ) -> Result<Self> {
+        Self::spawn(command, variables, &credentials.withheld(), Stdio::inherit(), None)
     }
 
     /// Starts the command like [`Running::start`], with `input` on its standard input.
@@ -70,7 +84,7 @@ impl Running {
         variables: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
         input: Bytes,
     ) -> Result<Self> {
-        let mut running = Self::spawn(command, variables, Stdio::piped(), None)?;
+        let mut running = Self::spawn(command, variables, &[], Stdio::piped(), None)?;
         let stdin = running.group.leader.stdin.take();
         // Write in a separate task, because the child may not read its input right away. It is not an error if the
         // child exits without reading it.
@@ -85,6 +99,7 @@ impl Running {
     fn spawn<'a>(
         command: &[OsString],
         variables: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
+        withheld: &[String],
         stdin: Stdio,
         held: Option<(&Session, &ConnectOptions)>,
     ) -> Result<Self> {
@@ -95,6 +110,9 @@ impl Running {
             Failure::new(format!("cannot run command: {error}; command={}", program.to_string_lossy()))
         };
         let mut command = Command::new(program);
+        for name in withheld {
+            command.env_remove(name);
+        }
         command.args(arguments).envs(variables).stdin(stdin);
         let mut watchdog = Watchdog::guard(command.as_std_mut(), held).map_err(failed)?;
         let leader = command.spawn().inspect_err(|_| watchdog.dismiss()).map_err(failed)?;
@@ -135,7 +153,7 @@ impl Running {
         kill_after: Duration,
     ) -> Result<()> {
         let Self { mut group, mut watchdog } =
-            Self::spawn(command, variables, Stdio::inherit(), Some((session, connect)))?;
+            Self::spawn(command, variables, &[], Stdio::inherit(), Some((session, connect)))?;
         // Another program of a pipeline may need the terminal. The child then gets it only on demand.
         if io::stdin().is_terminal() && io::stdout().is_terminal() {
             group.terminal.iter().for_each(Terminal::lend);
