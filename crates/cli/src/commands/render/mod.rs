@@ -1,42 +1,57 @@
 //! `render`: files from templates. A file is replaced only after all templates have rendered and all checks have passed.
 
+mod errors;
+mod files;
+mod filters;
+mod includes;
+mod owner;
 mod sources;
 mod templates;
+mod values;
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::Args;
-use tempfile::TempPath;
+use clap::{ArgGroup, Args};
+use folkmoot_client::Client;
+use folkmoot_client::recipes::config::ConfigBuilder;
 use tokio::time::{Instant, timeout};
 
+use self::files::{FileArgs, Previous, ReloadMark, target_of, unwritable};
+use self::includes::Includes;
 use self::sources::Sources;
 use self::templates::Templates;
 use super::Context;
-use super::config::ReaderArgs;
+use super::config::{ReaderArgs, TurnArgs};
 use crate::args::duration;
-use crate::child::Running;
+use crate::child::{CredentialArgs, Running};
 use crate::failure::{Failure, Result};
 use crate::output::note;
 use crate::signals::StopRequests;
 
 /// A check or a reload may fail for a reason that passes without a change in the store.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
+/// Pause before the program receives texts again that it has refused, because each attempt may stop it.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(300);
+/// Time that a turn allows for reading the store and writing the files.
+const TURN_MARGIN: Duration = Duration::from_secs(5);
 
 /// Write files from Jinja templates over configuration, services and keys, and keep them current
 ///
-/// A template calls config(NAMESPACE), service(NAME), services(), key(KEY) and keys(PREFIX). An undefined
-/// value is an error. If a template or a check fails, all files stay as they are, and `config readers`
-/// shows the release as rejected.
+/// A template calls config(NAMESPACE), service(NAME), services(), key(KEY), keys(PREFIX) and env(NAME). It
+/// has the filters of Jinja, and b64encode, b64decode, tojson, fromjson, toyaml and fromyaml. An undefined
+/// value is an error. If a template, a check or the reload fails, the release is rejected, and the files
+/// continue with the last good one.
 #[derive(Args)]
+#[command(group = ArgGroup::new("commands").multiple(true))]
+#[command(mut_arg("turn_percent", |flag| flag.requires("reload")))]
 #[command(after_help = "\
 Examples:
   folkmoot render hosts.j2:hosts --once
+  folkmoot render app.j2:app.yaml --include-dir parts --owner app --mode 640
   folkmoot render nginx.j2:/etc/nginx/nginx.conf \\
     --check 'nginx -t -c $FOLKMOOT_FILE' --reload 'nginx -s reload'
 
@@ -47,24 +62,36 @@ pub struct RenderArgs {
     /// Template, and the file to write
     #[arg(required = true, value_name = "TEMPLATE:FILE", value_parser = pair)]
     files: Vec<(String, PathBuf)>,
-    /// Shell command that must accept each new file first; FOLKMOOT_FILE is its path, FOLKMOOT_TARGET its destination
-    #[arg(long, value_name = "COMMAND")]
-    check: Option<String>,
-    /// Shell command to run after files were replaced
-    #[arg(long, value_name = "COMMAND")]
-    reload: Option<String>,
+    /// Shell command that must accept each new file first; FOLKMOOT_FILE is its path, FOLKMOOT_TARGET its destination; may be repeated
+    #[arg(long, value_name = "COMMAND", group = "commands")]
+    check: Vec<String>,
+    /// Shell command to run after files were replaced, by the readers of a release in turn; may be repeated
+    #[arg(long, value_name = "COMMAND", group = "commands")]
+    reload: Vec<String>,
+    /// Folder of the files for include, import and extends; may be repeated
+    #[arg(long, value_name = "DIR")]
+    include_dir: Vec<PathBuf>,
     /// Write the files, and exit
-    #[arg(long)]
+    #[arg(long, conflicts_with = "interval")]
     once: bool,
+    /// Print the texts, with any secrets in them, and exit; write no file and run no command
+    #[arg(long)]
+    dry_run: bool,
     /// Shortest pause between two updates
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration)]
     interval: Duration,
     /// Time after which a check or a reload is killed, and counts as failed
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration, requires = "commands")]
     timeout: Duration,
-    /// Permissions of the files, in octal [default: those of the old file, or else 600]
-    #[arg(long, value_parser = |text: &str| u32::from_str_radix(text, 8))]
-    mode: Option<u32>,
+    /// Keep the last good configurations here, to start while the newest is rejected
+    #[arg(long, value_name = "DIR", conflicts_with = "once")]
+    cache_dir: Option<PathBuf>,
+    #[command(flatten)]
+    writing: FileArgs,
+    #[command(flatten)]
+    credentials: CredentialArgs,
+    #[command(flatten)]
+    turns: TurnArgs,
     /// Namespace of the services, unless a template passes one as the last argument
     #[arg(long, value_name = "NAME", default_value = "default")]
     namespace: String,
@@ -78,127 +105,230 @@ fn pair(text: &str) -> std::result::Result<(String, PathBuf), &'static str> {
     Ok((template.to_owned(), file.into()))
 }
 
-fn target_of(file: &Path) -> io::Result<PathBuf> {
-    file.canonicalize().or_else(|_| std::path::absolute(file))
+/// Texts with which the reload failed, while it succeeded with the restored files.
+struct Refused {
+    texts: Vec<String>,
+    failure: Failure,
+    at: Instant,
+}
+
+impl Refused {
+    /// Repeats the failure for the same texts, until the pause has passed.
+    fn check(&self, texts: &[String]) -> Result<()> {
+        if self.texts == texts && self.at.elapsed() < REFUSAL_PAUSE {
+            Err(self.failure.clone())
+        } else {
+            Ok(())
+        }
+    }
 }
 
 impl RenderArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        let mut targets = BTreeSet::new();
-        for (_, file) in &self.files {
-            if !targets.insert(target_of(file)?) {
-                return Err(Failure::usage(format!(
-                    "two templates have the same file; file={}",
-                    file.display()
-                )));
-            }
-        }
-        let templates = Templates::load(
-            self.files.iter().map(|(template, _)| template.clone()).collect(),
-            &self.namespace,
-        )?;
-        let mut sources = Sources::new(context.connect.lazy()?, &self.reader);
-        let result = self.follow(&templates, &mut sources).await;
+        let includes = Includes::open(&self.include_dir)?;
+        let names: Vec<_> = self.files.iter().map(|(template, _)| template.as_str()).collect();
+        self.check_targets(&names, &includes)?;
+        let templates = Templates::load(&names, includes, &self.namespace, self.credentials)?;
+
+        let store_timeout = context.connect.command_timeout;
+        let reader =
+            |store: &Client, namespace: &str| self.reader_of(store, namespace).initial_timeout(store_timeout);
+        let mut sources = Sources::new(context.connect.lazy()?, &reader);
+        let result = if self.dry_run {
+            templates.render(&mut sources).await.and_then(|texts| self.print(&texts))
+        } else {
+            self.follow(&templates, &mut sources).await
+        };
         sources.withdraw().await;
         result
     }
 
+    fn check_targets(&self, templates: &[&str], includes: &Includes) -> Result<()> {
+        let templates: Vec<_> = templates.iter().flat_map(|name| Path::new(name).canonicalize()).collect();
+        let mut targets = BTreeSet::new();
+        for (_, file) in &self.files {
+            let refuse = |why: &str| Err(Failure::usage(format!("{why}; file={}", file.display())));
+            let target = target_of(file).map_err(|error| unwritable(file, error))?;
+            if templates.contains(&target) || includes.contains(&target) {
+                return refuse(
+                    "values would become template code, write the file outside the templates and --include-dir",
+                );
+            }
+            if !targets.insert(target) {
+                return refuse("two templates have the same file");
+            }
+        }
+
+        let cache = self.cache_dir.as_deref().map(target_of);
+        if cache.is_some_and(|cache| cache.is_ok_and(|cache| includes.contains(&cache))) {
+            return Err(Failure::usage(
+                "values would become template code, put --cache-dir outside --include-dir",
+            ));
+        }
+        Ok(())
+    }
+
+    fn reader_of(&self, store: &Client, namespace: &str) -> ConfigBuilder<serde_json::Value> {
+        let builder = self.reader.builder(store, namespace);
+        if self.once || self.dry_run {
+            return builder.once();
+        }
+        let builder = self.cache_dir.iter().fold(builder, ConfigBuilder::cache_dir);
+        if self.reload.is_empty() {
+            return builder;
+        }
+
+        let checks = self.files.len() * self.check.len();
+        // A failed reload is followed by one with the old files.
+        let reloads = 2 * self.reload.len();
+        let limit = self.timeout * (checks + reloads) as u32 + self.interval + TURN_MARGIN;
+        builder.in_turns(self.turns.with_times(limit, self.interval))
+    }
+
+    fn print(&self, texts: &[String]) -> Result<()> {
+        let mut out = io::stdout().lock();
+        for ((_, file), text) in self.files.iter().zip(texts) {
+            note(&format!("would write {}", file.display()));
+            out.write_all(text.as_bytes())?;
+            out.flush()?;
+        }
+        Ok(())
+    }
+
     async fn follow(&self, templates: &Templates, sources: &mut Sources<'_>) -> Result<()> {
         let mut stop_requests = StopRequests::listen()?;
+        let (_, first_file) = &self.files[0];
+        let mut mark = ReloadMark::open(first_file)?;
+        let mut retry_at = None;
+        let mut refused: Option<Refused> = None;
         loop {
-            let replace = async { self.replace(&templates.render(sources).await?).await };
-            let mut result = tokio::select! {
-                result = replace => result,
+            let were_files_loaded = !mark.is_set();
+            let replace = async {
+                let texts = templates.render(sources).await?;
+                refused.iter().try_for_each(|refused| refused.check(&texts))?;
+                refused = None;
+                self.replace(&texts, &mut mark).await.map(|previous| (texts, previous))
+            };
+            let replaced = tokio::select! {
+                replaced = replace => replaced,
                 () = stop_requests.next() => return if self.once { Err(Failure::new("interrupted")) } else { Ok(()) },
             };
-            if let Some(reload) =
-                self.reload.as_ref().filter(|_| self.reload_mark().exists() && result.is_ok())
-            {
-                result = self
-                    .shell("reload", reload, &[])
-                    .await
-                    .and_then(|()| Ok(fs::remove_file(self.reload_mark())?));
-            }
+
+            // A release that has reached the program gets no second trial, because each one may stop the program.
+            let may_retry = replaced.is_err();
+            let result = match replaced {
+                Ok((texts, previous)) if were_files_loaded => {
+                    let result = self.reload_or_restore(&previous, &mut mark).await;
+                    if let Err(failure) = &result
+                        && !mark.is_set()
+                    {
+                        refused = Some(Refused { texts, failure: failure.clone(), at: Instant::now() });
+                    }
+                    result
+                }
+                // The old files have failed too, and the program may need the new ones to start.
+                Ok(_) => self.reload(&mut mark).await,
+                Err(failure) => Err(failure),
+            };
             if self.once {
                 return result;
             }
-            let result = result.map_err(|failure| failure.message().to_owned()).inspect_err(|why| note(why));
-            sources.confirm(&result);
-            let pause = async {
-                let start = Instant::now();
-                let _ = timeout(if result.is_ok() { Duration::MAX } else { RETRY_AFTER }, sources.changed())
-                    .await;
-                while timeout(self.interval.saturating_sub(start.elapsed()), sources.changed()).await.is_ok()
-                    && start.elapsed() < self.interval
-                {}
+
+            let conclude = async {
+                if let Err(failure) = result {
+                    note(failure.message());
+                    retry_at = Some(Instant::now() + RETRY_AFTER);
+                    if sources.reject(failure.message(), may_retry).await {
+                        return note("release rejected, continuing with the last good one");
+                    }
+                } else {
+                    sources.accept().await;
+                    sources.retain(|source| templates.uses(source));
+                }
+                self.pause(sources, &mut retry_at).await;
             };
             tokio::select! {
-                () = pause => {}
+                () = conclude => {}
                 () = stop_requests.next() => return Ok(()),
             }
         }
     }
 
-    /// Returns the file that exists while a reload is due. The next process would find no other reason for one.
-    fn reload_mark(&self) -> PathBuf {
-        let (_, first) = &self.files[0];
-        first.with_file_name(format!(".folkmoot-{}.reload", first.file_name().unwrap_or_default().display()))
+    /// Waits for a change or for `retry_at`, and collects further changes until the interval has passed.
+    async fn pause(&self, sources: &mut Sources<'_>, retry_at: &mut Option<Instant>) {
+        let start = Instant::now();
+        let until_retry = retry_at.map_or(Duration::MAX, |at| at.saturating_duration_since(start));
+        let _ = timeout(until_retry, sources.changed()).await;
+        if retry_at.take_if(|at| *at <= Instant::now()).is_some() {
+            sources.retry().await;
+        }
+
+        while let Some(rest) = self.interval.checked_sub(start.elapsed()) {
+            let _ = timeout(rest, sources.changed()).await;
+        }
     }
 
-    async fn replace(&self, texts: &[String]) -> Result<()> {
-        let failed = |file: &Path, error: io::Error| {
-            Failure::new(format!("cannot write: {error}; file={}", file.display()))
-        };
+    /// Checks and writes the files that differ. Returns their old contents, or restores these after a failure.
+    async fn replace(&self, texts: &[String], mark: &mut ReloadMark) -> Result<Vec<Previous>> {
         let mut checked = Vec::new();
         for ((_, file), text) in self.files.iter().zip(texts) {
-            let Some((new, target)) = self.stage(file, text).map_err(|error| failed(file, error))? else {
+            let failed = |error| unwritable(file, error);
+            let Some(mut staged) = self.writing.stage(file, text.as_bytes()).map_err(failed)? else {
                 continue;
             };
-            if let Some(check) = &self.check {
-                let variables = [("FOLKMOOT_FILE", new.as_os_str()), ("FOLKMOOT_TARGET", file.as_os_str())];
+            for check in &self.check {
+                let copy = staged.copy_path().map_err(failed)?;
+                let variables = [("FOLKMOOT_FILE", copy.as_os_str()), ("FOLKMOOT_TARGET", file.as_os_str())];
                 self.shell(&format!("check of {}", file.display()), check, &variables).await?;
             }
-            checked.push((new, target));
+            checked.push((file, staged));
         }
-        if self.reload.is_some() && !checked.is_empty() {
-            File::create(self.reload_mark()).map_err(|error| failed(&self.reload_mark(), error))?;
+
+        let was_reload_due = mark.is_set();
+        if !self.reload.is_empty() && !checked.is_empty() {
+            mark.set();
         }
-        for (new, target) in checked {
-            new.persist(&target).map_err(|error| failed(&target, error.error))?;
-            File::open(target.with_file_name(""))
-                .and_then(|folder| folder.sync_all())
-                .map_err(|error| failed(&target, error))?;
-            note(&format!("wrote {}", target.display()));
+        let mut previous = Vec::new();
+        for (file, mut staged) in checked {
+            previous.extend(staged.take_previous());
+            if let Err(error) = staged.commit() {
+                previous.iter().for_each(|file| self.writing.restore(file));
+                if !was_reload_due {
+                    mark.clear();
+                }
+                return Err(unwritable(file, error));
+            }
+            note(&format!("wrote {}", file.display()));
+        }
+        Ok(previous)
+    }
+
+    /// Runs the reload, if one is due.
+    async fn reload(&self, mark: &mut ReloadMark) -> Result<()> {
+        if mark.is_set() && !self.reload.is_empty() {
+            for reload in &self.reload {
+                self.shell("reload", reload, &[]).await?;
+            }
+            mark.clear();
         }
         Ok(())
     }
 
-    /// Writes `text` beside the file, unless the file has it. Also returns the file's path without links.
-    fn stage(&self, file: &Path, text: &str) -> io::Result<Option<(TempPath, PathBuf)>> {
-        let target = target_of(file)?;
-        let old = fs::metadata(&target).ok();
-        if old.as_ref().is_some_and(|old| !old.is_file()) {
-            return Err(io::Error::other("not a regular file"));
+    /// Restores the old files if the reload fails, because the program would not start again with the new ones.
+    async fn reload_or_restore(&self, previous: &[Previous], mark: &mut ReloadMark) -> Result<()> {
+        let result = self.reload(mark).await;
+        if result.is_err() && !previous.is_empty() {
+            previous.iter().for_each(|file| self.writing.restore(file));
+            if let Err(failure) = self.reload(mark).await {
+                note(&format!("with the restored files, {}", failure.message()));
+            }
         }
-        if fs::read(&target).is_ok_and(|old| old == text.as_bytes()) {
-            return Ok(None);
-        }
-        // The name matches no pattern such as `*.conf`, so no program includes it before the check.
-        let mut new = tempfile::Builder::new().prefix(".folkmoot-").tempfile_in(target.with_file_name(""))?;
-        new.write_all(text.as_bytes())?;
-        if let Some(old) = &old {
-            fchown(&new, Some(old.uid()), Some(old.gid()))?;
-        }
-        new.as_file().set_permissions(Permissions::from_mode(
-            self.mode.or(old.map(|old| old.mode())).unwrap_or(0o600),
-        ))?;
-        new.as_file().sync_all()?;
-        Ok(Some((new.into_temp_path(), target)))
+        result
     }
 
     async fn shell(&self, purpose: &str, line: &str, variables: &[(&str, &OsStr)]) -> Result<()> {
-        let mut running =
-            Running::start(&["sh".into(), "-c".into(), line.into()], variables.iter().copied())?;
+        let command = ["sh".into(), "-c".into(), line.into()];
+        let mut running = Running::start_withholding(&command, variables.iter().copied(), self.credentials)?;
         match timeout(self.timeout, running.wait()).await.ok().transpose()? {
             Some(status) if status.success() => Ok(()),
             Some(status) => Err(Failure::new(format!("{purpose} failed with {status}"))),

@@ -3,13 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use folkmoot_client::recipes::config::{ConfigChange, ConfigEvent, ConfigWatch};
+use folkmoot_client::recipes::config::{ConfigBuilder, ConfigChange, ConfigEvent, ConfigWatch};
 use folkmoot_client::recipes::registry::{Health, Layout};
 use folkmoot_client::{Client, Get, Keys, PrefixView, ViewEvent};
 use futures_util::future::{join_all, select_all};
-use serde_json::Value;
+use minijinja::Value;
+use minijinja::value::Serde;
+use serde_json::{Map, Value as Json};
 
-use crate::commands::config::{ReaderArgs, note_event};
+use super::values::{from_bytes, from_tree};
+use crate::commands::config::note_event;
 use crate::commands::registry::document;
 use crate::failure::{Failure, Result};
 use crate::output::note;
@@ -44,14 +47,26 @@ fn note_skipped(count: u64) {
     }
 }
 
+/// Returns the reader of a namespace.
+type Reader<'a> = &'a (dyn Fn(&Client, &str) -> ConfigBuilder<Json> + Sync);
+
+struct ConfigFeed {
+    watch: ConfigWatch<Json>,
+    current: ConfigChange<Json>,
+    /// Whether `current` awaits its first verdict.
+    is_on_trial: bool,
+    /// Whether a rejected release may get another trial.
+    may_retry: bool,
+}
+
 enum Feed {
-    Config(ConfigWatch<Value>, ConfigChange<Value>),
+    Config(ConfigFeed),
     Keys(Box<PrefixView>),
 }
 
 pub struct Sources<'a> {
     store: Client,
-    reader: &'a ReaderArgs,
+    reader: Reader<'a>,
     feeds: BTreeMap<Source, Feed>,
     /// Revision at which all keys of this update are read; 0 before the first read.
     revision: i64,
@@ -60,7 +75,7 @@ pub struct Sources<'a> {
 }
 
 impl<'a> Sources<'a> {
-    pub fn new(store: Client, reader: &'a ReaderArgs) -> Self {
+    pub fn new(store: Client, reader: Reader<'a>) -> Self {
         Self { store, reader, feeds: BTreeMap::new(), revision: 0, has_gap: false }
     }
 
@@ -69,14 +84,15 @@ impl<'a> Sources<'a> {
         (self.revision, self.has_gap) = (0, false);
     }
 
-    /// Returns the value of a source, and follows it from now on. A missing key and an empty namespace are null.
+    /// Returns the value of a source, and follows it from now on. A missing key and an empty namespace are undefined.
     pub async fn value(&mut self, source: &Source) -> Result<Value> {
         if !self.feeds.contains_key(source) {
             self.feeds.insert(source.clone(), self.open(source).await?);
             self.has_gap |= self.revision > 0;
         }
-        if let Feed::Config(_, current) = &self.feeds[source] {
-            return Ok(current.new.as_object().filter(|tree| !tree.is_empty()).cloned().into());
+        if let Feed::Config(ConfigFeed { current, .. }) = &self.feeds[source] {
+            let is_empty = current.new.as_object().is_none_or(Map::is_empty);
+            return Ok(if is_empty { Value::UNDEFINED } else { from_tree(&current.new) });
         }
         // The watches advance one by one, so their contents could show half a transaction.
         if let Some((layout, service)) = registry_of(source) {
@@ -86,13 +102,17 @@ impl<'a> Sources<'a> {
         if self.revision == 0 {
             self.revision = response.header.revision;
         }
-        let mut kvs = response.kvs.iter();
-        Ok(match source {
-            (Kind::Keys, prefix) => {
-                kvs.map(|kv| (String::from_utf8_lossy(&kv.key[prefix.len()..]), kv.value_text())).collect()
-            }
-            _ => kvs.next().map(|kv| kv.value_text()).into(),
-        })
+        let (Kind::Keys, prefix) = source else {
+            return Ok(response.first().map_or(Value::UNDEFINED, |kv| from_bytes(&kv.value)));
+        };
+
+        let mut pairs = Vec::new();
+        for kv in &response.kvs {
+            let name = std::str::from_utf8(&kv.key[prefix.len()..])
+                .map_err(|_| Failure::new(format!("key is not UTF-8; key={}", kv.key.escape_ascii())))?;
+            pairs.push((name, from_bytes(&kv.value)));
+        }
+        Ok(Value::from_pairs(pairs))
     }
 
     /// Returns the usable instances of a service, or the names of all services.
@@ -107,7 +127,7 @@ impl<'a> Sources<'a> {
         instances.retain(|one| one.weight > 0);
         let is_any_up = instances.iter().any(|one| one.health == Health::Up);
         let best = if is_any_up { Health::Up } else { Health::Degraded };
-        Ok(instances.iter().filter(|one| one.health == best).map(document).collect())
+        Ok(instances.iter().filter(|one| one.health == best).map(|one| Serde(document(one))).collect())
     }
 
     async fn open(&self, source @ (kind, name): &Source) -> Result<Feed> {
@@ -122,11 +142,11 @@ impl<'a> Sources<'a> {
             return Ok(Feed::Keys(Box::new(view)));
         }
         if *kind == Kind::Config {
-            let mut config = self.reader.builder(&self.store, name).open().await?;
-            let ConfigEvent::Changed(first) = config.next().await? else {
+            let mut watch = (self.reader)(&self.store, name).open().await?;
+            let ConfigEvent::Changed(current) = watch.next().await? else {
                 unreachable!("the first event is a change")
             };
-            return Ok(Feed::Config(config, first));
+            return Ok(Feed::Config(ConfigFeed { watch, current, is_on_trial: true, may_retry: false }));
         }
         Ok(Feed::Keys(Box::new(PrefixView::of_keys(&self.store, keys_of(source)).await?)))
     }
@@ -140,26 +160,66 @@ impl<'a> Sources<'a> {
         if std::mem::take(&mut self.has_gap) {
             return;
         }
-        if self.feeds.is_empty() {
+
+        // An update tries one release, so that a bad one cannot cause the rejection of another namespace's.
+        let has_trial = self.has_trial();
+        let feeds = self.feeds.values_mut().filter(|feed| !has_trial || matches!(feed, Feed::Keys(_)));
+        let changes: Vec<_> = feeds.map(|feed| Box::pin(feed.changed())).collect();
+        if changes.is_empty() {
             return std::future::pending().await;
         }
-        select_all(self.feeds.values_mut().map(|feed| Box::pin(feed.changed()))).await;
+        select_all(changes).await;
     }
 
-    fn configs(&self) -> impl Iterator<Item = (&ConfigWatch<Value>, i64)> {
-        self.feeds.values().filter_map(|feed| match feed {
-            Feed::Config(config, current) => Some((config, current.revision)),
+    fn configs(&mut self) -> impl Iterator<Item = &mut ConfigFeed> {
+        self.feeds.values_mut().filter_map(|feed| match feed {
+            Feed::Config(config) => Some(config),
             Feed::Keys(_) => None,
         })
     }
 
-    /// Reports to publishers whether the current values are in effect.
-    pub fn confirm(&self, outcome: &std::result::Result<(), String>) {
-        self.configs().for_each(|(config, revision)| config.confirm(revision, outcome.clone()));
+    fn has_trial(&mut self) -> bool {
+        self.configs().any(|config| config.is_on_trial)
     }
 
-    pub async fn withdraw(&self) {
-        join_all(self.configs().map(|(config, _)| config.withdraw())).await;
+    /// Reports to publishers that the current values are in effect.
+    pub async fn accept(&mut self) {
+        for config in self.configs() {
+            config.is_on_trial = false;
+            config.watch.confirm(&config.current, Ok(())).await;
+        }
+    }
+
+    /// Reports a failed update for the releases on trial, or else for all. Returns whether a configuration has
+    /// returned to its last good values.
+    pub async fn reject(&mut self, reason: &str, may_retry: bool) -> bool {
+        let trials = self.configs().filter(|config| config.is_on_trial).count();
+        for feed in self.feeds.values_mut() {
+            let Feed::Config(config) = feed else { continue };
+            if trials > 0 && !config.is_on_trial {
+                continue;
+            }
+            config.is_on_trial = false;
+            if config.watch.confirm(&config.current, Err(reason.to_owned())).await {
+                // At the start, all namespaces are on trial together, and this one may not be the cause.
+                config.may_retry = may_retry || trials > 1;
+                feed.changed().await;
+            }
+        }
+        self.has_trial()
+    }
+
+    /// Requests another trial of the rejected releases that may have one.
+    pub async fn retry(&mut self) {
+        for config in self.configs() {
+            if std::mem::take(&mut config.may_retry) {
+                config.watch.retry().await;
+            }
+        }
+    }
+
+    pub async fn withdraw(&mut self) {
+        join_all(self.configs().map(|config| config.watch.withdraw())).await;
     }
 }
 
@@ -167,8 +227,12 @@ impl Feed {
     async fn changed(&mut self) {
         loop {
             let result = match self {
-                Self::Config(config, current) => match config.next().await {
-                    Ok(ConfigEvent::Changed(change)) => return *current = change,
+                Self::Config(config) => match config.watch.next().await {
+                    Ok(ConfigEvent::Changed(change)) => {
+                        config.current = change;
+                        config.is_on_trial = true;
+                        return;
+                    }
                     other => other.map(|event| note_event(&event)),
                 },
                 Self::Keys(view) => match view.next().await {

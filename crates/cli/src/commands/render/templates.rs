@@ -4,24 +4,51 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use minijinja::syntax::SyntaxConfig;
-use minijinja::value::{Rest, Serde, ValueKind, ValueOrKwargs};
-use minijinja::{AutoEscape, Environment, Error, ErrorKind, State, UndefinedBehavior, Value, filters};
+use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
 use parking_lot::Mutex;
 
+use super::errors::{failure, refusal};
+use super::includes::Includes;
 use super::sources::{Kind, Source, Sources};
+use super::{filters, values};
+use crate::child::CredentialArgs;
 use crate::failure::{Failure, Result};
 
 /// Most instructions in one pass over a template.
 const FUEL: u64 = 20_000_000;
 const SOURCES_MAX: usize = 10_000;
+/// Most names of missing values in an error.
+const ABSENT_MAX: usize = 5;
 
-/// The sources that the templates have requested, with their values once these are read.
 #[derive(Clone, Default)]
-struct Requests(Arc<Mutex<BTreeMap<Source, Option<Value>>>>);
+struct Requests {
+    /// The sources that the templates have requested, with their values once these are read.
+    sources: Arc<Mutex<BTreeMap<Source, Option<Value>>>>,
+    /// The last names for which the current template received an undefined value.
+    absent: Arc<Mutex<Vec<String>>>,
+}
 
 impl Requests {
+    fn undefined(&self, name: &str) -> Value {
+        let mut absent = self.absent.lock();
+        absent.retain(|other| other != name);
+        absent.insert(0, name.to_owned());
+        absent.truncate(ABSENT_MAX);
+        Value::UNDEFINED
+    }
+
+    fn variable(&self, name: &str, withheld: &[String]) -> std::result::Result<Value, Error> {
+        if withheld.iter().any(|credential| credential == name) {
+            return Err(refusal("variable is a credential for the store, allow it with --pass-credentials"));
+        }
+        // With such a name, `getenv` would return the end of another variable.
+        let value = std::env::var_os(name).filter(|_| !name.contains('='));
+        Ok(value.map_or_else(|| self.undefined(name), |value| values::from_bytes(value.as_encoded_bytes())))
+    }
+
     fn get(&self, kind: Kind, name: String) -> std::result::Result<Value, Error> {
-        match self.0.lock().entry((kind, name)).or_default() {
+        match self.sources.lock().entry((kind, name.clone())).or_default() {
+            Some(value) if value.is_undefined() => Ok(self.undefined(&name)),
             Some(value) => Ok(value.clone()),
             // One pass then finds all services of a loop.
             None if kind == Kind::Service => Ok(Vec::<Value>::new().into()),
@@ -30,7 +57,7 @@ impl Requests {
     }
 
     fn missing(&self) -> Result<Vec<Source>> {
-        let all = self.0.lock();
+        let all = self.sources.lock();
         if all.len() > SOURCES_MAX {
             return Err(Failure::new(format!(
                 "templates need more than {SOURCES_MAX} watches, use keys(PREFIX)"
@@ -42,35 +69,34 @@ impl Requests {
 
 pub struct Templates {
     environment: Environment<'static>,
-    names: Vec<String>,
+    /// Names and texts. They are not in `environment`, where an include could select them.
+    templates: Vec<(String, String)>,
     requests: Requests,
 }
 
 impl Templates {
     /// Reads and parses the files. `namespace` is the default for services.
-    pub fn load(names: Vec<String>, namespace: &str) -> Result<Self> {
-        let (mut environment, requests) = (Environment::new(), Requests::default());
-        environment.set_syntax(SyntaxConfig::builder().keep_trailing_newline(true).build().map_err(failure)?);
+    pub fn load(
+        names: &[&str],
+        includes: Includes,
+        namespace: &str,
+        credentials: CredentialArgs,
+    ) -> Result<Self> {
+        let mut environment = Environment::new();
+        let syntax = SyntaxConfig::builder().keep_trailing_newline(true).build();
+        environment.set_syntax(syntax.map_err(|error| failure(&error, &[]))?);
         environment.set_undefined_behavior(UndefinedBehavior::Strict);
         environment.set_auto_escape_callback(|_| AutoEscape::None);
         environment.set_fuel(Some(FUEL));
-        // Jinja would print Python's `True`.
-        environment.set_formatter(|out, state, value| match value.kind() {
-            ValueKind::Bool => Ok(write!(out, "{}", value.is_true())?),
-            _ => check_parts(value).and_then(|()| minijinja::escape_formatter(out, state, value)),
-        });
-        // These filters would turn an undefined value into text, even in the strict mode.
-        for (name, filter) in [
-            ("tojson", Value::from_function(filters::tojson)),
-            ("join", Value::from_function(filters::join)),
-            ("string", Value::from_function(filters::string)),
-        ] {
-            environment.add_filter(name, move |state: &mut State, arguments: Rest<ValueOrKwargs>| {
-                let arguments = arguments.into_values();
-                arguments.iter().try_for_each(check_defined)?;
-                filter.call(state, &arguments)
-            });
-        }
+        // Errors then name their expression.
+        environment.set_debug(true);
+        environment.set_loader(move |name| includes.read(name));
+        filters::install(&mut environment);
+
+        let requests = Requests::default();
+        let variables = requests.clone();
+        let withheld = credentials.withheld();
+        environment.add_function("env", move |name: &str| variables.variable(name, &withheld));
         for (function, kind) in [("config", Kind::Config), ("key", Kind::Key), ("keys", Kind::Keys)] {
             let requests = requests.clone();
             environment.add_function(function, move |name: &str| requests.get(kind, name.to_owned()));
@@ -85,53 +111,42 @@ impl Templates {
         environment.add_function("service", move |name: &str, namespace: Option<&str>| {
             registry(Kind::Service, namespace, &format!("{name}/"))
         });
-        for name in &names {
+
+        let mut templates = Vec::new();
+        for &name in names {
             let text = std::fs::read_to_string(name)
                 .map_err(|error| Failure::new(format!("{error}; template={name}")))?;
-            environment.add_template_owned(name.clone(), text).map_err(failure)?;
+            environment.template_from_named_str(name, &text).map_err(|error| failure(&error, &[]))?;
+            templates.push((name.to_owned(), text));
         }
-        Ok(Self { environment, names, requests })
+        Ok(Self { environment, templates, requests })
     }
 
     /// Returns the text of each template.
     pub async fn render(&self, sources: &mut Sources<'_>) -> Result<Vec<String>> {
-        self.requests.0.lock().clear();
+        self.requests.sources.lock().clear();
         sources.refresh();
         loop {
-            let texts: Vec<_> =
-                self.names.iter().map(|name| self.environment.get_template(name)?.render(())).collect();
+            let texts: Vec<_> = self.templates.iter().map(|(name, text)| self.pass(name, text)).collect();
             let missing = self.requests.missing()?;
             if missing.is_empty() {
-                let texts = texts.into_iter().map(|text| text.map_err(failure)).collect::<Result<_>>()?;
-                sources.retain(|source| self.requests.0.lock().contains_key(source));
-                return Ok(texts);
+                return texts.into_iter().collect();
             }
             for source in missing {
                 let value = sources.value(&source).await?;
-                let value = if value.is_null() { Value::UNDEFINED } else { Serde(value).into() };
-                self.requests.0.lock().insert(source, Some(value));
+                self.requests.sources.lock().insert(source, Some(value));
             }
         }
     }
-}
 
-fn check_defined(value: &Value) -> std::result::Result<(), Error> {
-    if value.is_undefined() { Err(ErrorKind::UndefinedError.into()) } else { check_parts(value) }
-}
-
-fn check_parts(value: &Value) -> std::result::Result<(), Error> {
-    match value.kind() {
-        ValueKind::Map => value.try_iter()?.try_for_each(|key| check_defined(&value.get_item(&key)?)),
-        ValueKind::Seq | ValueKind::Iterable => value.try_iter()?.try_for_each(|item| check_defined(&item)),
-        _ => Ok(()),
+    /// Returns whether the last call of [`Self::render`] has used a source.
+    pub fn uses(&self, source: &Source) -> bool {
+        self.requests.sources.lock().contains_key(source)
     }
-}
 
-fn failure(error: Error) -> Failure {
-    // The details of other errors may quote a secret.
-    let is_about_text = matches!(error.kind(), ErrorKind::SyntaxError | ErrorKind::UnknownFunction);
-    let detail =
-        error.detail().filter(|_| is_about_text).map(|detail| format!(": {detail}")).unwrap_or_default();
-    let (name, line) = (error.name().unwrap_or_default(), error.line().unwrap_or(0));
-    Failure::new(format!("template failed: {}{detail}; template={name} line={line}", error.kind()))
+    fn pass(&self, name: &str, text: &str) -> Result<String> {
+        self.requests.absent.lock().clear();
+        let rendered = self.environment.render_named_str(name, text, ());
+        rendered.map_err(|error| failure(&error, &self.requests.absent.lock()))
+    }
 }

@@ -1,0 +1,63 @@
+//! The errors of templates. Publishers see them, so they quote the template but never a value.
+
+use std::error::Error as StdError;
+use std::fmt::{self, Write as _};
+
+use minijinja::{Error, ErrorKind};
+
+use crate::failure::Failure;
+
+const EXPRESSION_CHARS_MAX: usize = 120;
+
+/// A reason that contains no value. The engine's own details may quote a secret.
+#[derive(Debug)]
+struct Refusal(String);
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.0)
+    }
+}
+
+impl StdError for Refusal {}
+
+/// Returns an error whose reason is shown to the user.
+pub fn refusal(reason: impl Into<String>) -> Error {
+    Error::from(ErrorKind::InvalidOperation).with_source(Refusal(reason.into()))
+}
+
+/// Describes an error. `absent` has the keys, namespaces and variables that the template requested in vain.
+pub fn failure(outer: &Error, absent: &[String]) -> Failure {
+    // An include wraps the error of its file.
+    let causes = || std::iter::successors(Some::<&(dyn StdError + 'static)>(outer), |&error| error.source());
+    let located =
+        causes().filter_map(|cause| cause.downcast_ref::<Error>()).filter(|error| error.line().is_some());
+    let error = located.last().unwrap_or(outer);
+
+    let is_undefined = error.kind() == ErrorKind::UndefinedError;
+    let is_about_text =
+        is_undefined || matches!(error.kind(), ErrorKind::SyntaxError | ErrorKind::UnknownFunction);
+    let reason = match (causes().find(|cause| cause.is::<Refusal>()), error.detail()) {
+        (Some(refusal), _) => refusal.to_string(),
+        (None, Some(detail)) if is_about_text => format!("{}: {detail}", error.kind()),
+        _ => error.kind().to_string(),
+    };
+    let name = error.name().unwrap_or_default();
+    let mut message =
+        format!("template failed: {reason}; template={name} line={}", error.line().unwrap_or(0));
+
+    let source = error.template_source().unwrap_or_default();
+    if let Some(expression) = error.range().and_then(|range| source.get(range)) {
+        let expression: String = expression.chars().take(EXPRESSION_CHARS_MAX).collect();
+        let _ = write!(message, " expression=`{}`", expression.replace('\n', " "));
+    }
+
+    // A name that the template has computed may be a secret.
+    let is_literal =
+        |name: &&String| ['"', '\''].iter().any(|quote| source.contains(&format!("{quote}{name}{quote}")));
+    let absent: Vec<_> = absent.iter().filter(is_literal).collect();
+    if !absent.is_empty() && error.to_string().contains("undefined") {
+        let _ = write!(message, " missing={absent:?}");
+    }
+    Failure::new(message)
+}

@@ -1,0 +1,102 @@
+//! The filters that templates have beyond those of Jinja.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use folkmoot_client::recipes::config::parse_as_written;
+use minijinja::value::{Rest, ValueKind, ValueOrKwargs};
+use minijinja::{Environment, Error, State, Value, filters};
+
+use super::errors::refusal;
+use super::values::{check_defined, from_bytes, from_tree, to_text, to_yaml};
+use crate::args::boolean;
+
+/// Converting this many bytes counts as one instruction.
+const BYTES_PER_FUEL: usize = 4;
+/// Parsing one byte counts as this many instructions, because a tree is much larger than its text.
+const FUEL_PER_PARSED_BYTE: u64 = 2;
+
+type Filtered = Result<Value, Error>;
+
+/// Adds the filters, and makes the engine print values as they were written.
+pub fn install(environment: &mut Environment<'static>) {
+    environment.set_formatter(|out, _, value| match value.kind() {
+        // Only an `if` without an `else` arrives here as undefined.
+        ValueKind::Undefined => Ok(()),
+        _ => Ok(out.write_str(&to_text(value)?)?),
+    });
+
+    environment.add_filter("string", |state: &State, value: &Value| charged(state, to_text(value)?));
+    environment.add_filter("toyaml", |state: &State, value: &Value| charged(state, to_yaml(value)?));
+    environment.add_filter("fromjson", |state: &State, value: &Value| parse(state, "json", value));
+    environment.add_filter("fromyaml", |state: &State, value: &Value| parse(state, "yaml", value));
+    environment.add_filter("b64encode", b64encode);
+    environment.add_filter("b64decode", b64decode);
+    environment.add_filter("bool", to_bool);
+
+    prepare_input(environment, "tojson", Value::from_function(filters::tojson), |value| Ok(value.clone()));
+    prepare_input(environment, "join", Value::from_function(filters::join), items_as_text);
+    prepare_input(environment, "trim", Value::from_function(filters::trim), |value| {
+        Ok(to_text(value)?.into())
+    });
+}
+
+/// Replaces a filter of Jinja by one that refuses undefined values, and converts its input first.
+fn prepare_input(
+    environment: &mut Environment<'static>,
+    name: &'static str,
+    filter: Value,
+    convert: fn(&Value) -> Filtered,
+) {
+    environment.add_filter(name, move |state: &mut State, arguments: Rest<ValueOrKwargs>| {
+        let mut arguments = arguments.into_values();
+        arguments.iter().try_for_each(check_defined)?;
+        if let Some(input) = arguments.first_mut() {
+            *input = convert(input)?;
+        }
+        let output = filter.call(state, &arguments)?;
+        charged(state, output.to_string())
+    });
+}
+
+fn items_as_text(list: &Value) -> Filtered {
+    let convert = |item: Value| match item.kind() {
+        // `join` may select an attribute of each item.
+        ValueKind::Map | ValueKind::Seq => Ok(item),
+        _ => to_text(&item).map(Value::from),
+    };
+    list.try_iter()?.map(convert).collect()
+}
+
+/// Counts a text towards the limit of instructions, and returns it.
+fn charged(state: &State, text: String) -> Filtered {
+    state.consume_fuel((text.len() / BYTES_PER_FUEL) as u64)?;
+    Ok(text.into())
+}
+
+fn parse(state: &State, format: &str, value: &Value) -> Filtered {
+    let text = to_text(value)?;
+    let tree = parse_as_written(format, &text)
+        .map_err(|error| refusal(format!("invalid {format}: {}", error.message())))?;
+    // The aliases of YAML make a tree larger than its text.
+    let bytes = text.len().max(tree.to_string().len());
+    state.consume_fuel(bytes as u64 * FUEL_PER_PARSED_BYTE)?;
+    Ok(from_tree(&tree))
+}
+
+fn b64encode(state: &State, value: &Value) -> Filtered {
+    charged(state, STANDARD.encode(to_text(value)?))
+}
+
+fn b64decode(state: &State, value: &Value) -> Filtered {
+    // The program `base64` breaks its output into lines.
+    let text: String = to_text(value)?.split_ascii_whitespace().collect();
+    let bytes =
+        STANDARD_NO_PAD.decode(text.trim_end_matches('=')).map_err(|_| refusal("value is not base64"))?;
+    charged(state, to_text(&from_bytes(&bytes))?)
+}
+
+/// Keys and variables are texts, and Jinja's own filter would make `"false"` true.
+fn to_bool(value: &Value) -> Result<bool, Error> {
+    check_defined(value)?;
+    value.as_str().map_or(Ok(value.is_true()), |text| boolean(text).map_err(refusal))
+}

@@ -1,0 +1,132 @@
+//! Converts trees to the values of templates, and those values to text.
+
+use std::fmt::{self, Write as _};
+use std::sync::Arc;
+
+use minijinja::value::{Object, ObjectRepr, Serde, ValueKind};
+use minijinja::{Error, Value};
+use serde_json::Value as Json;
+
+use super::errors::refusal;
+
+/// YAML limits a key without a leading `?` to 1024 characters.
+const YAML_KEY_BYTES_MAX: usize = 1000;
+
+/// `False` or `FALSE`. As a boolean it would lose its spelling, and as a text it would be true in a condition.
+#[derive(Debug)]
+struct SpelledFalse(String);
+
+impl Object for SpelledFalse {
+    fn repr(self: &Arc<Self>) -> ObjectRepr {
+        ObjectRepr::Plain
+    }
+
+    fn is_true(self: &Arc<Self>) -> bool {
+        false
+    }
+
+    fn render(self: &Arc<Self>, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.0)
+    }
+}
+
+/// Converts a configuration or a parsed document, and keeps its order.
+pub fn from_tree(tree: &Json) -> Value {
+    match tree {
+        Json::Object(map) => {
+            Value::from_pairs(map.iter().map(|(name, value)| (name.as_str(), from_tree(value))))
+        }
+        Json::Array(items) => items.iter().map(from_tree).collect(),
+        Json::String(text) if text == "False" || text == "FALSE" => {
+            Value::from_object(SpelledFalse(text.clone()))
+        }
+        scalar => Serde(scalar).into(),
+    }
+}
+
+/// Converts bytes to a text. If they are not UTF-8, the template fails where it uses them.
+pub fn from_bytes(bytes: &[u8]) -> Value {
+    std::str::from_utf8(bytes).map_or_else(|_| not_text().into(), Value::from)
+}
+
+fn not_text() -> Error {
+    refusal("value is not UTF-8")
+}
+
+/// Fails if the value or a part of it is undefined, which the engine would print even in its strict mode.
+pub fn check_defined(value: &Value) -> Result<(), Error> {
+    match value.kind() {
+        // The engine's own error names the origin of the value.
+        ValueKind::Undefined => value.get_attr("").map(drop),
+        ValueKind::Invalid => Err(not_text()),
+        ValueKind::Map => value.try_iter()?.try_for_each(|key| check_defined(&value.get_item(&key)?)),
+        ValueKind::Seq | ValueKind::Iterable => value.try_iter()?.try_for_each(|item| check_defined(&item)),
+        _ => Ok(()),
+    }
+}
+
+fn to_tree(value: &Value) -> Result<Json, Error> {
+    check_defined(value)?;
+    serde_json::to_value(value).map_err(|_| refusal("keys of a map must be texts or numbers"))
+}
+
+/// Returns the text that `config exec` would pass. Jinja would print as Python does: `True`, `None`, `['a']`.
+pub fn to_text(value: &Value) -> Result<String, Error> {
+    match to_tree(value)? {
+        Json::Null => Err(refusal("value is null, supply a text with default(TEXT, true)")),
+        Json::String(text) => Ok(text),
+        other => Ok(other.to_string()),
+    }
+}
+
+/// Returns YAML in block style, without a final line break.
+pub fn to_yaml(value: &Value) -> Result<String, Error> {
+    let mut yaml = String::new();
+    write_yaml(&mut yaml, &to_tree(value)?, "")?;
+    Ok(yaml.trim_start().to_owned())
+}
+
+/// Appends a value after its key or dash.
+fn write_yaml(out: &mut String, tree: &Json, indent: &str) -> fmt::Result {
+    let deeper = format!("{indent}  ");
+    match tree {
+        Json::Object(map) if !map.is_empty() => map.iter().try_for_each(|(name, value)| {
+            let key = yaml_text(name);
+            if key.len() > YAML_KEY_BYTES_MAX {
+                write!(out, "\n{indent}? {key}\n{indent}:")?;
+            } else {
+                write!(out, "\n{indent}{key}:")?;
+            }
+            write_yaml(out, value, &deeper)
+        }),
+        Json::Array(items) if !items.is_empty() => items.iter().try_for_each(|item| {
+            write!(out, "\n{indent}-")?;
+            write_yaml(out, item, &deeper)
+        }),
+        Json::String(text) => write!(out, " {}", yaml_text(text)),
+        other => write!(out, " {other}"),
+    }
+}
+
+/// Quotes all but simple words, because the reader may follow YAML 1.1, where `no` is false and `1:30` is 90.
+fn yaml_text(text: &str) -> String {
+    const KEYWORDS: [&str; 12] =
+        ["y", "n", "yes", "no", "on", "off", "true", "false", "null", "nan", "inf", "infinity"];
+    let is_word = text.starts_with(|first: char| first.is_ascii_alphabetic())
+        && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "_-./".contains(letter));
+    if is_word && !KEYWORDS.iter().any(|keyword| keyword.eq_ignore_ascii_case(text)) {
+        return text.to_owned();
+    }
+
+    let mut quoted = String::new();
+    for letter in Json::from(text).to_string().chars() {
+        match letter {
+            // JSON allows these characters. YAML forbids them, or reads them as line breaks.
+            '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => {
+                quoted += &format!("\\u{:04x}", u32::from(letter));
+            }
+            _ => quoted.push(letter),
+        }
+    }
+    quoted
+}
