@@ -131,8 +131,11 @@ impl Snapshot {
     }
 
     pub fn secrets(&self, new_schema: Option<&Bytes>) -> Secrets {
-        let known = self.ledger.0.range(self.head.oldest..).flat_map(|(_, record)| &record.secrets);
-        Secrets::new(self.schema.iter().chain(new_schema), known.cloned().collect())
+        Secrets::new(self.schema.iter().chain(new_schema), self.secret_places().collect())
+    }
+
+    fn secret_places(&self) -> impl Iterator<Item = String> {
+        self.ledger.0.range(self.head.oldest..).flat_map(|(_, record)| record.secrets.iter().cloned())
     }
 
     /// Returns the differences, without the secrets of this namespace's schemas and of `new_schema`.
@@ -144,13 +147,17 @@ impl Snapshot {
         show_secrets: bool,
     ) -> Vec<ItemChange> {
         let secrets = if show_secrets { Secrets::default() } else { self.secrets(new_schema) };
-        let differing = ledger::difference(old, new).into_keys();
-        differing
-            .map(|path| {
-                secrets.change(&path, old.get(&path).map(|old| &old[..]), new.get(&path).map(|new| &new[..]))
-            })
-            .collect()
+        item_changes(old, new, &secrets)
     }
+}
+
+fn item_changes(old: &Items, new: &Items, secrets: &Secrets) -> Vec<ItemChange> {
+    let differing = ledger::difference(old, new).into_keys();
+    differing
+        .map(|path| {
+            secrets.change(&path, old.get(&path).map(|old| &old[..]), new.get(&path).map(|new| &new[..]))
+        })
+        .collect()
 }
 
 impl Config {
@@ -237,6 +244,40 @@ impl Config {
         };
         let (old, new) = (self.values(&snapshot, old).await?, self.values(&snapshot, new).await?);
         Ok(snapshot.describe(&old, &new, None, show_secrets))
+    }
+
+    /// Returns the items that differ from those of `base`, without the staged values of rollouts. A value that is a
+    /// secret in one of the namespaces is hidden in both.
+    ///
+    /// # Errors
+    /// [`NotFound`](ErrorKind::NotFound) if a namespace does not exist.
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no effect.
+    pub async fn diff_against(&self, base: &Config, show_secrets: bool) -> Result<Vec<ItemChange>> {
+        let old = base.existing_snapshot().await?;
+        let new = self.existing_snapshot().await?;
+        for (config, snapshot) in [(base, &old), (self, &new)] {
+            if snapshot.head.rollout.is_some() {
+                tracing::warn!(
+                    namespace = config.namespace,
+                    "a rollout is running, its values are not compared"
+                );
+            }
+        }
+
+        let secrets = if show_secrets {
+            Secrets::default()
+        } else {
+            let places = old.secret_places().chain(new.secret_places());
+            Secrets::new(old.schema.iter().chain(&new.schema), places.collect())
+        };
+        Ok(item_changes(&old.items, &new.items, &secrets))
+    }
+
+    async fn existing_snapshot(&self) -> Result<Snapshot> {
+        let snapshot = self.snapshot().await?;
+        if snapshot.ledger.0.is_empty() { Err(self.not_found()) } else { Ok(snapshot) }
     }
 
     pub(super) fn numbered_key(&self, folder: &str, number: i64) -> Result<String> {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::history::{ItemChange, Release, ReleaseKind, Snapshot};
 use super::ledger::{self, Changes, HEAD, Head, RECORDS, Record, Rollout, SCHEMA, STAGED, VALUES};
 use super::limits::CHANGE_BYTES_MAX;
+use super::removal::{Eviction, exceeds_quota};
 use super::secrets::Secrets;
 use super::tree::Items;
 use super::{Config, formats, items_prefix, schema, tree};
@@ -59,6 +60,8 @@ pub struct Publish {
     /// A new schema, or its removal.
     schema: Option<Option<Bytes>>,
     options: PublishOptions,
+    /// Describes two calls of the builder that cannot both take effect.
+    contradiction: Option<String>,
 }
 
 /// Omits the values, which may be secrets.
@@ -69,9 +72,11 @@ impl std::fmt::Debug for Publish {
 }
 
 /// The effect of a publication on a snapshot.
+#[derive(Clone)]
 struct Plan {
     kind: ReleaseKind,
-    target: String,
+    /// The release that a rollback restores.
+    restored: Option<i64>,
     /// The items that the readers of the release receive.
     items: Items,
     /// The rollout that runs afterwards.
@@ -88,11 +93,12 @@ impl Config {
             changes: Changes::new(),
             schema: None,
             options,
+            contradiction: None,
         }
     }
 
     /// Publishes the items of the release `to` again, and ends a rollout. Without `to`, aborts the rollout, or else
-    /// returns to the last release with other items.
+    /// returns to the last release with other items. If a quota has no room for it, other releases are deleted first.
     ///
     /// # Errors
     /// [`NotFound`](ErrorKind::NotFound) if the release is not kept; otherwise as for [`Publish::commit`].
@@ -114,6 +120,11 @@ impl Config {
     /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) without a rollout.
     pub async fn abort(&self, message: &str) -> Result<Release> {
         self.publish().message(message).perform(Action::Abort).await
+    }
+
+    /// Makes all checks of [`Config::rollback`], and returns the items that would change. Writes nothing.
+    pub async fn preview_rollback(&self, to: Option<i64>, show_secrets: bool) -> Result<Vec<ItemChange>> {
+        Publish { action: Action::Rollback(to), ..self.publish() }.preview(show_secrets).await
     }
 
     pub(super) async fn revert(&self, revision: i64) -> Result<Release> {
@@ -199,28 +210,19 @@ impl Config {
         }
         Ok(true)
     }
-
-    async fn delete_expired(&self, snapshot: &Snapshot) -> Result<()> {
-        for numbers in snapshot.ledger.expired(snapshot.head.oldest).chunks(ITEMS_MAX / 2) {
-            let mut txn = Txn::new().when(Compare::mod_revision(
-                self.own_key(HEAD)?,
-                Is::Equal,
-                snapshot.head_revision,
-            ));
-            for number in numbers {
-                for folder in [RECORDS, VALUES] {
-                    txn = txn.and_then(Delete::new(self.numbered_key(folder, *number)?));
-                }
-            }
-            self.client.commit(txn).await?;
-        }
-        Ok(())
-    }
 }
 
 /// Returns the space that an item takes in a release.
 fn size_bytes(path: &str, value: &Option<Bytes>) -> usize {
     64 + 2 * path.len() + value.as_ref().map_or(0, Bytes::len)
+}
+
+/// Returns the oldest release that stays when the release `number` follows `head`; 0 if all stay.
+fn oldest_kept_release(head: &Head, number: i64, keep: Option<i64>) -> i64 {
+    let expired = number - keep.unwrap_or(KEEP_DEFAULT).clamp(2, KEEP_MAX);
+    let by_count = if expired > 0 { expired + 1 } else { 0 };
+    // The steps of a rollout must not displace the release to which a rollback returns.
+    by_count.min(head.release).max(head.oldest)
 }
 
 fn conflict() -> Error {
@@ -236,14 +238,21 @@ impl Publish {
     }
 
     /// Sets an item.
-    pub fn set(mut self, path: impl Into<String>, value: impl AsRef<[u8]>) -> Self {
-        self.changes.insert(path.into(), Some(Bytes::copy_from_slice(value.as_ref())));
-        self
+    pub fn set(self, path: impl Into<String>, value: impl AsRef<[u8]>) -> Self {
+        self.change(path.into(), Some(Bytes::copy_from_slice(value.as_ref())))
     }
 
     /// Removes an item.
-    pub fn remove(mut self, path: impl Into<String>) -> Self {
-        self.changes.insert(path.into(), None);
+    pub fn remove(self, path: impl Into<String>) -> Self {
+        self.change(path.into(), None)
+    }
+
+    fn change(mut self, path: String, value: Option<Bytes>) -> Self {
+        if self.changes.get(&path).is_some_and(|earlier| *earlier != value) {
+            self.contradiction =
+                Some(format!("publication changes an item twice, keep one change path={path:?}"));
+        }
+        self.changes.insert(path, value);
         self
     }
 
@@ -268,7 +277,13 @@ impl Publish {
     /// Publishes only to the readers with this label, until [`Config::promote`] or [`Config::abort`]. The label `id` is
     /// a reader's id. During a rollout, the publication adds its changes, and selects the readers anew.
     pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
-        self.options.labels.insert(name.into(), value.into());
+        let name = name.into();
+        let value = value.into();
+        if self.options.labels.get(&name).is_some_and(|earlier| *earlier != value) {
+            let text = "a reader must match all labels of a rollout, pass one value for each";
+            self.contradiction = Some(format!("{text} label={name:?}"));
+        }
+        self.options.labels.insert(name, value);
         self
     }
 
@@ -299,8 +314,8 @@ impl Publish {
     /// - [`Conflict`](ErrorKind::Conflict): an item was changed after the revision passed to [`Publish::based_on`],
     ///   or all 64 attempts raced with another writer.
     /// - [`FailedPrecondition`](ErrorKind::FailedPrecondition): a rollout is running, and this is not a part of it.
-    /// - [`InvalidArgument`](ErrorKind::InvalidArgument): the publication is empty, has an invalid path, or changes
-    ///   more than 120 items or 700 KiB.
+    /// - [`InvalidArgument`](ErrorKind::InvalidArgument): the publication is empty, has an invalid path, has two values
+    ///   for one item or label, or changes more than 120 items or 700 KiB.
     ///
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied.
@@ -310,13 +325,20 @@ impl Publish {
 
     /// Like [`Publish::commit`], but returns the release; `None` if nothing has changed.
     pub async fn release(self) -> Result<Option<Release>> {
-        let Some(mut release) = self.run().await?.1 else { return Ok(None) };
+        Ok(self.revision_and_release().await?.1)
+    }
+
+    /// Returns the results of both [`Publish::commit`] and [`Publish::release`].
+    #[doc(hidden)]
+    pub async fn revision_and_release(self) -> Result<(i64, Option<Release>)> {
+        let (revision, release) = self.run().await?;
+        let Some(mut release) = release else { return Ok((revision, None)) };
         // The release is published, so the call must not fail any more.
         if let Err(error) = self.config.verify_authors(std::slice::from_mut(&mut release)).await {
             tracing::debug!(%error, "author of the release could not be read");
             release.replace_author(String::new());
         }
-        Ok(Some(release))
+        Ok((revision, Some(release)))
     }
 
     /// Makes all checks of [`Publish::commit`], and returns the items that would change. Writes nothing.
@@ -325,7 +347,13 @@ impl Publish {
         let snapshot = self.config.snapshot().await?;
         let Some(plan) = self.plan(&snapshot).await? else { return Ok(Vec::new()) };
         self.check(&snapshot, &plan).await?;
-        Ok(snapshot.describe(&snapshot.items, &plan.items, self.schema_after(&snapshot), show_secrets))
+
+        // An abort changes items only for the readers of the rollout.
+        let old = match plan.kind {
+            ReleaseKind::Abort => ledger::changed(snapshot.items.clone(), &snapshot.staged),
+            _ => snapshot.items.clone(),
+        };
+        Ok(snapshot.describe(&old, &plan.items, self.schema_after(&snapshot), show_secrets))
     }
 
     async fn perform(self, action: Action) -> Result<Release> {
@@ -340,8 +368,7 @@ impl Publish {
             let mut snapshot = config.snapshot().await?;
             let Some(plan) = self.plan(&snapshot).await? else { return Ok((snapshot.revision, None)) };
             let secrets = self.check(&snapshot, &plan).await?;
-            if config.record_outside(&mut snapshot).await? && self.write(&mut snapshot, plan, secrets).await?
-            {
+            if self.write_within_quota(&mut snapshot, &plan, &secrets).await? {
                 if let Err(error) = config.delete_expired(&snapshot).await {
                     tracing::debug!(%error, "old releases remain until the next publication");
                 }
@@ -358,6 +385,49 @@ impl Publish {
         Err(conflict())
     }
 
+    /// Writes the release, and makes room for it if it may. Returns false if the namespace has changed.
+    async fn write_within_quota(
+        &self,
+        snapshot: &mut Snapshot,
+        plan: &Plan,
+        secrets: &BTreeSet<String>,
+    ) -> Result<bool> {
+        let mut eviction = None;
+        loop {
+            let written = match self.config.record_outside(snapshot).await {
+                Ok(true) => self.write(snapshot, plan.clone(), secrets.clone()).await,
+                other => other,
+            };
+            let error = match written {
+                Err(error) if exceeds_quota(&error) => error,
+                written => return written,
+            };
+
+            let eviction = eviction.get_or_insert_with(|| self.eviction(snapshot, plan));
+            if !eviction.advance(&self.config, snapshot).await? {
+                let text = "release does not fit, and kept releases count too (a lower keep deletes them)";
+                return Err(Error::new(error.kind(), format!("{text}: {}", error.message())));
+            }
+            let fresh = self.config.snapshot().await?;
+            if fresh.head_revision != snapshot.head_revision || fresh.items != snapshot.items {
+                return Ok(false);
+            }
+            *snapshot = fresh;
+        }
+    }
+
+    /// A return to working values matters more than the history. Other releases delete only those that they expire.
+    fn eviction(&self, snapshot: &Snapshot, plan: &Plan) -> Eviction {
+        let Snapshot { ledger, head, .. } = snapshot;
+        if matches!(plan.kind, ReleaseKind::Rollback | ReleaseKind::Abort) {
+            let target = plan.restored.or_else(|| ledger.previous(head.oldest));
+            return Eviction::around(snapshot, target.unwrap_or(head.release));
+        }
+        let oldest = oldest_kept_release(head, ledger.last() + 1, self.options.keep.or(head.keep));
+        // The release may still fail, and a rollback must then remain possible.
+        Eviction::before(snapshot, oldest.min(ledger.previous(head.oldest).unwrap_or(oldest)))
+    }
+
     fn rollout(&self) -> Option<Rollout> {
         let PublishOptions { labels, percent, .. } = &self.options;
         (percent.is_some() || !labels.is_empty()).then(|| Rollout {
@@ -372,6 +442,9 @@ impl Publish {
     }
 
     fn check_arguments(&self) -> Result<()> {
+        if let Some(contradiction) = &self.contradiction {
+            return Err(Error::invalid(contradiction.clone()));
+        }
         let PublishOptions { message, replace, percent, keep, .. } = &self.options;
         let bounds = [
             ("percent", *percent, 1, 100),
@@ -416,11 +489,16 @@ impl Publish {
 
     /// Returns `None` if nothing would change.
     async fn plan(&self, snapshot: &Snapshot) -> Result<Option<Plan>> {
+        if let Some(revision) = self.options.based_on.filter(|revision| *revision > snapshot.revision) {
+            let text =
+                "publication is based on a revision that the store has not reached, read the items again";
+            return Err(Error::new(ErrorKind::Conflict, format!("{text} revision={revision}")));
+        }
         if self.options.based_on.is_some_and(|revision| snapshot.changed_revision > revision) {
             return Err(conflict());
         }
         let (ledger, has_rollout) = (&snapshot.ledger, snapshot.head.rollout.is_some());
-        let end = |kind, items| Ok(Some(Plan { kind, target: String::new(), items, rollout: None }));
+        let end = |kind, items| Ok(Some(Plan { kind, restored: None, items, rollout: None }));
         let to = match self.action {
             Action::Change => return self.plan_change(snapshot),
             Action::Revert(revision)
@@ -428,16 +506,23 @@ impl Publish {
             {
                 return Err(conflict());
             }
+            Action::Revert(_)
+                if ledger.0.get(&ledger.last()).is_some_and(|last| last.kind == ReleaseKind::Abort) =>
+            {
+                return Err(self.config.refusal("an abort cannot be taken back, start the rollout again"));
+            }
             Action::Promote if has_rollout => {
                 return end(ReleaseKind::Promote, ledger::changed(snapshot.items.clone(), &snapshot.staged));
             }
             Action::Abort | Action::Rollback(None) | Action::Revert(_) if has_rollout => {
                 return end(ReleaseKind::Abort, snapshot.items.clone());
             }
-            Action::Promote | Action::Abort => return Err(self.refusal("no rollout is running")),
+            Action::Promote | Action::Abort => return Err(self.config.refusal("no rollout is running")),
             Action::Rollback(Some(to)) => to,
             Action::Rollback(None) => ledger.previous(snapshot.head.oldest).ok_or_else(|| {
-                self.refusal("no earlier release with other items is kept").with_kind(ErrorKind::NotFound)
+                self.config
+                    .refusal("no earlier release with other items is kept")
+                    .with_kind(ErrorKind::NotFound)
             })?,
             Action::Revert(_) => {
                 let before =
@@ -446,7 +531,7 @@ impl Publish {
             }
         };
         let items = self.config.values(snapshot, snapshot.manifest(to)?).await?;
-        Ok(Some(Plan { kind: ReleaseKind::Rollback, target: to.to_string(), items, rollout: None }))
+        Ok(Some(Plan { kind: ReleaseKind::Rollback, restored: Some(to), items, rollout: None }))
     }
 
     fn plan_change(&self, snapshot: &Snapshot) -> Result<Option<Plan>> {
@@ -458,10 +543,10 @@ impl Publish {
         };
         let items = ledger::changed(base, &self.changes);
         let kind = match (&rollout, items == snapshot.items) {
-            (Some(_), true) => return Err(self.refusal("rollout would change no item")),
+            (Some(_), true) => return Err(self.config.refusal("rollout would change no item")),
             (Some(_), false) => ReleaseKind::Rollout,
             (None, _) if running.is_some() && !self.changes.is_empty() => {
-                return Err(self.refusal("a rollout is running, promote or abort it first"));
+                return Err(self.config.refusal("a rollout is running, promote or abort it first"));
             }
             (None, false) => ReleaseKind::Publish,
             (None, true) if self.schema_after(snapshot) != snapshot.schema.as_ref() => ReleaseKind::Schema,
@@ -470,12 +555,7 @@ impl Publish {
             }
             (None, true) => return Ok(None),
         };
-        let target = rollout.as_ref().map(Rollout::describe).unwrap_or_default();
-        Ok(Some(Plan { kind, target, items, rollout: rollout.or_else(|| running.clone()) }))
-    }
-
-    fn refusal(&self, why: &str) -> Error {
-        Error::new(ErrorKind::FailedPrecondition, format!("{why} namespace={:?}", self.config.namespace))
+        Ok(Some(Plan { kind, restored: None, items, rollout: rollout.or_else(|| running.clone()) }))
     }
 
     /// Checks all items that a reader can receive afterwards. Returns the places of the secrets.
@@ -510,14 +590,15 @@ impl Publish {
     }
 
     async fn write(&self, snapshot: &mut Snapshot, plan: Plan, secrets: BTreeSet<String>) -> Result<bool> {
-        let Plan { kind, target, items, rollout } = plan;
+        let Plan { kind, restored, items, rollout } = plan;
+        let target = match restored {
+            Some(number) => number.to_string(),
+            None => self.rollout().as_ref().map(Rollout::describe).unwrap_or_default(),
+        };
         let (config, number, changes) =
             (&self.config, snapshot.ledger.last() + 1, ledger::difference(&snapshot.items, &items));
         let keep = self.options.keep.or(snapshot.head.keep);
-        let expired = number - keep.unwrap_or(KEEP_DEFAULT).clamp(2, KEEP_MAX);
-        // The steps of a rollout must not displace the release to which a rollback returns.
-        let oldest =
-            if expired > 0 { expired + 1 } else { 0 }.min(snapshot.head.release).max(snapshot.head.oldest);
+        let oldest = oldest_kept_release(&snapshot.head, number, keep);
         let mut head = Head { release: number, oldest, keep, rollout };
         let mut writes = Vec::new();
         match &mut head.rollout {

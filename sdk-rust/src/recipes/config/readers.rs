@@ -1,28 +1,20 @@
-//! Lists the readers of a namespace, and waits for them.
+//! Lists the readers of a namespace.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::FutureExt as _;
 use serde::Serialize;
 
-use super::ledger::{self, HEAD, Head, READERS};
-use super::limits::record_bytes;
+use super::ledger::{self, READERS};
 use super::report::{Identity, Report, Reports};
-use super::writer::{LOOKUPS_AT_ONCE, Writer, writers};
+use super::writer::{Writer, writers};
 use super::{Config, live_keys};
-use crate::backoff::Backoff;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::Result;
 use crate::kv::{Get, KeyValue, Keys};
-use crate::pages::too_large;
-use crate::view::{PrefixView, ViewEvent};
-use crate::{runtime, selection};
+use crate::selection;
 
-/// Time for further reports after the first rejection. A reader that lags must not delay the rollback.
-const AFTER_REJECTION: Duration = Duration::from_millis(500);
-const NAMES_MAX: usize = 20;
+/// Number of ids that an error lists.
+pub(super) const NAMES_MAX: usize = 20;
 
 /// A reader's response to the newest configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -85,76 +77,10 @@ fn status(kv: &KeyValue, revision: i64) -> Option<ReaderStatus> {
     })
 }
 
-/// The responses during a wait, by key and user. All reporters may write all keys, so a report of one user must not
-/// replace that of another.
-#[derive(Default)]
-struct Responses(BTreeMap<Bytes, BTreeMap<String, ReaderStatus>>);
-
-impl Responses {
-    fn put(&mut self, key: Bytes, reader: ReaderStatus) {
-        let users = self.0.entry(key).or_default();
-        // The same reader, from before the store recorded its user.
-        users.remove("");
-        users.insert(reader.user.clone(), reader);
-    }
-
-    /// Records the deletion of a key. A rejection outlasts its reader.
-    fn end(&mut self, key: &Bytes) {
-        let readers = self.0.get_mut(key).into_iter().flat_map(BTreeMap::values_mut);
-        for reader in readers.filter(|reader| reader.state != ReaderState::Rejected) {
-            reader.state = ReaderState::Gone;
-        }
-    }
-
-    fn any(&self, state: ReaderState) -> bool {
-        self.0.values().flat_map(BTreeMap::values).any(|reader| reader.state == state)
-    }
-}
-
-/// Returns the puts and the deleted keys of `first` and of the events that are ready behind it, so that their users can
-/// be looked up together.
-fn ready_changes(view: &mut PrefixView, first: ViewEvent) -> Result<(Vec<KeyValue>, BTreeSet<Bytes>)> {
-    let mut puts = Vec::new();
-    let mut deleted = BTreeSet::new();
-    let ready = std::iter::from_fn(|| view.next().now_or_never());
-    for event in std::iter::once(Ok(first)).chain(ready).take(LOOKUPS_AT_ONCE) {
-        let ViewEvent::Change(change) = event? else { continue };
-        for kv in change.put {
-            deleted.remove(&kv.key);
-            puts.push(kv);
-        }
-        deleted.extend(change.gone.into_iter().map(|kv| kv.key));
-    }
-    Ok((puts, deleted))
-}
-
-fn sorted(readers: impl Iterator<Item = ReaderStatus>) -> Vec<ReaderStatus> {
+pub(super) fn sorted(readers: impl Iterator<Item = ReaderStatus>) -> Vec<ReaderStatus> {
     let mut readers: Vec<_> = readers.collect();
     readers.sort_by(|a, b| (&a.id, &a.process).cmp(&(&b.id, &b.process)));
     readers
-}
-
-/// Names the readers that are not current, for an error.
-fn names(readers: &[ReaderStatus]) -> String {
-    let states =
-        [("rejected", ReaderState::Rejected), ("lagging", ReaderState::Lagging), ("gone", ReaderState::Gone)];
-    let lists = states.into_iter().filter_map(|(name, state)| {
-        let ids: Vec<_> =
-            readers.iter().filter(|reader| reader.state == state).map(|reader| &reader.id).collect();
-        let (shown, rest) = ids.split_at(ids.len().min(NAMES_MAX));
-        let more = if rest.is_empty() { String::new() } else { format!("+{}", rest.len()) };
-        (!ids.is_empty()).then(|| format!("{name}={shown:?}{more}"))
-    });
-    let mut lists: Vec<_> = lists.collect();
-
-    // A reader states its id, so only the user shows whose report it is.
-    let named =
-        readers.iter().filter(|reader| reader.state != ReaderState::Current && !reader.user.is_empty());
-    let users: BTreeSet<_> = named.map(|reader| &reader.user).collect();
-    if !users.is_empty() {
-        lists.push(format!("users={:?}", Vec::from_iter(users.into_iter().take(NAMES_MAX))));
-    }
-    lists.join(" ")
 }
 
 impl Config {
@@ -173,18 +99,22 @@ impl Config {
     }
 
     /// Returns the reports that count, with their keys and users, as responses to the configuration at `revision`.
-    async fn verified_reports(&self, kvs: &[KeyValue], revision: i64) -> Result<Vec<(Bytes, ReaderStatus)>> {
+    pub(super) async fn verified_reports<'a>(
+        &self,
+        kvs: &'a [KeyValue],
+        revision: i64,
+    ) -> Result<Vec<(&'a KeyValue, ReaderStatus)>> {
         let mut puts = Vec::new();
         let mut readers = Vec::new();
         for kv in kvs {
             let Some(reader) = status(kv, revision) else { continue };
             puts.push((kv.key.clone(), kv.mod_revision));
-            readers.push((kv.key.clone(), reader));
+            readers.push((kv, reader));
         }
         let writers = writers(&self.client, &puts).await?;
 
         let mut verified = Vec::new();
-        for ((key, mut reader), writer) in readers.into_iter().zip(writers) {
+        for ((kv, mut reader), writer) in readers.into_iter().zip(writers) {
             match writer {
                 Writer::Anonymous => {}
                 Writer::User { is_revoked: true, .. } => continue,
@@ -195,139 +125,15 @@ impl Config {
                     reader.reason.clear();
                 }
             }
-            verified.push((key, reader));
+            verified.push((kv, reader));
         }
         Ok(verified)
     }
 
-    /// Waits until all readers run the publication at `revision` or a later one, and returns them, with those that have
-    /// ended meanwhile. During a rollout, only its readers count.
-    ///
-    /// # Errors
-    /// [`Rejected`](ErrorKind::Rejected) or [`DeadlineExceeded`](ErrorKind::DeadlineExceeded), with the ids of the
-    /// readers. With `rollback_on_reject`, a rejected release is taken back first, if it is still the newest.
-    /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) if all readers have ended, or a rollout has none.
-    ///
-    /// # Cancel safety
-    /// If the future is dropped, a rollback may or may not be applied.
-    pub async fn wait_for_readers(
-        &self,
-        revision: i64,
-        timeout: Duration,
-        rollback_on_reject: bool,
-    ) -> Result<Vec<ReaderStatus>> {
-        let readers =
-            runtime::within(&self.client.connections()?.handle, self.responses(revision, timeout)).await?;
-        let first = |state| readers.iter().find(|reader| reader.state == state);
-        if let Some(reader) = first(ReaderState::Rejected) {
-            let outcome = match rollback_on_reject {
-                false => "it is still published".to_owned(),
-                true => match self.revert(revision).await {
-                    Ok(release) => format!("release {} has rolled it back", release.number),
-                    Err(error) => format!("its rollback failed: {}", error.message()),
-                },
-            };
-            let text = format!(
-                "readers rejected the release, and {outcome} {} reason={:?}",
-                names(&readers),
-                reader.reason
-            );
-            return Err(Error::new(ErrorKind::Rejected, text));
-        }
-        if first(ReaderState::Lagging).is_some() {
-            let text = "readers did not take the release in time, and it is still published";
-            return Err(Error::new(
-                ErrorKind::DeadlineExceeded,
-                format!("{text} {} timeout={timeout:?}", names(&readers)),
-            ));
-        }
-        Ok(readers)
-    }
-
-    /// Repeats [`Self::verified_reports`] until the store responds.
-    async fn verified_despite_outage(
-        &self,
-        kvs: &[KeyValue],
-        revision: i64,
-    ) -> Result<Vec<(Bytes, ReaderStatus)>> {
-        let mut backoff = Backoff::default();
-        loop {
-            match self.verified_reports(kvs, revision).await {
-                Err(error) if error.is_retryable() => backoff.wait().await,
-                result => return result,
-            }
-        }
-    }
-
-    async fn last_put(&self) -> Result<i64> {
+    /// Returns the revision of the last put that readers receive; 0 if the namespace is empty.
+    pub(super) async fn last_put(&self) -> Result<i64> {
         let response = self.client.get_bounded(Get::new(live_keys(&self.namespace)).keys_only()).await?;
         Ok(response.kvs.iter().map(|kv| kv.mod_revision).max().unwrap_or(0))
-    }
-
-    async fn responses(&self, revision: i64, timeout: Duration) -> Result<Vec<ReaderStatus>> {
-        let prefix = self.own_key(READERS)?;
-        let reports = Arc::new(Reports(prefix.len()));
-        let mut view = PrefixView::of_selection(&self.client, Keys::prefix(&prefix), Some(reports)).await?;
-        let revision = revision.min(self.last_put().await?);
-        let head = self.client.get(self.own_key(HEAD)?).await?;
-        let head =
-            head.first().filter(|kv| kv.mod_revision <= revision).map(ledger::decode::<Head>).transpose()?;
-        let rollout = head.and_then(|head| head.rollout);
-        let is_selected = |(_, reader): &(Bytes, ReaderStatus)| {
-            rollout
-                .as_ref()
-                .is_none_or(|rollout| rollout.selects(&self.namespace, &reader.id, &reader.labels))
-        };
-
-        let mut responses = Responses::default();
-        let first: Vec<_> = view.values().cloned().collect();
-        for (key, reader) in self.verified_reports(&first, revision).await?.into_iter().filter(is_selected) {
-            responses.put(key, reader);
-        }
-
-        let bytes_max = self.client.view_bytes_max()?;
-        let mut bytes = 0;
-        let mut end = std::pin::pin!(tokio::time::sleep(timeout));
-        while responses.any(ReaderState::Lagging) {
-            if responses.any(ReaderState::Rejected) {
-                let soon = end.deadline().min(tokio::time::Instant::now() + AFTER_REJECTION);
-                end.as_mut().reset(soon);
-            }
-            let event = tokio::select! {
-                event = view.next() => event?,
-                () = &mut end => break,
-            };
-
-            let (puts, deleted) = ready_changes(&mut view, event)?;
-            // A response outlasts its key, so the limit of the view does not bound them.
-            bytes += puts.iter().map(|kv| kv.key.len() + record_bytes(&kv.value)).sum::<usize>();
-            if bytes > bytes_max {
-                break;
-            }
-            let reports = tokio::select! {
-                reports = self.verified_despite_outage(&puts, revision) => reports?,
-                () = &mut end => break,
-            };
-            for (key, reader) in reports.into_iter().filter(is_selected) {
-                responses.put(key, reader);
-            }
-            deleted.iter().for_each(|key| responses.end(key));
-        }
-
-        // A missing report could be a rejection.
-        if (view.is_partial() || bytes > bytes_max) && !responses.any(ReaderState::Rejected) {
-            return Err(too_large(prefix.as_bytes(), bytes_max));
-        }
-
-        let readers = sorted(responses.0.into_values().flat_map(BTreeMap::into_values));
-        // A mistyped label, or a release that has ended all its readers, must not pass for a success.
-        if readers.iter().all(|reader| reader.state == ReaderState::Gone)
-            && (rollout.is_some() || !readers.is_empty())
-        {
-            let text = format!("no reader runs the release, and it is still published {}", names(&readers));
-            return Err(Error::new(ErrorKind::FailedPrecondition, text.trim_end()));
-        }
-        Ok(readers)
     }
 }
 
@@ -358,20 +164,5 @@ mod tests {
                 }
             }
         }
-    }
-
-    #[test]
-    fn cf_18_no_user_responds_in_place_of_another() {
-        let by = |user: &str, stated| ReaderStatus {
-            user: user.into(),
-            ..status(&report(stated, 9, None), 5).unwrap()
-        };
-        let mut responses = Responses::default();
-        responses.put("key".into(), by("ann", 4));
-        responses.put("key".into(), by("eve", 5));
-        assert!(responses.any(ReaderState::Lagging));
-
-        responses.put("key".into(), by("ann", 5));
-        assert!(!responses.any(ReaderState::Lagging));
     }
 }
