@@ -8,22 +8,23 @@ use folkmoot_client::recipes::config::ItemChange;
 use serde_json::json;
 use similar::{Algorithm, ChangeTag};
 
-use super::{Context, SecretArgs, content};
+use super::{Context, SecretArgs, content, note_missing};
 use crate::failure::{Failure, Result};
 use crate::output::{list, plain};
 
 /// Time limit for finding a short diff. After it, the remaining lines are reported as replaced.
 const DIFF_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Compare two releases, or an item with a file: - marks old lines, + new ones
+/// Compare two releases, two namespaces, or an item with a file: - marks old lines, + new ones
 ///
-/// Exit codes for a file: 0 equal, 1 different, 2 error.
+/// Exit codes for a namespace or a file: 0 equal, 1 different, 2 error.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
   folkmoot config diff gateway                     the newest release
   folkmoot config diff gateway 7                   all changes since release 7
   folkmoot config diff gateway 7 9
+  folkmoot config diff staging --against prod      - is prod, + is staging
   folkmoot config diff gateway limits.yaml limits.yaml
   sed s/10/20/ limits.yaml | folkmoot config diff gateway limits.yaml -")]
 pub(super) struct DiffArgs {
@@ -33,26 +34,42 @@ pub(super) struct DiffArgs {
     old: Option<String>,
     /// Release, or file; - for standard input [default: the newest release]
     new: Option<String>,
+    /// Compare with the items of this namespace, as the old ones
+    #[arg(long, value_name = "NAMESPACE", conflicts_with_all = ["old", "new"])]
+    against: Option<String>,
     #[command(flatten)]
     secrets: SecretArgs,
 }
 
 impl DiffArgs {
     pub async fn run(self, context: &Context) -> Result<()> {
+        if let Some(base) = &self.against {
+            return exit_like_diff(self.compare_namespaces(context, base).await);
+        }
         let number = |text: &Option<String>| text.as_deref().map(str::parse).transpose();
         if let (Ok(old), Ok(new)) = (number(&self.old), number(&self.new)) {
-            let config = context.store().await?.config(&self.namespace);
-            return print(context, &config.diff(old, new, self.secrets.show_secrets).await?);
+            let store = context.store().await?;
+            let config = store.config(&self.namespace);
+            let changes = config.diff(old, new, self.secrets.show_secrets).await?;
+            if changes.is_empty() && !config.exists().await? {
+                note_missing(&store, "releases").await;
+            }
+            return print(context, &changes);
         }
-        let (path, file) = self
-            .old
-            .as_ref()
-            .zip(self.new.as_ref())
-            .ok_or_else(|| Failure::usage("expected numbers of releases, or an item and a file"))?;
-        match self.compare(context, path, file).await.map_err(Failure::into_exit_code_2)? {
-            true => Ok(()),
-            false => Err(Failure::silent(1)),
-        }
+        let (path, file) = self.old.as_ref().zip(self.new.as_ref()).ok_or_else(|| {
+            Failure::usage("expected numbers of releases, an item and a file, or --against NAMESPACE")
+        })?;
+        exit_like_diff(self.compare(context, path, file).await)
+    }
+
+    /// Prints how the namespace differs from `base`, and returns whether their items are equal.
+    async fn compare_namespaces(&self, context: &Context, base: &str) -> Result<bool> {
+        crate::commands::log_warnings()?;
+        let store = context.store().await?;
+        let config = store.config(&self.namespace);
+        let changes = config.diff_against(&store.config(base), self.secrets.show_secrets).await?;
+        print(context, &changes)?;
+        Ok(changes.is_empty())
     }
 
     /// Prints how a file differs from an item, and returns whether they are equal. A missing item differs from every file.
@@ -78,6 +95,10 @@ impl DiffArgs {
         )?;
         Ok(is_same)
     }
+}
+
+fn exit_like_diff(is_same: Result<bool>) -> Result<()> {
+    if is_same.map_err(Failure::into_exit_code_2)? { Ok(()) } else { Err(Failure::silent(1)) }
 }
 
 pub(super) fn print(context: &Context, changes: &[ItemChange]) -> Result<()> {

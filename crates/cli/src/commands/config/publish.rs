@@ -1,15 +1,14 @@
 //! The commands that write a release.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 use std::{fs, io};
 
 use clap::{ArgGroup, Args, Subcommand};
-use folkmoot_client::recipes::config::{Config, Publish, ReaderState, Release, ReleaseKind};
+use folkmoot_client::recipes::config::{Config, ItemChange, Publish, Release, ReleaseKind};
 use serde_json::{Value, json};
 
-use super::{Context, SecretArgs, attribute, content, diff, no_item, status};
-use crate::args::duration;
+use super::wait::WaitArgs;
+use super::{Context, attribute, content, diff, no_item, status};
 use crate::commands::kv::value_from_stdin;
 use crate::failure::{Failure, Result};
 use crate::output::{note, plain};
@@ -88,6 +87,7 @@ Examples:
     #[command(after_help = "\
 Examples:
   folkmoot config rollback gateway                 takes the last change back
+  folkmoot config rollback gateway --dry-run       checks, and prints the diff
   folkmoot config rollback gateway --to 7 --wait")]
     Rollback {
         /// Namespace
@@ -95,6 +95,8 @@ Examples:
         /// Release [default: the last one with other items]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
         to: Option<i64>,
+        #[command(flatten)]
+        preview: PreviewArgs,
         #[command(flatten)]
         release: ReleaseArgs,
     },
@@ -124,6 +126,17 @@ Examples:
         namespace: String,
         #[command(flatten)]
         release: ReleaseArgs,
+    },
+    /// Delete a namespace with its items, its schema and all its releases
+    ///
+    /// Fails while `config readers` lists a reader. No rollback restores a deleted namespace.
+    #[command(after_help = "Examples:\n  folkmoot config delete-namespace gatway")]
+    DeleteNamespace {
+        /// Namespace
+        namespace: String,
+        /// Delete it although it has readers; they receive a configuration without items
+        #[arg(long)]
+        force: bool,
     },
     /// Manage the JSON Schema that each publication must match
     #[command(subcommand)]
@@ -166,15 +179,18 @@ pub(super) struct ReleaseArgs {
     /// Description for the history
     #[arg(short, long, default_value = "", hide_default_value = true)]
     message: String,
-    /// Wait until all readers run the release; fail with the ids of those that reject it or lag
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+#[derive(Args)]
+pub(super) struct PreviewArgs {
+    /// Check the change and print its diff, but publish nothing
     #[arg(long)]
-    wait: bool,
-    /// Wait, and take the release back if a reader rejects it
-    #[arg(long)]
-    rollback_on_reject: bool,
-    /// Longest wait for the readers
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
-    timeout: Duration,
+    dry_run: bool,
+    /// In the diff, print the values that the schema marks as secret
+    #[arg(long, requires = "dry_run")]
+    show_secrets: bool,
 }
 
 /// Options of a release that changes items.
@@ -194,11 +210,8 @@ pub(super) struct ChangeArgs {
     /// Number of releases that the namespace keeps from now on [at first: 100]
     #[arg(long, value_name = "2..1000")]
     keep: Option<u16>,
-    /// Check the change and print its diff, but publish nothing
-    #[arg(long)]
-    dry_run: bool,
     #[command(flatten)]
-    secrets: SecretArgs,
+    preview: PreviewArgs,
     /// Reject the change if the namespace was modified after this revision, as printed by get -w json
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
     rev: Option<i64>,
@@ -209,6 +222,7 @@ pub(super) struct ChangeArgs {
 
 impl PublishCommand {
     pub async fn run(self, context: &Context) -> Result<()> {
+        crate::commands::log_warnings()?;
         let store = context.store().await?;
         match self {
             Self::Set { namespace, path, value, file, change } => {
@@ -253,17 +267,27 @@ impl PublishCommand {
                 let config = store.config(namespace);
                 change.run(context, &config, config.publish(), config.items().await?.1).await
             }
-            Self::Rollback { namespace, to, release } => {
+            Self::Rollback { namespace, to, preview, release } => {
                 let config = store.config(namespace);
-                release.finish(context, &config, Some(config.rollback(to, &release.message).await?)).await
+                if preview.dry_run {
+                    let changes = config.preview_rollback(to, preview.show_secrets).await?;
+                    return release.print_preview(context, &changes);
+                }
+                release.finish(context, &config, config.rollback(to, &release.message).await?).await
             }
             Self::Promote { namespace, release } => {
                 let config = store.config(namespace);
-                release.finish(context, &config, Some(config.promote(&release.message).await?)).await
+                release.finish(context, &config, config.promote(&release.message).await?).await
             }
             Self::Abort { namespace, release } => {
                 let config = store.config(namespace);
-                release.finish(context, &config, Some(config.abort(&release.message).await?)).await
+                release.finish(context, &config, config.abort(&release.message).await?).await
+            }
+            Self::DeleteNamespace { namespace, force } => {
+                store.config(&namespace).delete(force).await?;
+                context
+                    .printer
+                    .print(|| plain::lines(["namespace deleted"]), || json!({ "deleted": namespace }))
             }
             Self::Schema(SchemaCommand::Set { namespace, file, release }) => {
                 let config = store.config(namespace);
@@ -298,60 +322,57 @@ impl ChangeArgs {
         if !self.force {
             publish = publish.based_on(self.rev.unwrap_or(revision));
         }
-        if let Some(file) = &self.schema {
-            publish = publish.schema(Some(&schema_in(file)?));
+        let schema = self.schema.as_deref().map(schema_in).transpose()?;
+        if let Some(schema) = &schema {
+            publish = publish.schema(Some(schema));
         }
-        match self.dry_run {
-            true => diff::print(context, &publish.preview(self.secrets.show_secrets).await?),
-            false => self.release.run(context, config, publish).await,
+        if !self.preview.dry_run {
+            return self.release.run(context, config, publish).await;
         }
+
+        let changes = publish.message(&self.release.message).preview(self.preview.show_secrets).await?;
+        if schema.is_some() && schema != config.schema().await? {
+            note("the schema would change too");
+        }
+        self.release.print_preview(context, &changes)
     }
 }
 
 impl ReleaseArgs {
     async fn run(&self, context: &Context, config: &Config, publish: Publish) -> Result<()> {
-        self.finish(context, config, publish.message(&self.message).release().await?).await
+        let (revision, release) = publish.message(&self.message).revision_and_release().await?;
+        if let Some(release) = release {
+            return self.finish(context, config, release).await;
+        }
+
+        context.printer.print(
+            || plain::lines(["nothing changed"]),
+            || json!({ "revision": revision, "release": null }),
+        )?;
+        if !self.message.is_empty() {
+            note("the message is not stored, because there is no new release");
+        }
+        self.wait.run(config, revision, None).await
     }
 
-    async fn finish(&self, context: &Context, config: &Config, release: Option<Release>) -> Result<()> {
-        let (revision, text) = match &release {
-            None => (config.items().await?.1, "nothing changed".to_owned()),
-            Some(release) => {
-                let kind = if release.kind == ReleaseKind::Publish {
-                    String::new()
-                } else {
-                    format!(" ({})", status::kind(release))
-                };
-                (
-                    release.revision,
-                    format!("release {}{kind} published at revision {}", release.number, release.revision),
-                )
-            }
+    async fn finish(&self, context: &Context, config: &Config, release: Release) -> Result<()> {
+        let Release { number, revision, .. } = release;
+        let kind = match release.kind {
+            ReleaseKind::Publish => String::new(),
+            _ => format!(" ({})", status::kind(&release)),
         };
-        let number = release.map(|release| release.number);
-        context
-            .printer
-            .print(|| plain::lines([text]), || json!({ "revision": revision, "release": number }))?;
-        if self.wait || self.rollback_on_reject {
-            let readers = config
-                .wait_for_readers(revision, self.timeout, self.rollback_on_reject && number.is_some())
-                .await?;
-            let gone: Vec<_> = readers
-                .iter()
-                .filter(|reader| reader.state == ReaderState::Gone)
-                .map(|reader| &reader.id)
-                .collect();
-            match readers.len() - gone.len() {
-                0 => {
-                    note("no reader has confirmed it; with a login, readers need role permit --config-report")
-                }
-                count => note(&format!("all readers run it; count={count}")),
-            }
-            if !gone.is_empty() {
-                note(&format!("readers ended during the wait; gone={gone:?}"));
-            }
+        context.printer.print(
+            || plain::lines([format!("release {number}{kind} published at revision {revision}")]),
+            || json!({ "revision": revision, "release": number }),
+        )?;
+        self.wait.run(config, revision, Some(number)).await
+    }
+
+    fn print_preview(&self, context: &Context, changes: &[ItemChange]) -> Result<()> {
+        if self.wait.is_requested() {
+            note("a dry run waits for no reader, so their validators have not checked the change");
         }
-        Ok(())
+        diff::print(context, changes)
     }
 }
 
@@ -377,7 +398,11 @@ fn add_folder(mut publish: Publish, dir: &Path) -> Result<Publish> {
         }
         for entry in fs::read_dir(&file).map_err(failed)? {
             let name = entry.map_err(failed)?.file_name();
-            pending.extend((!name.as_encoded_bytes().starts_with(b".")).then(|| path.join(name)));
+            if name.as_encoded_bytes().starts_with(b".") {
+                note(&format!("skipped a name that begins with a dot; file={:?}", file.join(name)));
+            } else {
+                pending.push(path.join(name));
+            }
         }
     }
     Ok(publish)

@@ -2,14 +2,14 @@
 
 use std::io::{self, IsTerminal as _};
 
-use clap::Subcommand;
+use clap::{Args, Subcommand, ValueEnum};
 use folkmoot_client::Client;
-use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent};
+use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent, ConfigWatch, Reading};
 use serde_json::{Map, Value, json};
 
-use super::{Context, LayerArgs, SecretArgs, no_item, note_event, note_missing, with_value};
+use super::{Context, LayerArgs, ProfileArgs, SecretArgs, no_item, note_event, note_missing, with_value};
 use crate::failure::{Failure, Result};
-use crate::output::plain;
+use crate::output::{note, plain};
 use crate::signals::StopRequests;
 
 #[derive(Subcommand)]
@@ -22,6 +22,8 @@ Examples:
   folkmoot config get gateway --tree               the tree, as programs get it
   folkmoot config get gateway --tree --extends base
                                                    with defaults from base
+  folkmoot config get shop --tree --profile prod --reading spring
+                                                   as the starter gets it
   folkmoot config get gateway limits.yaml -w json  with the revision")]
     Get {
         /// Namespace
@@ -32,7 +34,7 @@ Examples:
         #[arg(long, conflicts_with = "path")]
         tree: bool,
         #[command(flatten)]
-        layers: LayerArgs,
+        selection: SelectionArgs,
         #[command(flatten)]
         secrets: SecretArgs,
     },
@@ -49,28 +51,55 @@ Examples:
         /// Namespace
         namespace: String,
         #[command(flatten)]
-        layers: LayerArgs,
+        selection: SelectionArgs,
         #[command(flatten)]
         secrets: SecretArgs,
     },
 }
 
+/// The reader whose tree is printed.
+#[derive(Args)]
+pub(super) struct SelectionArgs {
+    #[command(flatten)]
+    layers: LayerArgs,
+    #[command(flatten)]
+    profiles: ProfileArgs,
+    /// Print the values as this kind of reader receives them [default: typed]
+    #[arg(long)]
+    reading: Option<ReadingArg>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum ReadingArg {
+    /// An SDK, before its model selects texts and numbers
+    Typed,
+    /// `config exec` and `render`
+    Written,
+    /// The Spring starter
+    Spring,
+}
+
 impl ReadCommand {
     pub async fn run(self, context: &Context) -> Result<()> {
         match self {
-            Self::Get { namespace, tree: true, layers, secrets, .. } => {
-                let view = TreeView { store: context.store().await?, namespace, layers, secrets };
-                let tree = view.shown(&view.builder().open().await?.current()).await?;
+            Self::Get { namespace, tree: true, selection, secrets, .. } => {
+                let view = TreeView { store: context.store().await?, namespace, selection, secrets };
+                let tree = view.shown(&view.open().await?.current()).await?;
                 context.printer.print(|| plain::lines([format!("{tree:#}")]), || tree.clone())
             }
-            Self::Get { layers, .. } if !layers.extends.is_empty() => {
+            Self::Get { selection, .. } if !selection.layers.extends.is_empty() => {
                 Err(Failure::usage("--extends requires --tree"))
             }
+            Self::Get { selection, .. }
+                if !selection.profiles.profile.is_empty() || selection.reading.is_some() =>
+            {
+                Err(Failure::usage("--profile and --reading require --tree"))
+            }
             Self::Get { namespace, path, secrets, .. } => get(context, &namespace, path, secrets).await,
-            Self::Watch { namespace, layers, secrets } => {
+            Self::Watch { namespace, selection, secrets } => {
                 let mut stop_requests = StopRequests::listen()?;
                 let follow = async {
-                    TreeView { store: context.store().await?, namespace, layers, secrets }
+                    TreeView { store: context.store().await?, namespace, selection, secrets }
                         .watch(context)
                         .await
                 };
@@ -126,16 +155,31 @@ fn shown_part<'a>(tree: &Value, path: &'a str) -> &'a str {
 struct TreeView {
     store: Client,
     namespace: String,
-    layers: LayerArgs,
+    selection: SelectionArgs,
     secrets: SecretArgs,
 }
 
 impl TreeView {
     fn builder(&self) -> ConfigBuilder<Value> {
-        self.layers
-            .extends
-            .iter()
-            .fold(self.store.config(&self.namespace).typed().passive(), ConfigBuilder::extends)
+        let SelectionArgs { layers, profiles, reading } = &self.selection;
+        let reading = match reading {
+            None | Some(ReadingArg::Typed) => Reading::Default,
+            Some(ReadingArg::Written) => Reading::Written,
+            Some(ReadingArg::Spring) => Reading::Spring,
+        };
+        let builder = self.store.config(&self.namespace).typed().passive().reading(reading);
+        layers.extends.iter().fold(profiles.select(builder), ConfigBuilder::extends)
+    }
+
+    async fn open(&self) -> Result<ConfigWatch<Value>> {
+        for namespace in &self.selection.layers.extends {
+            if self.store.config(namespace).items().await?.0.is_empty() {
+                note(&format!(
+                    "namespace of --extends has no items, check its name; namespace={namespace:?}"
+                ));
+            }
+        }
+        Ok(self.builder().open().await?)
     }
 
     async fn shown(&self, tree: &Value) -> Result<Value> {
@@ -143,14 +187,21 @@ impl TreeView {
             note_missing(&self.store, "values").await;
         }
         let mut tree = tree.clone();
-        for namespace in self.layers.extends.iter().chain([&self.namespace]) {
-            self.secrets.of(&self.store, namespace).await?.hide_tree(&mut tree);
+        for namespace in self.selection.layers.extends.iter().chain([&self.namespace]) {
+            let secrets = self.secrets.of(&self.store, namespace).await?;
+            // Spring renames some keys, and a schema would miss those.
+            if matches!(self.selection.reading, Some(ReadingArg::Spring)) && !secrets.is_empty() {
+                return Err(Failure::new(
+                    "properties may contain a secret, pass --show-secrets to print them",
+                ));
+            }
+            secrets.hide_tree(&mut tree);
         }
         Ok(tree)
     }
 
     async fn watch(&self, context: &Context) -> Result<()> {
-        let (mut config, printer) = (self.builder().open().await?, context.printer);
+        let (mut config, printer) = (self.open().await?, context.printer);
         loop {
             match config.next().await? {
                 ConfigEvent::Changed(change) => {
