@@ -10,18 +10,18 @@ const CHANGES = CALLS.filter((_, index) => TABLE[index - 1]?.[1] !== 'READ')
 
 /** Makes a call that would succeed after `prepare` if the caller had the right. */
 async function attempt(stage: Stage, name: string) {
-  const { state = '' } = await stage.call('config/get', { namespace: 'shop', reveal: false })
-  const action = { 'access/change': 'add_role', 'cluster/change': 'add', 'config/conclude': { rollback: 0 } }[name]
-  const config = {
-    namespace: 'shop',
-    items: { rps: '2' },
-    based_on: 99,
-    message: '',
-    labels: {},
-    seen: state,
-    after: 1,
-    reveal: true,
-  }
+  const { state = '', revision = 1 } = await stage.call('config/get', { namespace: 'shop', reveal: false })
+  const draft = { items: { rps: '2' }, based_on: revision, message: '', labels: {} }
+  const exact = {
+    'config/preview': draft,
+    'config/publish': draft,
+    'config/diff': { after: 1, reveal: true },
+    'config/conclude': { seen: state, message: '', action: { rollback: 0 } },
+  }[name]
+  if (exact) return stage.call(name, { namespace: 'shop', ...exact })
+
+  const action = { 'access/change': 'add_role', 'cluster/change': 'add' }[name]
+  const config = { namespace: 'shop', seen: state, after: 1, reveal: true }
   const others = {
     prefix: '',
     until: 0,

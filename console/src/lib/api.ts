@@ -171,6 +171,7 @@ export type Calls = {
   'config/diff': [{ namespace: string; before?: number; after: number; reveal: boolean }, ItemChange[]]
   'config/preview': [Publication, null]
   'config/publish': [Publication, Release | null]
+  'config/delete': [{ namespace: string; seen: string }, null]
   'config/conclude': [
     { namespace: string; seen: string; message: string; action: 'promote' | 'abort' | { rollback: number } },
     Release,

@@ -1,6 +1,6 @@
 <script lang="ts">
   import type { Configuration, Release } from '../../lib/api'
-  import { app, call, confirm, here } from '../../lib/app.svelte'
+  import { app, call, confirm, drafts, here } from '../../lib/app.svelte'
   import { sh } from '../../lib/format'
   import { Live } from '../../lib/live.svelte'
   import Diff from '../../parts/Diff.svelte'
@@ -41,6 +41,23 @@
         sh`folkmoot config rollback ${request.namespace} --to ${number}` + (message && sh` -m ${message}`),
       run: ({ message }) => call('config/conclude', { ...request, message }),
       done: 'Rolled back',
+    })
+  }
+
+  function remove() {
+    const request = { namespace, seen: config.state }
+    confirm({
+      title: `Delete the namespace ${namespace}`,
+      text: 'Its items, its schema and all its releases are deleted. This cannot be undone.',
+      button: 'Delete',
+      isDangerous: true,
+      command: () => sh`folkmoot config delete-namespace ${request.namespace}`,
+      async run() {
+        await call('config/delete', request)
+        drafts.configs.delete(request.namespace)
+        location.replace(here({ release: null }))
+      },
+      done: 'Deleted',
     })
   }
 </script>
@@ -87,4 +104,10 @@
       {#if changes.length > 120}<p class="muted"><code>folkmoot config diff</code> shows the other items.</p>{/if}
     {/snippet}
   </Loaded>
+{/if}
+{#if mayPublish && newest}
+  <div class="row">
+    <button disabled={config.readers.length > 0} onclick={remove}>Delete namespace</button>
+    {#if config.readers.length}<span class="muted">Stop its readers first.</span>{/if}
+  </div>
 {/if}

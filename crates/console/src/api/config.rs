@@ -1,11 +1,15 @@
 //! Configurations with their releases and readers. All calls but `list` run in a worker.
+//!
+//! A request with options rejects unknown fields: a mistyped `percent` would publish to all readers. The browser adds
+//! `readable` to every request.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use folkmoot_client::ErrorKind;
-use folkmoot_client::recipes::config::{ItemChange, Publish, Release, ReleaseKind, Secrets};
+use folkmoot_client::recipes::config::{Config, ItemChange, Publish, Release, ReleaseKind, Secrets};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use crate::caller::Caller;
@@ -99,7 +103,10 @@ fn guess(path: &str, value: &[u8]) -> Option<String> {
 }
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Diff {
+    #[serde(default, rename = "readable")]
+    _readable: IgnoredAny,
     namespace: String,
     before: Option<i64>,
     after: i64,
@@ -108,7 +115,7 @@ pub struct Diff {
 
 pub async fn diff(
     caller: &Caller,
-    Diff { namespace, before, after, reveal }: Diff,
+    Diff { namespace, before, after, reveal, .. }: Diff,
 ) -> Result<Vec<ItemChange>> {
     let mut changes = caller.store()?.config(namespace).diff(before, Some(after), reveal).await?;
     for ItemChange { path, before, after } in changes.iter_mut().filter(|_| !reveal) {
@@ -120,7 +127,10 @@ pub async fn diff(
 }
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Draft {
+    #[serde(default, rename = "readable")]
+    _readable: IgnoredAny,
     namespace: String,
     /// New texts by path; `None` removes an item.
     items: BTreeMap<String, Option<String>>,
@@ -172,7 +182,10 @@ pub async fn publish(caller: &Caller, draft: Draft) -> Result<Option<Release>> {
 }
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Conclude {
+    #[serde(default, rename = "readable")]
+    _readable: IgnoredAny,
     namespace: String,
     /// The state that the user has seen.
     seen: String,
@@ -190,15 +203,32 @@ enum Action {
 
 pub async fn conclude(
     caller: &Caller,
-    Conclude { namespace, seen, message, action }: Conclude,
+    Conclude { namespace, seen, message, action, .. }: Conclude,
 ) -> Result<Release> {
     let config = caller.store()?.config(namespace);
-    if state(&config.items().await?.0, &config.newest_releases(1).await?) != seen {
-        return Err(superseded());
-    }
+    check_seen(&config, &seen).await?;
     Ok(match action {
         Action::Promote => config.promote(&message).await,
         Action::Abort => config.abort(&message).await,
         Action::Rollback(to) => config.rollback(Some(to), &message).await,
     }?)
+}
+
+async fn check_seen(config: &Config, seen: &str) -> Result<()> {
+    let now = state(&config.items().await?.0, &config.newest_releases(1).await?);
+    if now == seen { Ok(()) } else { Err(superseded()) }
+}
+
+#[derive(Deserialize)]
+pub struct Deletion {
+    namespace: String,
+    /// The state that the user has seen.
+    seen: String,
+}
+
+/// Deletes a namespace that has no readers.
+pub async fn delete(caller: &Caller, Deletion { namespace, seen }: Deletion) -> Result<()> {
+    let config = caller.store()?.config(namespace);
+    check_seen(&config, &seen).await?;
+    Ok(config.delete(false).await?)
 }

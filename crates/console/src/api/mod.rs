@@ -94,6 +94,7 @@ calls! {
     READ Worker config::preview;
     CHANGE Worker config::publish;
     CHANGE Worker config::conclude;
+    CHANGE Worker config::delete;
     READ Wait keys::changed;
     READ Data keys::list;
     READ Data keys::search;
