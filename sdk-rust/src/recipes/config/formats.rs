@@ -1,13 +1,17 @@
 //! Parses one item. No error repeats a value, because it may be a secret (C-11).
 
 use std::fmt;
+use std::ops::Range;
 
 use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
-use serde_saphyr::Spanned;
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
 
-use super::limits::{TREE_BYTES_MAX, TreeSize, YAML_NODES_MAX, check_document};
-use super::properties;
+use super::limits::{TreeSize, check_document};
+use super::profiles::{self, Profiles, Settings};
+use super::scalars::{self, NOT_FINITE, TOO_LARGE};
+use super::{properties, spring, yaml};
 use crate::error::{Error, ErrorKind, Result};
 
 /// Most names in the path of an item or in the key of a property. The tree is traversed by recursion.
@@ -15,14 +19,75 @@ pub(super) const DEPTH_MAX: usize = 32;
 
 /// An unquoted value such as `123` or `0.50` can mean a number or a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reading {
+pub enum Reading {
     /// The meaning that a reader gets first.
     Default,
     /// The other meaning, for a field whose type rejects the first.
     Alternative,
+    /// For variables and files: a number or a boolean that would print differently is the written text.
+    Written,
+    /// Flat properties, with the names and the texts that Spring Boot reads.
+    Spring,
 }
 
-/// A value parsed from any supported format. Parsing rejects duplicate keys.
+/// One document, as the parser of its format returns it.
+pub(super) struct Content {
+    pub value: Value,
+    /// The keys that may concern profiles, in Spring's reading. So all readings select the same documents.
+    pub settings: Value,
+}
+
+/// One document of an item.
+pub(super) struct Document {
+    pub value: Value,
+    pub settings: Settings,
+}
+
+/// A parsed item.
+pub(super) struct Item {
+    /// Its path without the suffix.
+    pub place: String,
+    /// If there are several, each is an object.
+    pub documents: Vec<Document>,
+    reading: Reading,
+}
+
+impl Item {
+    /// Returns the names of the item's place in the tree.
+    pub fn names(&self) -> Vec<&str> {
+        let mut names: Vec<_> = self.place.split('/').filter(|name| !name.is_empty()).collect();
+        names.pop_if(|name| *name == "_");
+        names
+    }
+
+    pub fn settings(&self) -> impl Iterator<Item = &Settings> {
+        self.documents.iter().map(|document| &document.settings)
+    }
+
+    /// Merges the documents that apply, without their conditions.
+    pub fn value(&self, active: &Profiles) -> Value {
+        if self.documents.is_empty() {
+            return Value::Null;
+        }
+        let mut merged = Map::new();
+        for document in self.documents.iter().filter(|document| document.settings.applies(active)) {
+            let mut map = match document.value.clone() {
+                Value::Object(map) => map,
+                only => return only,
+            };
+            if document.settings.is_conditional() {
+                spring::retain(&mut map, "", &mut |name, _| !profiles::is_condition(name));
+            }
+            match self.reading {
+                Reading::Spring => spring::override_properties(&mut merged, map),
+                _ => spring::override_tree(&mut merged, map),
+            }
+        }
+        merged.into()
+    }
+}
+
+/// A JSON value. Parsing rejects duplicate keys.
 struct Strict(Value);
 
 impl<'de> Deserialize<'de> for Strict {
@@ -52,18 +117,10 @@ impl<'de> Visitor<'de> for StrictVisitor {
         Ok(value.into())
     }
 
-    fn visit_i128<E: de::Error>(self, _: i128) -> Result<Value, E> {
-        Err(E::custom(TOO_LARGE))
-    }
-
-    fn visit_u128<E: de::Error>(self, _: u128) -> Result<Value, E> {
-        Err(E::custom(TOO_LARGE))
-    }
-
     fn visit_f64<E: de::Error>(self, value: f64) -> Result<Value, E> {
         match Number::from_f64(value) {
             Some(number) => Ok(number.into()),
-            None => Err(E::custom("number is not finite")),
+            None => Err(E::custom(NOT_FINITE)),
         }
     }
 
@@ -73,14 +130,6 @@ impl<'de> Visitor<'de> for StrictVisitor {
 
     fn visit_unit<E>(self) -> Result<Value, E> {
         Ok(Value::Null)
-    }
-
-    fn visit_none<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        deserializer.deserialize_any(self)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<Value, A::Error> {
@@ -94,42 +143,14 @@ impl<'de> Visitor<'de> for StrictVisitor {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
         while let Some((key, Strict(value))) = entries.next_entry::<String, Strict>()? {
-            // The TOML parser represents dates and times as a map with such a key.
-            if key.starts_with("$__toml_private") {
-                return Ok(value);
+            if map.contains_key(&key) {
+                return Err(de::Error::custom(format!("duplicate key {key:?}")));
             }
-            insert(&mut map, key, value).map_err(de::Error::custom)?;
+            map.insert(key, value);
         }
         Ok(map.into())
     }
 }
-
-/// Reads a value without a format. By default it is a text, unless a boolean or a number prints the same.
-pub(super) fn scalar(text: &str, reading: Reading) -> Value {
-    let typed = match text.trim() {
-        "true" => Some(true.into()),
-        "false" => Some(false.into()),
-        number if is_integer(number) => integer(number),
-        number => number.parse().ok().and_then(Number::from_f64).map(Value::from),
-    };
-    let is_exact = typed.as_ref().map(Value::to_string).as_deref() == Some(text);
-    typed.filter(|_| is_exact == (reading == Reading::Default)).unwrap_or_else(|| text.into())
-}
-
-/// Returns whether a number is written as a decimal integer.
-fn is_integer(text: &str) -> bool {
-    let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
-    !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit())
-}
-
-/// Returns the value of a decimal integer, or `None` if it needs more than 64 bits.
-fn integer(text: &str) -> Option<Value> {
-    let signed = text.parse::<i64>().map(Value::from);
-    signed.or_else(|_| text.parse::<u64>().map(Value::from)).ok()
-}
-
-/// Converting such an integer to a float would silently lose precision.
-const TOO_LARGE: &str = "integer exceeds 64 bits; to store it as a string, put it in quotes";
 
 /// Returns the line and the column of a byte offset, for an error.
 fn position(text: &str, offset: usize) -> String {
@@ -137,9 +158,10 @@ fn position(text: &str, offset: usize) -> String {
     format!("line={} column={}", lines.clone().count(), lines.next_back().map_or(0, str::len) + 1)
 }
 
-/// Rejects JSON containing an integer that exceeds 64 bits, because the parser silently converts it to a float.
-fn check_json_integers(text: &str) -> Result<(), String> {
+/// Returns the positions of the numbers in valid JSON.
+fn json_numbers(text: &str) -> Vec<Range<usize>> {
     let bytes = text.as_bytes();
+    let mut numbers = Vec::new();
     let mut at = 0;
     while at < bytes.len() {
         let start = at;
@@ -154,206 +176,136 @@ fn check_json_integers(text: &str) -> Result<(), String> {
             b'-' | b'0'..=b'9' => {
                 let ends = |byte: &u8| !matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
                 at = bytes[start..].iter().position(ends).map_or(bytes.len(), |length| start + length);
-                let number = &text[start..at];
-                if is_integer(number) && integer(number).is_none() {
-                    return Err(format!("{TOO_LARGE} {}", position(text, start)));
-                }
+                numbers.push(start..at);
             }
             _ => {}
         }
     }
-    Ok(())
+    numbers
 }
 
-/// A YAML value and its position in the source text. The parser turns an integer into a float if it has a leading zero
-/// or exceeds 64 bits, so [`resolve`] reparses such numbers from the source.
-type SpannedYaml = Spanned<Yaml>;
+fn json(text: &str, reading: Reading) -> Result<Value, String> {
+    let parse =
+        |text: &str| serde_json::from_str(text).map(|Strict(value)| value).map_err(|error| error.to_string());
+    let value = parse(text)?;
 
-enum Yaml {
-    Float(f64),
-    Scalar(Value),
-    Sequence(Vec<SpannedYaml>),
-    Mapping(Vec<(String, SpannedYaml)>),
+    // The parser silently converts an integer that exceeds 64 bits to a float.
+    let numbers = json_numbers(text);
+    let is_too_large = |number: &str| scalars::is_integer(number) && scalars::integer(number, 10).is_err();
+    if let Some(span) = numbers.iter().find(|span| is_too_large(&text[span.start..span.end])) {
+        return Err(format!("{TOO_LARGE} {}", position(text, span.start)));
+    }
+    if matches!(reading, Reading::Default | Reading::Alternative) {
+        return Ok(value);
+    }
+
+    // The parser does not return the text of a number, so those that would change get quotes.
+    let mut quoted = String::new();
+    let mut end = 0;
+    for span in numbers {
+        quoted += &text[end..span.start];
+        end = span.end;
+        quoted += &scalars::plain(&text[span], Reading::Written).to_string();
+    }
+    parse(&(quoted + &text[end..]))
 }
 
-impl<'de> Deserialize<'de> for Yaml {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(YamlVisitor)
-    }
-}
-
-struct YamlVisitor;
-
-impl<'de> Visitor<'de> for YamlVisitor {
-    type Value = Yaml;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a value")
-    }
-
-    fn visit_bool<E>(self, value: bool) -> Result<Yaml, E> {
-        Ok(Yaml::Scalar(value.into()))
-    }
-
-    fn visit_i64<E>(self, value: i64) -> Result<Yaml, E> {
-        Ok(Yaml::Scalar(value.into()))
-    }
-
-    fn visit_u64<E>(self, value: u64) -> Result<Yaml, E> {
-        Ok(Yaml::Scalar(value.into()))
-    }
-
-    fn visit_f64<E>(self, value: f64) -> Result<Yaml, E> {
-        Ok(Yaml::Float(value))
-    }
-
-    fn visit_str<E>(self, value: &str) -> Result<Yaml, E> {
-        Ok(Yaml::Scalar(value.into()))
-    }
-
-    fn visit_unit<E>(self) -> Result<Yaml, E> {
-        Ok(Yaml::Scalar(Value::Null))
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<Yaml, A::Error> {
-        let mut values = Vec::new();
-        while let Some(value) = sequence.next_element()? {
-            values.push(value);
-        }
-        Ok(Yaml::Sequence(values))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Yaml, A::Error> {
-        let mut map = Vec::new();
-        while let Some(entry) = entries.next_entry()? {
-            map.push(entry);
-        }
-        Ok(Yaml::Mapping(map))
-    }
-}
-
-/// Converts a parsed YAML value. `text` is the text that it was parsed from.
-fn resolve(
-    SpannedYaml { value, defined, .. }: SpannedYaml,
-    text: &str,
-    reading: Reading,
-) -> Result<Value, String> {
-    let span = defined.span();
-    let from = span.byte_offset().unwrap_or(0) as usize;
-    let written = text.get(from..from + span.byte_len().unwrap_or(0) as usize).unwrap_or_default().trim();
-    Ok(match value {
-        Yaml::Float(_) | Yaml::Scalar(Value::Number(_) | Value::Bool(_))
-            if reading == Reading::Alternative =>
-        {
-            written.into()
-        }
-        Yaml::Scalar(value) => value,
-        Yaml::Float(_) if is_integer(written) => {
-            integer(written).ok_or_else(|| format!("{TOO_LARGE} {}", position(text, from)))?
-        }
-        Yaml::Float(value) => value.into(),
-        Yaml::Sequence(values) => values
-            .into_iter()
-            .map(|value| resolve(value, text, reading))
-            .collect::<Result<Vec<_>, _>>()?
-            .into(),
-        Yaml::Mapping(entries) => {
-            let mut map = Map::new();
-            for (key, value) in entries {
-                let value = resolve(value, text, reading)?;
-                insert(&mut map, key, value)?;
-            }
-            map.into()
-        }
-    })
-}
-
-fn insert(map: &mut Map<String, Value>, key: String, value: Value) -> Result<(), String> {
-    match map.contains_key(&key) {
-        true => Err(format!("duplicate key {key:?}")),
-        false => {
-            map.insert(key, value);
-            Ok(())
-        }
-    }
-}
-
-fn yaml(text: &str, reading: Reading) -> Result<Value, String> {
-    // The parser counts the content of an anchor again for each alias.
-    let budget = serde_saphyr::budget! {
-        max_nodes: YAML_NODES_MAX,
-        max_recorded_anchor_events: 2 * YAML_NODES_MAX,
-        max_total_scalar_bytes: TREE_BYTES_MAX,
-        max_recorded_anchor_bytes: TREE_BYTES_MAX,
-    };
-    // In YAML 1.2, only `true` and `false` are booleans; `no`, `on` and `y` are strings.
-    let options = serde_saphyr::options! {
-        strict_booleans: true, reject_unsupported_tags: true, with_snippet: false, budget: budget
-    };
-    let documents = serde_saphyr::from_multiple_with_options::<SpannedYaml>(text, options);
-    let mut documents = documents.map_err(|error| match error {
-        serde_saphyr::Error::UnsupportedTag { tag, location } => {
-            // An unquoted password that begins with `!` is a tag, too.
-            let is_common =
-                ["!include", "!import", "!env", "!ref", "!secret", "!vault"].contains(&&*tag.to_lowercase());
-            let name = if is_common { format!(" tag={tag}") } else { String::new() };
-            format!("YAML tag is not supported, remove it or quote the value{name} line={}", location.line())
-        }
-        serde_saphyr::Error::NonFiniteFloat { location, .. } => {
-            format!(
-                "number is not finite; to store it as a string, put it in quotes line={}",
-                location.line()
-            )
-        }
-        // Within an alias, the parser wraps this error in another one.
-        error if error.to_string().starts_with("budget breached") => {
-            format!("document is too large with its aliases expanded, split it: {error}")
-        }
-        error => error.to_string(),
-    })?;
-    if documents.len() > 1 {
-        return Err("item has several YAML documents, publish each as an item of its own".to_owned());
-    }
-    documents.pop().map_or(Ok(Value::Null), |document| resolve(document, text, reading))
-}
-
-fn json(text: &str) -> Result<Value, String> {
-    let Strict(value) = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    check_json_integers(text).map(|()| value)
-}
-
-fn toml(text: &str) -> Result<Value, String> {
-    toml::from_str(text).map(|Strict(value)| value).map_err(|error| {
+fn toml(text: &str, reading: Reading) -> Result<Value, String> {
+    let table = DeTable::parse(text).map_err(|error| {
         format!("{} {}", error.message(), position(text, error.span().map_or(0, |span| span.start)))
-    })
+    })?;
+    toml_table(table.get_ref(), text, reading)
 }
 
-/// Parses one item. Returns its place in the tree and its value.
-pub(crate) fn parse(path: &str, bytes: &[u8], reading: Reading) -> Result<(String, Value)> {
+fn toml_table(table: &DeTable<'_>, text: &str, reading: Reading) -> Result<Value, String> {
+    let mut entries = Vec::from_iter(table);
+    entries.sort_by_key(|(key, _)| key.span().start);
+    entries
+        .into_iter()
+        .map(|(key, value)| Ok((key.get_ref().to_string(), toml_value(value, text, reading)?)))
+        .collect()
+}
+
+fn toml_value(value: &Spanned<DeValue<'_>>, text: &str, reading: Reading) -> Result<Value, String> {
+    let written = text.get(value.span()).unwrap_or_default();
+    let number = match value.get_ref() {
+        DeValue::Table(table) => return toml_table(table, text, reading),
+        DeValue::Array(list) => return list.iter().map(|value| toml_value(value, text, reading)).collect(),
+        DeValue::String(string) => return Ok(string.to_string().into()),
+        DeValue::Boolean(flag) => return Ok((*flag).into()),
+        DeValue::Datetime(_) => return Ok(written.into()),
+        DeValue::Integer(integer) => scalars::integer(integer.as_str(), integer.radix()),
+        DeValue::Float(float) => scalars::float(float.as_str()),
+    };
+    let number = number.map_err(|why| format!("{why} {}", position(text, value.span().start)))?;
+    Ok(if reading == Reading::Written { scalars::as_written(number, written) } else { number })
+}
+
+/// Parses one item.
+pub(super) fn parse(path: &str, bytes: &[u8], reading: Reading) -> Result<Item> {
     let refuse = |why: String| Error::new(ErrorKind::InvalidConfig, format!("{why} path={path:?}"));
     if path.split('/').count() > DEPTH_MAX {
         return Err(refuse(format!("path has more than {DEPTH_MAX} levels")));
     }
-    let whole = std::str::from_utf8(bytes).map_err(|error| refuse(format!("item is not UTF-8: {error}")))?;
+    let whole = std::str::from_utf8(bytes).map_err(|error| {
+        refuse(format!("item is not UTF-8, convert it as with `iconv -f latin1 -t utf-8`: {error}"))
+    })?;
     // Some editors write a byte order mark, which is not part of the text.
     let text = whole.strip_prefix('\u{feff}').unwrap_or(whole);
-    let (place, suffix) = path.rsplit_once('.').unwrap_or((path, ""));
-    let value = match &*suffix.to_ascii_lowercase() {
-        "json" => check_document(text, "{[").and_then(|()| json(text)),
-        "toml" => check_document(text, "{[.").and_then(|()| toml(text)),
-        "yaml" | "yml" => check_document(text, "{[").and_then(|()| yaml(text, reading)),
+
+    let (mut place, suffix) = path.rsplit_once('.').unwrap_or((path, ""));
+    let suffix = suffix.to_ascii_lowercase();
+    let single = |value| vec![Content { value, settings: Map::new().into() }];
+    let contents = match &*suffix {
+        "json" => check_document(text, "{[").and_then(|()| json(text, reading)).map(single),
+        "toml" => check_document(text, "{[.").and_then(|()| toml(text, reading)).map(single),
+        "yaml" | "yml" => check_document(text, "{[").and_then(|()| yaml::parse(text, reading)),
         "properties" => check_document(text, "[.").and_then(|()| properties::java(text, reading)),
-        "env" => check_document(text, "").and_then(|()| properties::dotenv(text, reading)),
-        "txt" => Ok(whole.into()),
+        "env" => check_document(text, "").and_then(|()| properties::dotenv(text, reading)).map(single),
+        "txt" => Ok(single(whole.into())),
         _ => {
+            place = path;
             // `echo` and editors end a single line with a line break.
             let line = text.lines().next().filter(|_| text.lines().count() == 1);
-            return Ok((path.to_owned(), scalar(line.unwrap_or(text), reading)));
+            Ok(single(scalars::plain(line.unwrap_or(text), reading)))
         }
     };
-    let value = value.map_err(refuse)?;
-    TreeSize::default().add(path, bytes, &value)?;
-    Ok((place.to_owned(), value))
+    let contents = contents.map_err(refuse)?;
+    TreeSize::default().add(path, bytes, contents.iter().map(|content| &content.value))?;
+
+    let is_spring_format = matches!(&*suffix, "yaml" | "yml" | "properties");
+    let spell = if is_spring_format { str::to_owned } else { spring::protect };
+    let has_several = contents.len() > 1;
+    let mut documents = Vec::new();
+    for (Content { mut value, settings }, number) in contents.into_iter().zip(1..) {
+        if has_several && !value.is_object() {
+            let why = "only mappings can be merged, publish this document as an item of its own";
+            return Err(refuse(format!("{why} document={number}")));
+        }
+        let settings = Settings::of(&settings).map_err(|why| refuse(format!("{why} document={number}")))?;
+        if reading == Reading::Spring && (value.is_object() || value.get(0).is_some()) {
+            let mut properties = Map::new();
+            spring::flatten("", &value, spell, &mut properties);
+            value = properties.into();
+        }
+        documents.push(Document { value, settings });
+    }
+    Ok(Item { place: place.to_owned(), documents, reading })
+}
+
+/// Parses a text like an item with this suffix, in [`Reading::Written`].
+///
+/// # Errors
+/// [`InvalidConfig`](ErrorKind::InvalidConfig) if the text is invalid or too large, or has several documents.
+pub fn parse_as_written(suffix: &str, text: &str) -> Result<Value> {
+    let mut documents = parse(&format!("_.{suffix}"), text.as_bytes(), Reading::Written)?.documents;
+    if documents.len() > 1 {
+        return Err(Error::new(
+            ErrorKind::InvalidConfig,
+            "text has several documents, store each on its own",
+        ));
+    }
+    Ok(documents.pop().map_or(Value::Null, |document| document.value))
 }
 
 #[cfg(test)]
@@ -364,13 +316,12 @@ mod tests {
     use super::*;
 
     fn read(path: &str, text: &str) -> Result<Value> {
-        Ok(parse(path, text.as_bytes(), Reading::Default)?.1)
+        Ok(parse(path, text.as_bytes(), Reading::Default)?.value(&Profiles::new()))
     }
 
     #[test]
-    fn cf_3_yaml_has_one_document_and_no_foreign_tags() {
+    fn cf_3_yaml_has_no_foreign_tags() {
         assert_eq!(read("a.YAML", "---\na: !!str 1\n---\n").unwrap(), json!({"a": "1"}));
-        assert!(read("a.yaml", "a: 1\n---\nb: 2").unwrap_err().message().contains("several YAML documents"));
         assert!(read("a.yaml", "a: !include b.yaml").unwrap_err().message().contains("tag=!include"));
         for text in ["a: !x [1]", "!x {a: 1}", "!x a: 1", "a: !!python/name:os.system"] {
             assert!(read("a.yaml", text).is_err(), "{text}");
@@ -382,12 +333,15 @@ mod tests {
         fn cf_11_an_unquoted_value_keeps_its_characters(text in "[-+]?[0-9]{1,22}([._ex][0-9]{1,3})?|true|False|NaN") {
             for (path, before) in [("a", ""), ("a.properties", "k="), ("a.env", "k="), ("a.yaml", "k: ")] {
                 let read = |reading| {
-                    let (_, value) = parse(path, format!("{before}{text}\n").as_bytes(), reading)?;
+                    let value = parse(path, format!("{before}{text}\n").as_bytes(), reading)?.value(&Profiles::new());
                     Ok::<_, Error>(value.get("k").unwrap_or(&value).clone())
                 };
                 if path == "a.yaml" && read(Reading::Default).is_err() {
                     continue;
                 }
+                let written = read(Reading::Written)?.to_string();
+                prop_assert_eq!(written.trim_matches('"'), text.as_str());
+
                 let first = read(Reading::Default)?;
                 let as_text = if first.is_string() { first.clone() } else { read(Reading::Alternative)? };
                 prop_assert_eq!(as_text, json!(text), "{}", path);

@@ -13,6 +13,12 @@ pub(super) const TREE_BYTES_MAX: usize = 16 << 20;
 pub(super) const YAML_NODES_MAX: usize = 100_000;
 /// Number of characters in a document that can open an object or a list.
 const OPENERS_MAX: usize = 50_000;
+/// An item counts once for this many documents, because merging one visits the values of all earlier ones.
+const DOCUMENTS_PER_COUNT: usize = 4;
+/// Number of documents in an item.
+const DOCUMENTS_MAX: usize = 128;
+/// Size of the trees that a publisher builds for all profiles together.
+const CHOICES_BYTES_MAX: usize = 8 * TREE_BYTES_MAX;
 /// Memory of a parsed value without its text, and the addition for an object or a list.
 const VALUE_BYTES: usize = 64;
 const CONTAINER_BYTES: usize = 512;
@@ -33,6 +39,14 @@ pub(super) fn check_document(text: &str, openers: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Fails if an item has too many documents.
+pub(super) fn check_document_count(count: usize) -> Result<(), String> {
+    if count > DOCUMENTS_MAX {
+        return Err(format!("item has more than {DOCUMENTS_MAX} documents, split it"));
+    }
+    Ok(())
+}
+
 /// Returns about the memory of a JSON text after parsing it into lists and maps of texts.
 pub(super) fn record_bytes(json: &[u8]) -> usize {
     CONTAINER_BYTES + json.len() + VALUE_BYTES * json.split(|byte| *byte == b',').count()
@@ -45,11 +59,29 @@ pub(super) struct TreeSize {
 }
 
 impl TreeSize {
+    /// Fails if building the tree for this many sets of profiles would take too long.
+    pub fn check_choices(&self, count: usize) -> Result<(), String> {
+        if self.bytes.saturating_mul(count) > CHOICES_BYTES_MAX {
+            return Err(format!(
+                "configuration is too large for its profiles, use several namespaces profiles={count}"
+            ));
+        }
+        Ok(())
+    }
+
     /// Counts an item. Fails if the items so far are too large.
-    pub fn add(&mut self, path: &str, stored: &[u8], value: &Value) -> Result<()> {
+    pub fn add<'a>(
+        &mut self,
+        path: &str,
+        stored: &[u8],
+        documents: impl ExactSizeIterator<Item = &'a Value>,
+    ) -> Result<()> {
         let place_bytes = CONTAINER_BYTES * path.split('/').count();
+        let weight = documents.len().div_ceil(DOCUMENTS_PER_COUNT);
+        let parsed_bytes =
+            documents.map(|value| expanded_bytes(value, path.len())).fold(0, usize::saturating_add);
         // Comments take no memory, but time.
-        let item_bytes = expanded_bytes(value, path.len()).max(stored.len());
+        let item_bytes = parsed_bytes.saturating_mul(weight).max(stored.len());
         self.bytes = self.bytes.saturating_add(place_bytes).saturating_add(item_bytes);
 
         if self.bytes > TREE_BYTES_MAX {
@@ -102,6 +134,9 @@ mod tests {
             one("long-key.json", format!(r#"{{"{}":{}}}"#, "k".repeat(100_000), list("0", 10 * scale))),
             one("text.yaml", format!("a: &a {}\nb: {}", "x".repeat(500_000), list("*a", scale / 2))),
             one("nodes.yaml", format!("a: &a {}\nb: {}", list("0", 4000), list("*a", scale / 2))),
+            one("documents.yaml", "a: 1\n---\n".repeat(2 * scale)),
+            one("documents.properties", "a=1\n#---\n".repeat(2 * scale)),
+            one("elements.properties", format!("{}[]={}", "k".repeat(100_000), "0,".repeat(10 * scale))),
             one("dotted.toml", dotted.clone()),
             one("dotted.properties", dotted),
             one("comment.env", "#".repeat(10_000 * scale)),

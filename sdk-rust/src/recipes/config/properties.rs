@@ -1,66 +1,201 @@
 //! The formats with one key on each line: `.properties` and `.env`. Neither expands `${…}`.
 
+use std::collections::HashMap;
+
 use serde_json::{Map, Value};
 
-use super::formats::{DEPTH_MAX, Reading, scalar};
+use super::formats::{Content, DEPTH_MAX, Reading};
+use super::limits::check_document_count;
+use super::scalars::plain;
+use super::{profiles, spring};
 
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 
-/// Parses the format of `java.util.Properties`. As in Spring, `a.b`, `a[0]` and `a[b.c]` lie below `a`.
-pub(super) fn java(text: &str, reading: Reading) -> Result<Value, String> {
-    let mut root = Value::Object(Map::new());
-    let mut lines = text.lines().map(|line| line.trim_start_matches(BLANKS)).zip(1..);
-    while let Some((mut part, number)) = lines.next() {
-        if part.is_empty() || part.starts_with(['#', '!']) {
+/// A logical line. Its value still has its escapes.
+struct Property {
+    key: String,
+    value: String,
+    line: usize,
+}
+
+/// Parses Spring's variant of the format of `java.util.Properties`. `a.b`, `a[0]` and `a[b.c]` lie below `a`.
+pub(super) fn java(text: &str, reading: Reading) -> Result<Vec<Content>, String> {
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    split_documents(&text)?.iter().map(|properties| read_document(properties, reading)).collect()
+}
+
+/// Splits at `#---` and `!---`. As in Spring, such a line is only a comment directly after a comment with the same
+/// mark, or if any comment precedes the next property.
+fn split_documents(text: &str) -> Result<Vec<Vec<Property>>, String> {
+    let mut documents = Vec::new();
+    let mut current = Vec::new();
+    let mut comment_mark = None;
+    let mut lines = text.split('\n').zip(1..);
+    while let Some((whole, number)) = lines.next() {
+        let mut part = whole.trim_start_matches(BLANKS);
+        let previous_mark = comment_mark.take();
+        let Some(first) = part.chars().next() else { continue };
+        if matches!(first, '#' | '!') {
+            let is_separator = matches!(whole.trim_end_matches(BLANKS), "#---" | "!---");
+            if is_separator && previous_mark != Some(first) {
+                comment_mark = previous_mark;
+                documents.extend((!current.is_empty()).then(|| std::mem::take(&mut current)));
+                check_document_count(documents.len())?;
+                continue;
+            }
+            if current.is_empty() {
+                current = documents.pop().unwrap_or_default();
+            }
+            comment_mark = Some(first);
             continue;
         }
+
         let mut line = String::new();
         while (part.len() - part.trim_end_matches('\\').len()) % 2 == 1 {
             line += &part[..part.len() - 1];
-            part = lines.next().map_or("", |(part, _)| part);
+            part = lines.next().map_or("", |(part, _)| part.trim_start_matches(BLANKS));
         }
         line += part;
-        let (key, rest) = line.split_at(find_unescaped(&line, "=: \t\x0c").unwrap_or(line.len()));
-        let rest = rest.trim_start_matches(BLANKS);
-        let value = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start_matches(BLANKS);
-        let (key, value) =
-            unescape(key).zip(unescape(value)).ok_or_else(|| format!("invalid \\u escape line={number}"))?;
-        *vacant_place(&mut root, &key).ok_or_else(|| {
-            format!(
-                "key is malformed or repeated, skips an index, or has both a value and keys below it; write a name \
-                 with dots as a[b.c] line={number}"
-            )
-        })? = scalar(&value, reading);
+        current.push(Property::new(&line, number)?);
     }
-    Ok(root)
+    documents.push(current);
+    Ok(documents)
 }
 
-/// Creates the place of a property. Returns `None` if the key is malformed or contradicts an earlier one.
-fn vacant_place<'a>(mut at: &'a mut Value, mut key: &str) -> Option<&'a mut Value> {
-    for _ in 0..DEPTH_MAX {
-        let bracketed = key.strip_prefix('[');
-        let (name, rest) = match bracketed {
-            Some(inner) => inner.split_once(']')?,
-            None => key.split_at(key.find(['.', '[']).unwrap_or(key.len())),
-        };
-        let index = bracketed.and_then(|_| name.parse::<usize>().ok());
-        if at.is_null() {
-            *at = if index.is_some() { Value::Array(Vec::new()) } else { Value::Object(Map::new()) };
+fn invalid_escape(line: usize) -> String {
+    format!("invalid \\u escape, write a backslash as \\\\ line={line}")
+}
+
+impl Property {
+    fn new(text: &str, line: usize) -> Result<Self, String> {
+        let (key, rest) = text.split_at(find_unescaped(text, "=: \t\x0c").unwrap_or(text.len()));
+        let key = unescape(key).ok_or_else(|| invalid_escape(line))?;
+        let key = key.trim_matches(|next| next <= ' ');
+        if key.is_empty() {
+            return Err(format!("line has no key, remove it line={line}"));
         }
-        at = match (at, index) {
-            (Value::Object(map), None) => map.entry(name).or_insert(Value::Null),
-            (Value::Array(list), Some(index)) => {
-                list.extend((index == list.len()).then_some(Value::Null));
-                list.get_mut(index)?
-            }
-            _ => return None,
-        };
-        if rest.is_empty() {
-            return at.is_null().then_some(at);
-        }
-        key = rest.strip_prefix('.').unwrap_or(rest);
+
+        let rest = rest.trim_start_matches(BLANKS);
+        let value = rest.strip_prefix(['=', ':']).unwrap_or(rest);
+        Ok(Self { key: key.to_owned(), value: value.to_owned(), line })
     }
-    None
+
+    /// Returns the name and the value. `a[]=x,y` is the list `a`.
+    fn read(&self, reading: Reading) -> Result<(&str, Value), String> {
+        let read = |text: &str| {
+            let text = unescape(text.trim_start_matches(BLANKS)).ok_or_else(|| invalid_escape(self.line))?;
+            Ok::<_, String>(plain(&text, reading))
+        };
+        let Some(name) = self.key.strip_suffix("[]") else { return Ok((&self.key, read(&self.value)?)) };
+
+        let mut list = Vec::new();
+        let mut rest = self.value.as_str();
+        while list.is_empty() || !rest.is_empty() {
+            let end = find_unescaped(rest, ",").unwrap_or(rest.len());
+            list.push(read(&rest[..end])?);
+            rest = rest.get(end + 1..).unwrap_or_default();
+        }
+        Ok((name, list.into()))
+    }
+}
+
+fn read_document(properties: &[Property], reading: Reading) -> Result<Content, String> {
+    let mut settings = Map::new();
+    let mut flat = Map::new();
+    let mut root = Branch::default();
+    for property in properties {
+        let (name, value) = property.read(reading)?;
+        if profiles::may_be_setting(name) {
+            settings.insert(name.to_owned(), property.read(Reading::Spring)?.1);
+        }
+        if reading == Reading::Spring {
+            flat.insert(name.to_owned(), value.clone());
+        }
+        root.insert(name, value, property.line)?;
+    }
+
+    let tree = root.into_object()?;
+    let value = if reading == Reading::Spring { flat } else { tree };
+    Ok(Content { value: value.into(), settings: settings.into() })
+}
+
+/// The properties at and below one name.
+#[derive(Default)]
+struct Branch<'a> {
+    value: Option<Value>,
+    /// The line of the value.
+    line: usize,
+    /// The first line that has this name, which gives the order.
+    first_line: usize,
+    index: Option<usize>,
+    children: HashMap<&'a str, Box<Branch<'a>>>,
+}
+
+impl<'a> Branch<'a> {
+    fn insert(&mut self, name: &'a str, value: Value, line: usize) -> Result<(), String> {
+        if spring::segments(name).count() > DEPTH_MAX {
+            return Err(format!(
+                "key has more than {DEPTH_MAX} levels, write a name with dots as a[b.c] line={line}"
+            ));
+        }
+        let mut branch = self;
+        for segment in spring::segments(name) {
+            let new = || Box::new(Self { first_line: line, index: segment.index(), ..Self::default() });
+            branch = branch.children.entry(segment.text).or_insert_with(new);
+        }
+
+        if branch.value.replace(value).is_some() {
+            return Err(format!(
+                "duplicate key; remove the earlier line, which Spring ignores, or put #--- between documents with no \
+                 comment next to it earlier={} line={line}",
+                branch.line
+            ));
+        }
+        branch.line = line;
+        Ok(())
+    }
+
+    /// Returns the value of a branch that does not have both a value and children.
+    fn into_value(mut self) -> Result<Value, String> {
+        if let Some(value) = self.value.take() {
+            return Ok(value);
+        }
+        let length = self.children.len();
+        let is_element = |child: &Self| child.index.is_some_and(|index| index < length) && !child.is_mixed();
+        if !self.children.values().all(|child| is_element(child)) {
+            return self.into_object().map(Value::Object);
+        }
+
+        let mut elements = Vec::from_iter(self.children.into_values());
+        elements.sort_by_key(|element| element.index);
+        elements.into_iter().map(|element| element.into_value()).collect()
+    }
+
+    fn is_mixed(&self) -> bool {
+        self.value.is_some() && !self.children.is_empty()
+    }
+
+    /// If `a` has both a value and the key `b` below it, as loggers do, that key becomes `a.b`.
+    fn into_object(self) -> Result<Map<String, Value>, String> {
+        let mut children = Vec::from_iter(self.children);
+        children.sort_by_key(|(_, child)| child.first_line);
+
+        let mut map = Map::new();
+        for (name, mut child) in children {
+            let line = child.first_line;
+            let (value, below) = match child.value.take() {
+                Some(value) => (value, child.into_object()?),
+                None => (child.into_value()?, Map::new()),
+            };
+            let below = below.into_iter().map(|(key, value)| (format!("{name}.{key}"), value));
+            for (key, value) in std::iter::once((name.to_owned(), value)).chain(below) {
+                if map.insert(key, value).is_some() {
+                    return Err(format!("duplicate key, with and without brackets; remove one line={line}"));
+                }
+            }
+        }
+        Ok(map)
+    }
 }
 
 /// Returns the offset of the first of the `wanted` characters that no backslash escapes.
@@ -129,7 +264,7 @@ fn variable(text: &str, reading: Reading) -> Option<(&str, Value, &str)> {
         _ => {
             let line = rest.lines().next().unwrap_or_default();
             let end = [" #", "\t#"].iter().filter_map(|mark| line.find(mark)).min().unwrap_or(line.len());
-            (scalar(line[..end].trim_matches(BLANKS), reading), &rest[end..])
+            (plain(line[..end].trim_matches(BLANKS), reading), &rest[end..])
         }
     };
     let trailer = after.lines().next().unwrap_or_default().trim_start();
@@ -143,13 +278,21 @@ mod tests {
 
     use super::*;
 
+    fn java(text: &str, reading: Reading) -> Result<Value, String> {
+        Ok(super::java(text, reading)?.remove(0).value)
+    }
+
     #[test]
     fn cf_3_properties_nest_as_in_spring() {
         let text = "# c\\\n! c\na.b = 1\r\na[c.d]: x=y\nl[0].n 01\nl[1].n=p\\\n   q\\\\\nk\\ \\==\\t\nempty";
         let tree =
             json!({"a": {"b": 1, "c.d": "x=y"}, "l": [{"n": "01"}, {"n": "pq\\"}], "k =": "\t", "empty": ""});
         assert_eq!(java(text, Reading::Default).unwrap(), tree);
-        for bad in ["a=1\na=2", "a=1\na.b=2", "a.b=1\na=2", "l[1]=1", "a[=1", "a=\\u12", &"a.".repeat(99)] {
+
+        let text = "a.b=1\na=2\nl[1]=y\nl[0]=x\nm[404]=z\rn[]=1, 02";
+        let tree = json!({"a": 2, "a.b": 1, "l": ["x", "y"], "m": {"404": "z"}, "n": [1, "02"]});
+        assert_eq!(java(text, Reading::Default).unwrap(), tree);
+        for bad in ["a=1\na=2", "a=1\na.b=2\n[a.b]=3", "=1", "a=\\u12", &"a.".repeat(99)] {
             assert!(java(bad, Reading::Default).is_err(), "{bad}");
         }
     }

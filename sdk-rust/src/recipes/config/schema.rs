@@ -1,7 +1,7 @@
 //! Checks items against a JSON Schema. No error repeats a value (C-11).
 
 use std::collections::{BTreeSet, HashMap};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use jsonschema::error::ValidationErrorKind as Kind;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::formats::Reading;
 use super::limits::expanded_bytes;
-use super::tree::{self, Items};
+use super::tree::{self, Items, Parsed};
 use crate::error::{Error, ErrorKind, Result};
 
 const SCHEMA_BYTES_MAX: usize = 256 << 10;
@@ -128,39 +128,48 @@ fn check_now(schema: &[u8], states: &[Items]) -> Result<()> {
     let schema = parse(schema)?;
     Walk::default().secrets(&schema, &json!({}))?;
     let validator = compile(&schema, pattern_bytes_max(&schema))?;
-    let start = std::time::Instant::now();
+    let start = Instant::now();
     for items in states {
-        let (mut tree, alternative) =
-            (tree::build(items, Reading::Default)?, tree::build(items, Reading::Alternative)?);
-        let mut walk = Walk::default();
-        let secrets = walk.secrets(&schema, &tree)?;
-        if walk.fault_bytes > FAULTS_BYTES_MAX && !validator.is_valid(&tree) {
-            let text =
-                "configuration violates the schema, and is too large to list its faults; validate it locally";
-            return Err(Error::new(ErrorKind::InvalidConfig, text));
-        }
-        loop {
-            if start.elapsed() > TIME_MAX {
-                return Err(too_slow());
-            }
-            let (mut faults, mut mistyped) = (BTreeSet::new(), Vec::new());
-            validator
-                .iter_errors(&tree)
-                .for_each(|error| collect(&error, &secrets, &mut faults, &mut mistyped));
-            if faults.is_empty() {
-                break;
-            }
-            // As for the model of a reader, `123` may be a text and `0.50` a number (CF-11).
-            if mistyped.iter().filter(|path| tree::copy_value(&mut tree, &alternative, path)).count() == 0 {
-                let more =
-                    (faults.len() > FAULTS_MAX).then(|| format!("and {} more", faults.len() - FAULTS_MAX));
-                let faults: Vec<_> = faults.into_iter().take(FAULTS_MAX).chain(more).collect();
-                let text = format!("configuration violates the schema: {}", faults.join("; "));
-                return Err(Error::new(ErrorKind::InvalidConfig, text));
-            }
-        }
+        let parsed = Parsed::new(items, Reading::Default)?;
+        let alternative = Parsed::new(items, Reading::Alternative)?;
+        parsed.check_profiles(|named| {
+            check_tree(&schema, &validator, parsed.tree(named, None)?, &alternative.tree(named, None)?, start)
+        })?;
     }
     Ok(())
+}
+
+fn check_tree(
+    schema: &Value,
+    validator: &Validator,
+    mut tree: Value,
+    alternative: &Value,
+    start: Instant,
+) -> Result<()> {
+    let mut walk = Walk::default();
+    let secrets = walk.secrets(schema, &tree)?;
+    if walk.fault_bytes > FAULTS_BYTES_MAX && !validator.is_valid(&tree) {
+        let text =
+            "configuration violates the schema, and is too large to list its faults; validate it locally";
+        return Err(Error::new(ErrorKind::InvalidConfig, text));
+    }
+    loop {
+        if start.elapsed() > TIME_MAX {
+            return Err(too_slow());
+        }
+        let (mut faults, mut mistyped) = (BTreeSet::new(), Vec::new());
+        validator.iter_errors(&tree).for_each(|error| collect(&error, &secrets, &mut faults, &mut mistyped));
+        if faults.is_empty() {
+            return Ok(());
+        }
+        // As for the model of a reader, `123` may be a text and `0.50` a number (CF-11).
+        if mistyped.iter().filter(|path| tree::copy_value(&mut tree, alternative, path)).count() == 0 {
+            let more = (faults.len() > FAULTS_MAX).then(|| format!("and {} more", faults.len() - FAULTS_MAX));
+            let faults: Vec<_> = faults.into_iter().take(FAULTS_MAX).chain(more).collect();
+            let text = format!("configuration violates the schema: {}", faults.join("; "));
+            return Err(Error::new(ErrorKind::InvalidConfig, text));
+        }
+    }
 }
 
 fn path_of(error: &ValidationError<'_>) -> String {

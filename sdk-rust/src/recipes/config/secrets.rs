@@ -10,10 +10,12 @@ use super::formats::{self, Reading};
 use super::history::ItemChange;
 use super::ledger::Changes;
 use super::schema::{self, Walk};
-use super::{Config, is_plain};
+use super::{Config, is_plain, spring};
 use crate::error::{Error, ErrorKind, Result};
 
 const MASK: &str = "***";
+/// A name with more levels is hidden without a look at the schema.
+const LEVELS_MAX: usize = 128;
 
 /// Replaces the secrets of a namespace by `***`, for one output. The default hides nothing.
 #[derive(Debug, Default)]
@@ -22,33 +24,52 @@ pub struct Secrets {
     schemas: Vec<Option<Value>>,
     /// JSON pointers that earlier schemas have marked.
     known: BTreeSet<String>,
+    /// The [`uniform`] names of those.
+    known_names: BTreeSet<String>,
     walk: Mutex<Walk>,
 }
 
-/// An item alone in a tree.
+/// The documents of an item for all profiles, each alone in a tree.
 struct Placed {
-    tree: Value,
+    trees: Vec<Value>,
     pointer: String,
 }
 
 impl Placed {
     fn new(path: &str, bytes: &[u8]) -> Option<Self> {
-        let (place, value) = formats::parse(path, bytes, Reading::Default).ok()?;
-        let mut names: Vec<_> = place.split('/').filter(|name| !name.is_empty()).collect();
-        names.pop_if(|name| *name == "_");
+        let mut item = formats::parse(path, bytes, Reading::Written).ok()?;
+        let mut values: Vec<_> = item.documents.drain(..).map(|document| document.value).collect();
+        // An item without content may have a secret in a comment.
+        if values.is_empty() {
+            values.push(Value::Null);
+        }
+
+        let names = item.names();
+        let place = |value| names.iter().rfold(value, |value, name| json!({ *name: value }));
         Some(Self {
-            tree: names.iter().rfold(value, |value, name| json!({ *name: value })),
+            trees: values.into_iter().map(place).collect(),
             pointer: names.iter().fold(String::new(), |parent, name| schema::pointer(&parent, name)),
         })
     }
 
     fn text(&self) -> String {
-        match self.tree.pointer(&self.pointer) {
+        let texts = self.trees.iter().map(|tree| match tree.pointer(&self.pointer) {
             Some(Value::String(text)) => text.clone(),
             Some(value) => format!("{value:#}\n"),
             None => MASK.to_owned(),
-        }
+        });
+        texts.collect::<Vec<_>>().join("---\n")
     }
+}
+
+/// Returns the keys in a JSON pointer.
+fn keys(pointer: &str) -> impl Iterator<Item = String> {
+    pointer.split('/').skip(1).map(|key| key.replace("~1", "/").replace("~0", "~"))
+}
+
+/// Returns the form in which the pointers to all spellings of a property are equal.
+fn uniform(pointer: &str) -> String {
+    keys(pointer).map(|key| spring::uniform(&key)).collect()
 }
 
 fn marks_any(schema: &Value) -> bool {
@@ -85,30 +106,79 @@ impl Secrets {
         let schemas = schemas.into_iter().map(|text| schema::parse(text).ok());
         Self {
             schemas: schemas.filter(|schema| schema.as_ref().is_none_or(marks_any)).collect(),
+            known_names: known.iter().map(|at| uniform(at)).collect(),
             known,
             walk: Mutex::default(),
         }
     }
 
-    fn is_empty(&self) -> bool {
+    /// Returns whether no value can be a secret.
+    #[doc(hidden)]
+    pub fn is_empty(&self) -> bool {
         self.schemas.is_empty() && self.known.is_empty()
     }
 
-    /// Returns `None` if a schema cannot be evaluated.
-    fn find(&self, tree: &Value) -> Option<BTreeSet<String>> {
-        let mut found: BTreeSet<_> =
-            self.known.iter().filter(|at| tree.pointer(at).is_some()).cloned().collect();
+    /// Returns the pointers that the schemas mark; `None` if one cannot be evaluated.
+    fn marked(&self, tree: &Value) -> Option<BTreeSet<String>> {
+        let mut found = BTreeSet::new();
         for schema in &self.schemas {
             found.extend(self.walk.lock().secrets(schema.as_ref()?, tree).ok()?);
         }
         Some(found)
     }
 
+    /// Returns the pointers of the secrets in any of the trees; `None` if a schema cannot be evaluated.
+    ///
+    /// A document can override a secret under another spelling, such as the single key `db.pass-word`.
+    fn find(&self, trees: &[Value]) -> Option<BTreeSet<String>> {
+        let mut found = BTreeSet::new();
+        for tree in trees {
+            found.extend(self.known.iter().filter(|at| tree.pointer(at).is_some()).cloned());
+            found.extend(self.marked(tree)?);
+        }
+        let names: BTreeSet<_> = found.iter().map(|at| uniform(at)).collect();
+        let is_secret = |name: &str| names.contains(name) || self.known_names.contains(name);
+
+        let mut pending: Vec<_> = trees.iter().map(|tree| (String::new(), String::new(), tree)).collect();
+        while let Some((at, name, value)) = pending.pop() {
+            let form = uniform(&at);
+            let mut parents = form.match_indices('/').take(LEVELS_MAX).map(|(end, _)| &form[..=end]);
+            if parents.any(is_secret) || at.contains(['.', '[']) && self.marks_name(&name)? {
+                found.insert(at);
+                continue;
+            }
+            for (key, inner) in value.as_object().into_iter().flatten() {
+                pending.push((schema::pointer(&at, key), spring::join(&name, key), inner));
+            }
+            for (index, inner) in value.as_array().into_iter().flatten().enumerate() {
+                pending.push((format!("{at}/{index}"), format!("{name}[{index}]"), inner));
+            }
+        }
+        Some(found)
+    }
+
+    /// Returns whether a property such as `a.b[0]` would be a secret if its levels were nested.
+    fn marks_name(&self, name: &str) -> Option<bool> {
+        let segments: Vec<_> = spring::segments(name).take(LEVELS_MAX + 1).collect();
+        if segments.len() > LEVELS_MAX {
+            return Some(true);
+        }
+        let tree = segments.iter().rfold(Value::Null, |inner, segment| match segment.index() {
+            Some(_) => Value::Array(vec![inner]),
+            None => Value::from_iter([(segment.text, inner)]),
+        });
+        Some(!self.marked(&tree)?.is_empty())
+    }
+
     /// Hides the secrets in the tree of a configuration. Returns whether it had any.
     pub fn hide_tree(&self, tree: &mut Value) -> bool {
-        let found = self.find(tree).unwrap_or_else(|| [String::new()].into());
+        !self.is_empty() && self.hide_trees(std::slice::from_mut(tree))
+    }
+
+    fn hide_trees(&self, trees: &mut [Value]) -> bool {
+        let found = self.find(trees).unwrap_or_else(|| [String::new()].into());
         for pointer in &found {
-            if let Some(value) = tree.pointer_mut(pointer) {
+            for value in trees.iter_mut().filter_map(|tree| tree.pointer_mut(pointer)) {
                 *value = MASK.into();
             }
         }
@@ -121,7 +191,7 @@ impl Secrets {
             return None;
         }
         let Some(mut item) = Placed::new(path, value) else { return Some(MASK.to_owned()) };
-        self.hide_tree(&mut item.tree).then(|| item.text())
+        self.hide_trees(&mut item.trees).then(|| item.text())
     }
 
     /// Returns two versions of an item to show side by side.
@@ -146,7 +216,7 @@ impl Secrets {
         let items: BTreeSet<_> = items.filter(|_| !self.is_empty()).collect();
         items
             .into_iter()
-            .filter_map(|(path, value)| self.find(&Placed::new(path, value)?.tree))
+            .filter_map(|(path, value)| self.find(&Placed::new(path, value)?.trees))
             .flatten()
             .collect()
     }
@@ -158,8 +228,10 @@ impl Secrets {
             .filter(|_| !self.is_empty())
             .filter_map(|(path, value)| Placed::new(path, value.as_ref()?))
         {
-            let is_masked = |at: &String| item.tree.pointer(at).is_some_and(|value| value == MASK);
-            if let Some(at) = self.find(&item.tree).into_iter().flatten().find(is_masked) {
+            let is_masked = |at: &String| {
+                item.trees.iter().filter_map(|tree| tree.pointer(at)).any(|value| value == MASK)
+            };
+            if let Some(at) = self.find(&item.trees).into_iter().flatten().find(is_masked) {
                 let text = format!(
                     "secret is {MASK}, as in output that hides it; pass its value path={:?}",
                     at.trim_start_matches('/')

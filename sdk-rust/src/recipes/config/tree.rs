@@ -2,13 +2,15 @@
 //!
 //! [`Config::typed`](super::Config::typed) describes the places and formats of items.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde_json::{Map, Value};
 
-use super::formats::{Reading, parse};
+use super::formats::{Item, Reading, parse};
 use super::limits::TreeSize;
+use super::profiles::{self, Profiles, Settings};
+use super::spring;
 use crate::error::{Error, ErrorKind, Result};
 
 /// Items by path.
@@ -74,6 +76,8 @@ fn place(root: &mut Value, place: &str, value: Value) -> bool {
     let is_new = !is_folder && at.as_object().is_some_and(Map::is_empty) && !names.is_empty();
     match (&*at, &value) {
         _ if is_new => *at = value,
+        // A YAML file may consist of comments.
+        (Value::Object(_), Value::Null) if is_folder => {}
         (Value::Object(_), Value::Object(_)) if !overrides(at, &value) => overlay(at, value),
         _ => return false,
     }
@@ -103,7 +107,7 @@ impl ItemConflict {
 }
 
 /// Parsed items: path, place in the tree and value.
-type Parsed<'a> = Vec<(&'a str, String, Value)>;
+type Placed<'a> = Vec<(&'a str, &'a str, Value)>;
 
 /// Returns the tree that has only this item; `None` if the item is invalid by itself.
 fn alone(at: &str, value: &Value) -> Option<Value> {
@@ -112,7 +116,7 @@ fn alone(at: &str, value: &Value) -> Option<Value> {
 }
 
 /// Fails at the first conflict, or with `changed` at the first that involves one of those items.
-fn assemble(items: &Parsed<'_>, changed: Option<&[&str]>) -> Result<Value, ItemConflict> {
+fn assemble(items: &Placed<'_>, changed: Option<&[&str]>) -> Result<Value, ItemConflict> {
     let mut root = Value::Object(Map::new());
     let mut changed_trees = Vec::new();
     for (index, (path, at, value)) in items.iter().enumerate() {
@@ -141,16 +145,166 @@ fn assemble(items: &Parsed<'_>, changed: Option<&[&str]>) -> Result<Value, ItemC
     Ok(root)
 }
 
-/// Builds the tree of one namespace.
-pub(crate) fn build(items: &Items, reading: Reading) -> Result<Value> {
-    let mut parsed = Parsed::new();
-    let mut size = TreeSize::default();
-    for (path, bytes) in items {
-        let (place, value) = parse(path, bytes, reading)?;
-        size.add(path, bytes, &value)?;
-        parsed.push((path, place, value));
+fn invalid(why: String) -> Error {
+    Error::new(ErrorKind::InvalidConfig, why)
+}
+
+/// The parsed items of one namespace.
+#[derive(Default)]
+pub(super) struct Parsed<'a> {
+    items: Vec<(&'a str, Item)>,
+    size: TreeSize,
+}
+
+impl<'a> Parsed<'a> {
+    pub fn new(items: &'a Items, reading: Reading) -> Result<Self> {
+        let mut parsed = Self::default();
+        for (path, bytes) in items {
+            parsed.push(path, bytes, parse(path, bytes, reading)?)?;
+        }
+        Ok(parsed)
     }
-    assemble(&parsed, None).map_err(ItemConflict::into_error)
+
+    fn push(&mut self, path: &'a str, bytes: &[u8], item: Item) -> Result<()> {
+        self.size.add(path, bytes, item.documents.iter().map(|document| &document.value))?;
+        self.items.push((path, item));
+        Ok(())
+    }
+
+    /// Calls `check` with enough sets of profiles that each document applies. Its error gets the profiles.
+    pub fn check_profiles(&self, mut check: impl FnMut(&Profiles) -> Result<()>) -> Result<()> {
+        let settings: Vec<_> = self.items.iter().flat_map(|(_, item)| item.settings()).collect();
+        let choices = profiles::choices(&settings).map_err(invalid)?;
+        self.size.check_choices(choices.len()).map_err(invalid)?;
+
+        let has_profiles = choices.iter().any(|named| !named.is_empty());
+        for named in &choices {
+            check(named).map_err(|error| match has_profiles {
+                true => Error::new(
+                    error.kind(),
+                    format!("{} profiles={:?}", error.message(), Vec::from_iter(named)),
+                ),
+                false => error,
+            })?;
+        }
+        Ok(())
+    }
+
+    fn root_settings(&self) -> impl Iterator<Item = &Settings> {
+        self.items.iter().filter(|(_, item)| item.names().is_empty()).flat_map(|(_, item)| item.settings())
+    }
+
+    /// Selects the documents for a reader that names these profiles. The files at the root of all its namespaces
+    /// configure one application, so they share the settings `root`. Any other file has only its own.
+    fn select(&self, named: &Profiles, root: &[&Settings]) -> Result<Placed<'_>> {
+        let at_root = profiles::activate(named, root).map_err(invalid)?;
+        let mut placed = Placed::new();
+        for (path, item) in &self.items {
+            let value = if item.names().is_empty() {
+                item.value(&at_root)
+            } else {
+                let active = profiles::activate(named, &Vec::from_iter(item.settings()));
+                item.value(&active.map_err(|why| invalid(format!("{why} path={path:?}")))?)
+            };
+            placed.push((path, &item.place, value));
+        }
+        Ok(placed)
+    }
+
+    /// Builds the tree of this namespace alone. See [`assemble`] for `changed`.
+    pub fn tree(&self, named: &Profiles, changed: Option<&[&str]>) -> Result<Value> {
+        let placed = self.select(named, &Vec::from_iter(self.root_settings()))?;
+        assemble(&placed, changed).map_err(ItemConflict::into_error)
+    }
+
+    /// Joins the selected values of [`Reading::Spring`].
+    fn properties(&self, placed: &Placed<'_>) -> Result<Map<String, Value>> {
+        let mut all = Map::new();
+        for ((path, item), (.., value)) in self.items.iter().zip(placed) {
+            let prefix = item
+                .names()
+                .iter()
+                .fold(String::new(), |parent, name| spring::join(&parent, &spring::protect(name)));
+            let mut own = Map::new();
+            spring::flatten(&prefix, value, str::to_owned, &mut own);
+
+            for (name, value) in own.into_iter().filter(|(name, _)| !name.is_empty()) {
+                // As in a tree, another item may fill an empty value.
+                if all.insert(name, value).is_some_and(|old| old != "") {
+                    return Err(invalid(format!(
+                        "item repeats a property of another item, remove one path={path:?}"
+                    )));
+                }
+            }
+        }
+        Ok(all)
+    }
+}
+
+/// The reading and the profiles of one reader.
+#[derive(Clone, Debug)]
+pub(super) struct Selection {
+    reading: Reading,
+    pub profiles: Profiles,
+}
+
+impl Selection {
+    pub fn new(reading: Reading, profiles: Vec<String>) -> Result<Self> {
+        if let Some(name) = profiles.iter().find(|name| !profiles::is_name(name)) {
+            let text = "profile must be one name, without commas, operators or spaces around it";
+            return Err(Error::invalid(format!("{text} profile={name:?}")));
+        }
+        Ok(Self { reading, profiles: BTreeSet::from_iter(profiles) })
+    }
+
+    /// Returns the tree of namespaces, of which later ones take precedence, and the tree with the values to try if the
+    /// model rejects one. `locate` adds the namespace to an error.
+    pub fn trees(
+        &self,
+        layers: &[(&String, &Items)],
+        locate: impl Fn(Error, &str) -> Error,
+    ) -> Result<(Value, Value)> {
+        let tree = self.tree(self.reading, layers, &locate)?;
+        let alternative = match self.reading {
+            Reading::Default => self.tree(Reading::Alternative, layers, &locate)?,
+            _ => Value::Null,
+        };
+        Ok((tree, alternative))
+    }
+
+    fn tree(
+        &self,
+        reading: Reading,
+        layers: &[(&String, &Items)],
+        locate: &dyn Fn(Error, &str) -> Error,
+    ) -> Result<Value> {
+        let mut parsed = Vec::new();
+        for (namespace, items) in layers {
+            parsed.push(Parsed::new(items, reading).map_err(|error| locate(error, namespace))?);
+        }
+        let root: Vec<_> = parsed.iter().flat_map(Parsed::root_settings).collect();
+
+        let mut tree = Value::Object(Map::new());
+        for ((namespace, _), layer) in layers.iter().zip(&parsed) {
+            let locate = |error| locate(error, namespace);
+            let placed = layer.select(&self.profiles, &root).map_err(locate)?;
+            match &mut tree {
+                Value::Object(properties) if reading == Reading::Spring => {
+                    spring::override_properties(properties, layer.properties(&placed).map_err(locate)?);
+                }
+                tree => {
+                    overlay(tree, assemble(&placed, None).map_err(|conflict| locate(conflict.into_error()))?)
+                }
+            }
+        }
+        Ok(tree)
+    }
+}
+
+/// Builds the tree of one namespace, for a reader that names no profile.
+#[cfg(test)]
+pub(super) fn build(items: &Items, reading: Reading) -> Result<Value> {
+    Parsed::new(items, reading)?.tree(&Profiles::new(), None)
 }
 
 /// Fails if one of the `changed` items conflicts with another item, or if the namespace is too large. Other problems of
@@ -161,17 +315,31 @@ pub(crate) fn check(items: &Items, changed: &[&str]) -> Result<()> {
         return Ok(());
     }
 
-    let mut parsed = Parsed::new();
-    let mut size = TreeSize::default();
-    let mut alternative_size = TreeSize::default();
+    let mut parsed = Parsed::default();
+    let mut sizes = [Reading::Alternative, Reading::Written].map(|reading| (reading, TreeSize::default()));
     for (path, bytes) in items {
-        let Ok((place, value)) = parse(path, bytes, Reading::Default) else { continue };
-        size.add(path, bytes, &value)?;
-        // A reader builds a tree for each reading.
-        alternative_size.add(path, bytes, &parse(path, bytes, Reading::Alternative)?.1)?;
-        parsed.push((path, place, value));
+        let Ok(item) = parse(path, bytes, Reading::Default) else { continue };
+        parsed.push(path, bytes, item)?;
+        // The same items are larger for a reader that takes numbers as texts.
+        for (reading, size) in &mut sizes {
+            let documents = parse(path, bytes, *reading)?.documents;
+            size.add(path, bytes, documents.iter().map(|document| &document.value))?;
+        }
     }
-    assemble(&parsed, Some(changed)).map(drop).map_err(ItemConflict::into_error)
+    parsed.check_profiles(|named| parsed.tree(named, Some(changed)).map(drop))
+}
+
+/// Returns whether two trees are equal and have their keys in the same order, which a rendered file shows.
+pub(super) fn is_same(old: &Value, new: &Value) -> bool {
+    match (old, new) {
+        (Value::Object(old), Value::Object(new)) => {
+            old.keys().eq(new.keys()) && old.values().zip(new.values()).all(|(old, new)| is_same(old, new))
+        }
+        (Value::Array(old), Value::Array(new)) => {
+            old.len() == new.len() && old.iter().zip(new).all(|(old, new)| is_same(old, new))
+        }
+        _ => old == new,
+    }
 }
 
 /// Returns the paths at which two trees differ.
@@ -285,12 +453,22 @@ mod tests {
     }
 
     #[test]
-    fn yaml_integers_may_have_leading_zeros() {
-        let text = "a: 009698\nmode: 0644\nlist: [&x -007, +08, *x]\nno: '0644'\nfloat: 007.50\né: 00";
-        let wanted = json!({
-            "a": 9698, "mode": 644, "list": [-7, 8, -7], "no": "0644", "float": 7.5, "é": 0,
-        });
-        assert_eq!(build(&items(&[("_.yaml", text)])).unwrap(), wanted);
+    fn cf_11_a_yaml_integer_with_leading_zeros_is_a_number_only_for_a_number_field() {
+        let items = items(&[("_.yaml", "a: 009698\nlist: [&x -007, +08, *x]\nno: '0644'")]);
+        assert_eq!(
+            build(&items).unwrap(),
+            json!({"a": "009698", "list": ["-007", "+08", "-007"], "no": "0644"})
+        );
+        let numbers = super::build(&items, Reading::Alternative).unwrap();
+        assert_eq!(numbers, json!({"a": 9698, "list": [-7, 8, -7], "no": "0644"}));
+    }
+
+    #[test]
+    fn cf_3_items_must_fit_together_for_every_profile() {
+        let items = items(&[("_.yaml", "spring.config.activate.on-profile: x & y\na: 1"), ("a", "2")]);
+        assert_eq!(build(&items).unwrap(), json!({"a": 2}));
+        let error = check(&items, &["a"]).unwrap_err();
+        assert!(error.message().ends_with(r#"profiles=["x", "y"]"#), "{error}");
     }
 
     #[test]

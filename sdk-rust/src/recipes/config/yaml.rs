@@ -1,0 +1,267 @@
+//! Reads YAML from the events of its parser, because only those have the written text and the quotes of a value.
+
+use std::collections::{HashMap, HashSet};
+use std::rc::Rc;
+
+use serde_json::{Map, Value};
+use serde_saphyr::granit_parser::{Event, Options, Parser, ScalarStyle, StrInput, Tag};
+
+use super::formats::{Content, Reading};
+use super::limits::{TREE_BYTES_MAX, YAML_NODES_MAX, check_document_count};
+use super::{profiles, scalars};
+
+/// Most levels of a document, with its aliases expanded.
+const LEVELS_MAX: usize = 64;
+
+type Entries = Vec<(Scalar, Rc<Node>)>;
+
+enum Node {
+    Scalar(Scalar),
+    Sequence(Vec<Rc<Node>>),
+    Mapping(Entries),
+}
+
+#[derive(Clone)]
+struct Scalar {
+    text: String,
+    /// Whether the text selects the type, because it has neither quotes nor the tag `!!str`.
+    is_plain: bool,
+}
+
+impl Scalar {
+    fn is_merge_key(&self) -> bool {
+        self.is_plain && self.text == "<<"
+    }
+
+    fn as_key(&self, reading: Reading) -> String {
+        let is_typed = self.is_plain && reading == Reading::Spring;
+        match is_typed.then(|| scalars::yaml_1_1(&self.text)).flatten() {
+            Some(typed) if !typed.is_empty() => format!("[{typed}]"),
+            _ => self.text.clone(),
+        }
+    }
+}
+
+impl Node {
+    fn read(&self, reading: Reading) -> Result<Value, String> {
+        match self {
+            Self::Scalar(Scalar { text, is_plain: true }) => Ok(scalars::yaml(text, reading)?),
+            Self::Scalar(Scalar { text, .. }) => Ok(text.as_str().into()),
+            Self::Sequence(nodes) => nodes.iter().map(|node| node.read(reading)).collect(),
+            Self::Mapping(_) => self.read_entries(reading, |_| true),
+        }
+    }
+
+    fn read_entries(&self, reading: Reading, is_wanted: fn(&str) -> bool) -> Result<Value, String> {
+        let mut map = Map::new();
+        if let Self::Mapping(entries) = self {
+            for (key, node) in entries.iter().filter(|(key, _)| is_wanted(&key.text)) {
+                if map.insert(key.as_key(reading), node.read(reading)?).is_some() {
+                    return Err(
+                        "two keys are the same number or boolean for Spring, put them in quotes".into()
+                    );
+                }
+            }
+        }
+        Ok(map.into())
+    }
+}
+
+/// Returns the documents that have content.
+pub(super) fn parse(text: &str, reading: Reading) -> Result<Vec<Content>, String> {
+    let mut options = Options::default();
+    options.emit_comments = false;
+    options.block_scalar_eof_without_line_feed = true;
+    let parser = Parser::new_from_str_with_options(text, options);
+    let mut loader = Loader { parser, anchors: HashMap::new(), nodes: 0, bytes: 0, line: 1 };
+
+    let mut documents = Vec::new();
+    while let Some(root) = loader.node(0).map_err(|why| format!("{why} line={}", loader.line))? {
+        if matches!(&*root, Node::Scalar(_)) && root.read(Reading::Default)?.is_null() {
+            continue;
+        }
+        let value = root.read(reading)?;
+        let settings = root.read_entries(Reading::Spring, profiles::may_be_setting)?;
+        documents.push(Content { value, settings });
+        check_document_count(documents.len())?;
+    }
+    Ok(documents)
+}
+
+struct Loader<'a> {
+    parser: Parser<'a, StrInput<'a>>,
+    anchors: HashMap<usize, Rc<Node>>,
+    /// Number and size of the nodes so far. The content of an anchor counts again for each alias.
+    nodes: usize,
+    bytes: usize,
+    line: usize,
+}
+
+impl<'a> Loader<'a> {
+    fn event(&mut self) -> Result<Event<'a>, String> {
+        match self.parser.next_event() {
+            Some(Ok((event, span))) => {
+                self.line = span.start.line();
+                Ok(event)
+            }
+            Some(Err(error)) => {
+                self.line = error.marker().line();
+                let advice = "check the indentation, and put values with special characters in quotes";
+                Err(format!("{}; {advice} column={}", error.info(), error.marker().col() + 1))
+            }
+            None => Ok(Event::StreamEnd),
+        }
+    }
+
+    /// Returns the next node, or `None` at the end of a sequence, a mapping or the text.
+    fn node(&mut self, level: usize) -> Result<Option<Rc<Node>>, String> {
+        let (node, anchor) = loop {
+            match self.event()? {
+                Event::SequenceEnd | Event::MappingEnd | Event::StreamEnd => return Ok(None),
+                Event::Alias(anchor) => {
+                    let node =
+                        self.anchors.get(&anchor).cloned().ok_or("alias lies within its own anchor")?;
+                    self.count_again(&node, level)?;
+                    return Ok(Some(node));
+                }
+                Event::Scalar(text, style, anchor, tag) => {
+                    self.count(&text, level)?;
+                    break (Node::Scalar(scalar(text.into_owned(), style, tag.as_deref())?), anchor);
+                }
+                Event::SequenceStart(_, anchor, tag) => {
+                    check_tag(tag.as_deref(), "seq")?;
+                    break (self.sequence(level)?, anchor);
+                }
+                Event::MappingStart(_, anchor, tag) => {
+                    check_tag(tag.as_deref(), "map")?;
+                    break (self.mapping(level)?, anchor);
+                }
+                _ => {}
+            }
+        };
+
+        let node = Rc::new(node);
+        if anchor != 0 {
+            self.anchors.insert(anchor, node.clone());
+        }
+        Ok(Some(node))
+    }
+
+    /// Like [`node`](Self::node), for a place where an invalid number is an error. A key is only a name.
+    fn value(&mut self, level: usize) -> Result<Option<Rc<Node>>, String> {
+        let node = self.node(level)?;
+        if let Some(Node::Scalar(Scalar { text, is_plain: true })) = node.as_deref() {
+            scalars::yaml_1_2(text)?;
+        }
+        Ok(node)
+    }
+
+    fn sequence(&mut self, level: usize) -> Result<Node, String> {
+        self.count("", level)?;
+        let mut nodes = Vec::new();
+        while let Some(node) = self.value(level + 1)? {
+            nodes.push(node);
+        }
+        Ok(Node::Sequence(nodes))
+    }
+
+    fn mapping(&mut self, level: usize) -> Result<Node, String> {
+        self.count("", level)?;
+        let mut entries = Vec::new();
+        let mut names = HashSet::new();
+        while let Some(key) = self.node(level + 1)? {
+            let Node::Scalar(key) = &*key else {
+                return Err("key is a list or a mapping; put a text that begins with [ or { in quotes".into());
+            };
+            if !key.is_merge_key() && !names.insert(key.text.clone()) {
+                return Err("duplicate key, remove one of the two".into());
+            }
+            entries.push((key.clone(), self.value(level + 1)?.ok_or("key has no value")?));
+        }
+        merge(entries).map(Node::Mapping)
+    }
+
+    fn count(&mut self, text: &str, level: usize) -> Result<(), String> {
+        self.nodes += 1;
+        self.bytes += text.len();
+        if self.nodes > YAML_NODES_MAX || self.bytes > TREE_BYTES_MAX || level > LEVELS_MAX {
+            return Err("document is too large or too deep with its aliases expanded, split it".into());
+        }
+        Ok(())
+    }
+
+    fn count_again(&mut self, node: &Node, level: usize) -> Result<(), String> {
+        match node {
+            Node::Scalar(scalar) => return self.count(&scalar.text, level),
+            Node::Sequence(nodes) => nodes.iter().try_for_each(|node| self.count_again(node, level + 1))?,
+            Node::Mapping(entries) => {
+                for (key, node) in entries {
+                    self.count(&key.text, level + 1)?;
+                    self.count_again(node, level + 1)?;
+                }
+            }
+        }
+        self.count("", level)
+    }
+}
+
+/// Expands the key `<<`. A mapping's own values take precedence, and then those of earlier sources. A key keeps the
+/// position at which it first occurs.
+fn merge(entries: Entries) -> Result<Entries, String> {
+    let mut merged = Entries::new();
+    let mut positions = HashMap::new();
+    let mut add = |key: &Scalar, node: &Rc<Node>, is_own: bool| {
+        let position = *positions.entry(key.text.clone()).or_insert(merged.len());
+        if position == merged.len() {
+            merged.push((key.clone(), node.clone()));
+        } else if is_own {
+            merged[position].1 = node.clone();
+        }
+    };
+
+    for (key, node) in &entries {
+        if !key.is_merge_key() {
+            add(key, node, true);
+            continue;
+        }
+        let sources = match &**node {
+            Node::Sequence(sources) => sources.as_slice(),
+            _ => std::slice::from_ref(node),
+        };
+        for source in sources {
+            let Node::Mapping(inherited) = &**source else {
+                return Err("key << needs a mapping or a list of mappings".into());
+            };
+            inherited.iter().for_each(|(key, node)| add(key, node, false));
+        }
+    }
+    Ok(merged)
+}
+
+fn scalar(text: String, style: ScalarStyle, tag: Option<&Tag>) -> Result<Scalar, String> {
+    let Some(tag) = tag else { return Ok(Scalar { text, is_plain: style == ScalarStyle::Plain }) };
+    if tag.is_yaml_core_schema_tag("str") {
+        return Ok(Scalar { text, is_plain: false });
+    }
+
+    let implied = match scalars::yaml_1_2(&text) {
+        Ok(Value::Null) => "null",
+        Ok(Value::Bool(_)) => "bool",
+        Ok(Value::Number(number)) if number.is_f64() => "float",
+        Ok(Value::Number(_)) => "int",
+        _ => "str",
+    };
+    check_tag(Some(tag), implied)?;
+    Ok(Scalar { text, is_plain: true })
+}
+
+/// Accepts only the tag that the node would have anyway.
+fn check_tag(tag: Option<&Tag>, implied: &str) -> Result<(), String> {
+    let Some(tag) = tag.filter(|tag| !tag.is_yaml_core_schema_tag(implied)) else { return Ok(()) };
+
+    // An unquoted password that begins with `!` is a tag, too.
+    let common = ["!include", "!import", "!env", "!ref", "!secret", "!vault"];
+    let is_common = common.contains(&&*tag.to_string().to_lowercase());
+    let name = if is_common { format!(" tag={tag}") } else { String::new() };
+    Err(format!("YAML tag is not supported, remove it or quote the value{name}"))
+}
