@@ -28,6 +28,7 @@ fn source(source: bridge::ConfigSource) -> &'static str {
     match source {
         bridge::ConfigSource::Live => "live",
         bridge::ConfigSource::DiskCache => "disk-cache",
+        bridge::ConfigSource::Fallback => "fallback",
     }
 }
 
@@ -35,7 +36,7 @@ fn source(source: bridge::ConfigSource) -> &'static str {
 pub struct ConfigState {
     pub document: Document,
     pub revision: BigInt,
-    /// `live` or `disk-cache`.
+    /// `live`, `disk-cache` or `fallback`.
     pub source: &'static str,
     pub stale: bool,
 }
@@ -145,6 +146,7 @@ pub struct Items {
 #[napi(object)]
 pub struct ConfigOptions {
     pub extends: Vec<String>,
+    pub profiles: Vec<String>,
     pub cache_dir: Option<String>,
     pub initial_timeout_ms: Option<f64>,
     pub debounce_ms: Option<f64>,
@@ -218,6 +220,7 @@ impl Config {
         env: &'e Env,
         options: ConfigOptions,
         check: Function<CheckRequest, ()>,
+        on_change: Option<Function<CheckRequest, ()>>,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, ConfigReader>> {
         let options = bridge::ConfigOptions {
@@ -227,10 +230,14 @@ impl Config {
             debounce: maybe_millis(options.debounce_ms)?,
             id: options.id,
             labels: options.labels,
+            profiles: options.profiles,
+            ..bridge::ConfigOptions::default()
         };
         let check: Arc<dyn bridge::ConfigCheck> = Arc::new(Check(weak(&check)?));
+        let on_change =
+            on_change.as_ref().map(weak).transpose()?.map(|function| Arc::new(Check(function)) as _);
         let config = self.0.clone();
-        call(env, cancel, async move { config.open(options, Some(check)).await }, ConfigReader)
+        call(env, cancel, async move { config.open(options, Some(check), on_change).await }, ConfigReader)
     }
 }
 

@@ -262,17 +262,18 @@ impl Config {
         &self,
         env: &'e Env,
         revision: BigInt,
-        timeout: f64,
+        timeout: Option<f64>,
         rollback_on_reject: bool,
+        min_readers: i64,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Vec<ReaderStatus>>> {
         let revision = signed(&revision)?;
-        let timeout = millis(timeout)?;
+        let timeout = timeout.map(millis).transpose()?;
         let config = self.0.clone();
         call(
             env,
             cancel,
-            async move { config.wait_for_readers(revision, timeout, rollback_on_reject).await },
+            async move { config.wait_for_readers(revision, timeout, rollback_on_reject, min_readers).await },
             each,
         )
     }

@@ -8,7 +8,7 @@ use pyo3::prelude::*;
 
 use crate::callback::Callback;
 use crate::client::calls;
-use crate::convert::{ToPy as _, duration, durations};
+use crate::convert::{ToPy as _, durations};
 use crate::error::Raise as _;
 use crate::pending::{Pending, start};
 use crate::recipes::class;
@@ -33,6 +33,11 @@ impl Candidate {
     /// Returns the value, as the text of a JSON object.
     fn json(&self) -> String {
         self.0.document().json.to_string()
+    }
+
+    /// Returns the Python object of the new configuration, in a change callback.
+    fn value(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        self.0.document().to_py(py)
     }
 
     /// Returns the Python object of the configuration that would be replaced, or `None`.
@@ -67,7 +72,9 @@ calls! { Config {
     set_schema(schema: Option<String>);
     schema();
     readers();
-    wait_for_readers(revision: i64, seconds: f64 => duration(seconds)?, rollback_on_reject: bool);
+    wait_for_readers(
+        revision: i64, seconds: Option<f64> => durations(seconds)?, rollback_on_reject: bool, min_readers: i64
+    );
 } and {
     fn publish(
         &self,
@@ -85,13 +92,15 @@ calls! { Config {
     fn open(
         &self,
         py: Python<'_>,
-        check: Py<PyAny>,
-        extends: Vec<String>,
+        callbacks: (Py<PyAny>, Option<Py<PyAny>>),
+        selection: (Vec<String>, Vec<String>),
         cache_dir: Option<String>,
         times: (Option<f64>, Option<f64>),
         identity: (Option<String>, BTreeMap<String, String>),
     ) -> PyResult<Pending> {
-        let ((initial_timeout, debounce), (id, labels)) = (times, identity);
+        let (extends, profiles) = selection;
+        let (initial_timeout, debounce) = times;
+        let (id, labels) = identity;
         let options = bridge::ConfigOptions {
             extends,
             cache_dir: cache_dir.map(Into::into),
@@ -99,9 +108,14 @@ calls! { Config {
             debounce: durations(debounce)?,
             id,
             labels,
+            profiles,
+            ..bridge::ConfigOptions::default()
         };
+
+        let (check, on_change) = callbacks;
+        let on_change = on_change.map(|callable| Arc::new(Callback(callable)) as _);
         let config = self.0.clone();
-        start(py, async move { config.open(options, Some(Arc::new(Callback(check)))).await })
+        start(py, async move { config.open(options, Some(Arc::new(Callback(check))), on_change).await })
     }
 } }
 

@@ -350,6 +350,7 @@ impl ToPy for bridge::ConfigSource {
         let text = match self {
             Self::Live => "live",
             Self::DiskCache => "disk_cache",
+            Self::Fallback => "fallback",
         };
         text.to_owned().to_py(py)
     }

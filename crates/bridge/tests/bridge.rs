@@ -287,7 +287,7 @@ on_each! {
             cache_dir: Some(folder.path().to_owned()),
             ..ConfigOptions::default()
         };
-        let reader = config.open(options.clone(), Some(check.clone())).await.expect("opens");
+        let reader = config.open(options.clone(), Some(check.clone()), None).await.expect("opens");
         let changes = reader.watch().expect("no fork");
         assert_eq!(timeout(next!(changes)), 10);
         config.publish(set("timeout", "500"), Default::default()).await.expect("publishes");
@@ -302,11 +302,11 @@ on_each! {
         reader.stop();
         assert_eq!(reader.current().expect_err("was stopped").code, "CLOSED");
 
-        let refused = config.open(ConfigOptions::default(), Some(Arc::new(Never))).await.expect_err("is refused");
+        let refused = config.open(ConfigOptions::default(), Some(Arc::new(Never)), None).await.expect_err("is refused");
         assert_eq!(refused.code, "REJECTED");
         server.kill();
         let offline = ConfigOptions { initial_timeout: Some(Duration::from_millis(100)), ..options };
-        let reader = config.open(offline, Some(check)).await.expect("opens from the disk");
+        let reader = config.open(offline, Some(check), None).await.expect("opens from the disk");
         let state = reader.state().expect("no fork");
         assert_eq!((attached(&state.document), state.source), (500, ConfigSource::DiskCache));
     }

@@ -147,14 +147,22 @@ impl NativeConfig {
         start_call!(call, self.0 => readers());
     }
 
-    pub fn wait_for_readers(&self, call: i64, revision: i64, timeout: Duration, rollback_on_reject: bool) {
-        start_call!(call, self.0 => wait_for_readers(revision, timeout, rollback_on_reject));
+    pub fn wait_for_readers(
+        &self,
+        call: i64,
+        revision: i64,
+        timeout: Option<Duration>,
+        rollback_on_reject: bool,
+        min_readers: i64,
+    ) {
+        start_call!(call, self.0 => wait_for_readers(revision, timeout, rollback_on_reject, min_readers));
     }
 
-    /// `check` is the id of a callback, which receives `Reply::CheckConfig`.
-    pub fn open_reader(&self, call: i64, options: bridge::ConfigOptions, check: i64) {
+    /// `check` and `on_change` are ids of callbacks, which receive `Reply::CheckConfig`.
+    pub fn open_reader(&self, call: i64, options: bridge::ConfigOptions, check: i64, on_change: Option<i64>) {
         let check = Arc::new(Callback(check));
-        start_call!(call, self.0 => open(options, Some(check)));
+        let on_change = on_change.map(|id| Arc::new(Callback(id)) as _);
+        start_call!(call, self.0 => open(options, Some(check), on_change));
     }
 }
 

@@ -10,7 +10,7 @@ const FRAGMENT_BYTES: usize = 6;
 const MESSAGE_CHARS_MAX: usize = 2000;
 
 /// Replaces each text and number of `trees` in `message`, and each word that contains a part of one, by `***`.
-pub(super) fn redact<'a>(message: &str, trees: impl IntoIterator<Item = &'a Value>) -> String {
+pub fn redact<'a>(message: &str, trees: impl IntoIterator<Item = &'a Value>) -> String {
     let message: String = message.chars().take(MESSAGE_CHARS_MAX).collect();
     let lowercase = message.to_ascii_lowercase();
     let bytes = lowercase.as_bytes();

@@ -301,9 +301,13 @@ pub async fn run(actor: &Actor, op: &str, args: &Value, save: &Value) -> OpResul
             json!(config.schema().await?)
         }
         "config.readers" => json!(config.readers().await?),
-        "config.wait" => json!(
-            config.wait_for_readers(a.number("revision").unwrap_or(0), Duration::from_secs(60), true).await?
-        ),
+        "config.wait" => {
+            let mut wait = config.wait(a.or_default("revision")).min_readers(a.or_default("min_readers"));
+            if let Some(timeout) = a.duration("timeout") {
+                wait = wait.timeout(timeout);
+            }
+            json!(wait.rollback_on_reject(true).finish().await?)
+        }
         "client.configs" => json!(client.configs().await?),
         "client.locks" => client.locks("").await?.iter().map(show::lock).collect(),
         "config.current" => json!(&*as_a!(Config, &*actor.open(a)?).lock().await.current()),
@@ -533,6 +537,9 @@ async fn open(actor: &Actor, op: &str, a: Args<'_>) -> OpResult<Option<Resource>
                 .iter()
                 .filter_map(Value::as_str)
                 .fold(open, |open, base| open.extends(base));
+            for profile in a.list("profiles").iter().filter_map(Value::as_str) {
+                open = open.profile(profile);
+            }
             open = labels(a).fold(open, |open, (name, value)| open.label(name, value));
             open = open.initial_timeout(a.seconds("initial_timeout", 5.0));
             open = if a.flag("validate") { open.validate(|_, new| new.validate()) } else { open };

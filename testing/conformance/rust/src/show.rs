@@ -109,7 +109,11 @@ pub fn config_event(event: &ConfigEvent<Settings>) -> Value {
     match event {
         ConfigEvent::Changed(change) => json!({
             "event": "changed", "new": &*change.new, "changed_paths": change.changed_paths,
-            "source": if change.source == Source::Live { "live" } else { "disk_cache" },
+            "source": match change.source {
+                Source::Live => "live",
+                Source::DiskCache => "disk_cache",
+                Source::Fallback => "fallback",
+            },
         }),
         ConfigEvent::Rejected(no) => json!({ "event": "rejected", "code": no.error.code() }),
         ConfigEvent::Stale => json!({ "event": "stale" }),

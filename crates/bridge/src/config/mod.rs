@@ -3,10 +3,12 @@
 //! `folkmoot-client` watches the items, merges namespaces, keeps the last valid value and maintains the disk cache.
 //! Here that value is just the merged JSON text, which the language binding validates through a [`ConfigCheck`].
 
+mod listener;
+
 use std::any::Any;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -17,6 +19,7 @@ use futures_util::FutureExt as _;
 use parking_lot::Mutex as Lock;
 use serde::{Deserialize, Deserializer};
 
+use self::listener::Listener;
 use crate::client::Client;
 use crate::error::BridgeError;
 use crate::ffi_guard::{Result, ffi_call, ffi_future};
@@ -87,7 +90,13 @@ impl fmt::Debug for Candidate {
 }
 
 impl Candidate {
-    /// Returns the new configuration, which has no attachment yet.
+    fn new(old: Option<&Document>, new: &Document) -> (Self, Receiver<Verdict>) {
+        let (sender, verdicts) = sync_channel(1);
+        let verdict_sender = Lock::new(Some(sender));
+        (Self { document: new.into(), old: old.map(Into::into), verdict_sender }, verdicts)
+    }
+
+    /// Returns the new configuration. It has its attachment only in a change callback.
     pub fn document(&self) -> ConfigDocument {
         self.document.clone()
     }
@@ -125,17 +134,12 @@ impl Candidate {
 /// Decides whether a configuration is accepted.
 pub trait ConfigCheck: Send + Sync + fmt::Debug {
     /// Accepts or rejects `candidate`, either during this call or later. If neither happens within 5 s, the
-    /// configuration is rejected. This method is allowed to block.
+    /// configuration is rejected; only a change callback has no time limit. This method is allowed to block.
     fn check(&self, candidate: Candidate);
 }
 
 fn consult(check: &dyn ConfigCheck, old: Option<&Document>, new: &Document) -> Result<(), recipe::Refusal> {
-    let (verdict_sender, answered) = sync_channel(1);
-    let candidate = Candidate {
-        document: new.into(),
-        old: old.map(Into::into),
-        verdict_sender: Lock::new(Some(verdict_sender)),
-    };
+    let (candidate, answered) = Candidate::new(old, new);
     check.check(candidate);
     let refuse = |why: &str| Err(recipe::Refusal::rejected(why));
     match answered.recv_timeout(CHECK_MAX) {
@@ -214,15 +218,19 @@ impl From<recipe::ConfigEvent<Document>> for ConfigEventRecord {
     }
 }
 
-#[derive(Debug)]
-pub(crate) struct Configs(recipe::ConfigWatch<Document>);
+#[derive(Clone, Debug)]
+pub(crate) struct Configs {
+    watch: recipe::ConfigWatch<Document>,
+    /// Streams keep it too, because a change that is not confirmed would hold back the later ones.
+    listener: Option<Arc<Listener>>,
+}
 
 impl Source for Configs {
     type Item = ConfigEventRecord;
     const QUICK: bool = true;
 
     async fn pull(&mut self) -> Option<Result<ConfigEventRecord>> {
-        Some(self.0.next().await.map(Into::into).map_err(Into::into))
+        Some(self.watch.next().await.map(Into::into).map_err(Into::into))
     }
 }
 
@@ -346,19 +354,35 @@ impl Config {
         ffi_future(async { Ok(config.readers().await?) }).await
     }
 
-    /// See [`recipe::Config::wait_for_readers`].
+    /// See [`recipe::Config::wait`].
     pub async fn wait_for_readers(
         &self,
         revision: i64,
-        timeout: Duration,
+        timeout: Option<Duration>,
         rollback_on_reject: bool,
+        min_readers: i64,
     ) -> Result<Vec<recipe::ReaderStatus>, BridgeError> {
+        let negative = |_| {
+            BridgeError::argument(
+                "min_readers",
+                format!("number of readers must not be negative min_readers={min_readers}"),
+            )
+        };
+        let min_readers = min_readers.try_into().map_err(negative)?;
+
         let config = self.sdk()?;
-        ffi_future(async { Ok(config.wait_for_readers(revision, timeout, rollback_on_reject).await?) }).await
+        let mut wait = config.wait(revision).rollback_on_reject(rollback_on_reject).min_readers(min_readers);
+        if let Some(timeout) = timeout {
+            wait = wait.timeout(timeout);
+        }
+        ffi_future(async { Ok(wait.finish().await?) }).await
     }
 
     /// Reads the configuration, and starts to follow it. Without a check, every configuration that can be parsed is
-    /// accepted. Fails if neither the store nor the cache has a valid one.
+    /// accepted. Fails if neither the store, the cache nor another reader has a valid one.
+    ///
+    /// `on_change` puts each checked configuration into effect, one at a time, and the first one before this call
+    /// returns. If it rejects one, it receives the last accepted configuration again.
     ///
     /// # Cancel safety
     /// Dropping the future has no effect.
@@ -366,6 +390,7 @@ impl Config {
         &self,
         options: recipe::ConfigOptions,
         check: Option<Arc<dyn ConfigCheck>>,
+        on_change: Option<Arc<dyn ConfigCheck>>,
     ) -> Result<ConfigReader, BridgeError> {
         let config = self.sdk()?;
         ffi_future(async {
@@ -373,7 +398,16 @@ impl Config {
             if let Some(check) = check {
                 open = open.check(move |old, new: &Document| consult(&*check, old, new));
             }
-            Ok(ConfigReader(Arc::new(ArcSwapOption::from_pointee(open.open().await?))))
+            if on_change.is_some() {
+                open = open.confirm_manually();
+            }
+
+            let watch = open.open().await?;
+            let listener = match on_change {
+                Some(callback) => Some(Arc::new(Listener::start(watch.clone(), callback).await?)),
+                None => None,
+            };
+            Ok(ConfigReader(Arc::new(ArcSwapOption::from_pointee(Configs { watch, listener }))))
         })
         .await
     }
@@ -382,21 +416,26 @@ impl Config {
 /// A configuration that is kept in sync with the store. Syncing ends once the reader and all its streams have been
 /// stopped or dropped. In a forked child, it follows the store again from its first use on.
 #[derive(Clone, Debug)]
-pub struct ConfigReader(Arc<ArcSwapOption<recipe::ConfigWatch<Document>>>);
+pub struct ConfigReader(Arc<ArcSwapOption<Configs>>);
 
 impl ConfigReader {
-    fn copy(&self) -> Result<recipe::ConfigWatch<Document>> {
-        self.0.load().as_deref().cloned().ok_or_else(|| BridgeError::closed("the configuration"))
+    fn copy(&self) -> Result<Configs> {
+        let copy =
+            self.0.load().as_deref().cloned().ok_or_else(|| BridgeError::closed("the configuration"))?;
+        if let Some(listener) = &copy.listener {
+            listener.resume(&copy.watch)?;
+        }
+        Ok(copy)
     }
 
     /// Returns the last valid configuration.
     pub fn current(&self) -> Result<ConfigDocument, BridgeError> {
-        Ok((&*self.copy()?.current()).into())
+        Ok((&*self.copy()?.watch.current()).into())
     }
 
     /// Returns the last valid configuration and its origin.
     pub fn state(&self) -> Result<ConfigState, BridgeError> {
-        let mut copy = self.copy()?;
+        let mut copy = self.copy()?.watch;
         ffi_call(|| match copy.next().now_or_never() {
             Some(Ok(recipe::ConfigEvent::Changed(change))) => Ok(ConfigState {
                 document: (&*change.new).into(),
@@ -412,7 +451,7 @@ impl ConfigReader {
 
     /// Watches for changes. The first event carries the current configuration.
     pub fn watch(&self) -> Result<ConfigStream, BridgeError> {
-        Ok(ConfigStream(Cell::new(Configs(self.copy()?))))
+        Ok(ConfigStream(Cell::new(self.copy()?)))
     }
 
     /// Stops this reader. Its streams continue until they are stopped.
