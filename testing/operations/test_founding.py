@@ -256,6 +256,26 @@ def test_a_forced_member_is_not_called_behind_a_restore_that_lacks_its_writes(si
     expect(member, "sound")
 
 
+def test_a_member_that_was_forced_without_its_backups_reports_that_it_is_behind(site):
+    member, _ = rolled_back(site)
+    member.start("--force-new-cluster", f"--backup-to=file://{site.folder}/unmounted").stop()
+    member.start().run("backup", "now")
+    expect(member, "degraded", "backup-fails")
+
+
+def test_a_member_is_not_forced_beside_a_restored_cluster_that_lists_it(site):
+    members = site.cluster(flags=QUICK)
+    start_all(members)
+    *restored, survivor = members
+    survivor.run("snapshot", "save", "old.db")
+    survivor.kill()
+    for member in restored:
+        wipe(member)
+        site.run("snapshot", "restore", "old.db", *member.identity())
+    start_all(restored)
+    refuses(survivor.launch("--force-new-cluster"), "another cluster serves at the addresses")
+
+
 def test_a_start_below_the_backups_is_reported_until_an_operator_chooses(site):
     member, _ = rolled_back(site)
     for _ in range(2):

@@ -6,6 +6,7 @@
 use folkmoot_core::auth::rows::is_auth_row;
 use folkmoot_core::cluster::Member;
 use folkmoot_core::env::{Engine, EngineError, Family, MemoryEngine, RowChange, ScanStep, WriteBatch};
+use folkmoot_core::limits::RECOVERY_REVISION_BUMP;
 use folkmoot_core::mvcc::copy::{Change, first_row_key};
 use folkmoot_storage::archive::RowSource;
 use ring::hmac;
@@ -16,13 +17,31 @@ use super::envelope::Key;
 /// Key in the family `meta` of a change file that replaces all leases and users.
 pub(super) const WHOLE: &[u8] = b"whole-tables";
 /// Key in the family `meta` of a random number from the last forced start. Snapshots carry it to later members.
+/// The revision of [`unchecked_revision`] may follow it.
 const FORCED: &[u8] = b"forced";
 
 /// Separates later backups from the earlier ones, although the member keeps its disk.
-pub(crate) fn begin_history(engine: &dyn Engine) -> std::result::Result<(), EngineError> {
+pub(crate) fn begin_history(
+    engine: &dyn Engine,
+    unchecked_revision: Option<i64>,
+) -> std::result::Result<(), EngineError> {
+    let mut row = rand::random::<u64>().to_le_bytes().to_vec();
+    row.extend(unchecked_revision.into_iter().flat_map(i64::to_le_bytes));
+
     let mut batch = WriteBatch::new();
-    batch.put(Family::Meta, FORCED, &rand::random::<[u8; 8]>());
+    batch.put(Family::Meta, FORCED, &row);
     engine.write(&batch)
+}
+
+/// Returns the revision from which this cluster was forced, if that start could not compare it with any backups.
+pub(super) fn unchecked_revision(view: &dyn RowSource) -> Result<Option<i64>> {
+    let row = view.meta()?.get(Family::Meta, FORCED)?;
+    let bytes = row.and_then(|row| row.get(size_of::<u64>()..)?.first_chunk().copied());
+
+    // The row outlives a later restore, which adds a second bump.
+    let current = view.applied()?.revision;
+    let is_latest_recovery = |revision: &i64| current.abs_diff(*revision) < 2 * RECOVERY_REVISION_BUMP;
+    Ok(bytes.map(i64::from_le_bytes).filter(is_latest_recovery))
 }
 
 /// Returns the numbers by which a cluster recognises its history. They follow from the random ids of the members'

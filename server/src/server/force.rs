@@ -12,16 +12,23 @@ use folkmoot_core::error::Fatal;
 use folkmoot_core::limits::RECOVERY_REVISION_BUMP;
 use folkmoot_core::mvcc::Rows;
 use folkmoot_core::node::force_new_cluster;
-use folkmoot_peer::{DialError, PeerTls};
+use folkmoot_peer::{ClusterInfo, DialError, PeerTls};
 use folkmoot_storage::{CheckedStore, DirIdentity, Marker};
 
 use super::founding::check_not_behind;
-use crate::backup::{bump_above, list_before_force, marks};
+use crate::backup::{History, bump_above, list_before_force, marks};
 use crate::config::{Config, InitialCluster, Settings};
 use crate::member::{StartError, peer};
 
 /// Pause between two queries of the other members.
 const PAUSE: Duration = Duration::from_millis(200);
+
+/// The changes of a forced start.
+pub struct Forced {
+    rows: Rows,
+    /// The member's revision before the bump, if no backups were in sight to compare it with.
+    unchecked_revision: Option<i64>,
+}
 
 /// Returns the rows that make this member the only one of its cluster, if the flag is set and due. `is_new` says that
 /// the member has no data yet: the flag would turn each new member into a separate cluster.
@@ -33,7 +40,7 @@ pub fn plan(
     tls: &PeerTls,
     store: &CheckedStore,
     is_new: bool,
-) -> Result<Option<Rows>, StartError> {
+) -> Result<Option<Forced>, StartError> {
     let config = &settings.config;
     if !config.force_new_cluster {
         return Ok(None);
@@ -57,19 +64,22 @@ pub fn plan(
     let marks = marks(&*store.engine().view(), &state.members)
         .map_err(|error| StartError::Force(error.to_string()))?;
     check_not_behind(config, &cluster, &histories, &marks, &state.applied)?;
+    let has_backups = histories.iter().any(History::is_written);
+    let unchecked_revision = (!has_backups).then_some(state.applied.revision);
 
     // `force_new_cluster` adds the last step.
     let bump = bump_above(&histories, state.applied.revision) - RECOVERY_REVISION_BUMP;
     state.applied.bump_revision(bump).ok_or_else(|| StartError::Force("revision is too large".into()))?;
 
     let removed = "this member was removed; to use its data, restore from folkmoot snapshot save --data-dir";
-    force_new_cluster(state, me.member_id).map(Some).ok_or_else(|| StartError::Force(removed.into()))
+    let rows = force_new_cluster(state, me.member_id).ok_or_else(|| StartError::Force(removed.into()))?;
+    Ok(Some(Forced { rows, unchecked_revision }))
 }
 
 /// Writes the rows of [`plan`] durably. All logins end, as after a restore: the lost entries may have ended some.
-pub fn write(engine: &dyn Engine, rows: &Rows) -> Result<(), Fatal> {
-    crate::backup::begin_history(engine)?;
-    rows.write_to(engine)?;
+pub fn write(engine: &dyn Engine, forced: &Forced) -> Result<(), Fatal> {
+    crate::backup::begin_history(engine, forced.unchecked_revision)?;
+    forced.rows.write_to(engine)?;
     let mut logins = WriteBatch::new();
     end_logins(engine, &mut logins)?;
     engine.write(&logins)?;
@@ -83,6 +93,8 @@ pub fn write(engine: &dyn Engine, rows: &Rows) -> Result<(), Fatal> {
 
 /// Fails if the voters that respond are a majority together with this member, or if another member leads. The second
 /// test finds a majority that this member cannot reach or does not list, and a member that was forced before.
+///
+/// Also fails beside another cluster that has a leader and lists this member, as a restored one does.
 fn check_majority_is_lost(
     config: &Config,
     tls: &PeerTls,
@@ -92,6 +104,12 @@ fn check_majority_is_lost(
     let others = members.iter().filter(|member| member.id != me.member_id);
     let (owners, urls): (Vec<&Member>, Vec<String>) =
         others.flat_map(|member| member.peer_urls.iter().map(move |url| (member, url.clone()))).unzip();
+    let own_urls =
+        members.iter().find(|member| member.id == me.member_id).map_or(&[][..], |own| &own.peer_urls);
+    let lists_me = |info: &ClusterInfo| {
+        info.members.iter().flat_map(|member| &member.peer_urls).any(|url| own_urls.contains(url))
+    };
+
     // A follower reports a lost leader for up to two election timeouts.
     let deadline = Instant::now() + 3 * Duration::from_millis(config.election_ms);
     loop {
@@ -102,6 +120,14 @@ fn check_majority_is_lost(
                 Ok(info) if info.cluster_id == me.cluster_id => {
                     has_leader |= info.leader.is_some_and(|leader| leader != me.member_id);
                     names.push(format!("{}={}", member.name, member.peer_urls.join(",")));
+                }
+                Ok(info) if info.leader.is_some() && lists_me(&info) => {
+                    return Err(StartError::Force(format!(
+                        "another cluster serves at the addresses of this one, as after a restore, and each may have \
+                         writes that the other lacks: to keep this member's data, stop that cluster first; to join \
+                         that cluster, move this member's data aside, and start it without the flag; responding: {}",
+                        member.name
+                    )));
                 }
                 // A start by hand may lack the certificates of the unit file.
                 Err(error) => match error.tried.first() {
@@ -116,7 +142,15 @@ fn check_majority_is_lost(
         }
         let voters = || members.iter().filter(|member| !member.learner);
         let is_majority = 2 * voters().filter(|voter| running.contains(&voter.id)).count() > voters().count();
-        if names.is_empty() || !(is_majority || has_leader) {
+        if names.is_empty() {
+            return Ok(());
+        }
+        if !is_majority && !has_leader {
+            tracing::warn!(
+                survivors = names.join(" "),
+                "other survivors may have writes that this member lacks: keep their data directories, which \
+                 folkmoot snapshot save --data-dir can read"
+            );
             return Ok(());
         }
         if is_majority || Instant::now() >= deadline {

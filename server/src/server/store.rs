@@ -128,8 +128,8 @@ pub fn open(
     if let Some(applied) = folkmoot_core::apply::meta::Applied::load(&*engine)? {
         folkmoot_core::mvcc::remove_early_rows(&*engine, applied.revision)?;
     }
-    if let Some(rows) = &forced {
-        super::force::write(&*engine, rows)?;
+    if let Some(forced) = &forced {
+        super::force::write(&*engine, forced)?;
     }
     // After a crash before this line the flag acts again, on a member that is still alone.
     dir.set_marker(Marker::Forced, config.force_new_cluster)?;

@@ -423,7 +423,7 @@ impl Round {
         let fingerprint = |revision| capture::fingerprint(view, revision, self.repository.keys.first());
         let mut cursor = match cursor {
             Some(cursor) => cursor,
-            None => Cursor::find(listing, self, &marks, &applied, time_ms, fingerprint)?,
+            None => Cursor::find(listing, self, &marks, view, time_ms, fingerprint)?,
         };
         let has_changes = !self.settings.changes_interval.is_zero();
         let collected = gc::load(&view.meta()?)?.map_or(0, |scan| scan.to);
@@ -483,10 +483,12 @@ impl Cursor {
         listing: Vec<History>,
         round: &Round,
         marks: &[u64],
-        applied: &Applied,
+        view: &dyn RowSource,
         now_ms: i64,
         fingerprint: impl Fn(i64) -> Result<u32>,
     ) -> Result<Self> {
+        let applied = view.applied()?;
+
         // Backups are ahead of a cluster whose disks were put back to an earlier state. It must not expire them.
         let is_ahead =
             |object: &Object| object.point.index > applied.index.0 || object.revision > applied.revision;
@@ -499,12 +501,16 @@ impl Cursor {
         let mut history = own.cloned().unwrap_or_else(|| History::new(now_ms, rand::random()));
 
         // A bump compacts the store, so all revisions since a recovery are above the compacted one.
-        let start = applied.compact_revision.max(0);
+        let first_revision = applied.compact_revision.max(0);
+        // The bump must not hide that a member was behind the backups when it was forced.
+        let start = capture::unchecked_revision(view)?.unwrap_or(first_revision);
         let others = || listing.iter().filter(|other| other.name != round.history);
         if own.is_none() && others().any(|other| other.exceeds(start)) {
             let is_abandoned =
                 consent(others()).is_some_and(|value| value == round.settings.abandoned_history);
             history.behind = (!is_abandoned).then_some(start);
+        }
+        if own.is_none() && others().any(|other| other.exceeds(first_revision)) {
             tracing::warn!(
                 "this cluster did not start above the revisions at --backup-to, so fencing tokens may repeat: to avoid \
                  that, restore from that URL, or with a larger --bump-revision"

@@ -138,8 +138,9 @@ pub fn check_not_behind(
     Err(StartError::Force(format!(
         "this member and the backups have diverged, so either choice can drop acknowledged writes: the backups \
          continue another cluster, as after a restore; this member is at {position}, and {state}; to keep its \
-         data and drop the writes of the other cluster, stop that cluster and add --abandon-history={consent}, \
-         which deletes no backup; to keep the other cluster's data and drop this member's, {restore}"
+         data and drop the writes of the other cluster, add --abandon-history={consent}, which deletes no backup \
+         and changes with each new one; to keep the other cluster's data and drop this member's, start that \
+         cluster and join it with an empty directory, or, only if all its members are lost, {restore}"
     )))
 }
 
