@@ -101,6 +101,10 @@ pub enum FirstStep {
 impl FirstStep {
     fn command(&self) -> String {
         let arguments = match self {
+            // A member that has never started has no client URL.
+            Self::Status(endpoints) | Self::Health(endpoints) if endpoints.is_empty() => {
+                return Self::MemberList.command();
+            }
             Self::Status(endpoints) => {
                 format!("endpoint status -w table --endpoints {}", shell_word(endpoints))
             }
