@@ -225,7 +225,7 @@ def rolled_back(site, write="put key value"):
 @pytest.mark.parametrize("write", ["put key value", "role add without-revision"])
 def test_a_member_behind_its_backups_is_forced_only_with_consent(site, advice, write):
     member, data = rolled_back(site, write)
-    refuses(member.launch("--force-new-cluster"), "the backups have writes after")
+    refuses(member.launch("--force-new-cluster"), "the backups have log entries after")
     refusal = member.latest_log()
     if advice == "restore":
         wipe(member)
@@ -258,9 +258,15 @@ def test_a_forced_member_is_not_called_behind_a_restore_that_lacks_its_writes(si
 
 def test_a_member_that_was_forced_without_its_backups_reports_that_it_is_behind(site):
     member, _ = rolled_back(site)
-    member.start("--force-new-cluster", f"--backup-to=file://{site.folder}/unmounted").stop()
+    unmounted = f"--backup-to=file://{site.folder}/unmounted"
+    member.start("--force-new-cluster", unmounted).stop()
+    member.start(unmounted).stop()
+    refuses(member.launch("--force-new-cluster"), "an earlier recovery has skipped")
+
     member.start().run("backup", "now")
     expect(member, "degraded", "backup-fails")
+    member.stop()
+    refuses(member.launch("--force-new-cluster"), "an earlier recovery has skipped")
 
 
 def test_a_member_is_not_forced_beside_a_restored_cluster_that_lists_it(site):

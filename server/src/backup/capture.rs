@@ -34,7 +34,7 @@ pub(crate) fn begin_history(
 }
 
 /// Returns the revision from which this cluster was forced, if that start could not compare it with any backups.
-pub(super) fn unchecked_revision(view: &dyn RowSource) -> Result<Option<i64>> {
+pub(crate) fn unchecked_revision(view: &dyn RowSource) -> Result<Option<i64>> {
     let row = view.meta()?.get(Family::Meta, FORCED)?;
     let bytes = row.and_then(|row| row.get(size_of::<u64>()..)?.first_chunk().copied());
 

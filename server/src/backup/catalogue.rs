@@ -240,7 +240,7 @@ pub struct History {
     pub cluster: Option<Cluster>,
     pub(super) marks: BTreeSet<u64>,
     /// Set if its cluster began below the revisions of other histories. It may lack their writes above this revision.
-    pub(super) behind: Option<i64>,
+    pub(crate) behind: Option<i64>,
     /// The highest revision that a starting member has recorded. Such names are outside the folders.
     recorded_revision: i64,
 }

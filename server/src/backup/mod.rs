@@ -27,7 +27,7 @@ mod standby;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use capture::{begin_history, marks};
+pub(crate) use capture::{begin_history, marks, unchecked_revision};
 pub use catalogue::{Cluster, History, Object, Range, Target};
 pub(crate) use catalogue::{bump_above, consent};
 pub(crate) use envelope::MAGIC as ENCRYPTED_MAGIC;

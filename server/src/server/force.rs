@@ -16,7 +16,7 @@ use folkmoot_peer::{ClusterInfo, DialError, PeerTls};
 use folkmoot_storage::{CheckedStore, DirIdentity, Marker};
 
 use super::founding::check_not_behind;
-use crate::backup::{History, bump_above, list_before_force, marks};
+use crate::backup::{BackupError, History, bump_above, list_before_force, marks, unchecked_revision};
 use crate::config::{Config, InitialCluster, Settings};
 use crate::member::{StartError, peer};
 
@@ -61,9 +61,12 @@ pub fn plan(
     let cluster = settings
         .initial_cluster()
         .unwrap_or_else(|_| InitialCluster::alone(&config.name, &settings.advertise_peer));
-    let marks = marks(&*store.engine().view(), &state.members)
-        .map_err(|error| StartError::Force(error.to_string()))?;
-    check_not_behind(config, &cluster, &histories, &marks, &state.applied)?;
+    let view = store.engine().view();
+    let unreadable = |error: BackupError| StartError::Force(error.to_string());
+    let marks = marks(&*view, &state.members).map_err(unreadable)?;
+    let earlier = unchecked_revision(&*view).map_err(unreadable)?;
+    check_not_behind(config, &cluster, &histories, &marks, earlier, &state.applied)?;
+
     let has_backups = histories.iter().any(History::is_written);
     let unchecked_revision = (!has_backups).then_some(state.applied.revision);
 

@@ -94,6 +94,7 @@ fn competing<'a>(histories: &'a [History], cluster: &InitialCluster) -> Vec<&'a 
 }
 
 /// Checks that a forced start at `applied` drops no write that the backups have. `marks` identify the member's history.
+/// `unchecked_revision` is that of an earlier forced start that saw no backups.
 ///
 /// # Errors
 /// `Force`. It advises a restore only if the backups contain the member's data. Otherwise it describes both sides.
@@ -102,11 +103,21 @@ pub fn check_not_behind(
     cluster: &InitialCluster,
     histories: &[History],
     marks: &[u64],
+    unchecked_revision: Option<i64>,
     applied: &Applied,
 ) -> Result<(), StartError> {
     let Some(consent) = missing_consent(&config.backups, histories) else { return Ok(()) };
+    let own =
+        Vec::from_iter(histories.iter().filter(|history| history.is_written() && history.has_mark(marks)));
+
+    // The bump of an earlier recovery must not hide the writes that it has skipped.
+    let skipped_after = own.last().map_or(unchecked_revision, |own| own.behind);
+    let was_skipped = |history: &History| {
+        own.last().is_none_or(|own| own.name != history.name)
+            && skipped_after.is_some_and(|revision| history.exceeds(revision))
+    };
     let mut newer = competing(histories, cluster);
-    newer.retain(|history| history.is_ahead_of(applied));
+    newer.retain(|history| history.is_ahead_of(applied) || was_skipped(history));
     if newer.is_empty() {
         return Ok(());
     }
@@ -120,17 +131,18 @@ pub fn check_not_behind(
         format!("move its {directories} aside, run {}, and repeat this start", commands.join(" or "));
 
     // Positions compare only within one history: a recovery bumps the revision, and a copied disk repeats it.
-    let own =
-        Vec::from_iter(histories.iter().filter(|history| history.is_written() && history.has_mark(marks)));
     let is_contained = matches!((&own[..], &newer[..]), ([own], [newer]) if own.name == newer.name);
     if is_contained {
         return Err(StartError::Force(format!(
-            "the backups have writes after this member's {position}: {restore}; to drop these writes instead, add \
+            "the backups have log entries after this member's {position}: {restore}; to drop their writes instead, add \
              --abandon-history={consent}"
         )));
     }
 
     let state = match own[..] {
+        _ if newer.iter().any(|history| was_skipped(history)) => {
+            "an earlier recovery has skipped writes of the backups".into()
+        }
         [own] if own.is_ahead_of(applied) => format!("it lacks writes of its own backups in {}", own.name),
         [own] if !own.exceeds(applied.revision - 1) => "it has writes that its own backups lack".into(),
         _ => "the other cluster may have begun from an older state".into(),
