@@ -21,7 +21,7 @@ async function attempt(stage: Stage, name: string) {
   if (exact) return stage.call(name, { namespace: 'shop', ...exact })
 
   const action = { 'access/change': 'add_role', 'cluster/change': 'add' }[name]
-  const config = { namespace: 'shop', seen: state, after: 1, reveal: true }
+  const config = { namespace: 'shop', seen: state, based_on: 99, after: 1, reveal: true }
   const others = {
     prefix: '',
     until: 0,
