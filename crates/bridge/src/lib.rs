@@ -38,7 +38,8 @@
 //! that may block, for example to wait for an interpreter lock. They report their result through their argument,
 //! immediately or later ([`Candidate::accept`], [`Candidate::reject`], [`Probe::answer`]); dropping the argument
 //! without a result counts as a failed check. An accepted configuration may carry an [`Attachment`]: the object that
-//! the binding built from it. All later events for that configuration include the attachment.
+//! the binding built from it. All later events for that configuration include the attachment. A second
+//! [`ConfigCheck`] may serve as the change callback: see [`Config::open`].
 //!
 //! **Logs**: [`log_to`] passes the log records of the client to a [`Log`], which bindings implement with the logger
 //! of their language.

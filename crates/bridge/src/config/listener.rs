@@ -1,4 +1,4 @@
-//! Calls the change callback of a typed configuration, and confirms each change with its outcome (CF-24).
+//! Calls the change callback of a typed configuration, and confirms each change with its outcome (CF-23).
 
 use std::cell::Cell;
 use std::sync::Arc;

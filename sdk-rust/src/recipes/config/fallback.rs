@@ -38,7 +38,7 @@ pub(super) async fn find(
             let instance = (reader.id, reader.process);
             // Other services also read a base namespace, and prove nothing about this one.
             if snapshots.is_empty() {
-                by_reader.insert(instance.clone(), vec![0; namespaces.len()]);
+                by_reader.entry(instance.clone()).or_insert_with(|| vec![0; namespaces.len()]);
             }
             if let Some(releases) = by_reader.get_mut(&instance).filter(|_| is_for_all) {
                 releases[index] = reader.release;
