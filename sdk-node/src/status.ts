@@ -46,7 +46,7 @@ export interface ReaderStatus {
   /** Host name and process id, as `host:pid`. */
   process: string
   labels: Record<string, string>
-  /** The release that it runs; 0 for none, and for its disk cache. */
+  /** The release that it runs; 0 for none. */
   release: number
   /** Its response to the newest configuration. */
   state: ReaderState

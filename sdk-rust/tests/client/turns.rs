@@ -106,9 +106,11 @@ on_each! {
         let careful = || config.typed::<Value>().validate(|_, new| if new["mode"] == "bad" { Err("no") } else { Ok(()) });
         publish(&config, "older").await;
         publish(&config, "good").await;
-        let _running = careful().id("a").open().await.unwrap();
-        eventually("its report", async || config.readers().await.unwrap().pop()).await;
+        let dir = tempfile::tempdir().unwrap();
+        careful().cache_dir(dir.path()).once().open().await.unwrap();
         publish(&config, "bad").await;
+        let _from_cache = careful().cache_dir(dir.path()).id("a").open().await.unwrap();
+        eventually("its report", async || config.readers().await.unwrap().pop()).await;
 
         careful().once().open().await.unwrap_err();
         assert_eq!(next(&mut careful().open().await.unwrap(), "good").await.source, Source::Fallback);

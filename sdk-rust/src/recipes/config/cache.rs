@@ -38,6 +38,8 @@ pub(crate) struct Cached {
     pub revision: i64,
     /// Items by namespace.
     pub layers: BTreeMap<String, Items>,
+    /// The release of each namespace. New readers find their fallback through these numbers.
+    pub releases: Vec<i64>,
     pub rejected: Option<RejectedRelease>,
 }
 
@@ -55,6 +57,8 @@ struct File {
     revision: i64,
     sha256: String,
     content: Content,
+    #[serde(default)]
+    releases: Vec<i64>,
     rejected: Option<RejectedRelease>,
 }
 
@@ -108,6 +112,7 @@ impl Cache {
             revision: cached.revision,
             sha256: content.digest(),
             content,
+            releases: cached.releases.clone(),
             rejected: cached.rejected.clone(),
         };
         let folder = self.dir.join(&file.cluster_id);
@@ -156,7 +161,7 @@ impl Cache {
     /// Decodes a cache file if it is valid and belongs to this configuration. Also returns whether the file lists one
     /// of this client's endpoints.
     fn decode(&self, bytes: &[u8]) -> Option<(Cached, bool)> {
-        let File { format, cluster_id, revision, sha256, content, rejected } =
+        let File { format, cluster_id, revision, sha256, content, releases, rejected } =
             serde_json::from_slice(bytes).ok()?;
         if format != FORMAT || sha256 != content.digest() || !self.is_ours(&content) {
             return None;
@@ -171,7 +176,7 @@ impl Cache {
             layers.insert(name, decoded);
         }
         let cluster_id = u64::from_str_radix(&cluster_id, 16).ok()?;
-        Some((Cached { cluster_id, revision, layers, rejected }, is_near))
+        Some((Cached { cluster_id, revision, layers, releases, rejected }, is_near))
     }
 
     fn is_ours(&self, content: &Content) -> bool {
@@ -192,6 +197,7 @@ mod tests {
             cluster_id: 0xabc,
             revision: 7,
             layers: BTreeMap::from([("gw".to_owned(), items)]),
+            releases: vec![3],
             rejected: None,
         }
     }

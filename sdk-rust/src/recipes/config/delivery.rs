@@ -208,8 +208,10 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         let Some(target) = self.usable_target().cloned() else { return };
         let is_unchanged = self.has_target_values(&self.delivered);
         if is_unchanged && self.delivered.loaded.source == Source::Live {
+            let is_renumbered = self.delivered.releases != target.releases;
             self.delivered.releases = target.releases;
-            if self.is_delivered_accepted() {
+            if is_renumbered && self.is_delivered_accepted() {
+                self.task.store(&self.delivered, None);
                 self.accepted = Some(self.delivered.clone());
             }
             return;
@@ -266,8 +268,10 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         if self.accepted.is_none() && matches!(self.condition, Condition::Failing(_)) {
             self.set_rejection(None);
         }
-        if !self.is_delivered_accepted() {
-            self.task.store(&self.delivered.loaded, self.rejected_release());
+        let is_renumbered =
+            self.accepted.as_ref().is_some_and(|before| before.releases != self.delivered.releases);
+        if is_renumbered || !self.is_delivered_accepted() {
+            self.task.store(&self.delivered, self.rejected_release());
         }
         self.accepted = Some(self.delivered.clone());
         self.condition = Condition::Working;

@@ -43,7 +43,7 @@ pub struct ReaderStatus {
     pub process: String,
     /// See [`ConfigBuilder::label`](super::ConfigBuilder::label).
     pub labels: BTreeMap<String, String>,
-    /// The release that it runs; 0 for none, and for its disk cache.
+    /// The release that it runs; 0 for none.
     pub release: i64,
     /// Its response to the newest configuration.
     pub state: ReaderState,

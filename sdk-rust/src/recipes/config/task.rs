@@ -121,7 +121,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             Err(error) => self.substitute(&error, received.as_ref()).await.ok_or(error)?,
         };
         if !self.confirms_manually {
-            self.store(&first.loaded, None);
+            self.store(&first, None);
         }
         Ok(Start { feed, received, first, rejection: None })
     }
@@ -200,11 +200,12 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
     pub async fn load_cached(&self) -> Option<Candidate<T>> {
         let cached = self.cached()?;
         let loaded = self.decode(cached.layers, cached.revision, Source::DiskCache, None).await.ok()?;
-        Some(Candidate { loaded: Arc::new(loaded), releases: Vec::new() })
+        Some(Candidate { loaded: Arc::new(loaded), releases: cached.releases })
     }
 
     /// Caches a configuration that the program has accepted.
-    pub fn store(&self, loaded: &Loaded<T>, rejected: Option<RejectedRelease>) {
+    pub fn store(&self, accepted: &Candidate<T>, rejected: Option<RejectedRelease>) {
+        let Candidate { loaded, releases } = accepted;
         if self.cache.is_none() || loaded.source == Source::DiskCache {
             return;
         }
@@ -224,6 +225,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             cluster_id,
             revision: loaded.revision,
             layers: loaded.layers.clone(),
+            releases: releases.clone(),
             rejected,
         });
     }

@@ -7,7 +7,7 @@ import java.util.Map;
  *
  * @param user The user that the store has authenticated; empty without a login, and on etcd.
  * @param process Host name and process id, as {@code host:pid}.
- * @param release The release that it runs; 0 for none, and for its disk cache.
+ * @param release The release that it runs; 0 for none.
  * @param state Its response to the newest configuration.
  * @param reason Reason for a rejection; else empty.
  */
