@@ -168,11 +168,6 @@ impl TurnQueue {
     /// Returns the standing of the reader that has reported at the revision `position` that it waits for `version`.
     /// The queue must have received all reports up to that revision.
     pub fn standing(&mut self, version: &str, position: i64, percent: u8, now: Instant) -> Standing {
-        if let Some(stop) = self.stop.as_ref().filter(|stop| stop.version == version) {
-            let reason = stop.rejection.clone().unwrap_or_default();
-            return Standing::Stopped { id: stop.identity.id.clone(), reason };
-        }
-
         // After an outage, a reader can have two reports for a while.
         let takers = self.peers.values().filter(|peer| peer.report.turns.is_some() && !peer.has_vanished);
         let instances: BTreeSet<_> = takers.map(|peer| instance_of(&peer.report)).collect();
@@ -191,6 +186,12 @@ impl TurnQueue {
             let has_turn = index < slots || peer.report.phase == Phase::Trial;
             let limit = peer.report.turns.map(TurnTerms::limit).unwrap_or_default();
             peer.deadline = has_turn.then(|| peer.deadline.unwrap_or(now + limit));
+        }
+
+        // This comes last, because the limits must also run while a release is stopped.
+        if let Some(stop) = self.stop.as_ref().filter(|stop| stop.version == version) {
+            let reason = stop.rejection.clone().unwrap_or_default();
+            return Standing::Stopped { id: stop.identity.id.clone(), reason };
         }
 
         if ahead.len() < slots || percent >= ALL_PERCENT { Standing::Granted } else { Standing::Waiting }
@@ -307,7 +308,8 @@ mod tests {
     fn cf_22_a_stop_outlasts_its_reader_until_that_id_accepts_the_release() {
         let now = Instant::now();
         let accepted = |id| Report { revision: 1, ..report(id, Phase::Settled) };
-        let rejected = Report { rejection: Some("no".into()), stops_release: true, ..accepted(0) };
+        let rejected =
+            Report { rejection: Some("no".into()), stops_release: true, phase: Phase::Trial, ..accepted(0) };
         let mut queue = TurnQueue::default();
         for forged in [KeyValue { lease: 0, ..stored(&rejected, 2) }, stored(&rejected, 1)] {
             queue.put(&forged);
@@ -323,7 +325,7 @@ mod tests {
             queue.standing("v", LAST, 25, now),
             Standing::Stopped { id: "0".into(), reason: "no".into() }
         );
-        assert_eq!(queue.standing("next", LAST, 25, now), Standing::Granted);
+        assert_eq!(queue.standing("next", LAST, 25, now + TERMS.limit() * 2), Standing::Granted);
 
         queue.put(&stored(&accepted(0), 4));
         assert_eq!(queue.standing("v", LAST, 25, now), Standing::Granted);
