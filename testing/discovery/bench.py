@@ -92,7 +92,7 @@ def checks(stage):
         stage.register(
             Name=f"s{number % 100}", ID=str(number), Check={"HTTP": f"http://127.0.0.1:{port}", "Interval": "5s"}
         )
-    until(lambda: len(stage.api("/v1/health/state/passing").body) == 1000)
+    until(lambda: sum(bool(one["ServiceID"]) for one in stage.api("/v1/health/state/passing").body) == 1000)
     revision, probes = stage.revision(), stage.metric("probes_total")
     until(lambda: stage.metric("probes_total") >= probes + 5000)
     print("agent: writes during 5,000 runs of 1,000 checks:", stage.revision() - revision)

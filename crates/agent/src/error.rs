@@ -39,12 +39,19 @@ impl Error {
     }
 }
 
+/// Returns whether the store, or a prefix in it, is full. Passing overload has the same status code.
+pub(crate) fn exceeds_quota(error: &folkmoot_client::Error) -> bool {
+    let texts = ["--prefix-quotas", "database space exceeded"];
+    error.kind() == ErrorKind::ResourceExhausted && texts.iter().any(|text| error.message().contains(text))
+}
+
 impl From<folkmoot_client::Error> for Error {
     fn from(error: folkmoot_client::Error) -> Self {
         match error.kind() {
             ErrorKind::InvalidArgument => Self::invalid(error.message()),
             ErrorKind::PermissionDenied => Self::forbidden(error.message()),
             ErrorKind::AlreadyRegistered => Self::new(StatusCode::CONFLICT, error.message()),
+            _ if exceeds_quota(&error) => Self::new(StatusCode::INSUFFICIENT_STORAGE, error.message()),
             _ => Self::unavailable(error.message()),
         }
     }

@@ -49,6 +49,7 @@ metrics! {
     DNS_DROPPED "dns_dropped_total" "DNS queries and connections from other networks.";
     DNS_SHED "dns_shed_total" "DNS queries for large services that were dropped, because too many waited.";
     DNS_TRUNCATED "dns_truncated_total" "DNS answers that lacked instances.";
+    CACHE_FAILURES "cache_failures_total" "Failed attempts to save a view in the data directory.";
     HTTP_REQUESTS "http_requests_total" "HTTP requests.";
     HTTP_ERRORS "http_errors_total" "HTTP requests that were rejected or failed.";
     BLOCKING_QUERIES "blocking_queries" "HTTP requests that wait for a change.";
@@ -62,6 +63,7 @@ metrics! {
     REFUSED_REGISTRATIONS "refused_registrations_total" "Registrations beyond the share of their owner.";
     UNNAMED_SERVICES "services_without_dns_name_total" "New services whose name is not a DNS label.";
     LOCAL_SERVICES "local_services" "Instances that this agent registers.";
+    UNPUBLISHED_SERVICES "unpublished_services" "Those of them whose record has been missing or old for over 5 s.";
     PROBES "probes_total" "Runs of health checks.";
     POSTPONED_PROBES "postponed_probes_total" "Probes without a result, because the agent lacked a turn, files or memory.";
     CHECK_CHANGES "check_changes_total" "Changes of the status of a health check.";

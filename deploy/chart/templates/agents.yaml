@@ -54,7 +54,8 @@ spec:
             timeoutSeconds: 10
             failureThreshold: 6
           readinessProbe:
-            httpGet: { path: /readyz, port: 8500, scheme: HTTPS }
+            # Keys are not cached on disk. An agent that restarts during an outage must still serve discovery.
+            httpGet: { path: "/readyz?exclude=keys", port: 8500, scheme: HTTPS }
             periodSeconds: 3
             timeoutSeconds: 5
           volumeMounts:

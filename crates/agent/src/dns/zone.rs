@@ -12,6 +12,7 @@ use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder};
 use super::is_label;
 use super::response::{HEADER_BYTES, PAYLOAD_MAX, QUESTION_NAME, Response, Section, TTL, encode_name};
 use crate::catalog::{Catalog, Entry, Service};
+use crate::details::{Details, is_from_agent};
 use crate::metrics::DNS_TRUNCATED;
 
 /// The protocol of a query, which limits the size of its response.
@@ -100,20 +101,31 @@ impl Zone {
         }
         // A name that only has names below it must not get NXDOMAIN, which denies all of them (RFC 8020).
         let exists = |exists| if exists { ResponseCode::NoError } else { ResponseCode::NXDomain };
+        let is_marked = |label: &str| label.starts_with('_');
+        let is_namespace = |label: &str| self.catalog.find(label).is_some();
+        let mut answer_address = |hex| {
+            add_addresses(response, kind, decode_ip(hex).into_iter());
+            exists(decode_ip(hex).is_some())
+        };
         let (namespace, labels) = match labels[..] {
             [] if kind == RecordType::SOA => return exists(self.add_soa(Section::Answer, response)),
             [] | ["addr"] => return exists(true),
-            [hex, "addr"] => {
-                add_addresses(response, kind, decode_ip(hex).into_iter());
-                return exists(decode_ip(hex).is_some());
-            }
+            [hex, "addr"] => return answer_address(hex),
             [ref rest @ .., "service"] => (Some(self.catalog.default_namespace()), rest),
             [ref rest @ .., "service", namespace] => (self.catalog.find(namespace), rest),
-            [namespace] => return exists(self.catalog.find(namespace).is_some()),
+            [hex, "addr", namespace] if is_namespace(namespace) => return answer_address(hex),
+            ["addr", namespace] => return exists(is_namespace(namespace)),
+            // The label `service` is optional after `_SERVICE._TAG`.
+            [tag] | [_, tag] if is_marked(tag) && is_marked(labels[0]) => {
+                (Some(self.catalog.default_namespace()), &labels[..])
+            }
+            [tag, namespace] | [_, tag, namespace] if is_marked(tag) && is_marked(labels[0]) => {
+                (self.catalog.find(namespace), &labels[..labels.len() - 1])
+            }
+            [namespace] => return exists(is_namespace(namespace)),
             _ => return exists(false),
         };
         let Some(namespace) = namespace else { return exists(false) };
-        let is_marked = |label: &str| label.starts_with('_');
         let has_dotted_names = namespace.view.borrow().has_dotted_names;
         let dotted;
         let (service, tag, port_name) = match *labels {
@@ -155,7 +167,7 @@ impl Zone {
         };
         let with_health = |health| {
             let usable = service.entries.iter().filter(|entry| {
-                entry.instance.health == health
+                served_health(entry) == health
                     && entry.instance.weight != 0
                     && tag.as_ref().is_none_or(|tag| entry.has_tag(tag))
             });
@@ -185,11 +197,11 @@ impl Zone {
         };
         targets.sort_by_cached_key(|target| (rank(target), Reverse(target.0.index)));
         targets.dedup_by_key(|(entry, port)| (entry.instance.host.as_str(), *port));
-        let heaviest = targets.iter().map(|(entry, _)| entry.instance.weight).fold(255, u32::max);
+        let heaviest = targets.iter().map(|(entry, _)| served_weight(entry)).fold(255, u32::max);
         let mut additionals = Vec::new();
         for (entry, port) in targets {
             // HAProxy divides weights by 256.
-            let weight = 256 * (u64::from(entry.instance.weight) * 255).div_ceil(heaviest.into()) as u16;
+            let weight = 256 * (u64::from(served_weight(entry)) * 255).div_ceil(heaviest.into()) as u16;
             let ip = entry.ip.filter(|_| !entry.has_host_name());
             let target = match ip {
                 Some(IpAddr::V4(ip)) => encode_name(&format!("{:08x}.addr.{}", ip.to_bits(), self.domain)),
@@ -215,6 +227,19 @@ impl Zone {
         let numbers = [1, 3600, 600, 86_400, TTL].map(u32::to_be_bytes);
         response.add(section, &name, RecordType::SOA, &[&name, &[0], numbers.as_flattened()]).is_some()
     }
+}
+
+/// Returns whether an instance has Consul's status `warning`, which keeps it in DNS with another weight.
+fn has_warning(entry: &Entry) -> bool {
+    entry.instance.health == Health::Degraded && is_from_agent(&entry.instance)
+}
+
+fn served_health(entry: &Entry) -> Health {
+    if has_warning(entry) { Health::Up } else { entry.instance.health }
+}
+
+fn served_weight(entry: &Entry) -> u32 {
+    if has_warning(entry) { Details::of(&entry.instance).warning_weight() } else { entry.instance.weight }
 }
 
 /// Returns the service, no tag, and the port name of `SERVICE`, `_SERVICE._tcp` or `_PORT._tcp.SERVICE`.
@@ -297,6 +322,10 @@ mod tests {
             ("_admin._tcp.api.service.f.", SRV, NoError, 1),
             ("v1.2.api.service.f.", A, NoError, 1),
             ("0a000001.addr.f.", A, NoError, 1),
+            ("0a000001.addr.default.f.", A, NoError, 1),
+            ("_api._tcp.f.", SRV, NoError, 2),
+            ("_api._x.default.f.", SRV, NoError, 1),
+            ("_tcp.default.f.", A, NoError, 0),
             ("f.", SOA, NoError, 1),
             ("0a000001.addr.f.", AAAA, NoError, 0),
             ("api.service.f.", AAAA, NoError, 0),

@@ -1,10 +1,13 @@
 //! The HTTP API: the discovery subset of Consul's, Prometheus' targets, metrics and health.
 
 mod access;
+mod agent;
 mod bodies;
+mod keys;
 mod kv;
 mod query;
 mod render;
+mod rows;
 
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
@@ -15,13 +18,13 @@ use bytes::Bytes;
 use folkmoot_client::Client;
 use folkmoot_client::recipes::registry::Health;
 use folkmoot_tls::Acceptor;
-use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
-use http::{HeaderValue, Method, Request, StatusCode};
+use http::header::{ALLOW, CONTENT_TYPE, LOCATION, X_CONTENT_TYPE_OPTIONS};
+use http::{HeaderValue, Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -60,7 +63,7 @@ pub struct Api {
     pub local: Arc<LocalServices>,
     pub access: Access,
     client: Client,
-    keys: watch::Sender<kv::Keys>,
+    keys: watch::Sender<keys::Keys>,
     bodies: Arc<Bodies>,
     consistent_reads: Turns,
     changes: Turns,
@@ -72,6 +75,59 @@ fn respond(status: StatusCode, content_type: &'static str, body: impl Into<Bytes
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
+}
+
+fn document(json: &Value, account: &Account) -> Response {
+    respond(StatusCode::OK, JSON, account.charged(json.to_string().into()))
+}
+
+/// Responds to `OPTIONS`, or to a method that is not among the `allowed` ones of an endpoint.
+fn list_methods(method: &Method, allowed: &'static str) -> Response {
+    let mut response = if method == Method::OPTIONS {
+        respond(StatusCode::OK, TEXT, "")
+    } else {
+        HTTP_ERRORS.add(1);
+        respond(StatusCode::METHOD_NOT_ALLOWED, TEXT, format!("method not allowed allowed={allowed}\n"))
+    };
+    response.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
+    response
+}
+
+/// Redirects a path with repeated slashes, as Consul does. Programs rely on that for keys such as `/app/port`.
+fn redirect(uri: &Uri) -> Option<Response> {
+    if !uri.path().starts_with("/v1/") || !uri.path().contains("//") {
+        return None;
+    }
+    let mut target = uri.path().as_bytes().to_vec();
+    target.dedup_by(|next, previous| *next == b'/' && *previous == b'/');
+    if let Some(query) = uri.query() {
+        target.push(b'?');
+        target.extend(query.bytes());
+    }
+    let mut response = respond(StatusCode::MOVED_PERMANENTLY, TEXT, "");
+    response.headers_mut().insert(LOCATION, target.try_into().ok()?);
+    Some(response)
+}
+
+/// Adds the headers that repeat the mode of a read of the catalog.
+fn with_consistency(mut response: Response, params: &Params) -> Response {
+    let mode = ["consistent", "stale"].into_iter().find(|mode| params.has(mode)).unwrap_or("leader");
+    response.headers_mut().insert("x-consul-effective-consistency", HeaderValue::from_static(mode));
+    if params.has("cached") {
+        response.headers_mut().insert("x-cache", HeaderValue::from_static("MISS"));
+    }
+    response
+}
+
+/// Returns whether the agent serves a path, and Consul allows only GET for it.
+fn is_read_only(path: &[&str]) -> bool {
+    matches!(
+        path,
+        ["v1", "catalog", "services" | "service" | "datacenters", ..]
+            | ["v1", "health", "service" | "checks" | "state", ..]
+            | ["v1", "agent", "self" | "services" | "service" | "checks", ..]
+            | ["v1", "status", "leader"]
+    )
 }
 
 /// Adds the headers of a blocking query.
@@ -181,16 +237,14 @@ impl Api {
             percent_encoding::percent_decode_str(head.uri.path().trim_start_matches('/')).decode_utf8_lossy();
         // The last part can be an id with slashes.
         let parts: Vec<_> = path.splitn(5, '/').collect();
+        let params = Params::parse(head.uri.query().unwrap_or_default())?;
         if let [probe @ ("livez" | "readyz")] = parts[..] {
             let _call = account.call();
-            self.catalog
-                .namespaces()
-                .iter()
-                .filter(|_| probe == "readyz")
-                .try_for_each(|one| require_view(one))?;
+            if probe == "readyz" {
+                self.check_readiness(&params)?;
+            }
             return Ok(respond(StatusCode::OK, TEXT, "ok\n"));
         }
-        let params = Params::parse(head.uri.query().unwrap_or_default())?;
         let scopes = || self.access.scopes(&head.headers, params.get("token"));
         let is_write = matches!(
             parts[..],
@@ -207,6 +261,9 @@ impl Api {
             (&Method::GET | &Method::HEAD, false) => {
                 granted.read()?;
                 let _call = account.call();
+                if let Some(response) = redirect(&head.uri) {
+                    return Ok(response);
+                }
                 let response = self.get(&parts, &params, account).await;
                 // The token may have been revoked during a blocking query.
                 scopes()?.read().and(response)
@@ -218,20 +275,44 @@ impl Api {
                 Box::pin(self.write(parts[2..].join("/"), params, body, granted, account.owner())).await?;
                 Ok(respond(StatusCode::OK, TEXT, ""))
             }
-            (_, true) => Err(Error::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed, use PUT")),
+            (method, true) => Ok(list_methods(method, "OPTIONS,PUT")),
+            (method, false) if is_read_only(&parts) => Ok(list_methods(method, "OPTIONS,GET")),
             _ => Err(unknown(&parts)),
         }
     }
 
+    /// Fails while a read would fail for lack of data.
+    fn check_readiness(&self, params: &Params) -> Result<()> {
+        self.catalog.namespaces().iter().try_for_each(|one| require_view(one))?;
+        match params.get("exclude") {
+            None => self.require_keys(),
+            Some("keys") => Ok(()),
+            Some(_) => Err(Error::invalid("invalid parameter, expected keys parameter=exclude")),
+        }
+    }
+
     async fn get(&self, path: &[&str], params: &Params, account: &Account) -> Result<Response> {
+        // These ignore `dc`, which some clients add to every request.
+        match path {
+            ["v1", "agent", rest @ ..] => return Box::pin(self.read_agent(rest, params, account)).await,
+            ["v1", "catalog", "datacenters"] => {
+                let names = self.catalog.namespaces().iter().map(|one| one.name.as_str());
+                return Ok(document(&names.collect(), account));
+            }
+            _ => {}
+        }
+
         let namespace = match params.get("dc").or(params.get("namespace")) {
             None => self.catalog.default_namespace(),
             Some(name) => self.catalog.find(name).ok_or_else(|| {
                 Error::internal(format!("no path to datacenter, export it with --namespace dc={name:?}"))
             })?,
         };
-        let document = |body: Bytes| Ok(respond(StatusCode::OK, JSON, body));
-        let (format, service) = match *path {
+        let name = |parts: &[&str]| match parts {
+            [] | [""] => Err(Error::invalid("missing service name or state at the end of the path")),
+            _ => Ok(parts.join("/")),
+        };
+        let (format, service) = match path {
             ["metrics"] => {
                 return Ok(respond(
                     StatusCode::OK,
@@ -239,33 +320,35 @@ impl Api {
                     account.charged(metrics::render(&self.catalog).into()),
                 ));
             }
-            ["prometheus", "targets"] => {
-                (Format::Targets(params.get("port").map(String::from)), params.get("service"))
-            }
+            ["prometheus", "targets"] => (
+                Format::Targets(params.get("port").map(String::from)),
+                params.get("service").map(String::from),
+            ),
             ["v1", "catalog", "services"] => (Format::Names, None),
-            ["v1", "catalog" | "health", "service" | "checks"]
-            | ["v1", "catalog" | "health", "service" | "checks", ""] => {
-                return Err(Error::invalid("missing service name"));
+            ["v1", "catalog", "service", rest @ ..] => (Format::Catalog, Some(name(rest)?)),
+            ["v1", "health", "service", rest @ ..] => {
+                (Format::Health { only_passing: params.flag("passing")? }, Some(name(rest)?))
             }
-            ["v1", "catalog", "service", name] => (Format::Catalog, Some(name)),
-            ["v1", "health", "service", name] => {
-                (Format::Health { only_passing: params.flag("passing")? }, Some(name))
+            ["v1", "health", "checks", rest @ ..] => (Format::Checks, Some(name(rest)?)),
+            ["v1", "health", "state", rest @ ..] => (Format::State(name(rest)?), None),
+            ["v1", "kv", key @ ..] => return Box::pin(self.read_keys(&key.join("/"), params, account)).await,
+            // Clients only test that there is a leader, and discovery works without one.
+            ["v1", "status", "leader"] => {
+                let host = &self.local.address;
+                let leader =
+                    if host.contains(':') { format!("[{host}]:8300") } else { format!("{host}:8300") };
+                return Ok(document(&json!(leader), account));
             }
-            ["v1", "health", "checks", name] => (Format::Checks("any".into()), Some(name)),
-            ["v1", "health", "state", state @ ("any" | "passing" | "warning" | "critical")] => {
-                (Format::Checks(state.into()), None)
-            }
-            ["v1", "health", "state", ..] => {
-                return Err(Error::invalid("expected the state any, passing, warning or critical"));
-            }
-            ["v1", "kv", ref key @ ..] => {
-                return Box::pin(self.read_keys(&key.join("/"), params, account)).await;
-            }
-            _ => return document(self.describe_agent(path, account).await?),
+            _ => return Err(unknown(path)),
         };
-        let (service, tags) = (service.map(String::from), params.all("tag").map(String::from).collect());
+
+        let tags = match format {
+            Format::Catalog | Format::Health { .. } | Format::Targets(_) => params.tags(),
+            Format::Names | Format::Checks | Format::State(_) => Vec::new(),
+        };
         let read = Read { format, service, tags, with_weight_tag: self.config.traefik_weight_tags };
-        self.read(namespace, read, Blocking::parse(params)?, account).await
+        let response = self.read(namespace, read, Blocking::parse(params)?, account).await?;
+        Ok(with_consistency(response, params))
     }
 
     async fn read(
@@ -315,48 +398,6 @@ impl Api {
             .map_err(|_| Error::unavailable("store not reached for a consistent read"))?
     }
 
-    async fn describe_agent(&self, path: &[&str], account: &Account) -> Result<Bytes> {
-        let LocalServices { node, address, .. } = &*self.local;
-        let document = match *path {
-            // Clients only test that there is a leader, and discovery works without one.
-            ["v1", "status", "leader"] => json!(format!("{address}:8300")),
-            ["v1", "catalog", "datacenters"] => {
-                self.catalog.namespaces().iter().map(|one| one.name.as_str()).collect()
-            }
-            ["v1", "agent", "self"] => json!({
-                "Config": {
-                    "Datacenter": self.catalog.default_namespace().name, "NodeName": node,
-                    "NodeID": render::node_id(node), "Server": false, "Version": env!("CARGO_PKG_VERSION"),
-                },
-                "Member": {"Name": node, "Addr": address, "Tags": {}, "Status": 1},
-            }),
-            ["v1", "agent", "service", ref id @ ..] => {
-                let instance = self.local.instance(&id.join("/"));
-                render::service(
-                    &instance.ok_or_else(|| Error::not_found("unknown service ID on this agent"))?,
-                    0,
-                )
-            }
-            ["v1", "agent", list @ ("services" | "checks")] => {
-                let local = self.local.clone();
-                let lists_checks = list == "checks";
-                let encode = move || {
-                    let instances = local.ids().into_iter().filter_map(|id| local.instance(&id));
-                    let rows = instances.flat_map(|one| match lists_checks {
-                        true => render::checks(&one, 0, true).take(one.checks.len()).collect(),
-                        false => vec![render::service(&one, 0)],
-                    });
-                    let id = if lists_checks { "CheckID" } else { "ID" };
-                    ((), render::object(rows.map(|row| (row[id].clone(), row))))
-                };
-                let ((), body) = self.bodies.encode(account, "/agent", self.local.bytes(), encode).await?;
-                return Ok(account.send(body));
-            }
-            _ => return Err(unknown(path)),
-        };
-        Ok(account.charged(document.to_string().into()))
-    }
-
     /// Runs a heartbeat at once, and any other change in its turn. `path` is the part after `/v1/agent/`.
     async fn write(
         self: Arc<Self>,
@@ -393,12 +434,7 @@ impl Api {
         owner: Owner,
     ) -> Result<()> {
         let (local, authorize) = (&self.local, &|service: &str| scopes.register(service));
-        if params
-            .get("dc")
-            .is_some_and(|name| !name.eq_ignore_ascii_case(&self.catalog.default_namespace().name))
-        {
-            return Err(Error::invalid("the agent registers only in its first namespace parameter=dc"));
-        }
+        let note = params.get("note").unwrap_or_default();
         match path.splitn(3, '/').collect::<Vec<_>>()[..] {
             ["service", "register"] => {
                 let mut definition = Definition::from_request(body)?;
@@ -408,23 +444,28 @@ impl Api {
                 definition.client = (!is_this_host).then_some(owner);
                 local.register(definition, params.flag("replace-existing-checks")?, authorize).await
             }
+            ["service", "deregister" | "maintenance", ""] => {
+                Err(Error::invalid("missing service ID at the end of the path"))
+            }
             ["service", "deregister", id] => local.deregister(id, authorize).await,
             ["service", "maintenance", id] => {
                 params.get("enable").ok_or_else(|| Error::invalid("missing parameter=enable"))?;
-                local.set_maintenance(id, params.flag("enable")?, authorize).await
+                let reason = params.get("reason").unwrap_or_default();
+                local.set_maintenance(id, params.flag("enable")?, reason, authorize).await
             }
             ["check", "register"] => {
                 let (id, check) = Check::from_request(body)?;
                 local.register_check(&id, check, authorize).await
             }
             ["check", "deregister", id] => local.deregister_check(id, authorize).await,
-            ["check", "pass", id] => local.heartbeat(id, Health::Up, authorize).await,
-            ["check", "warn", id] => local.heartbeat(id, Health::Degraded, authorize).await,
-            ["check", "fail", id] => local.heartbeat(id, Health::Down, authorize).await,
+            ["check", "pass", id] => local.heartbeat(id, Health::Up, note, authorize).await,
+            ["check", "warn", id] => local.heartbeat(id, Health::Degraded, note, authorize).await,
+            ["check", "fail", id] => local.heartbeat(id, Health::Down, note, authorize).await,
             ["check", "update", id] => {
-                let status =
-                    Fields::parse(body)?.status()?.ok_or_else(|| Error::invalid("missing field=Status"))?;
-                local.heartbeat(id, status, authorize).await
+                let mut fields = Fields::parse(body)?;
+                let status = fields.status()?.ok_or_else(|| Error::invalid("missing field=Status"))?;
+                let output = fields.text("Output")?.unwrap_or_default();
+                local.heartbeat(id, status, &output, authorize).await
             }
             _ => Err(unknown(&["v1"])),
         }

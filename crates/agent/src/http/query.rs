@@ -35,22 +35,25 @@ impl Params {
         }
     }
 
-    /// Returns the values that are not empty.
-    pub fn all(&self, name: &'static str) -> impl Iterator<Item = &str> {
-        self.0
-            .iter()
-            .filter(move |(key, value)| key == name && !value.is_empty())
-            .map(|(_, value)| value.as_str())
+    /// Returns the first value that is not empty.
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.iter().find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| value.as_str())
     }
 
-    pub fn get(&self, name: &'static str) -> Option<&str> {
-        self.all(name).next()
+    /// Returns the tags that an instance must have. An empty one counts too.
+    pub fn tags(&self) -> Vec<String> {
+        self.0.iter().filter(|(key, _)| key == "tag").map(|(_, tag)| tag.clone()).collect()
+    }
+
+    /// Consul ignores the value of most switches, so `recurse=false` recurses.
+    pub fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|(key, _)| key == name)
     }
 
     /// A name without a value is true.
     pub fn flag(&self, name: &'static str) -> Result<bool> {
         match self.get(name).map(str::to_ascii_lowercase).as_deref() {
-            None => Ok(self.0.iter().any(|(key, _)| key == name)),
+            None => Ok(self.has(name)),
             Some("1" | "t" | "true") => Ok(true),
             Some("0" | "f" | "false") => Ok(false),
             Some(_) => Err(wrong(name, "true or false")),
@@ -68,11 +71,14 @@ impl Blocking {
     pub fn parse(params: &Params) -> Result<Self> {
         let index =
             params.get("index").map_or(Ok(0), str::parse).map_err(|_| wrong("index", "a number from 0"))?;
-        let wait = parse_duration(params.get("wait").unwrap_or("0s"))
+        let wait = params.get("wait").unwrap_or("0s");
+        let length = parse_duration(wait.strip_prefix('-').unwrap_or(wait))
             .ok_or_else(|| wrong("wait", "a duration, such as 30s"))?;
-        let is_consistent = params.flag("consistent")?;
-        if params.flag("stale")? && is_consistent {
-            return Err(Error::invalid("the parameters stale and consistent exclude each other"));
+        let wait = if wait.starts_with('-') { Duration::ZERO } else { length };
+
+        let is_consistent = params.has("consistent");
+        if is_consistent && (params.has("stale") || params.has("cached")) {
+            return Err(Error::invalid("the parameter consistent excludes stale and cached"));
         }
         Ok(Self {
             index,
@@ -83,7 +89,12 @@ impl Blocking {
 
     /// Waits while the client has exactly the current index. Any other may come from another agent or a restored store.
     pub async fn wait<T>(&self, state: &watch::Sender<T>, index_of: impl Fn(&T) -> u64) {
-        let (mut state, _counted) = (state.subscribe(), BLOCKING_QUERIES.enter());
-        let _ = tokio::time::timeout(self.wait, state.wait_for(|state| index_of(state) != self.index)).await;
+        self.wait_until(state, |state| index_of(state) != self.index).await;
+    }
+
+    /// Waits for a condition, for at most the time that the client has allowed.
+    pub async fn wait_until<T>(&self, state: &watch::Sender<T>, condition: impl Fn(&T) -> bool) {
+        let _counted = BLOCKING_QUERIES.enter();
+        let _ = tokio::time::timeout(self.wait, state.subscribe().wait_for(condition)).await;
     }
 }

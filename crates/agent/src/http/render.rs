@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use folkmoot_client::recipes::registry::{CheckStatus, Health, Instance};
+use folkmoot_client::recipes::registry::{Health, Instance};
 use serde::{Serialize, Serializer as _};
 use serde_json::{Value, json};
 
+use super::rows::{self, Rows, node_check, node_name};
 use crate::catalog::{Entry, Service, View, repeated_bytes};
-use crate::local::{local_id, maintenance_check, worst};
+use crate::details::own_attributes;
 
 /// Limit of the [`repeated_bytes`] in one response. Beyond it, the heaviest services show one check for each instance.
 const REPEATED_BYTES_MAX: usize = 8 << 20;
@@ -21,8 +22,10 @@ pub enum Format {
     Catalog,
     /// `health/service/S`.
     Health { only_passing: bool },
-    /// `health/checks/S` and `health/state/STATE`, with the state or `any`.
-    Checks(String),
+    /// `health/checks/S`.
+    Checks,
+    /// `health/state/STATE`, with the state or `any`.
+    State(String),
     /// Prometheus' HTTP discovery, with the name of the port.
     Targets(Option<String>),
 }
@@ -69,42 +72,35 @@ impl Read {
         let lists_all = |entry: &Entry| !abridged.contains(&entry.instance.service);
         match &self.format {
             Format::Names => object(services.iter().filter_map(|service| service.summary())),
-            Format::Catalog => list(listed.map(|entry| {
-                let mut row = node(&entry.instance);
-                let mut service = self.service_of(entry);
-                for field in ["ID", "Tags", "Address", "Port", "Meta", "Weights", "EnableTagOverride"] {
-                    row[format!("Service{field}")] = service[field].take();
-                }
-                (row["ServiceName"], row["NodeMeta"]) = (service["Service"].take(), json!({}));
-                (row["CreateIndex"], row["ModifyIndex"]) = (entry.index.into(), entry.index.into());
-                row
-            })),
+            Format::Catalog => {
+                list(listed.map(Rows::of_entry).map(|rows| rows.catalog(self.service_of(&rows))))
+            }
             Format::Health { only_passing } => list(
                 listed.filter(|entry| !only_passing || entry.instance.health == Health::Up).map(|entry| {
-                    let checks = checks(&entry.instance, entry.index, lists_all(entry)).collect();
-                    BTreeMap::from([
-                        ("Node", node(&entry.instance)),
-                        ("Service", self.service_of(entry)),
-                        ("Checks", checks),
-                    ])
+                    let rows = Rows::of_entry(entry);
+                    rows.health(self.service_of(&rows), lists_all(entry))
                 }),
             ),
-            Format::Checks(state) => {
-                let checks = listed.flat_map(|entry| checks(&entry.instance, entry.index, lists_all(entry)));
-                list(checks.filter(|check| state == "any" || check["Status"] == *state))
+            Format::Checks => list(listed.flat_map(|entry| Rows::of_entry(entry).checks(lists_all(entry)))),
+            Format::State(state) => {
+                let nodes: BTreeSet<_> = listed.clone().map(|entry| node_name(&entry.instance)).collect();
+                let of_instances = listed.flat_map(|entry| {
+                    let rows = Rows::of_entry(entry);
+                    let checks = rows.checks(lists_all(entry));
+                    // Traefik and Fabio notice an instance only through a check in this list.
+                    if checks.is_empty() { vec![rows.summary_check()] } else { checks }
+                });
+                let checks = nodes.into_iter().map(node_check).chain(of_instances);
+                list(checks.filter(|check| state == "any" || check.status == state))
             }
             Format::Targets(port) => list(all.filter_map(|entry| target(&entry.instance, port.as_deref()))),
         }
     }
 
-    fn service_of(&self, Entry { instance, index, .. }: &Entry) -> Value {
-        let mut service = service(instance, *index);
-        if let Some(tags) = service["Tags"].as_array_mut().filter(|_| self.with_weight_tag) {
-            let name = instance.service.replace(|one: char| !one.is_alphanumeric(), "-");
-            tags.insert(
-                0,
-                format!("traefik.http.services.{name}.loadbalancer.server.weight={}", instance.weight).into(),
-            );
+    fn service_of<'a>(&self, rows: &Rows<'a>) -> rows::Service<'a> {
+        let mut service = rows.service();
+        if self.with_weight_tag {
+            service.add_weight_tag();
         }
         service
     }
@@ -135,64 +131,6 @@ pub fn object(fields: impl Iterator<Item = (impl Serialize, impl Serialize)>) ->
     json
 }
 
-fn node_name(instance: &Instance) -> &str {
-    if instance.node.is_empty() { &instance.host } else { &instance.node }
-}
-
-/// Derives an id in the form of a UUID.
-pub fn node_id(name: &str) -> String {
-    let hex = format!("{:032x}", xxhash_rust::xxh3::xxh3_128(name.as_bytes()));
-    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
-}
-
-fn node(instance: &Instance) -> Value {
-    let name = node_name(instance);
-    json!({
-        "ID": node_id(name), "Node": name, "Address": instance.host, "Datacenter": instance.namespace,
-        "TaggedAddresses": {}, "Meta": {},
-    })
-}
-
-pub fn service(instance: &Instance, index: u64) -> Value {
-    let mut meta = json!(instance.attrs);
-    for (name, value) in [("zone", &instance.zone), ("version", &instance.version)] {
-        if !value.is_empty() {
-            meta[name] = json!(value);
-        }
-    }
-    // Clients in Java read a weight into 32 bits with a sign.
-    let weight = instance.weight.min(i32::MAX as u32);
-    json!({
-        "ID": local_id(instance), "Service": instance.service, "Tags": instance.tags, "Address": instance.host,
-        "Port": instance.port, "Meta": meta, "Weights": {"Passing": weight, "Warning": 1}, "EnableTagOverride": false,
-        "CreateIndex": index, "ModifyIndex": index,
-    })
-}
-
-/// Returns at least one check, and the worst is the instance's health. Traefik notices only changes of checks.
-pub fn checks(instance: &Instance, index: u64, lists_all: bool) -> impl Iterator<Item = Value> {
-    let id = local_id(instance);
-    let checks = match instance.health {
-        health if lists_all && worst(&instance.checks) == Some(health) => instance.checks.clone(),
-        Health::Maintenance => vec![maintenance_check(&id)],
-        status => {
-            vec![CheckStatus { id: format!("service:{id}"), name: "Health in the registry".into(), status }]
-        }
-    };
-    checks.into_iter().map(move |check| {
-        let status = match check.status {
-            Health::Up => "passing",
-            Health::Degraded => "warning",
-            _ => "critical",
-        };
-        json!({
-            "Node": node_name(instance), "CheckID": check.id, "Name": check.name, "Status": status, "Notes": "",
-            "Output": "", "ServiceID": id, "ServiceName": instance.service, "ServiceTags": instance.tags,
-            "CreateIndex": index, "ModifyIndex": index,
-        })
-    })
-}
-
 fn target(instance: &Instance, port_name: Option<&str>) -> Option<Value> {
     let mut address = Instance::default();
     address.host.clone_from(&instance.host);
@@ -205,7 +143,7 @@ fn target(instance: &Instance, port_name: Option<&str>) -> Option<Value> {
         "__meta_folkmoot_health": instance.health, "__meta_folkmoot_zone": instance.zone,
         "__meta_folkmoot_version": instance.version, "__meta_folkmoot_tags": format!(",{},", instance.tags.join(",")),
     });
-    for (name, value) in &instance.attrs {
+    for (name, value) in own_attributes(instance) {
         // Prometheus rejects the whole list for one invalid name.
         labels[format!(
             "__meta_folkmoot_attr_{}",

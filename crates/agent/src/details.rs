@@ -1,0 +1,146 @@
+//! The parts of a registration that Consul's API gives back, and for which an [`Instance`] has no field.
+//!
+//! They are JSON in one attribute of the record, so that every agent returns them. They never include the target or the
+//! output of a check, which can be secret.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use folkmoot_client::recipes::registry::Instance;
+use serde::{Deserialize, Serialize};
+
+use crate::checks::Probe;
+use crate::definition::{Check, CheckKind};
+
+/// The name of the attribute. Consul reserves its prefix, so no program uses it in `Meta`.
+pub const ATTRIBUTE: &str = "consul-details";
+const HOST_BYTES_MAX: usize = 254;
+const DEFAULT_WARNING_WEIGHT: u32 = 1;
+
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Details {
+    #[serde(skip_serializing_if = "is_default")]
+    pub service: ServiceDetails,
+    /// The address of the agent. Present only if the registration has stated an address of its own.
+    #[serde(skip_serializing_if = "is_default")]
+    pub node_address: Option<String>,
+    /// In the order of [`Instance::checks`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub checks: Vec<CheckDetails>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceDetails {
+    #[serde(skip_serializing_if = "is_default")]
+    pub tagged_addresses: BTreeMap<String, TaggedAddress>,
+    /// `None` if the registration has no `Weights`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub warning_weight: Option<u32>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub enable_tag_override: bool,
+}
+
+/// A further address of an instance. It is only given back, and can be any text: Kratos stores URLs.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct TaggedAddress {
+    pub address: String,
+    pub port: u16,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct CheckDetails {
+    /// Consul's `Type`, such as `http`.
+    pub kind: String,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub interval: String,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub timeout: String,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub notes: String,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+impl Details {
+    /// Reads the details of a record. Damaged ones count as missing, so that the instance is still served.
+    pub fn of(instance: &Instance) -> Self {
+        let parsed = instance.attrs.get(ATTRIBUTE).and_then(|json| serde_json::from_str(json).ok());
+        let mut details: Self = parsed.unwrap_or_default();
+        // A response repeats this address several times.
+        details.node_address.take_if(|address| address.len() > HOST_BYTES_MAX);
+        details
+    }
+
+    pub fn attach_to(&self, instance: &mut Instance) {
+        if !is_default(self) {
+            let json = serde_json::to_string(self).expect("all keys are strings");
+            instance.attrs.insert(ATTRIBUTE.into(), json);
+        }
+    }
+
+    /// Returns the weight of the instance while its status is `warning`.
+    pub fn warning_weight(&self) -> u32 {
+        self.service.warning_weight.unwrap_or(DEFAULT_WARNING_WEIGHT)
+    }
+}
+
+impl CheckDetails {
+    pub fn of(check: &Check) -> Self {
+        let notes = check.notes.clone();
+        let CheckKind::Probe(probe, schedule) = &check.kind else {
+            return Self { kind: "ttl".into(), notes, ..Self::default() };
+        };
+        let kind = match **probe {
+            Probe::Http(..) => "http",
+            Probe::Grpc(..) => "grpc",
+            Probe::Command(..) => "script",
+            Probe::Tcp(..) => "tcp",
+        };
+        Self {
+            kind: kind.into(),
+            interval: format_duration(schedule.interval),
+            timeout: format_duration(schedule.timeout),
+            notes,
+        }
+    }
+
+    pub fn of_maintenance(reason: &str) -> Self {
+        let notes = if reason.is_empty() { "In maintenance, without a stated reason" } else { reason };
+        Self { kind: "maintenance".into(), notes: notes.into(), ..Self::default() }
+    }
+}
+
+/// Returns whether an agent has registered the instance, so that it has Consul's meaning.
+pub fn is_from_agent(instance: &Instance) -> bool {
+    !instance.node.is_empty()
+}
+
+/// Returns the attributes that the owner of an instance has set.
+pub fn own_attributes(instance: &Instance) -> impl Iterator<Item = (&String, &String)> {
+    instance.attrs.iter().filter(|(name, _)| *name != ATTRIBUTE)
+}
+
+/// Returns whether two records differ at most in their health and their checks.
+pub fn is_same_registration(old: &Instance, new: &Instance) -> bool {
+    fn fields(one: &Instance) -> impl PartialEq {
+        let Instance { service, id, host, port, weight, zone, version, tags, .. } = one;
+        (service, id, host, port, weight, zone, version, tags, Details::of(one).service)
+    }
+    fields(old) == fields(new) && own_attributes(old).eq(own_attributes(new))
+}
+
+/// Formats a duration as Go does, such as `1m30s`.
+fn format_duration(duration: Duration) -> String {
+    let minutes = duration.as_secs() / 60;
+    let rest = duration - Duration::from_secs(minutes * 60);
+    match minutes {
+        0 => format!("{rest:?}"),
+        1..60 => format!("{minutes}m{}s", rest.as_secs_f64()),
+        _ => format!("{}h{}m{}s", minutes / 60, minutes % 60, rest.as_secs_f64()),
+    }
+}

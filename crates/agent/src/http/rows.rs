@@ -1,0 +1,350 @@
+//! The nodes, services and checks in Consul's responses. Performs no I/O.
+//!
+//! A field that Consul always returns is present even if it has no meaning here, because typed clients require it.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use folkmoot_client::recipes::registry::{CheckStatus, Health, Instance};
+use serde::Serialize;
+
+use crate::catalog::Entry;
+use crate::details::{CheckDetails, Details, TaggedAddress, is_from_agent, own_attributes};
+use crate::local::{local_id, maintenance_check, worst};
+
+/// Clients in Java read a weight into 32 bits with a sign.
+const WEIGHT_MAX: u32 = i32::MAX as u32;
+/// A node has no record of its own.
+const NODE_INDEXES: Indexes = Indexes { create_index: 1, modify_index: 1 };
+
+#[derive(Clone, Copy, Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Indexes {
+    create_index: u64,
+    modify_index: u64,
+}
+
+#[derive(Default, Serialize)]
+struct Empty {}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Proxy {
+    mesh_gateway: Empty,
+    expose: Empty,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Weights {
+    passing: u32,
+    warning: u32,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct NodeMeta {
+    consul_network_segment: &'static str,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Node<'a> {
+    #[serde(rename = "ID")]
+    id: String,
+    node: &'a str,
+    address: String,
+    datacenter: &'a str,
+    tagged_addresses: BTreeMap<&'static str, String>,
+}
+
+/// The fields of a service that the agent's endpoints and `health/service/S` share.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Service<'a> {
+    #[serde(rename = "ID")]
+    id: Cow<'a, str>,
+    service: &'a str,
+    tags: Cow<'a, [String]>,
+    pub address: &'a str,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    tagged_addresses: BTreeMap<String, TaggedAddress>,
+    meta: BTreeMap<&'a str, &'a str>,
+    port: u16,
+    weights: Weights,
+    enable_tag_override: bool,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Check<'a> {
+    node: &'a str,
+    #[serde(rename = "CheckID")]
+    pub id: String,
+    name: String,
+    pub status: &'static str,
+    notes: String,
+    pub output: String,
+    #[serde(rename = "ServiceID")]
+    service_id: Cow<'a, str>,
+    service_name: &'a str,
+    service_tags: &'a [String],
+    #[serde(rename = "Type")]
+    kind: String,
+    interval: String,
+    timeout: String,
+    definition: Empty,
+    #[serde(flatten)]
+    indexes: Indexes,
+}
+
+/// An element of `health/service/S`.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct HealthRow<'a> {
+    node: HealthNode<'a>,
+    service: HealthService<'a>,
+    checks: Vec<Check<'a>>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct HealthNode<'a> {
+    #[serde(flatten)]
+    node: Node<'a>,
+    meta: NodeMeta,
+    #[serde(flatten)]
+    indexes: Indexes,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct HealthService<'a> {
+    #[serde(flatten)]
+    service: Service<'a>,
+    proxy: Proxy,
+    connect: Empty,
+    #[serde(flatten)]
+    indexes: Indexes,
+}
+
+/// An element of `catalog/service/S`.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct CatalogRow<'a> {
+    #[serde(flatten)]
+    node: Node<'a>,
+    node_meta: NodeMeta,
+    service_kind: &'static str,
+    #[serde(rename = "ServiceID")]
+    service_id: Cow<'a, str>,
+    service_name: &'a str,
+    service_tags: Cow<'a, [String]>,
+    service_address: &'a str,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    service_tagged_addresses: BTreeMap<String, TaggedAddress>,
+    service_weights: Weights,
+    service_meta: BTreeMap<&'a str, &'a str>,
+    service_port: u16,
+    service_enable_tag_override: bool,
+    service_proxy: Proxy,
+    service_connect: Empty,
+    #[serde(flatten)]
+    indexes: Indexes,
+}
+
+/// Builds the rows of one instance.
+pub struct Rows<'a> {
+    instance: &'a Instance,
+    details: Details,
+    indexes: Indexes,
+}
+
+impl<'a> Rows<'a> {
+    pub fn of_entry(entry: &'a Entry) -> Self {
+        let indexes = Indexes { create_index: entry.create_index, modify_index: entry.index };
+        Self { indexes, ..Self::of_local(&entry.instance) }
+    }
+
+    /// The agent's own endpoints report the indexes as 0.
+    pub fn of_local(instance: &'a Instance) -> Self {
+        Self { instance, details: Details::of(instance), indexes: Indexes::default() }
+    }
+
+    /// Returns whether the registration has stated an address.
+    pub fn has_own_address(&self) -> bool {
+        self.details.node_address.is_some()
+    }
+
+    fn node(&self) -> Node<'a> {
+        let name = node_name(self.instance);
+        let advertised = self.details.node_address.as_ref().filter(|address| !address.is_empty());
+        let address = advertised.unwrap_or(&self.instance.host);
+        let tags = ["lan", "wan"].iter().chain(family_tags(address));
+        Node {
+            id: node_id(name),
+            node: name,
+            address: address.clone(),
+            datacenter: &self.instance.namespace,
+            tagged_addresses: tags.map(|tag| (*tag, address.clone())).collect(),
+        }
+    }
+
+    pub fn service(&self) -> Service<'a> {
+        let instance = self.instance;
+        let mut meta: BTreeMap<_, _> =
+            own_attributes(instance).map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        for (name, value) in [("zone", &instance.zone), ("version", &instance.version)] {
+            if !value.is_empty() {
+                meta.insert(name, value);
+            }
+        }
+
+        let mut tagged_addresses = self.details.service.tagged_addresses.clone();
+        if self.has_own_address() {
+            for &tag in family_tags(&instance.host) {
+                let own = TaggedAddress { address: instance.host.clone(), port: instance.port };
+                tagged_addresses.entry(tag.into()).or_insert(own);
+            }
+        }
+
+        Service {
+            id: local_id(instance),
+            service: &instance.service,
+            tags: Cow::from(&instance.tags),
+            address: &instance.host,
+            tagged_addresses,
+            meta,
+            port: instance.port,
+            weights: Weights {
+                passing: instance.weight.min(WEIGHT_MAX),
+                warning: self.details.warning_weight().min(WEIGHT_MAX),
+            },
+            enable_tag_override: self.details.service.enable_tag_override,
+        }
+    }
+
+    /// Returns the registered checks, or one in their place. The worst is always the health of the instance.
+    pub fn checks(&self, lists_all: bool) -> Vec<Check<'a>> {
+        let Instance { checks, health, .. } = self.instance;
+        if checks.is_empty() && *health == Health::Up && is_from_agent(self.instance) {
+            return Vec::new();
+        }
+        if !lists_all || worst(checks) != Some(*health) {
+            return vec![self.summary_check()];
+        }
+        let mut details = self.details.checks.iter().cloned();
+        checks.iter().map(|check| self.check(check.clone(), details.next().unwrap_or_default())).collect()
+    }
+
+    /// Returns a check that stands for the health in the record.
+    pub fn summary_check(&self) -> Check<'a> {
+        let id = local_id(self.instance);
+        let status = self.instance.health;
+        if status == Health::Maintenance {
+            return self.check(maintenance_check(&id), CheckDetails::of_maintenance(""));
+        }
+        let check =
+            CheckStatus { id: format!("service:{id}"), name: "Health in the registry".into(), status };
+        self.check(check, CheckDetails::default())
+    }
+
+    fn check(&self, check: CheckStatus, details: CheckDetails) -> Check<'a> {
+        Check {
+            node: node_name(self.instance),
+            id: check.id,
+            name: check.name,
+            status: match check.status {
+                Health::Up => "passing",
+                Health::Degraded => "warning",
+                _ => "critical",
+            },
+            notes: details.notes,
+            service_id: local_id(self.instance),
+            service_name: &self.instance.service,
+            service_tags: &self.instance.tags,
+            kind: details.kind,
+            interval: details.interval,
+            timeout: details.timeout,
+            indexes: self.indexes,
+            ..Check::default()
+        }
+    }
+
+    pub fn health(&self, service: Service<'a>, lists_all: bool) -> HealthRow<'a> {
+        let mut checks = vec![node_check(node_name(self.instance))];
+        checks.extend(self.checks(lists_all));
+        HealthRow {
+            node: HealthNode { node: self.node(), meta: NodeMeta::default(), indexes: NODE_INDEXES },
+            service: HealthService {
+                service,
+                proxy: Proxy::default(),
+                connect: Empty {},
+                indexes: self.indexes,
+            },
+            checks,
+        }
+    }
+
+    pub fn catalog(&self, service: Service<'a>) -> CatalogRow<'a> {
+        CatalogRow {
+            node: self.node(),
+            node_meta: NodeMeta::default(),
+            service_kind: "",
+            service_id: service.id,
+            service_name: service.service,
+            service_tags: service.tags,
+            service_address: service.address,
+            service_tagged_addresses: service.tagged_addresses,
+            service_weights: service.weights,
+            service_meta: service.meta,
+            service_port: service.port,
+            service_enable_tag_override: service.enable_tag_override,
+            service_proxy: Proxy::default(),
+            service_connect: Empty {},
+            indexes: self.indexes,
+        }
+    }
+}
+
+impl Service<'_> {
+    /// Adds the tag from which Traefik reads the weight.
+    pub fn add_weight_tag(&mut self) {
+        let name = self.service.replace(|one: char| !one.is_alphanumeric(), "-");
+        let tag = format!("traefik.http.services.{name}.loadbalancer.server.weight={}", self.weights.passing);
+        self.tags.to_mut().insert(0, tag);
+    }
+}
+
+/// Returns the check that every node has. It always passes, because the records of a dead node expire.
+pub fn node_check(node: &str) -> Check<'_> {
+    Check {
+        node,
+        id: "serfHealth".into(),
+        name: "Serf Health Status".into(),
+        status: "passing",
+        output: "Agent alive and reachable".into(),
+        indexes: NODE_INDEXES,
+        ..Check::default()
+    }
+}
+
+pub fn node_name(instance: &Instance) -> &str {
+    if is_from_agent(instance) { &instance.node } else { &instance.host }
+}
+
+/// Derives an id in the form of a UUID.
+pub fn node_id(name: &str) -> String {
+    let hex = format!("{:032x}", xxhash_rust::xxh3::xxh3_128(name.as_bytes()));
+    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+}
+
+/// Returns the tags under which Consul repeats an IP address.
+fn family_tags(host: &str) -> &'static [&'static str] {
+    match host.parse().as_ref().map(IpAddr::to_canonical) {
+        Ok(IpAddr::V4(_)) => &["lan_ipv4", "wan_ipv4"],
+        Ok(IpAddr::V6(_)) => &["lan_ipv6", "wan_ipv6"],
+        Err(_) => &[],
+    }
+}

@@ -1,0 +1,85 @@
+//! Reports the state of local instances that their records do not show.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{LocalServices, content};
+use crate::definition::{CheckKind, Definition};
+use crate::metrics::UNPUBLISHED_SERVICES;
+
+/// Limit of the note of a heartbeat, and of the reason for maintenance.
+const NOTE_BYTES_MAX: usize = 512;
+const COMPARE_EVERY: Duration = Duration::from_secs(5);
+
+/// Cuts a note to its limit, and marks the cut.
+pub(super) fn shortened(note: &str) -> String {
+    if note.len() <= NOTE_BYTES_MAX {
+        return note.into();
+    }
+    let end = (0..=NOTE_BYTES_MAX).rfind(|at| note.is_char_boundary(*at)).unwrap_or(0);
+    format!("{} ... (captured {end} of {} bytes)", &note[..end], note.len())
+}
+
+impl LocalServices {
+    /// Returns the exported name of the namespace that receives the registrations.
+    pub fn datacenter(&self) -> &str {
+        &self.namespace.name
+    }
+
+    pub fn definition(&self, id: &str) -> Option<Arc<Definition>> {
+        self.table.lock().get(id).map(|local| local.definition.clone())
+    }
+
+    /// Returns Consul's `Output` of a TTL check. The response to a probe is never published.
+    pub fn output(&self, check: &str) -> Option<String> {
+        let mut table = self.table.lock();
+        let (local, at, run) = table.check(check).ok()?;
+        let CheckKind::Ttl(ttl) = local.definition.checks[at].kind else { return None };
+        Some(match run.note.as_str() {
+            note if run.last_heartbeat.elapsed() < ttl => note.into(),
+            "" => "TTL expired".into(),
+            note => format!("TTL expired (last output before timeout follows): {note}"),
+        })
+    }
+
+    /// Counts and logs the instances whose record stays missing or old. The store can refuse a write for which no
+    /// request waits: that of a file, of a check, or of a registration during an outage. Runs for the life of the agent.
+    pub async fn report_unpublished(self: Arc<Self>) {
+        let mut last_round = BTreeSet::new();
+        let mut reported = BTreeSet::new();
+        loop {
+            tokio::time::sleep(COMPARE_EVERY).await;
+            let mut behind = BTreeSet::new();
+            for id in self.ids() {
+                if !self.is_published(&id) {
+                    behind.insert(id);
+                }
+                tokio::task::consume_budget().await;
+            }
+
+            // One round alone also finds the writes that are in progress.
+            let lasting = &behind & &last_round;
+            if let Some(id) = lasting.difference(&reported).next() {
+                let instances = lasting.len();
+                tracing::warn!(
+                    id,
+                    instances,
+                    "instance is not served as registered, check the store and its quotas"
+                );
+            } else if lasting.is_empty() && !reported.is_empty() {
+                tracing::info!("all instances are served as registered again");
+            }
+            UNPUBLISHED_SERVICES.add(lasting.len() as u64);
+            UNPUBLISHED_SERVICES.subtract(reported.len() as u64);
+            reported = lasting;
+            last_round = behind;
+        }
+    }
+
+    fn is_published(&self, id: &str) -> bool {
+        let Some(wanted) = self.instance(id) else { return true };
+        let view = self.namespace.view.borrow();
+        view.instance(&wanted.service, &wanted.id).is_some_and(|shown| content(shown) == content(&wanted))
+    }
+}
