@@ -81,7 +81,7 @@ pub struct Config {
     #[arg(long, help_heading = "xDS")]
     xds_insecure: bool,
 
-    /// Register the services in the *.json files of this directory
+    /// Register the services in the *.json and *.hcl files of this directory
     #[arg(long, help_heading = "Registration", value_name = "DIR")]
     pub(crate) services_dir: Option<PathBuf>,
     /// Name of this agent, unique in the namespace [default: the host name]

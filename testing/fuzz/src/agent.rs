@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use folkmoot_agent::catalog::Catalog;
 use folkmoot_agent::checks::Probe;
-use folkmoot_agent::definition::{Check, CheckKind, Definition};
+use folkmoot_agent::definition::{Check, CheckKind, Definition, ServiceFile, Syntax};
 use folkmoot_agent::dns::{Transport, Zone};
 use folkmoot_client::recipes::registry::Instance;
 use hickory_proto::op::Message;
@@ -42,8 +42,13 @@ pub fn dns_query(data: &[u8]) {
     }
 }
 
-/// An accepted request has no command, and is read back from the data directory unchanged.
+/// An accepted request has no command, and is read back from the data directory unchanged. A comment changes nothing
+/// in a file in HCL.
 pub fn agent_registration(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    let parse = |text: String| ServiceFile::parse(&text, Syntax::Hcl).ok();
+    assert_eq!(parse(format!("service {{ {text} }}")), parse(format!("service {{ # \" }}\n{text} }}")));
+
     let mut checks: Vec<_> = Check::from_request(data).into_iter().map(|(_, check)| check).collect();
     if let Ok(definition) = Definition::from_request(data) {
         let saved = serde_json::to_vec(&definition).expect("it can be saved");

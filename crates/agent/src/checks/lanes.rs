@@ -3,6 +3,7 @@
 //! A check waits only in a lane whose turns end after a fixed time. Neither that wait nor any other shortage of the agent
 //! is a failure of the instance.
 
+use std::borrow::Cow;
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -11,7 +12,8 @@ use folkmoot_client::recipes::registry::Health;
 use futures_util::FutureExt as _;
 use tokio::time::{Instant, timeout};
 
-use super::probe::Attempt;
+use super::probe::{Attempt, Outcome};
+use super::targets::is_special;
 use super::{Probe, Targets};
 use crate::limits::{Owner, Turns, Width};
 use crate::metrics::POSTPONED_PROBES;
@@ -107,21 +109,9 @@ impl Runner<'_> {
         targets: &Targets,
         limit: Duration,
     ) -> Option<(Health, String)> {
-        let (found, lookup_time) = match probe.target() {
-            Some(target) => self.look_up(&target.host, limit).await,
-            None => (Ok(Vec::new()), Duration::ZERO),
-        };
-        let (result, probe_time) = match found {
-            Ok(ips) => {
-                let limited = async {
-                    let run = Box::pin(probe.run(targets, &ips));
-                    timeout(limit.saturating_sub(lookup_time), run).await.map_err(|_| TIMED_OUT)?
-                };
-                self.in_turn(limited).await
-            }
-            Err(error) => (Some(Err(error.into())), Duration::ZERO),
-        };
-        let is_prompt = lookup_time + probe_time < PROMPT_TURN.min(limit);
+        let mut spent = Duration::ZERO;
+        let result = self.follow(probe, targets, limit, &mut spent).await.transpose();
+        let is_prompt = spent < PROMPT_TURN.min(limit);
         self.pace = if is_prompt { Pace::Prompt } else { self.slow_pace };
 
         let verdict = result.and_then(verdict);
@@ -135,6 +125,41 @@ impl Runner<'_> {
             );
         }
         verdict
+    }
+
+    /// Runs a probe through its redirects. Each request takes its own turns and is tested against `targets`. All share
+    /// `limit`, and add their time to `spent`.
+    async fn follow(
+        &self,
+        probe: &Probe,
+        targets: &Targets,
+        limit: Duration,
+        spent: &mut Duration,
+    ) -> Attempt<Option<(Health, String)>> {
+        let stated_host = probe.target().map(|target| target.host);
+        let mut probe = Cow::Borrowed(probe);
+        loop {
+            let mut ips = Vec::new();
+            if let Some(target) = probe.target() {
+                let (found, time) = self.look_up(&target.host, limit.saturating_sub(*spent)).await;
+                *spent += time;
+                ips = found?;
+                // The instance chose this host, even if the operator wrote the check.
+                if Some(target.host) != stated_host {
+                    ips.retain(|ip| !is_special(*ip));
+                }
+            }
+
+            let rest = limit.saturating_sub(*spent);
+            let (outcome, time) =
+                self.in_turn(async { timeout(rest, Box::pin(probe.run(targets, &ips))).await }).await;
+            *spent += time;
+            let Some(outcome) = outcome else { return Ok(None) };
+            match outcome.map_err(|_| TIMED_OUT)?? {
+                Outcome::Done(health, output) => return Ok(Some((health, output))),
+                Outcome::Redirect(next) => probe = Cow::Owned(Probe::Http(next)),
+            }
+        }
     }
 
     /// Returns the addresses of a host, and the time that the lookup took. `limit` starts with its turn.

@@ -2,7 +2,9 @@
 
 mod lanes;
 mod probe;
+mod redirect;
 mod targets;
+mod thresholds;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -11,11 +13,12 @@ use std::time::Duration;
 
 use folkmoot_client::recipes::registry::Health;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 pub(crate) use self::lanes::Lanes;
 use self::lanes::Runner;
 pub use self::targets::Targets;
+use self::thresholds::Thresholds;
 use crate::limits::Owner;
 use crate::metrics::PROBES;
 
@@ -24,6 +27,8 @@ const FLAP_WINDOW: Duration = Duration::from_secs(300);
 const FLAP_SUCCESSES_MAX: u32 = 16;
 /// The shortest interval. It also applies until the first success, so that a new instance is used soon.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// Probes of a new instance at the shortest interval.
+const EARLY_PROBES_MAX: u64 = 60;
 /// Running probes of checks from local files and flags. Only the limit of open files bounds them in practice.
 const LOCAL_PROBES_MAX: usize = 1 << 20;
 
@@ -33,7 +38,7 @@ pub(crate) static LOCAL_LANES: LazyLock<Lanes> = LazyLock::new(|| Lanes::new(LOC
 /// One way to test an instance.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Probe {
-    /// Up on status 2xx, degraded on 429. Follows no redirect, uses no proxy, and reads at most 4 KiB of the body.
+    /// Up on status 2xx, degraded on 429. Uses no proxy, and reads at most 4 KiB of the body.
     Http(HttpProbe),
     /// Up if this `host:port` accepts a connection.
     Tcp(String),
@@ -52,6 +57,12 @@ pub struct HttpProbe {
     pub(crate) headers: BTreeMap<String, Vec<String>>,
     pub(crate) body: String,
     pub(crate) tls: TlsProbe,
+    /// Redirects to follow. One more is a failure.
+    #[serde(default)]
+    pub(crate) redirects: u8,
+    /// Whether the request has Consul's default headers, by which programs recognise a check.
+    #[serde(default)]
+    pub(crate) is_consul: bool,
 }
 
 /// How a check verifies the certificate of its instance.
@@ -70,13 +81,35 @@ pub struct Schedule {
     pub timeout: Duration,
     /// Results that make the status worse.
     pub failures: u32,
-    /// Results that make it better. A new instance needs one.
+    /// Results that make it better.
     pub successes: u32,
+    /// How these results are counted.
+    #[serde(default)]
+    pub counting: Counting,
+}
+
+/// The rules that turn results into a status.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub enum Counting {
+    /// As in R-3: a new instance needs one success, and one that flaps needs ever more.
+    #[default]
+    Damped,
+    /// As in Consul: the first result sets the status, a warning is a success, and the thresholds never change.
+    Consul {
+        /// Failures in a row that make the status degraded.
+        warn_after: u32,
+    },
 }
 
 impl Default for Schedule {
     fn default() -> Self {
-        Self { interval: Duration::from_secs(5), timeout: Duration::from_secs(3), failures: 3, successes: 2 }
+        Self {
+            interval: Duration::from_secs(5),
+            timeout: Duration::from_secs(3),
+            failures: 3,
+            successes: 2,
+            counting: Counting::Damped,
+        }
     }
 }
 
@@ -123,10 +156,23 @@ pub(crate) async fn run_in_turns(
     mut report: impl FnMut(Report),
 ) -> Infallible {
     let mut damper = Damper::new(schedule, initial);
-    let (interval, mut is_spread, mut runs) = (schedule.interval.max(INTERVAL_MIN), false, 0u64);
+    let mut thresholds = Thresholds::default();
+    let mut status = initial;
+    let mut runs = 0u64;
+    let interval = schedule.interval.max(INTERVAL_MIN);
+
+    // Consul probes first at any time in the first interval. So a failure before its end need not count, and a program
+    // that registers as passing gets time to open its port.
+    let is_consul = schedule.counting != Counting::Damped;
+    let early_probes = if is_consul { interval.as_secs().min(EARLY_PROBES_MAX) } else { EARLY_PROBES_MAX };
+    let mut is_spread = is_consul && matches!(initial, Health::Up | Health::Degraded);
+    if is_spread {
+        sleep(interval.mul_f64(rand::random())).await;
+    }
+
     loop {
         let start = Instant::now();
-        let before = damper.status;
+        let before = status;
         runner.set_status(before);
         let Some((health, output)) = Box::pin(runner.run(probe, targets, schedule.timeout)).await else {
             sleep_until(start + INTERVAL_MIN).await;
@@ -134,16 +180,27 @@ pub(crate) async fn run_in_turns(
         };
         PROBES.add(1);
         runs += 1;
-        damper.on_result(health, start);
-        let is_starting = damper.status == Health::Starting;
-        let is_news = damper.status != before || (is_starting && runs == u64::from(schedule.failures.max(1)));
+
+        let is_early = before == Health::Starting && health == Health::Down && runs < early_probes;
+        let is_excused = is_consul && is_early;
+        status = match schedule.counting {
+            _ if is_excused => before,
+            Counting::Consul { warn_after } => thresholds.on_result(&schedule, warn_after, before, health),
+            Counting::Damped => {
+                damper.on_result(health, start);
+                damper.status
+            }
+        };
+        let is_news =
+            status != before || (status == Health::Starting && runs == u64::from(schedule.failures.max(1)));
         report(Report {
-            status: damper.status,
-            has_failed: health == Health::Down,
+            status,
+            has_failed: health == Health::Down && !is_excused,
             output: is_news.then_some(&output),
         });
+
         let pause = match () {
-            () if is_starting && runs < 60 => INTERVAL_MIN,
+            () if is_early => INTERVAL_MIN,
             // Checks that start together must not run together for ever.
             () if !std::mem::replace(&mut is_spread, true) => interval.mul_f64(rand::random()),
             () => interval,

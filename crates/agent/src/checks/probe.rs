@@ -9,7 +9,7 @@ use folkmoot_client::recipes::registry::Health;
 use folkmoot_proto::health::health_check_response::ServingStatus;
 use folkmoot_proto::health::{HealthCheckRequest, HealthCheckResponse};
 use folkmoot_tls::{Connector, Stream};
-use http::header::{CONNECTION, CONTENT_TYPE, HOST, TE, USER_AGENT};
+use http::header::{ACCEPT, CONNECTION, CONTENT_TYPE, HOST, TE, USER_AGENT};
 use http::{HeaderValue, Request, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::{http1, http2};
@@ -21,10 +21,20 @@ use tokio::net::TcpStream;
 use super::{HttpProbe, Probe, Targets, TlsProbe};
 use crate::{Error, Result};
 
+const HEAD_BYTES_MAX: usize = 48 << 10;
+const HEADERS_MAX: usize = 256;
 const BODY_BYTES_MAX: usize = 4096;
 const BODY_TIME_MAX: std::time::Duration = std::time::Duration::from_millis(100);
 
 pub(super) type Attempt<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// The end of one request.
+pub(super) enum Outcome {
+    /// The result of the probe, and its description.
+    Done(Health, String),
+    /// The probe goes on with another request.
+    Redirect(HttpProbe),
+}
 
 /// The parsed address of a probe.
 pub(crate) struct Target {
@@ -42,8 +52,14 @@ impl Target {
             "" if !needs_port => default_port,
             rest => rest.strip_prefix(':')?.parse().ok().filter(|port| *port != 0)?,
         };
-        let host = uri.host()?.trim_matches(['[', ']']).to_owned();
-        (!host.is_empty()).then_some(Self { host, port, uri })
+        // Programs often build the target from the address on which they listen.
+        let host = match uri.host()?.trim_matches(['[', ']']) {
+            "" => return None,
+            "0.0.0.0" => "127.0.0.1",
+            "::" => "localhost",
+            host => host,
+        };
+        Some(Self { host: host.to_owned(), port, uri })
     }
 
     async fn handshake(
@@ -70,7 +86,7 @@ impl Target {
 }
 
 impl Probe {
-    /// Returns a `GET` of a URL.
+    /// Returns a `GET` of a URL, which follows no redirect.
     pub fn http(url: &str) -> Self {
         Self::Http(HttpProbe { url: url.into(), ..HttpProbe::default() })
     }
@@ -103,8 +119,8 @@ impl Probe {
         }
     }
 
-    /// Returns the result and its description. `ips` are the addresses of the target.
-    pub(super) async fn run(&self, targets: &Targets, ips: &[IpAddr]) -> Attempt<(Health, String)> {
+    /// Sends one request, or runs the command. `ips` are the addresses of the target.
+    pub(super) async fn run(&self, targets: &Targets, ips: &[IpAddr]) -> Attempt<Outcome> {
         let connect = |port| targets.connect(ips, port);
         match (self, self.target()) {
             (Self::Http(probe), Some(target)) => probe.run(&target, connect(target.port).await?).await,
@@ -113,7 +129,7 @@ impl Probe {
             }
             (Self::Tcp(_), Some(target)) => {
                 connect(target.port).await?;
-                Ok((Health::Up, "connected".into()))
+                Ok(Outcome::Done(Health::Up, "connected".into()))
             }
             (Self::Command(words), _) if matches!(targets, Targets::Any) => command(words).await,
             _ => Err("invalid check".into()),
@@ -147,33 +163,49 @@ impl HttpProbe {
             request = values.iter().fold(request, |request, value| request.header(name, value));
         }
         let mut request = request.body(Full::from(self.body.clone()))?;
-        request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static("Folkmoot Health Check"));
-        request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        let headers = request.headers_mut();
+        if self.is_consul {
+            headers.entry(USER_AGENT).or_insert(HeaderValue::from_static("Consul Health Check"));
+            headers.entry(ACCEPT).or_insert(HeaderValue::from_static("text/plain, text/*, */*"));
+        }
+        headers.entry(USER_AGENT).or_insert(HeaderValue::from_static("Folkmoot Health Check"));
+        headers.insert(CONNECTION, HeaderValue::from_static("close"));
         Ok(request)
     }
 
-    async fn run(&self, target: &Target, socket: TcpStream) -> Attempt<(Health, String)> {
+    async fn run(&self, target: &Target, socket: TcpStream) -> Attempt<Outcome> {
         let tls = (target.uri.scheme_str() == Some("https")).then_some(&self.tls);
         let stream = target.handshake(socket, tls, false).await?;
-        let (mut sender, connection) = http1::Builder::new().max_buf_size(16 << 10).handshake(stream).await?;
+        let (mut sender, connection) = http1::Builder::new()
+            .max_buf_size(HEAD_BYTES_MAX)
+            .max_headers(HEADERS_MAX)
+            .allow_obsolete_multiline_headers_in_responses(self.is_consul)
+            .allow_spaces_after_header_name_in_responses(self.is_consul)
+            .handshake(stream)
+            .await?;
         let request = self.request(target)?;
         let exchange = async {
             let (head, body) = sender.send_request(request).await?.into_parts();
             // An unread body would make the instance log a broken connection.
             let _ = tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, BODY_BYTES_MAX).collect()).await;
-            Attempt::Ok(head.status.as_u16())
+            Attempt::Ok(head)
         };
-        let status = with_connection(connection, exchange).await?;
+        let head = with_connection(connection, exchange).await?;
+        if let Some(next) = self.redirected(&head) {
+            return Ok(Outcome::Redirect(next));
+        }
+
+        let status = head.status.as_u16();
         let health = match status {
             200..300 => Health::Up,
             429 => Health::Degraded,
             _ => Health::Down,
         };
-        Ok((health, format!("status {status}")))
+        Ok(Outcome::Done(health, format!("status {status}")))
     }
 }
 
-async fn grpc(target: &Target, tls: Option<&TlsProbe>, socket: TcpStream) -> Attempt<(Health, String)> {
+async fn grpc(target: &Target, tls: Option<&TlsProbe>, socket: TcpStream) -> Attempt<Outcome> {
     let message = HealthCheckRequest { service: target.uri.path()[1..].into() }.encode_to_vec();
     let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
     let uri = http::uri::Builder::from(target.uri.clone())
@@ -190,7 +222,7 @@ async fn grpc(target: &Target, tls: Option<&TlsProbe>, socket: TcpStream) -> Att
     let frame = with_connection(connection, exchange).await?.to_bytes();
     let status =
         HealthCheckResponse::decode(frame.get(5..).ok_or("the health service returned an error")?)?.status();
-    Ok((
+    Ok(Outcome::Done(
         if status == ServingStatus::Serving { Health::Up } else { Health::Down },
         status.as_str_name().into(),
     ))
@@ -205,7 +237,7 @@ impl Drop for ProcessGroup {
     }
 }
 
-async fn command(words: &[String]) -> Attempt<(Health, String)> {
+async fn command(words: &[String]) -> Attempt<Outcome> {
     let (program, arguments) = words.split_first().ok_or("empty command")?;
     let mut command = tokio::process::Command::new(program);
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
@@ -217,5 +249,5 @@ async fn command(words: &[String]) -> Attempt<(Health, String)> {
         Some(1) => Health::Degraded,
         _ => Health::Down,
     };
-    Ok((health, status.to_string()))
+    Ok(Outcome::Done(health, status.to_string()))
 }

@@ -22,18 +22,23 @@ pub enum Targets {
     },
 }
 
+/// Returns whether only the operator may choose this address as a target. Clouds serve credentials on link-local
+/// addresses, and on one private address for IPv6.
+pub(super) fn is_special(ip: IpAddr) -> bool {
+    match ip.to_canonical() {
+        ip if ip.is_multicast() => true,
+        IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast() || ip.octets()[0] == 0,
+        IpAddr::V6(ip) => {
+            ip.is_unicast_link_local() || ip.is_unspecified() || ip.segments()[..2] == [0xfd00, 0xec2]
+        }
+    }
+}
+
 impl Targets {
     fn allows(&self, address: &SocketAddr) -> bool {
         let Self::Restricted { networks, own_ports } = self else { return true };
         let ip = address.ip().to_canonical();
-        // Clouds serve credentials on link-local addresses, and on one private address for IPv6.
-        let is_special = match ip {
-            IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast() || ip.octets()[0] == 0,
-            IpAddr::V6(ip) => {
-                ip.is_unicast_link_local() || ip.is_unspecified() || ip.segments()[..2] == [0xfd00, 0xec2]
-            }
-        };
-        if is_special || ip.is_multicast() {
+        if is_special(ip) {
             false
         } else if os::is_own_address(ip) {
             !own_ports.contains(&address.port())

@@ -1,4 +1,4 @@
-//! Reads the service files, and keeps the table in the data directory.
+//! Applies the service files, and keeps the table in the data directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -54,9 +54,9 @@ impl LocalServices {
     pub fn restore(self: &Arc<Self>, is_recent: bool) -> Result<()> {
         let paths = disk::json_files(&self.folder.path)?;
         let saved = paths.iter().filter_map(|path| disk::read::<Saved>(path)).map(
-            |(definition, statuses, in_maintenance)| {
+            |(definition, statuses, in_maintenance, maintenance_reason)| {
                 let statuses = if is_recent { statuses } else { vec![Health::Starting; statuses.len()] };
-                Local { definition: Arc::new(definition), statuses, in_maintenance }
+                Local { definition: Arc::new(definition), statuses, in_maintenance, maintenance_reason }
             },
         );
         let (saved, files) = (saved.collect(), self.read_files()?);
@@ -72,19 +72,7 @@ impl LocalServices {
     }
 
     fn read_files(&self) -> Result<BTreeMap<String, Definition>> {
-        let mut all = BTreeMap::new();
-        for path in self.services_dir.as_deref().map(disk::json_files).transpose()?.unwrap_or_default() {
-            let invalid = |error: &dyn std::fmt::Display| {
-                Error::invalid(format!("invalid service file: {error}; path={path:?}"))
-            };
-            let json = std::fs::read(&path).map_err(|error| invalid(&error))?;
-            for definition in Definition::from_file(&json).map_err(|error| invalid(&error))? {
-                if let Some(other) = all.insert(definition.instance.id.clone(), definition) {
-                    return Err(invalid(&format!("two services have the same id={:?}", other.instance.id)));
-                }
-            }
-        }
-        Ok(all)
+        self.services_dir.as_ref().map_or(Ok(BTreeMap::new()), |directory| directory.read())
     }
 
     /// The result has the instances of `files`, and those of `known` that came from the HTTP API. So a command is only

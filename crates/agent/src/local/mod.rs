@@ -1,10 +1,11 @@
 //! The instances that this agent registers. The table in memory is the truth; the disk and the store follow it.
 
+mod directory;
 mod files;
+mod reports;
 mod table;
 
 use std::collections::{BTreeSet, HashMap};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,11 +15,12 @@ use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use self::directory::ServiceDirectory;
 use self::table::{Local, Table};
 pub use self::table::{local_id, maintenance_check, worst};
 use crate::catalog::{Catalog, Namespace, View};
 use crate::checks::{self, LOCAL_LANES, Lanes, Report, Targets};
-use crate::definition::{Check, CheckKind, Definition, Origin};
+use crate::definition::{Check, CheckKind, Definition, MAINTENANCE_PREFIX, Origin};
 use crate::disk::{DataDir, Folder};
 use crate::limits::Owner;
 use crate::metrics::CHECK_CHANGES;
@@ -47,7 +49,7 @@ pub struct LocalServices {
     group: Option<RegistrationGroup>,
     namespace: Arc<Namespace>,
     folder: Arc<Folder>,
-    services_dir: Option<PathBuf>,
+    services_dir: Option<ServiceDirectory>,
     /// For checks from the HTTP API.
     targets: Targets,
 }
@@ -81,7 +83,7 @@ impl LocalServices {
             group: (!namespace.layout.is_foreign()).then(group).transpose()?,
             namespace,
             folder: disk.services.clone(),
-            services_dir: config.services_dir.clone(),
+            services_dir: config.services_dir.clone().map(ServiceDirectory::new),
             targets,
         }))
     }
@@ -99,7 +101,7 @@ impl LocalServices {
         self.table.lock().iter().map(|local| local.definition.instance.id.clone()).collect()
     }
 
-    /// Separately registered checks stay, unless `replaces_checks` is set.
+    /// Earlier checks with other ids stay, and so does maintenance, unless `replaces_checks` is set.
     pub async fn register(
         self: &Arc<Self>,
         mut new: Definition,
@@ -109,15 +111,21 @@ impl LocalServices {
         authorize(&new.instance.service)?;
         self.check_registrable(&new)?;
         self.check_targets(&new.checks, &new.owner()).await?;
+
+        let stated: Vec<_> = new.checks.iter().map(|check| check.id.clone()).collect();
         self.change(&new.instance.id.clone(), authorize, |old| {
             for check in old.map(Local::editable).transpose()?.into_iter().flat_map(|old| old.checks) {
-                if check.is_separate && !replaces_checks && new.checks.iter().all(|new| new.id != check.id) {
+                if !replaces_checks && !stated.contains(&check.id) {
                     new.add(check)?;
                 }
             }
-            Ok(Some(Local::new(new, old)))
+            let mut local = Local::new(new, old);
+            local.in_maintenance &= !replaces_checks;
+            Ok(Some(local))
         })
-        .await
+        .await?;
+        self.table.lock().restart_ttls(&stated);
+        Ok(())
     }
 
     pub async fn deregister(self: &Arc<Self>, id: &str, authorize: Authorize<'_>) -> Result<()> {
@@ -128,9 +136,19 @@ impl LocalServices {
         self: &Arc<Self>,
         id: &str,
         in_maintenance: bool,
+        reason: &str,
         authorize: Authorize<'_>,
     ) -> Result<()> {
-        self.change(id, authorize, |old| Ok(Some(Local { in_maintenance, ..found(old, id)?.clone() }))).await
+        self.change(id, authorize, |old| {
+            let mut new = found(old, id)?.clone();
+            // As in Consul, a repeated request keeps the first reason.
+            if new.in_maintenance != in_maintenance {
+                new.in_maintenance = in_maintenance;
+                new.maintenance_reason = reports::shortened(if in_maintenance { reason } else { "" });
+            }
+            Ok(Some(new))
+        })
+        .await
     }
 
     pub async fn register_check(
@@ -142,6 +160,8 @@ impl LocalServices {
         let definition = found(self.table.lock().get(id), id)?.definition.clone();
         authorize(&definition.instance.service)?;
         self.check_targets(std::slice::from_ref(&check), &definition.owner()).await?;
+
+        let stated = [check.id.clone()];
         self.change(id, authorize, |old| {
             let mut new = found(old, id)?.editable()?;
             match new.checks.iter_mut().find(|old| old.id == check.id) {
@@ -150,10 +170,15 @@ impl LocalServices {
             }
             Ok(Some(Local::new(new, old)))
         })
-        .await
+        .await?;
+        self.table.lock().restart_ttls(&stated);
+        Ok(())
     }
 
     pub async fn deregister_check(self: &Arc<Self>, check: &str, authorize: Authorize<'_>) -> Result<()> {
+        if let Some(id) = check.strip_prefix(MAINTENANCE_PREFIX) {
+            return self.set_maintenance(id, false, "", authorize).await;
+        }
         let id = self.table.lock().check(check)?.0.definition.instance.id.clone();
         self.change(&id, authorize, |old| {
             let mut new = found(old, &id)?.editable()?;
@@ -168,6 +193,7 @@ impl LocalServices {
         self: &Arc<Self>,
         check: &str,
         status: Health,
+        note: &str,
         authorize: Authorize<'_>,
     ) -> Result<()> {
         let published = {
@@ -178,6 +204,7 @@ impl LocalServices {
                 return Err(Error::invalid(format!("check has no TTL id={check:?}")));
             }
             run.last_heartbeat = Instant::now();
+            run.note = reports::shortened(note);
             self.set_status(
                 &mut table,
                 check,
@@ -312,9 +339,7 @@ impl LocalServices {
         let (local, at, run) = table.check(check).ok()?;
         let is_failing = has_failed && !matches!(status, Health::Up | Health::Degraded);
         run.failing_since = is_failing.then(|| run.failing_since.unwrap_or_else(Instant::now));
-        // Consul waits at least a minute, and programs that start slowly rely on that.
-        let grace = if status == Health::Starting { 60 * SECOND } else { Duration::ZERO };
-        let limit = local.definition.checks[at].deregister_after.map(|limit| limit.max(grace));
+        let limit = local.definition.checks[at].deregister_after;
         let is_over = run.failing_since.zip(limit).is_some_and(|(since, limit)| since.elapsed() >= limit);
         let id = local.definition.instance.id.clone();
         if is_over {
@@ -395,6 +420,7 @@ impl LocalServices {
 fn is_refusal(error: &folkmoot_client::Error) -> bool {
     use ErrorKind::*;
     matches!(error.kind(), PermissionDenied | AuthFailed | InvalidArgument | AlreadyRegistered)
+        || crate::error::exceeds_quota(error)
 }
 
 /// Returns the fields that follow from the table. An operator may have changed the health.

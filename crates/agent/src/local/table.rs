@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use crate::catalog::repeated_bytes;
 use crate::checks::severity;
 use crate::definition::{Check, Definition, MAINTENANCE_PREFIX, Origin};
+use crate::details::{CheckDetails, Details};
 use crate::limits::Owner;
 use crate::metrics::{Counted, LOCAL_SERVICES, REFUSED_REGISTRATIONS};
 use crate::{Error, Result};
@@ -22,7 +23,7 @@ use crate::{Error, Result};
 const ELEMENT_BYTES: usize = 4;
 
 /// The file of a [`Local`].
-pub type Saved = (Definition, Vec<Health>, bool);
+pub type Saved = (Definition, Vec<Health>, bool, String);
 
 /// A local instance with its state.
 #[derive(Clone)]
@@ -31,6 +32,7 @@ pub struct Local {
     /// One for each check.
     pub statuses: Vec<Health>,
     pub in_maintenance: bool,
+    pub maintenance_reason: String,
 }
 
 /// Returns the id under which an instance was registered with its agent. The store has `<escaped id>@<node>`.
@@ -44,7 +46,7 @@ pub fn local_id(instance: &Instance) -> Cow<'_, str> {
 }
 
 impl Local {
-    /// Keeps the maintenance and the statuses of unchanged checks.
+    /// Keeps the maintenance and the statuses of checks whose id stays.
     pub fn new(definition: Definition, old: Option<&Self>) -> Self {
         let status =
             |check: &Check| old.and_then(|old| old.status_of(&definition, check)).unwrap_or(check.initial);
@@ -53,19 +55,29 @@ impl Local {
             definition: Arc::new(definition),
             statuses,
             in_maintenance: old.is_some_and(|old| old.in_maintenance),
+            maintenance_reason: old.map(|old| old.maintenance_reason.clone()).unwrap_or_default(),
         }
     }
 
-    /// Returns the status of a check of another definition, if it tests the same as one of this instance.
+    /// Returns the status that a check of another definition inherits. A file inherits none from a client.
     fn status_of(&self, other: &Definition, check: &Check) -> Option<Health> {
-        let subject = |definition: &Definition| (definition.instance.addr(), definition.origin);
-        let at =
-            self.definition.checks.iter().position(|own| (&own.id, &own.kind) == (&check.id, &check.kind))?;
-        self.statuses.get(at).copied().filter(|_| subject(&self.definition) == subject(other))
+        let at = self.definition.checks.iter().position(|own| own.id == check.id)?;
+        self.statuses.get(at).copied().filter(|_| self.definition.origin == other.origin)
+    }
+
+    /// Returns whether the task of a check of another definition can go on for this instance.
+    fn continues(&self, other: &Definition, check: &Check) -> bool {
+        let is_same = |own: &Check| own.id == check.id && own.kind == check.kind;
+        self.definition.origin == other.origin && self.definition.checks.iter().any(is_same)
     }
 
     pub fn to_saved(&self) -> Saved {
-        (Definition::clone(&self.definition), self.statuses.clone(), self.in_maintenance)
+        (
+            Definition::clone(&self.definition),
+            self.statuses.clone(),
+            self.in_maintenance,
+            self.maintenance_reason.clone(),
+        )
     }
 
     /// Returns a copy of the definition if the HTTP API may change it. Checks of files have no restrictions.
@@ -93,6 +105,15 @@ impl Local {
         instance.health = worst(&instance.checks).unwrap_or(Health::Up);
         instance.id = format!("{}@{node}", instance.id.replace('%', "%25").replace('/', "%2F"));
         instance.node = node.into();
+
+        let maintenance = self.in_maintenance.then(|| CheckDetails::of_maintenance(&self.maintenance_reason));
+        let details = Details {
+            service: self.definition.details.clone(),
+            node_address: (!instance.host.is_empty()).then(|| default_host.into()),
+            checks: self.definition.checks.iter().map(CheckDetails::of).chain(maintenance).collect(),
+        };
+        details.attach_to(&mut instance);
+
         if instance.host.is_empty() {
             instance.host = default_host.into();
         }
@@ -117,6 +138,8 @@ pub struct Run {
     instance_id: String,
     pub task: AbortHandle,
     pub last_heartbeat: Instant,
+    /// The note of that heartbeat. It stays in memory, so that a new note causes no write.
+    pub note: String,
     pub failing_since: Option<Instant>,
 }
 
@@ -172,6 +195,15 @@ impl Table {
         }
     }
 
+    /// Begins a new period for these checks, and leaves their status.
+    pub fn restart_ttls(&mut self, checks: &[String]) {
+        for check in checks {
+            if let Some(run) = self.runs.get_mut(check) {
+                run.last_heartbeat = Instant::now();
+            }
+        }
+    }
+
     /// Checks that a definition fits beside the others.
     pub fn admit(&self, new: &Definition) -> Result<()> {
         let is_taken =
@@ -217,7 +249,7 @@ impl Table {
         self.account_for(id, new.as_ref());
         if let Some((old, _)) = self.instances.remove(id) {
             for check in &old.definition.checks {
-                let stays = new.as_ref().is_some_and(|new| new.status_of(&old.definition, check).is_some());
+                let stays = new.as_ref().is_some_and(|new| new.continues(&old.definition, check));
                 // A reload of the files may have moved the check to another instance already.
                 if !stays && self.runs.get(&check.id).is_some_and(|run| run.instance_id == id) {
                     self.runs.remove(&check.id);
@@ -228,8 +260,13 @@ impl Table {
         for (check, &status) in new.definition.checks.iter().zip(&new.statuses) {
             if self.runs.get(&check.id).is_none_or(|run| run.instance_id != id) {
                 let task = start(check, &new.definition, status);
-                let run =
-                    Run { instance_id: id.into(), task, last_heartbeat: Instant::now(), failing_since: None };
+                let run = Run {
+                    instance_id: id.into(),
+                    task,
+                    last_heartbeat: Instant::now(),
+                    note: String::new(),
+                    failing_since: None,
+                };
                 self.runs.insert(check.id.clone(), run);
             }
         }

@@ -81,6 +81,7 @@ impl HealthCheckArgs {
             timeout: self.check_timeout.unwrap_or(default.timeout),
             failures: self.check_failures.unwrap_or(default.failures),
             successes: self.check_successes.unwrap_or(default.successes),
+            ..default
         }
     }
 

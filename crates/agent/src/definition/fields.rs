@@ -1,0 +1,225 @@
+//! Reads the fields of a JSON object as Consul does.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use folkmoot_client::recipes::registry::Health;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+use crate::{Error, Result};
+
+const NAME_BYTES_MAX: usize = 255;
+/// Go's limit, about 292 years.
+const NANOSECONDS_MAX: f64 = i64::MAX as f64;
+
+/// The names of settings that have an effect in Consul, but none here.
+pub(crate) type Ignored = BTreeSet<String>;
+
+/// The fields of a JSON object that have not been read yet. Their names match without case and underscores.
+pub(crate) struct Fields(pub(super) Map<String, Value>);
+
+/// Clients send such values for the fields that they do not use.
+fn is_unset(value: &Value) -> bool {
+    match value {
+        Value::Object(fields) => fields.values().all(is_unset),
+        Value::Array(items) => items.is_empty(),
+        _ => value.is_null() || *value == false || *value == 0 || *value == "",
+    }
+}
+
+impl Fields {
+    pub fn parse(json: &[u8]) -> Result<Self> {
+        match serde_json::from_slice(json) {
+            Ok(Value::Object(fields)) => Ok(Self(fields)),
+            Ok(_) => Err(Error::invalid("expected a JSON object")),
+            Err(error) => Err(Error::invalid(format!("invalid JSON: {error}"))),
+        }
+    }
+
+    /// Removes a field, and returns it with its spelling.
+    fn remove(&mut self, name: &str) -> Option<(String, Value)> {
+        let matches = |key: &&String| {
+            let letters = key.bytes().filter(|byte| *byte != b'_').map(|byte| byte.to_ascii_lowercase());
+            letters.eq(name.bytes().map(|byte| byte.to_ascii_lowercase()))
+        };
+        let key = self.0.keys().find(matches)?.clone();
+        self.0.remove_entry(&key)
+    }
+
+    /// Takes a field. `null` and the empty string count as missing.
+    pub fn take<T: DeserializeOwned>(&mut self, name: &str, expected: &str) -> Result<Option<T>> {
+        let value =
+            self.remove(name).map(|(_, value)| value).filter(|value| !value.is_null() && *value != "");
+        value.map(T::deserialize).transpose().map_err(|_| wrong(name, expected))
+    }
+
+    pub fn text(&mut self, name: &str) -> Result<Option<String>> {
+        self.take(name, "a string")
+    }
+
+    pub fn name(&mut self, name: &str) -> Result<Option<String>> {
+        match self.text(name)? {
+            Some(text) if text.len() > NAME_BYTES_MAX || text.contains(char::is_control) => {
+                Err(wrong(name, "at most 255 bytes without control characters"))
+            }
+            text => Ok(text),
+        }
+    }
+
+    pub fn flag(&mut self, name: &str) -> Result<bool> {
+        Ok(self.take(name, "true or false")?.unwrap_or(false))
+    }
+
+    pub fn port(&mut self) -> Result<u16> {
+        Ok(self.take("Port", "a number up to 65535")?.unwrap_or(0))
+    }
+
+    /// Takes a number. One that is not positive counts as missing.
+    pub fn count(&mut self, name: &str) -> Result<Option<u32>> {
+        let count: Option<i32> = self.take(name, "a whole number")?;
+        Ok(count.filter(|count| *count > 0).map(i32::cast_unsigned))
+    }
+
+    /// Takes a duration, as a text or in nanoseconds. One that is not positive counts as missing.
+    pub fn duration(&mut self, name: &str) -> Result<Option<Duration>> {
+        let duration = match self.take(name, "")? {
+            None => return Ok(None),
+            Some(Value::String(text)) => parse_duration(&text),
+            Some(number) => number.as_f64().and_then(from_nanoseconds),
+        };
+        let duration = duration.ok_or_else(|| wrong(name, "a duration with a unit, such as 10s"))?;
+        Ok((!duration.is_zero()).then_some(duration))
+    }
+
+    pub fn status(&mut self) -> Result<Option<Health>> {
+        Ok(Some(match self.text("Status")?.as_deref() {
+            None => return Ok(None),
+            Some("passing") => Health::Up,
+            Some("warning") => Health::Degraded,
+            Some("critical") => Health::Down,
+            Some(_) => return Err(wrong("Status", "passing, warning or critical")),
+        }))
+    }
+
+    pub fn object(&mut self, name: &str) -> Result<Option<Self>> {
+        Ok(self.take(name, "one object")?.map(Self))
+    }
+
+    /// Takes the objects under these names. Each has an object or a list, because blocks of HCL stand for both.
+    pub fn objects(&mut self, names: [&str; 2]) -> Result<Vec<Self>> {
+        let mut objects = Vec::new();
+        for name in names {
+            let items = match self.take(name, "")? {
+                Some(Value::Array(items)) => items,
+                other => other.into_iter().collect(),
+            };
+            for item in items {
+                let Value::Object(fields) = item else {
+                    return Err(wrong(name, "an object or a list of objects"));
+                };
+                objects.push(Self(fields));
+            }
+        }
+        Ok(objects)
+    }
+
+    /// Returns whether no field has a value.
+    pub fn is_blank(&self) -> bool {
+        self.0.values().all(is_unset)
+    }
+
+    /// Removes fields that have no effect in Consul either.
+    pub fn discard(&mut self, names: &[&str]) {
+        self.ignore(names, &mut Ignored::new());
+    }
+
+    /// Removes fields that cannot change discovery, and records those with a value.
+    pub fn ignore(&mut self, names: &[&str], ignored: &mut Ignored) {
+        let removed = names.iter().filter_map(|name| self.remove(name));
+        ignored.extend(removed.filter(|(_, value)| !is_unset(value)).map(|(name, _)| name));
+    }
+
+    /// Removes a field of which only the default is supported.
+    pub fn expect(&mut self, name: &str, default: &str) -> Result<()> {
+        match self.text(name)? {
+            Some(text) if text != default => Err(unsupported(name)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads the fields that services and checks have in common, and rejects all others that have a value.
+    pub fn finish_definition(mut self, ignored: &mut Ignored) -> Result<()> {
+        self.expect("Namespace", "default")?;
+        self.expect("Partition", "default")?;
+        self.ignore(&["Token"], ignored);
+        self.finish()
+    }
+
+    /// Rejects the remaining fields that have a value.
+    pub fn finish(self) -> Result<()> {
+        match self.0.iter().find(|(_, value)| !is_unset(value)) {
+            Some((name, _)) => Err(unsupported(name)),
+            None => Ok(()),
+        }
+    }
+}
+
+pub(super) fn unsupported(field: &str) -> Error {
+    Error::invalid(format!("field is not supported here, see docs/agent.md field={field:?}"))
+}
+
+pub(super) fn wrong(field: &str, expected: &str) -> Error {
+    Error::invalid(format!("invalid field, expected {expected} field={field}"))
+}
+
+fn from_nanoseconds(nanoseconds: f64) -> Option<Duration> {
+    (nanoseconds.abs() <= NANOSECONDS_MAX).then(|| Duration::from_nanos(nanoseconds.round().max(0.0) as u64))
+}
+
+/// Parses a duration in Go's syntax, such as `1m30s` or `.5s`. A negative one becomes zero.
+pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
+    let sign = if text.starts_with('-') { -1.0 } else { 1.0 };
+    let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
+    if rest == "0" {
+        return Some(Duration::ZERO);
+    }
+
+    let is_numeric = |letter: char| letter.is_ascii_digit() || letter == '.';
+    let mut nanoseconds = 0.0;
+    loop {
+        let (number, tail) = rest.split_at(rest.find(|letter| !is_numeric(letter))?);
+        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
+        let unit = match unit {
+            "ns" => Duration::from_nanos(1),
+            "us" | "\u{b5}s" | "\u{3bc}s" => Duration::from_micros(1),
+            "ms" => Duration::from_millis(1),
+            "s" => Duration::from_secs(1),
+            "m" => Duration::from_secs(60),
+            "h" => Duration::from_secs(3600),
+            _ => return None,
+        };
+        nanoseconds += number.parse::<f64>().ok()? * unit.as_nanos() as f64;
+        if tail.is_empty() {
+            return from_nanoseconds(sign * nanoseconds);
+        }
+        rest = tail;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_have_the_syntax_of_go() {
+        for (text, milliseconds) in
+            [("0", 0), ("-1s", 0), (".5s", 500), ("+1m30.s", 90_000), ("0.1h", 360_000)]
+        {
+            assert_eq!(parse_duration(text), Some(Duration::from_millis(milliseconds)), "{text}");
+        }
+        for text in ["", "10", "s", ".s", "1M", "1d", "1 s", "1e3s", "1s1", "9999999h"] {
+            assert_eq!(parse_duration(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Reads `--services-dir`. Each file and setting is used, refused or reported.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use parking_lot::Mutex;
+
+use crate::definition::{Definition, ServiceFile, Syntax};
+use crate::{Error, Result};
+
+const FILE_BYTES_MAX: u64 = 2 << 20;
+
+/// A directory in the format of Consul's `-config-dir`.
+pub struct ServiceDirectory {
+    path: PathBuf,
+    /// The warnings of the last read, which a reload does not repeat.
+    warnings: Mutex<BTreeSet<String>>,
+}
+
+impl ServiceDirectory {
+    pub fn new(path: PathBuf) -> Self {
+        Self { path, warnings: Mutex::default() }
+    }
+
+    /// Returns the services by id, and logs new warnings. Fails if any file is invalid.
+    pub fn read(&self) -> Result<BTreeMap<String, Definition>> {
+        let paths = self
+            .list()
+            .map_err(|error| Error::internal(format!("cannot list files: {error}; path={:?}", self.path)))?;
+        let mut services = BTreeMap::new();
+        let mut checks = Vec::new();
+        let mut warnings = BTreeSet::new();
+
+        for path in &paths {
+            let Some(syntax) = syntax_of(path) else {
+                warnings.insert(format!(
+                    "skipped, only visible files named *.json or *.hcl are read path={path:?}"
+                ));
+                continue;
+            };
+            let text = read_text(path).map_err(|error| invalid(path, error))?;
+            let file = ServiceFile::parse(&text, syntax).map_err(|error| invalid(path, error))?;
+
+            if !file.ignored.is_empty() {
+                let settings = Vec::from_iter(file.ignored).join(",");
+                warnings.insert(format!(
+                    "settings have no effect here, see docs/agent.md settings={settings:?} path={path:?}"
+                ));
+            }
+            checks.extend(file.checks.into_iter().map(|(id, check)| (path, id, check)));
+            for service in file.services {
+                if let Some(other) = services.insert(service.instance.id.clone(), service) {
+                    return Err(invalid(
+                        path,
+                        format!("two services have the same id={:?}", other.instance.id),
+                    ));
+                }
+            }
+        }
+        for (path, id, check) in checks {
+            let missing =
+                || invalid(path, format!("no file defines the service of a check service_id={id:?}"));
+            services.get_mut(&id).ok_or_else(missing)?.add(check).map_err(|error| invalid(path, error))?;
+        }
+
+        let mut logged = self.warnings.lock();
+        for warning in warnings.difference(&logged) {
+            tracing::warn!("{warning}");
+        }
+        *logged = warnings;
+        Ok(services)
+    }
+
+    /// Returns all entries but those with which Kubernetes updates a mounted volume.
+    fn list(&self) -> io::Result<BTreeSet<PathBuf>> {
+        let mut paths = BTreeSet::new();
+        for entry in fs::read_dir(&self.path)? {
+            let entry = entry?;
+            if !entry.file_name().as_encoded_bytes().starts_with(b"..") {
+                paths.insert(entry.path());
+            }
+        }
+        Ok(paths)
+    }
+}
+
+/// Returns `None` for an entry that is no service file.
+fn syntax_of(path: &Path) -> Option<Syntax> {
+    // Editors keep drafts and locks in hidden files.
+    let is_hidden = path.file_name()?.as_encoded_bytes().starts_with(b".");
+    // Opening a pipe would block. A broken link counts as a file, so that it is refused.
+    let is_file = path.is_file() || !path.exists();
+    Syntax::of(path).filter(|_| is_file && !is_hidden)
+}
+
+fn read_text(path: &Path) -> io::Result<String> {
+    let mut reader = File::open(path)?.take(FILE_BYTES_MAX + 1);
+    let text = io::read_to_string(&mut reader);
+    if reader.limit() == 0 {
+        return Err(io::Error::other(format!("too large, split it limit_bytes={FILE_BYTES_MAX}")));
+    }
+    text
+}
+
+fn invalid(path: &Path, error: impl std::fmt::Display) -> Error {
+    Error::invalid(format!("invalid service file: {error}; path={path:?}"))
+}
