@@ -52,7 +52,9 @@ nav:
           - The agent: agent.md
           - HAProxy: gateways/haproxy.md
           - nginx: gateways/nginx.md
+          - Caddy: gateways/caddy.md
           - Traefik: gateways/traefik.md
+          - Fabio: gateways/fabio.md
           - Spring Cloud: gateways/spring.md
           - Envoy: gateways/envoy.md
           - gRPC clients: gateways/grpc.md

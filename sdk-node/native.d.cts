@@ -103,7 +103,7 @@ export declare class Config {
   get(path: string, cancel?: number | undefined | null): Promise<Buffer | undefined | null>
   items(cancel?: number | undefined | null): Promise<Items>
   publish(items: Array<Item>, options: PublishOptions, cancel?: number | undefined | null): Promise<bigint>
-  open(options: ConfigOptions, check: (arg: CheckRequest) => void, cancel?: number | undefined | null): Promise<ConfigReader>
+  open(options: ConfigOptions, check: (arg: CheckRequest) => void, onChange?: ((arg: CheckRequest) => void) | undefined | null, cancel?: number | undefined | null): Promise<ConfigReader>
   history(cancel?: number | undefined | null): Promise<Array<Release>>
   diff(before: number | undefined | null, after: number | undefined | null, showSecrets: boolean, cancel?: number | undefined | null): Promise<Array<ItemChange>>
   rollback(to: number | undefined | null, message: string, cancel?: number | undefined | null): Promise<Release>
@@ -112,7 +112,7 @@ export declare class Config {
   setSchema(schema?: string | undefined | null, cancel?: number | undefined | null): Promise<undefined>
   schema(cancel?: number | undefined | null): Promise<string | undefined | null>
   readers(cancel?: number | undefined | null): Promise<Array<ReaderStatus>>
-  waitForReaders(revision: bigint, timeout: number, rollbackOnReject: boolean, cancel?: number | undefined | null): Promise<Array<ReaderStatus>>
+  waitForReaders(revision: bigint, timeout: number | undefined | null, rollbackOnReject: boolean, minReaders: number, cancel?: number | undefined | null): Promise<Array<ReaderStatus>>
 }
 
 export declare class ConfigReader {
@@ -353,6 +353,7 @@ export interface ConfigEvent {
 
 export interface ConfigOptions {
   extends: Array<string>
+  profiles: Array<string>
   cacheDir?: string
   initialTimeoutMs?: number
   debounceMs?: number
@@ -363,7 +364,7 @@ export interface ConfigOptions {
 export interface ConfigState {
   document: Document
   revision: bigint
-  /** `live` or `disk-cache`. */
+  /** `live`, `disk-cache` or `fallback`. */
   source: string
   stale: boolean
 }

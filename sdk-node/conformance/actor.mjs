@@ -202,6 +202,7 @@ const opens = {
   'config.open': async (args, signal) => {
     const reader = await client.config(text(args.namespace)).typed(settings, {
       extends: args.extends ?? [],
+      profiles: args.profiles,
       labels: args.attrs,
       initialTimeoutMs: (args.initial_timeout ?? 5) * 1000,
       cacheDir: args.cache ? folder : undefined,
@@ -383,7 +384,10 @@ const operations = {
   },
   'config.readers': (args) => client.config(args.namespace).readers(),
   'config.wait': (args) =>
-    client.config(args.namespace).waitForReaders(args.revision, 60_000, { rollbackOnReject: true }),
+    client.config(args.namespace).waitForReaders(args.revision, args.timeout && args.timeout * 1000, {
+      rollbackOnReject: true,
+      minReaders: args.min_readers,
+    }),
   'client.configs': () => client.configs(),
   'client.locks': async () => (await client.locks()).map(lock),
   'config.current': async (args) => opened(args, 'config').reader.current,

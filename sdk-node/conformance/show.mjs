@@ -49,7 +49,7 @@ export const show = {
   configEvent: (event) => {
     if (event.type === 'rejected') return { event: 'rejected', code: event.error.code }
     if (event.type !== 'changed') return { event: event.type }
-    const source = event.source === 'live' ? 'live' : 'disk_cache'
+    const source = event.source.replace('-', '_')
     return { event: 'changed', new: event.value, changed_paths: event.changedPaths, source }
   },
   response: (one) => {

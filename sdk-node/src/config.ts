@@ -19,6 +19,8 @@ export type Parser<T> = ((value: unknown) => T) | { parse(value: unknown): T }
 export interface ConfigOptions<T> extends CallOptions {
   /** Other namespaces whose items serve as defaults. Earlier ones take precedence. */
   extends?: string[] | undefined
+  /** Profiles that select the documents of YAML and properties items, as in Spring. */
+  profiles?: string[] | undefined
   /** Directory for the last valid configuration, which is used if the store is unreachable at the start. */
   cacheDir?: string | undefined
   /** Time to wait for the store before the cache is used, in milliseconds; 5000 by default. */
@@ -29,12 +31,20 @@ export interface ConfigOptions<T> extends CallOptions {
   id?: string | undefined
   /** Labels by which a rollout can select this reader. */
   labels?: Record<string, string> | undefined
-  /** Validates a new configuration, and throws or returns `false` to reject it. Its timeout is 5 s. */
+  /**
+   * Receives the running configuration (`undefined` at first) and a new one. It throws or returns `false` to
+   * reject the new one. Its timeout is 5 s.
+   */
   validate?: ((old: T | undefined, candidate: T) => unknown) | undefined
+  /**
+   * Puts each valid configuration into effect, and the first one before `typed` resolves. A promise is awaited.
+   * An error rejects the release, and the callback then receives the last accepted configuration again.
+   */
+  onChange?: ((old: T | undefined, value: T) => unknown) | undefined
 }
 
-/** Source of a configuration: the store, or the disk cache if the store is unreachable. */
-export type ConfigSource = 'live' | 'disk-cache'
+/** Source of a configuration: the store, the disk cache, or an older release that another reader runs. */
+export type ConfigSource = 'live' | 'disk-cache' | 'fallback'
 
 /** An event of a configuration. */
 export type ConfigEvent<T> =
@@ -246,25 +256,28 @@ export class Config {
   }
   /**
    * Waits until all readers run the publication at `revision`. The errors `REJECTED` and `DEADLINE_EXCEEDED`
-   * name the readers that refuse it or lag.
+   * name the readers that refuse it or lag. The default timeout is 30 s, plus the time for readers that restart
+   * in turns. Rejects with `FAILED_PRECONDITION` if fewer than `minReaders` confirm the release: 1 by default,
+   * and 0 suits a first deployment.
    */
   async waitForReaders(
     revision: Int64,
-    timeoutMs: number,
-    options?: CallOptions & { rollbackOnReject?: boolean | undefined },
+    timeoutMs?: number,
+    options?: CallOptions & { rollbackOnReject?: boolean | undefined; minReaders?: number | undefined },
   ): Promise<ReaderStatus[]> {
-    check.known('options of waitForReaders', options, ['rollbackOnReject', 'signal'])
+    check.known('options of waitForReaders', options, ['rollbackOnReject', 'minReaders', 'signal'])
     const args = [
       check.int64('revision', revision),
-      check.millis('timeoutMs', timeoutMs),
+      check.maybe(timeoutMs, (time) => check.millis('timeoutMs', time)),
       check.truth('rollbackOnReject', options?.rollbackOnReject ?? false),
+      check.whole('minReaders', options?.minReaders ?? 1, 0, 2 ** 31),
     ] as const
     return call(options, (cancel) => this.#native.waitForReaders(...args, cancel))
   }
 
   /**
-   * Reads the namespace as a typed value, and keeps it up to date. Rejects if neither the store nor the cache
-   * has a valid configuration.
+   * Reads the namespace as a typed value, and keeps it up to date. Rejects if neither the store, the cache nor
+   * another reader has a valid configuration.
    *
    * The parser receives an integer as a `number` if that is exact (`Number.isSafeInteger`), and otherwise as
    * a `bigint`. A parser that does not accept a `bigint`, such as zod's `z.number()`, rejects the
@@ -277,15 +290,21 @@ export class Config {
       'initialTimeoutMs',
       'debounceMs',
       'validate',
+      'onChange',
+      'profiles',
       'id',
       'labels',
       'signal',
     ])
     const values = new Values(parser)
     const validate = options?.validate
-    check.maybe(validate, (validate) => check.callable('validate', validate))
+    check.maybe(validate, (validate) => checkCallback('validate', validate))
+    const onChange = options?.onChange
+    check.maybe(onChange, (onChange) => checkCallback('onChange', onChange))
+
     const settings: native.ConfigOptions = {
       extends: check.texts('extends', options?.extends ?? []),
+      profiles: check.texts('profiles', options?.profiles ?? []),
       cacheDir: check.maybe(options?.cacheDir, (dir) => check.text('cacheDir', dir)),
       initialTimeoutMs: check.maybe(options?.initialTimeoutMs, (time) =>
         check.millis('initialTimeoutMs', time),
@@ -295,8 +314,41 @@ export class Config {
       labels: labelsOf(options?.labels),
     }
     const onRequest = (request: native.CheckRequest) => void checkCandidate(request, values, validate)
-    const reader = await call(options, (cancel) => this.#native.open(settings, onRequest, cancel))
+    const onApply =
+      onChange && ((request: native.CheckRequest) => void applyChange(request, values, onChange))
+
+    const reader = await call(options, (cancel) => this.#native.open(settings, onRequest, onApply, cancel))
+    if (onChange) listening.add(reader)
     return new ConfigReader(reader, values)
+  }
+}
+
+/** Keeps the readers with a change callback alive, because a program may need no reference to them. */
+const listening = new Set<native.ConfigReader>()
+
+function checkCallback(name: string, callback: unknown): void {
+  check.callable(name, callback)
+  // Such a function would take the old configuration for the new one.
+  if (typeof callback === 'function' && callback.length === 1) {
+    throw new TypeError(`${name} must take two arguments, as in ${name}(old, value)`)
+  }
+}
+
+function why(thrown: unknown): string {
+  return thrown instanceof Error ? thrown.message : String(thrown)
+}
+
+async function applyChange<T>(
+  request: native.CheckRequest,
+  values: Values<T>,
+  onChange: (old: T | undefined, value: T) => unknown,
+): Promise<void> {
+  try {
+    const old = request.old ? values.of(request.old) : undefined
+    await onChange(old, values.of(request.document))
+    native.answerCandidate(request.number)
+  } catch (thrown) {
+    native.answerCandidate(request.number, why(thrown))
   }
 }
 
@@ -305,7 +357,6 @@ async function checkCandidate<T>(
   values: Values<T>,
   validate: ((old: T | undefined, candidate: T) => unknown) | undefined,
 ): Promise<void> {
-  const why = (thrown: unknown) => (thrown instanceof Error ? thrown.message : String(thrown))
   let candidate: T
   try {
     candidate = values.of(request.document)
@@ -419,6 +470,7 @@ export class ConfigReader<T> implements AsyncDisposable {
   }
   /** Stops updating the configuration. Open streams continue until they are closed. */
   close(): void {
+    listening.delete(this.#native)
     this.#native.stop()
   }
   async [Symbol.asyncDispose](): Promise<void> {

@@ -238,3 +238,34 @@ test('a zod model is a schema, and the store records each version', async () => 
   assert.deepEqual((await config.diff())[1], { path: 'pin', after: '***' })
   assert.equal((await client.history('config/zod/items/owner'))[0]?.address, '127.0.0.1')
 })
+
+test('a change callback confirms a release, and its error rejects one', async () => {
+  const config = client.config('callback')
+  await config.set('timeout_ms', 1)
+  await assert.rejects(config.typed(gateway, { onChange: (value) => value }), /two arguments/)
+
+  const calls: string[] = []
+  let onRestored = () => {}
+  const restored = new Promise<void>((resolve) => {
+    onRestored = resolve
+  })
+  await config.typed(gateway, {
+    onChange: async (old, value) => {
+      await client.get('callbacks may use the client')
+      calls.push(`${old?.timeout_ms} to ${value.timeout_ms}`)
+      if (value.timeout_ms === 3) throw new Error('unusable')
+      if (old?.timeout_ms === 3) onRestored()
+    },
+  })
+  assert.deepEqual(calls.splice(0), ['undefined to 1'])
+
+  const revision = await config.set('timeout_ms', 2)
+  // The callback must outlive the reader, to which this test has no reference.
+  globalThis.gc?.()
+  await config.waitForReaders(revision)
+  assert.deepEqual(calls.splice(0), ['1 to 2'])
+
+  await assert.rejects(config.waitForReaders(await config.set('timeout_ms', 3)), /unusable/)
+  await restored
+  assert.deepEqual(calls, ['2 to 3', '3 to 2'])
+})

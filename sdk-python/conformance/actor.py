@@ -186,6 +186,7 @@ async def opening(actor: Actor, op: str, a: Args) -> tuple[Open, Args] | None:
         config = await client.config(a.get("namespace", "")).typed(
             Settings,
             extends=a.get("extends", []),
+            profiles=a.get("profiles", []),
             labels=a.get("attrs"),
             initial_timeout=float(a.get("initial_timeout", 5)),
             cache_dir=actor.folder if a.get("cache") else None,
@@ -453,7 +454,9 @@ async def released(client: folkmoot.Client, op: str, a: Args) -> Any:
         "config.promote": config.promote,
         "config.abort": config.abort,
         "config.readers": config.readers,
-        "config.wait": lambda: config.wait_for_readers(a["revision"], 60, rollback_on_reject=True),
+        "config.wait": lambda: config.wait_for_readers(
+            a["revision"], a.get("timeout"), rollback_on_reject=True, min_readers=a["min_readers"]
+        ),
         "client.configs": client.configs,
     }
     if op == "config.set_schema":

@@ -185,8 +185,63 @@ async def test_a_validator_can_reject_a_configuration(client: Client) -> None:
     with pytest.raises(Rejected) as refused:
         await config.typed(Settings, validate=lambda old, new: new.timeout_ms < 100)
     assert isinstance(refused.value, ValueError)
-    with pytest.raises(Rejected):
-        await config.typed(Plain, validate=cast("Any", check))
+    newcomer = await config.typed(Plain, validate=cast("Any", check))
+    assert (newcomer.current.timeout_ms, newcomer.source) == (250, "fallback")
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_cf_23_only_a_configuration_that_the_callback_accepts_is_reported_and_cached(
+    client: Client, tmp_path: Path, is_async: bool
+) -> None:
+    config = client.config("gw")
+    loop = asyncio.get_running_loop()
+    calls: asyncio.Queue[tuple[str | None, str]] = asyncio.Queue()
+
+    def apply(old: Any, new: Any) -> None:
+        assert asyncio.get_running_loop() is loop
+        calls.put_nowait((old and old["mode"], new["mode"]))
+        if new["mode"] == "CANARY":
+            raise ValueError(f"unusable {new}")
+
+    async def apply_later(old: Any, new: Any) -> None:
+        await asyncio.sleep(0)
+        apply(old, new)
+
+    async def expect(*expected: tuple[str | None, str]) -> None:
+        for call in expected:
+            assert await asyncio.wait_for(calls.get(), 20) == call
+
+    on_change = apply_later if is_async else apply
+    await config.set("mode", "CANARY")
+    with pytest.raises(Rejected, match="unusable"):
+        await config.typed(dict, on_change=on_change, cache_dir=tmp_path)
+    await expect((None, "CANARY"))
+
+    await config.set("mode", "one")
+    async with config.typed(dict, on_change=on_change, cache_dir=tmp_path) as reader:
+        assert calls.get_nowait() == (None, "one")
+        await config.wait_for_readers(await config.set("mode", "two"))
+        assert calls.get_nowait() == ("one", "two")
+
+        with pytest.raises(Rejected, match="unusable") as raised:
+            await config.wait_for_readers(await config.set("mode", "CANARY"))
+        assert "CANARY" not in str(raised.value)
+        await expect(("two", "CANARY"), ("CANARY", "two"))
+        assert reader.current == {"mode": "two"}
+
+        async with config.typed(dict, on_change=on_change) as newcomer:
+            assert newcomer.source == "fallback"
+        await expect((None, "CANARY"), (None, "two"))
+
+    async with config.typed(dict, on_change=on_change, cache_dir=tmp_path) as restarted:
+        assert (restarted.current, restarted.source) == ({"mode": "two"}, "disk_cache")
+
+
+@pytest.mark.parametrize("name", ["validate", "on_change"])
+async def test_a_callback_with_one_argument_is_refused(client: Client, name: str) -> None:
+    options: dict[str, Any] = {name: lambda new: None}
+    with pytest.raises(TypeError, match=rf"{name}\(old, new\)"):
+        await client.config("gw").typed(dict, **options)
 
 
 async def test_the_log_entry_of_a_rejection_names_revision_and_reason(

@@ -37,6 +37,26 @@ os.wait()
 print(next(change.new for change in config.watch() if change.new["n"] == 2))
 """
 
+FORK_WITH_CALLBACK = """
+import gc, os, queue, sys
+from folkmoot.sync import Client
+
+def config():
+    return Client(sys.argv[1], namespace=sys.argv[2]).config("c")
+
+config().set("n", 1)
+seen = queue.SimpleQueue()
+config().typed(dict, on_change=lambda old, new: seen.put((old, new)))
+gc.collect()
+assert seen.get_nowait() == (None, {"n": 1})
+if os.fork() == 0:
+    config().wait_for_readers(config().set("n", 2), min_readers=2)
+    print(*seen.get_nowait(), flush=True)
+    os._exit(0)
+os.wait()
+print(*seen.get_nowait())
+"""
+
 GEVENT = """
 import gevent.monkey
 gevent.monkey.patch_all()
@@ -55,6 +75,10 @@ print(waiter.get().token > guard.token)
 
 def test_cf_13_a_configuration_follows_the_store_after_a_fork(folkmoot_server: Store, name: str) -> None:
     assert run_script(FORK, folkmoot_server.endpoint, name) == "{'n': 2}\n" * 2
+
+
+def test_cf_23_a_callback_runs_in_each_forked_worker(folkmoot_server: Store, name: str) -> None:
+    assert run_script(FORK_WITH_CALLBACK, folkmoot_server.endpoint, name) == "{'n': 1} {'n': 2}\n" * 2
 
 
 def test_a_wait_lets_other_greenlets_run(folkmoot_server: Store, name: str) -> None:

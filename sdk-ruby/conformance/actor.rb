@@ -111,7 +111,8 @@ class Actor
       { revision: config(a).publish(a[:items] || {}, labels: a[:attrs] || {}, **a.slice(:based_on, :message)) }
     when /config\.(history|diff|rollback|promote|abort|readers)/ then config(a).public_send($1, **a.slice(:to))
     when "config.set_schema" then config(a).tap { _1.set_schema(a[:value]) }.schema
-    when "config.wait" then config(a).wait_for_readers(a[:revision], 60, rollback_on_reject: true)
+    when "config.wait"
+      config(a).wait_for_readers(a[:revision], a[:timeout], rollback_on_reject: true, min_readers: a[:min_readers])
     when "client.configs" then @client.configs
     when "client.locks" then @client.locks
     when "config.current" then handle.current
@@ -234,7 +235,7 @@ class Actor
   def open_config(a)
     validate = ->(_old, new) { raise "min is above max" if new[:limits][:min] > new[:limits][:max] } if a[:validate]
     config(a).typed(SETTINGS, validate:, cache_dir: (@folder if a[:cache]), labels: a[:attrs] || {},
-                              **a.slice(:extends, :initial_timeout))
+                              **a.slice(:extends, :profiles, :initial_timeout))
   end
 
   # Puts a key, and returns when another client deletes it.

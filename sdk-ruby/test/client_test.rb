@@ -257,6 +257,11 @@ class ClientTest < Minitest::Test
     [nil, true].each { assert_equal [7], config.watch(Struct.new(:max, keyword_init: _1)).first.new.to_a }
   end
 
+  def test_a_number_keeps_its_written_text_on_request
+    config = @client.config("c").tap { _1.publish({ "_.yaml" => "{pin: 0123, max: 7}" }) }
+    assert_equal({ pin: "0123", max: 7 }, config.typed(as_written: true, &:current))
+  end
+
   def test_callbacks_that_raise_are_reported
     config = @client.config("c")
     assert_match(/never/, assert_raises(Folkmoot::Rejected) { config.typed(validate: proc { raise "never" }) }.message)

@@ -63,10 +63,10 @@ arguments:
     config.abort: {namespace: text!}
     config.set_schema: {namespace: text!, value: text!}
     config.readers: {namespace: text!}
-    config.wait: {namespace: text!, revision: saved_integer!}
+    config.wait: {namespace: text!, revision: saved_integer!, min_readers: integer!, timeout: seconds}
     client.configs: {}
     client.locks: {}
-    config.open: {namespace: text!, extends: texts, validate: flag, cache: flag, initial_timeout: seconds, attrs: attrs}
+    config.open: {namespace: text!, extends: texts, profiles: texts, validate: flag, cache: flag, initial_timeout: seconds, attrs: attrs}
     config.current: {handle: name!}
     client.lock: {name: text!, timeout: seconds, mode: lock_mode, limit: integer}
     client.with_lock: {name: text!, key: text!, nested: flag}

@@ -26,7 +26,7 @@ log = logging.getLogger("folkmoot")
 
 T = TypeVar("T")
 
-Validate = Callable[[Any, Any], Any]
+Callback = Callable[[Any, Any], Any]
 
 
 def parser(model: object) -> Callable[[str], Any]:
@@ -64,6 +64,9 @@ def schema_text(schema: Any) -> str | None:
 READERS: WeakSet[Any] = WeakSet()
 """The typed configurations of this process."""
 
+LISTENING: set[object] = set()
+"""Keeps the readers with a change callback alive, because a program may need no reference to them."""
+
 
 def _follow_in_child() -> None:
     # The first use restarts a reader. A worker that waits for its first request must not keep an old value.
@@ -76,25 +79,16 @@ os.register_at_fork(after_in_child=_follow_in_child)
 
 
 def checker(
-    model: object, validate: Validate | None, loop: asyncio.AbstractEventLoop | None
+    model: object, validate: Callback | None, loop: asyncio.AbstractEventLoop | None
 ) -> Callable[[Candidate], None]:
     """Return the function that accepts or rejects a configuration.
 
     A thread of the native part calls it. An asynchronous validator runs in the event loop.
     """
     parse = parser(model)
-    if validate is not None and not callable(validate):
-        raise TypeError(f"validate must be a callable, not {type(validate).__name__}")
-    if loop is None and validate is not None and inspect.iscoroutinefunction(validate):
-        raise TypeError("validate must not be a coroutine function in folkmoot.sync, use folkmoot.Client")
+    _check_callback(validate, "validate", loop)
 
     def check(candidate: Candidate) -> None:
-        def answer(new: object, outcome: object) -> None:
-            if outcome is False:
-                candidate.reject("validator returned False")
-            else:
-                candidate.accept(new)
-
         # Any exception of the user's code rejects the configuration, and is reported as the reason.
         tree = json.loads(candidate.json())
         try:
@@ -105,25 +99,84 @@ def checker(
         except BaseException as error:  # noqa: BLE001
             candidate.misfit(_faults(error, tree))
             return
-        try:
-            outcome = None if validate is None else validate(candidate.old(), new)
-            if not inspect.isawaitable(outcome):
-                answer(new, outcome)
-                return
-            verdict = in_loop(outcome, loop)
-        except BaseException as error:  # noqa: BLE001
-            candidate.reject(_reason(error))
-            return
-
-        def done(verdict: Future[Any]) -> None:
-            try:
-                answer(new, verdict.result())
-            except BaseException as error:  # noqa: BLE001
-                candidate.reject(_reason(error))
-
-        verdict.add_done_callback(done)
+        if validate is None:
+            candidate.accept(new)
+        else:
+            _answer(candidate, new, validate, loop, is_validator=True)
 
     return check
+
+
+def applier(
+    on_change: Callback | None, loop: asyncio.AbstractEventLoop | None
+) -> Callable[[Candidate], None] | None:
+    """Return the function that passes a configuration to ``on_change``, in the event loop if there is one."""
+    if on_change is None:
+        return None
+    _check_callback(on_change, "on_change", loop)
+    pid = os.getpid()
+
+    async def call_in_loop(old: object, new: object) -> None:
+        outcome = on_change(old, new)
+        if inspect.isawaitable(outcome):
+            await outcome
+
+    def apply(candidate: Candidate) -> None:
+        new = candidate.value()
+        if loop is None:
+            _answer(candidate, new, on_change, None, is_validator=False)
+        elif pid == os.getpid():
+            _answer(candidate, new, call_in_loop, loop, is_validator=False)
+        else:
+            # The loop never runs in a child, such as a worker of a process pool.
+            log.warning("on_change is not called in a forked child, use folkmoot.sync or open a reader there")
+            candidate.accept(new)
+
+    return apply
+
+
+def _check_callback(callback: object, name: str, loop: asyncio.AbstractEventLoop | None) -> None:
+    if callback is None:
+        return
+    if not callable(callback):
+        raise TypeError(f"{name} must be a callable, not {type(callback).__name__}")
+    if loop is None and inspect.iscoroutinefunction(callback):
+        raise TypeError(f"{name} must not be a coroutine function in folkmoot.sync, use folkmoot.Client")
+    if inspect.isgeneratorfunction(callback) or inspect.isasyncgenfunction(callback):
+        raise TypeError(f"{name} must not be a generator function, whose body would never run")
+
+    try:
+        inspect.signature(callback, follow_wrapped=False).bind(None, None)
+    except TypeError:
+        raise TypeError(f"{name} must take two arguments, as in {name}(old, new)") from None
+    except ValueError:
+        # Some built-in functions have no signature.
+        pass
+
+
+def _answer(
+    candidate: Candidate,
+    new: object,
+    callback: Callback,
+    loop: asyncio.AbstractEventLoop | None,
+    *,
+    is_validator: bool,
+) -> None:
+    """Call the user's function, and accept or reject the candidate when it has ended."""
+
+    def decide(result: Callable[[], object]) -> None:
+        try:
+            outcome = result()
+            if inspect.isawaitable(outcome):
+                in_loop(outcome, loop).add_done_callback(lambda future: decide(future.result))
+            elif is_validator and outcome is False:
+                candidate.reject("validator returned False")
+            else:
+                candidate.accept(new)
+        except BaseException as error:  # noqa: BLE001
+            candidate.reject(_reason(error))
+
+    decide(lambda: callback(candidate.old(), new))
 
 
 def _unused(built: Any, tree: Any) -> Iterator[str]:

@@ -27,8 +27,8 @@ OnConflict = Literal["fail", "takeover", "suffix"]
 Policy = Literal["round_robin", "weighted_random", "p2c", "ring_hash"]
 """Load balancing policy: weighted round-robin, weighted random, the less loaded of two, or by key."""
 
-ConfigSource = Literal["live", "disk_cache"]
-"""Source of a configuration: the store, or the disk cache if the store is unreachable."""
+ConfigSource = Literal["live", "disk_cache", "fallback"]
+"""Source of a configuration: the store, the disk cache, or an older release that another reader runs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -392,8 +392,8 @@ class ConfigChange(Generic[T]):
 
     @property
     def stale(self) -> bool:
-        """Whether the configuration comes from the disk cache, and so may be stale."""
-        return self.source == "disk_cache"
+        """Whether the configuration comes from the disk cache or an older release, and so may be stale."""
+        return self.source != "live"
 
 
 @dataclass(frozen=True, slots=True)
@@ -465,7 +465,7 @@ class ReaderStatus:
     """Host name and process id, as ``host:pid``."""
     labels: Mapping[str, str]
     release: int
-    """The release that it runs; 0 for none, and for its disk cache."""
+    """The release that it runs; 0 for none."""
     state: ReaderState
     """Its response to the newest configuration."""
     reason: str

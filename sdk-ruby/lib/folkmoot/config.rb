@@ -56,11 +56,14 @@ module Folkmoot
     def readers = Calls.await { @handle.readers(_1) }
 
     # Waits until all readers run the publication at +revision+. The errors +REJECTED+ and +DEADLINE_EXCEEDED+ name the
-    # readers that refuse it or lag.
-    def wait_for_readers(revision, timeout, rollback_on_reject: false)
+    # readers that refuse it or lag. The default timeout is 30 s, plus the time for readers that restart in turns.
+    # Fails with +FAILED_PRECONDITION+ if fewer than +min_readers+ confirm the release; pass 0 for a first deployment.
+    def wait_for_readers(revision, timeout = nil, rollback_on_reject: false, min_readers: 1)
       revision = Arg.integer(revision, :revision)
-      timeout = Arg.seconds(timeout, :timeout)
-      Calls.await { @handle.wait_for_readers(_1, revision, timeout, Arg.flag(rollback_on_reject, :rollback_on_reject)) }
+      timeout = Arg.optional(:seconds, timeout, :timeout)
+      rollback_on_reject = Arg.flag(rollback_on_reject, :rollback_on_reject)
+      min_readers = Arg.integer(min_readers, :min_readers)
+      Calls.await { @handle.wait_for_readers(_1, revision, timeout, rollback_on_reject, min_readers) }
     end
 
     # Yields a {ConfigEvent} for the current configuration and for each valid change. See {#typed} for the arguments.
@@ -70,8 +73,8 @@ module Folkmoot
       typed(type, **options) { |config| config.watch { yield _1 if _1.kind == :changed } }
     end
 
-    # Decodes the items into one object, and keeps it up to date. Raises if neither the store nor the cache has a valid
-    # configuration.
+    # Decodes the items into one object, and keeps it up to date. Raises if neither the store, the cache nor another
+    # reader has a valid configuration.
     #
     # @param type [Class, #call, nil] a Struct, a class that takes the items as keywords, or a callable that takes them
     #   as a hash
@@ -83,15 +86,19 @@ module Folkmoot
     # @param debounce changes are batched until none has arrived for this long
     # @param id id in reports and in rollouts to a percentage; the host name by default
     # @param labels labels by which a rollout can select this reader
+    # @param profiles select the documents of YAML and properties items, as in Spring
+    # @param as_written whether a number that would print differently, such as +0123+ or +1.10+, arrives as its text
     def typed(type = nil, extends: [], validate: nil, cache_dir: nil, initial_timeout: nil, debounce: nil,
-              id: nil, labels: {}, &block)
+              id: nil, labels: {}, profiles: [], as_written: false, &block)
       options = Raw::ConfigOptions.new(extends: Arg.texts(extends, :extends), **Arg.times(initial_timeout:, debounce:),
                                        cache_dir: Arg.optional(:path, cache_dir, :cache_dir),
-                                       id: Arg.optional(:text, id, :id), labels: labels_of(labels))
+                                       id: Arg.optional(:text, id, :id), labels: labels_of(labels),
+                                       profiles: Arg.texts(profiles, :profiles), spring_properties: false,
+                                       **Arg.flags(as_written:))
       decode = decoder(type)
       Arg.optional(:callable, validate, :validate)
       Calls.scoped(block) do
-        ConfigWatch.new(Calls.await { @handle.open_reader(_1, options, callback(type, decode, validate)) }, decode)
+        ConfigWatch.new(Calls.await { @handle.open_reader(_1, options, callback(type, decode, validate), nil) }, decode)
       end
     end
 

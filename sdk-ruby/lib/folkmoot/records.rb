@@ -56,7 +56,8 @@ module Folkmoot
   ServiceEvent = record(%i[kind instances added updated removed revision resync])
   # +kind+ is +:reregistered+ with an +epoch+, or +:conflict+ if another process has taken the id.
   RegistrationEvent = record(%i[kind epoch])
-  # +kind+ is +:changed+, +:rejected+ with an +error+, +:stale+ or +:fresh+. +source+ is +:live+ or +:disk_cache+.
+  # +kind+ is +:changed+, +:rejected+ with an +error+, +:stale+ or +:fresh+.
+  # +source+ is +:live+, +:disk_cache+ or +:fallback+.
   ConfigEvent = record(%i[kind old new changed_paths revision source error])
   ConfigItems = record(%i[items revision])
   # One numbered change of a configuration. +kind+ is one of +:publish+, +:rollback+, +:rollout+, +:promote+, +:abort+,

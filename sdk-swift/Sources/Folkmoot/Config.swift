@@ -81,14 +81,17 @@ public struct Config: Sendable {
     }
 
     /// Waits until all readers run the publication at `revision`. The errors `REJECTED` and `DEADLINE_EXCEEDED` name
-    /// the readers that refuse it or lag.
+    /// the readers that refuse it or lag. The default timeout is 30 s, plus the time for readers that restart in turns.
+    /// Fails with `FAILED_PRECONDITION` if fewer than `minReaders` confirm the release; pass 0 for a first deployment.
     @discardableResult
     public func waitForReaders(
-        _ revision: Int64, timeout: Duration, rollbackOnReject: Bool = false
+        _ revision: Int64, timeout: Duration? = nil, rollbackOnReject: Bool = false, minReaders: Int64 = 1
     ) async throws -> [ReaderStatus] {
-        let timeout = try timeout.interval("timeout")
+        let timeout = try timeout?.interval("timeout")
         return try await call {
-            handle.waitForReaders(call: $0, revision: revision, timeout: timeout, rollbackOnReject: rollbackOnReject)
+            handle.waitForReaders(
+                call: $0, revision: revision, timeout: timeout, rollbackOnReject: rollbackOnReject,
+                minReaders: minReaders)
         }
     }
 
@@ -98,8 +101,8 @@ public struct Config: Sendable {
         return Events(handle: all.handle) { if case .changed(let change) = try all.convert($0) { change } else { nil } }
     }
 
-    /// Decodes the items into one object, and keeps it up to date. Fails if neither the store nor the cache has a valid
-    /// configuration.
+    /// Decodes the items into one object, and keeps it up to date. Fails if neither the store, the cache nor another
+    /// reader has a valid configuration.
     ///
     /// - Parameters:
     ///   - extends: fallback namespaces for values that this namespace does not set
@@ -108,15 +111,17 @@ public struct Config: Sendable {
     ///   - debounce: changes are batched until none has arrived for this long
     ///   - id: id in reports and in rollouts to a percentage; the host name by default
     ///   - labels: labels by which a rollout can select this reader
-    ///   - validate: throws to reject a configuration
+    ///   - profiles: select the documents of YAML and properties items, as in Spring
+    ///   - validate: receives the old configuration (nil at first) and the new one, and throws to reject the new one
     public func typed<T: Decodable & Sendable>(
         _ type: T.Type, extends: [String] = [], cacheDir: String? = nil, initialTimeout: Duration? = nil,
-        debounce: Duration? = nil, id: String? = nil, labels: [String: String] = [:],
+        debounce: Duration? = nil, id: String? = nil, labels: [String: String] = [:], profiles: [String] = [],
         validate: (@Sendable (_ old: T?, _ new: T) throws -> Void)? = nil
     ) async throws -> ConfigWatch<T> {
         let options = try ConfigOptions(
             extends: extends, cacheDir: cacheDir, initialTimeout: initialTimeout?.interval("initialTimeout"),
-            debounce: debounce?.interval("debounce"), id: id, labels: labels)
+            debounce: debounce?.interval("debounce"), id: id, labels: labels, profiles: profiles,
+            springProperties: false, asWritten: false)
         @Sendable func check(_ reply: Reply) {
             guard case .checkConfig(let candidate) = reply else { return }
             var refuse = candidate.misfit
@@ -134,7 +139,9 @@ public struct Config: Sendable {
             }
         }
         return ConfigWatch(
-            handle: try await call { handle.openReader(call: $0, options: options, check: Dispatcher.callback(check)) })
+            handle: try await call {
+                handle.openReader(call: $0, options: options, check: Dispatcher.callback(check), onChange: nil)
+            })
     }
 }
 

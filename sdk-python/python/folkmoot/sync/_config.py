@@ -13,7 +13,7 @@ from .. import _convert as conv
 from .. import _encode as enc
 from .. import _native as native
 from .._requests import publication
-from .._typed import READERS, checker, schema_text
+from .._typed import LISTENING, READERS, applier, checker, schema_text
 from .._types import (
     ConfigChange,
     ConfigHeard,
@@ -33,6 +33,9 @@ T = TypeVar("T")
 Validate = Callable[["T | None", T], bool | None]
 """Validator that receives the current and the new value. It rejects the new value by raising an exception or
 returning ``False``. Its timeout is five seconds."""
+
+OnChange = Callable[["T | None", T], object]
+"""Callback that receives the old and the new value, and puts the new one into effect."""
 
 
 class ConfigEvents(Stream[Union[ConfigChange[T], ConfigRejected, ConfigHeard]], Generic[T]):
@@ -105,6 +108,7 @@ class TypedConfig(Held, Generic[T]):
 
     def stop(self) -> None:
         """Stop updating the configuration."""
+        LISTENING.discard(self)
         self._native.stop()
 
     def _leave(self) -> None:
@@ -223,17 +227,25 @@ class Config:
         return settle(self._native.readers())
 
     def wait_for_readers(
-        self, revision: int, timeout: float, *, rollback_on_reject: bool = False
+        self,
+        revision: int,
+        timeout: float | None = None,
+        *,
+        rollback_on_reject: bool = False,
+        min_readers: int = 1,
     ) -> tuple[ReaderStatus, ...]:
         """Wait until all readers run the publication at ``revision``.
 
-        The errors ``Rejected`` and ``DeadlineExceeded`` name the readers that refuse it or lag.
+        The errors ``Rejected`` and ``DeadlineExceeded`` name the readers that refuse it or lag. The default
+        ``timeout`` is 30 s, plus the time for readers that restart in turns. ``FailedPrecondition`` is raised
+        if fewer than ``min_readers`` confirm the release; pass 0 for a first deployment.
         """
         return settle(
             self._native.wait_for_readers(
                 enc.count(revision, "revision"),
-                enc.seconds(timeout, "timeout"),
+                enc.optional_seconds(timeout, "timeout"),
                 enc.flag(rollback_on_reject, "rollback_on_reject"),
+                enc.count(min_readers, "min_readers"),
             )
         )
 
@@ -242,7 +254,9 @@ class Config:
         model: type[T] | Callable[[dict[str, Any]], T],
         *,
         validate: Validate[T] | None = None,
+        on_change: OnChange[T] | None = None,
         extends: Iterable[str] = (),
+        profiles: Iterable[str] = (),
         cache_dir: str | os.PathLike[str] | None = None,
         initial_timeout: float | None = None,
         debounce: float | None = None,
@@ -252,9 +266,15 @@ class Config:
         """Read the namespace as a typed value, kept up to date: ``settings = config.typed(Settings)``.
 
         ``model`` is a pydantic model, a dataclass, or a callable that converts a dictionary. A configuration
-        that does not fit it, or that ``validate`` rejects, is not used: the last valid one remains. If the
-        first one is invalid, the call raises ``Rejected`` or ``InvalidConfig``.
+        that does not fit it, or that ``validate(old, new)`` rejects, is not used: the last valid one remains.
+        If the first one is invalid, the reader tries its cache, or else the release that another reader runs.
+        If that fails too, the call raises ``Rejected`` or ``InvalidConfig``.
 
+        ``on_change(old, new)`` puts each valid configuration into effect, and the first one, with ``None`` as
+        ``old``, before this call returns. An exception rejects the release, and the callback then receives
+        the last accepted configuration again.
+
+        ``profiles`` select the documents of YAML and properties items, as in Spring.
         ``extends`` lists other namespaces whose items serve as defaults; earlier ones take precedence.
         ``cache_dir`` is a directory for the last valid configuration, which is used if the store does not
         respond within ``initial_timeout``, 5 s by default. Changes are batched until none has arrived for
@@ -262,18 +282,22 @@ class Config:
 
         Rollouts select the reader by its ``labels`` and its ``id``, which is the host name by default.
         """
-        below = enc.texts(extends, "extends")
+        selection = enc.texts(extends, "extends"), enc.texts(profiles, "profiles")
         folder = enc.folder(cache_dir, "cache_dir")
         patience = enc.optional_seconds(initial_timeout, "initial_timeout", zero=False)
         pause = enc.optional_seconds(debounce, "debounce")
         identity = enc.optional_text(id, "id"), enc.labels(labels)
         checker(model, validate, _NO_LOOP)
+        applier(on_change, _NO_LOOP)
 
         def acquire() -> TypedConfig[T]:
-            check = checker(model, validate, callback_loop())
-            return TypedConfig(
-                run(Call(self._native.open(check, below, folder, (patience, pause), identity), same))
-            )
+            loop = callback_loop()
+            callbacks = checker(model, validate, loop), applier(on_change, loop)
+            opening = self._native.open(callbacks, selection, folder, (patience, pause), identity)
+            reader: TypedConfig[T] = TypedConfig(settle(opening))
+            if on_change is not None:
+                LISTENING.add(reader)
+            return reader
 
         return acquire()
 

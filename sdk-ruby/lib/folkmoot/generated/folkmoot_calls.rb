@@ -4783,7 +4783,7 @@ module UniFFILib
     :void
 
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeconfig_open_reader,
-    [:uint64, :int64, RustBuffer.by_value, :int64, RustCallStatus.by_ref],
+    [:uint64, :int64, RustBuffer.by_value, :int64, RustBuffer.by_value, RustCallStatus.by_ref],
     :void
 
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeconfig_promote,
@@ -4811,7 +4811,7 @@ module UniFFILib
     :void
 
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeconfig_wait_for_readers,
-    [:uint64, :int64, :int64, RustBuffer.by_value, :int8, RustCallStatus.by_ref],
+    [:uint64, :int64, :int64, RustBuffer.by_value, :int8, :int64, RustCallStatus.by_ref],
     :void
 
   attach_function :uniffi_folkmoot_ffi_fn_clone_nativeconfigreader,
@@ -18529,14 +18529,17 @@ end
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeconfig_items,uniffi_clone_handle(),call)
   end
 
-  def open_reader(call, options, check)
+  def open_reader(call, options, check, on_change)
         call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
 
         options = options
         RustBuffer.check_lower_TypeConfigOptions(options)
         check = ::FolkmootCalls::uniffi_in_range(check, "i64", -2**63, 2**63)
 
-    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeconfig_open_reader,uniffi_clone_handle(),call,RustBuffer.alloc_from_TypeConfigOptions(options),check)
+        on_change = (on_change ? ::FolkmootCalls::uniffi_in_range(on_change, "i64", -2**63, 2**63) : nil)
+        RustBuffer.check_lower_Optionali64(on_change)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeconfig_open_reader,uniffi_clone_handle(),call,RustBuffer.alloc_from_TypeConfigOptions(options),check,RustBuffer.alloc_from_Optionali64(on_change))
   end
 
   def promote(call, message)
@@ -18589,16 +18592,18 @@ end
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeconfig_set_schema,uniffi_clone_handle(),call,RustBuffer.alloc_from_Optionalstring(schema))
   end
 
-  def wait_for_readers(call, revision, timeout, rollback_on_reject)
+  def wait_for_readers(call, revision, timeout, rollback_on_reject, min_readers)
         call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
 
         revision = ::FolkmootCalls::uniffi_in_range(revision, "i64", -2**63, 2**63)
 
-        timeout = timeout
-
+        timeout = (timeout ? timeout : nil)
+        RustBuffer.check_lower_OptionalDuration(timeout)
         rollback_on_reject = rollback_on_reject ? true : false
 
-    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeconfig_wait_for_readers,uniffi_clone_handle(),call,revision,RustBuffer.alloc_from_Duration(timeout),(rollback_on_reject ? 1 : 0))
+        min_readers = ::FolkmootCalls::uniffi_in_range(min_readers, "i64", -2**63, 2**63)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeconfig_wait_for_readers,uniffi_clone_handle(),call,revision,RustBuffer.alloc_from_OptionalDuration(timeout),(rollback_on_reject ? 1 : 0),min_readers)
   end
 
 end

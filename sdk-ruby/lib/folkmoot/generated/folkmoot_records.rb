@@ -333,6 +333,8 @@ end
     RustBuffer.check_lower_OptionalDuration(v.debounce)
     RustBuffer.check_lower_Optionalstring(v.id)
     RustBuffer.check_lower_MapStringString(v.labels)
+    RustBuffer.check_lower_Sequencestring(v.profiles)
+
   end
 
   def self.alloc_from_TypeConfigOptions(v)
@@ -2401,7 +2403,10 @@ module RustBufferStreamMixin
       initial_timeout: ::FolkmootRecords::RustBufferStreamMixin.read_OptionalDuration(stream),
       debounce: ::FolkmootRecords::RustBufferStreamMixin.read_OptionalDuration(stream),
       id: ::FolkmootRecords::RustBufferStreamMixin.read_Optionalstring(stream),
-      labels: ::FolkmootRecords::RustBufferStreamMixin.read_TypeAttributes(stream)
+      labels: ::FolkmootRecords::RustBufferStreamMixin.read_TypeAttributes(stream),
+      profiles: ::FolkmootRecords::RustBufferStreamMixin.read_Sequencestring(stream),
+      spring_properties: ::FolkmootRecords::RustBufferStreamMixin.read_bool(stream),
+      as_written: ::FolkmootRecords::RustBufferStreamMixin.read_bool(stream)
     )
   end
 
@@ -3394,6 +3399,9 @@ module RustBufferStreamMixin
     if variant == 2
       return Source::DISK_CACHE
     end
+    if variant == 3
+      return Source::FALLBACK
+    end
 
     raise InternalError, 'Unexpected variant tag for TypeSource'
   end
@@ -3937,6 +3945,9 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_OptionalDuration(builder, v.debounce)
     ::FolkmootRecords::RustBufferBuilderMixin.write_Optionalstring(builder, v.id)
     ::FolkmootRecords::RustBufferBuilderMixin.write_TypeAttributes(builder, v.labels)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_Sequencestring(builder, v.profiles)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_bool(builder, v.spring_properties)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_bool(builder, v.as_written)
   end
 
   # The Record type Contender.
@@ -4731,6 +4742,9 @@ module RustBufferBuilderMixin
     end
     if v == Source::DISK_CACHE
       builder.pack_into(4, 'l>', 2)
+    end
+    if v == Source::FALLBACK
+      builder.pack_into(4, 'l>', 3)
     end
  end
 
@@ -6270,6 +6284,7 @@ end
 class Source
   LIVE = 0
   DISK_CACHE = 1
+  FALLBACK = 2
 
 end
 
@@ -8056,15 +8071,18 @@ end
 
   # Record type ConfigOptions
 class ConfigOptions
-  attr_reader :extends, :cache_dir, :initial_timeout, :debounce, :id, :labels
+  attr_reader :extends, :cache_dir, :initial_timeout, :debounce, :id, :labels, :profiles, :spring_properties, :as_written
 
-  def initialize(extends:, cache_dir:, initial_timeout:, debounce:, id:, labels:)
+  def initialize(extends:, cache_dir:, initial_timeout:, debounce:, id:, labels:, profiles:, spring_properties:, as_written:)
     @extends = extends
     @cache_dir = cache_dir
     @initial_timeout = initial_timeout
     @debounce = debounce
     @id = id
     @labels = labels
+    @profiles = profiles
+    @spring_properties = spring_properties
+    @as_written = as_written
   end
 
   def ==(other)
@@ -8084,6 +8102,15 @@ class ConfigOptions
       return false
     end
     if @labels != other.labels
+      return false
+    end
+    if @profiles != other.profiles
+      return false
+    end
+    if @spring_properties != other.spring_properties
+      return false
+    end
+    if @as_written != other.as_written
       return false
     end
 

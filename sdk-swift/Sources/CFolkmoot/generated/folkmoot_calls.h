@@ -700,7 +700,7 @@ void uniffi_folkmoot_ffi_fn_method_nativeconfig_items(uint64_t ptr, int64_t call
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_OPEN_READER
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_OPEN_READER
-void uniffi_folkmoot_ffi_fn_method_nativeconfig_open_reader(uint64_t ptr, int64_t call, RustBuffer options, int64_t check, RustCallStatus *_Nonnull out_status
+void uniffi_folkmoot_ffi_fn_method_nativeconfig_open_reader(uint64_t ptr, int64_t call, RustBuffer options, int64_t check, RustBuffer on_change, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_PROMOTE
@@ -735,7 +735,7 @@ void uniffi_folkmoot_ffi_fn_method_nativeconfig_set_schema(uint64_t ptr, int64_t
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_WAIT_FOR_READERS
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_WAIT_FOR_READERS
-void uniffi_folkmoot_ffi_fn_method_nativeconfig_wait_for_readers(uint64_t ptr, int64_t call, int64_t revision, RustBuffer timeout, int8_t rollback_on_reject, RustCallStatus *_Nonnull out_status
+void uniffi_folkmoot_ffi_fn_method_nativeconfig_wait_for_readers(uint64_t ptr, int64_t call, int64_t revision, RustBuffer timeout, int8_t rollback_on_reject, int64_t min_readers, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_CLONE_NATIVECONFIGREADER

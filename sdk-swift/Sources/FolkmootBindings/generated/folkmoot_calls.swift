@@ -2188,9 +2188,9 @@ public protocol NativeConfigProtocol: AnyObject, Sendable {
     func items(call: Int64)
 
     /**
-     * `check` is the id of a callback, which receives `Reply::CheckConfig`.
+     * `check` and `on_change` are ids of callbacks, which receive `Reply::CheckConfig`.
      */
-    func openReader(call: Int64, options: ConfigOptions, check: Int64)
+    func openReader(call: Int64, options: ConfigOptions, check: Int64, onChange: Int64?)
 
     func promote(call: Int64, message: String)
 
@@ -2204,7 +2204,7 @@ public protocol NativeConfigProtocol: AnyObject, Sendable {
 
     func setSchema(call: Int64, schema: String?)
 
-    func waitForReaders(call: Int64, revision: Int64, timeout: TimeInterval, rollbackOnReject: Bool)
+    func waitForReaders(call: Int64, revision: Int64, timeout: TimeInterval?, rollbackOnReject: Bool, minReaders: Int64)
 
 }
 open class NativeConfig: NativeConfigProtocol, @unchecked Sendable {
@@ -2308,15 +2308,16 @@ open func items(call: Int64)  {try! rustCall() {
 }
 
     /**
-     * `check` is the id of a callback, which receives `Reply::CheckConfig`.
+     * `check` and `on_change` are ids of callbacks, which receive `Reply::CheckConfig`.
      */
-open func openReader(call: Int64, options: ConfigOptions, check: Int64)  {try! rustCall() {
+open func openReader(call: Int64, options: ConfigOptions, check: Int64, onChange: Int64?)  {try! rustCall() {
         uniffiCallStatus in
     uniffi_folkmoot_ffi_fn_method_nativeconfig_open_reader(
             self.uniffiCloneHandle(),
         FfiConverterInt64.lower(call),
         FfiConverterTypeConfigOptions_lower(options),
-        FfiConverterInt64.lower(check),uniffiCallStatus
+        FfiConverterInt64.lower(check),
+        FfiConverterOptionInt64.lower(onChange),uniffiCallStatus
     )
 }
 }
@@ -2381,14 +2382,15 @@ open func setSchema(call: Int64, schema: String?)  {try! rustCall() {
 }
 }
 
-open func waitForReaders(call: Int64, revision: Int64, timeout: TimeInterval, rollbackOnReject: Bool)  {try! rustCall() {
+open func waitForReaders(call: Int64, revision: Int64, timeout: TimeInterval?, rollbackOnReject: Bool, minReaders: Int64)  {try! rustCall() {
         uniffiCallStatus in
     uniffi_folkmoot_ffi_fn_method_nativeconfig_wait_for_readers(
             self.uniffiCloneHandle(),
         FfiConverterInt64.lower(call),
         FfiConverterInt64.lower(revision),
-        FfiConverterDuration.lower(timeout),
-        FfiConverterBool.lower(rollbackOnReject),uniffiCallStatus
+        FfiConverterOptionDuration.lower(timeout),
+        FfiConverterBool.lower(rollbackOnReject),
+        FfiConverterInt64.lower(minReaders),uniffiCallStatus
     )
 }
 }
@@ -6316,7 +6318,7 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_items() != 34867) {
         return InitializationResult.apiChecksumMismatch
     }
-    if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_open_reader() != 10503) {
+    if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_open_reader() != 61082) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_promote() != 31193) {
@@ -6337,7 +6339,7 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_set_schema() != 39226) {
         return InitializationResult.apiChecksumMismatch
     }
-    if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_wait_for_readers() != 12890) {
+    if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_wait_for_readers() != 41632) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeconfigreader_current() != 6159) {

@@ -1222,6 +1222,18 @@ public struct ConfigOptions: Equatable, Hashable {
      * Labels of the reader, in addition to `FOLKMOOT_LABELS`.
      */
     public var labels: Attributes
+    /**
+     * Profiles that select the documents of YAML and properties items.
+     */
+    public var profiles: [String]
+    /**
+     * Whether to deliver one flat object of texts, with the names and values that Spring Boot reads.
+     */
+    public var springProperties: Bool
+    /**
+     * Whether a number or boolean that would print differently, such as `0123`, is delivered as its written text.
+     */
+    public var asWritten: Bool
 
     // Default memberwise initializers are never public by default, so we
     // declare one manually.
@@ -1243,13 +1255,25 @@ public struct ConfigOptions: Equatable, Hashable {
          */id: String?,
         /**
          * Labels of the reader, in addition to `FOLKMOOT_LABELS`.
-         */labels: Attributes) {
+         */labels: Attributes,
+        /**
+         * Profiles that select the documents of YAML and properties items.
+         */profiles: [String],
+        /**
+         * Whether to deliver one flat object of texts, with the names and values that Spring Boot reads.
+         */springProperties: Bool,
+        /**
+         * Whether a number or boolean that would print differently, such as `0123`, is delivered as its written text.
+         */asWritten: Bool) {
         self.extends = extends
         self.cacheDir = cacheDir
         self.initialTimeout = initialTimeout
         self.debounce = debounce
         self.id = id
         self.labels = labels
+        self.profiles = profiles
+        self.springProperties = springProperties
+        self.asWritten = asWritten
     }
 
 }
@@ -1270,7 +1294,10 @@ public struct FfiConverterTypeConfigOptions: FfiConverterRustBuffer {
                 initialTimeout: FfiConverterOptionDuration.read(from: &buf),
                 debounce: FfiConverterOptionDuration.read(from: &buf),
                 id: FfiConverterOptionString.read(from: &buf),
-                labels: FfiConverterTypeAttributes.read(from: &buf)
+                labels: FfiConverterTypeAttributes.read(from: &buf),
+                profiles: FfiConverterSequenceString.read(from: &buf),
+                springProperties: FfiConverterBool.read(from: &buf),
+                asWritten: FfiConverterBool.read(from: &buf)
         )
     }
 
@@ -1281,6 +1308,9 @@ public struct FfiConverterTypeConfigOptions: FfiConverterRustBuffer {
         FfiConverterOptionDuration.write(value.debounce, into: &buf)
         FfiConverterOptionString.write(value.id, into: &buf)
         FfiConverterTypeAttributes.write(value.labels, into: &buf)
+        FfiConverterSequenceString.write(value.profiles, into: &buf)
+        FfiConverterBool.write(value.springProperties, into: &buf)
+        FfiConverterBool.write(value.asWritten, into: &buf)
     }
 }
 
@@ -3988,7 +4018,7 @@ public struct ReaderStatus: Equatable, Hashable {
      */
     public var labels: Attributes
     /**
-     * The release that it runs; 0 for none, and for its disk cache.
+     * The release that it runs; 0 for none.
      */
     public var release: Int64
     /**
@@ -4016,7 +4046,7 @@ public struct ReaderStatus: Equatable, Hashable {
          * See [`ConfigBuilder::label`](super::ConfigBuilder::label).
          */labels: Attributes,
         /**
-         * The release that it runs; 0 for none, and for its disk cache.
+         * The release that it runs; 0 for none.
          */release: Int64,
         /**
          * Its response to the newest configuration.
@@ -6856,6 +6886,10 @@ public enum Source: Equatable, Hashable {
      * The disk cache, used when the store is unavailable or has no valid configuration. It may be outdated.
      */
     case diskCache
+    /**
+     * An older release that another reader runs. This reader has rejected the newest one at its start, and has no cache.
+     */
+    case fallback
 
 }
 
@@ -6877,6 +6911,8 @@ public struct FfiConverterTypeSource: FfiConverterRustBuffer {
 
         case 2: return .diskCache
 
+        case 3: return .fallback
+
         default: throw UniffiInternalError.unexpectedEnumCase
         }
     }
@@ -6889,6 +6925,9 @@ public struct FfiConverterTypeSource: FfiConverterRustBuffer {
 
         case .diskCache:
             writeInt(&buf, Int32(2))
+
+        case .fallback:
+            writeInt(&buf, Int32(3))
 
         }
     }

@@ -132,16 +132,28 @@ public final class Config {
 
     /**
      * Waits until all readers run the publication at {@code revision}. The errors {@code REJECTED} and {@code
-     * DEADLINE_EXCEEDED} name the readers that refuse it or lag.
+     * DEADLINE_EXCEEDED} name the readers that refuse it or lag. With null, the timeout is 30 s, plus the time for
+     * readers that restart in turns. Fails with {@code FAILED_PRECONDITION} if no reader confirms the release.
      */
-    public List<ReaderStatus> waitForReaders(long revision, Duration timeout, boolean rollbackOnReject) {
+    public List<ReaderStatus> waitForReaders(long revision, @Nullable Duration timeout, boolean rollbackOnReject) {
         return Calls.await(waitForReadersAsync(revision, timeout, rollbackOnReject));
     }
 
     public CompletableFuture<List<ReaderStatus>> waitForReadersAsync(
-            long revision, Duration timeout, boolean rollbackOnReject) {
-        return Calls.start(
-                call -> handle.waitForReaders(call, revision, Checks.duration(timeout, "timeout"), rollbackOnReject));
+            long revision, @Nullable Duration timeout, boolean rollbackOnReject) {
+        return waitForReadersAsync(revision, timeout, rollbackOnReject, 1);
+    }
+
+    /** Waits for all readers, of which there must be at least {@code minReaders}. Pass 0 for a first deployment. */
+    public List<ReaderStatus> waitForReaders(
+            long revision, @Nullable Duration timeout, boolean rollbackOnReject, int minReaders) {
+        return Calls.await(waitForReadersAsync(revision, timeout, rollbackOnReject, minReaders));
+    }
+
+    public CompletableFuture<List<ReaderStatus>> waitForReadersAsync(
+            long revision, @Nullable Duration timeout, boolean rollbackOnReject, int minReaders) {
+        Duration limit = Checks.duration(timeout, "timeout");
+        return Calls.start(call -> handle.waitForReaders(call, revision, limit, rollbackOnReject, minReaders));
     }
 
     /**

@@ -20,7 +20,11 @@ public final class ConfigBuilder<T> {
     private final NativeConfig handle;
     private final Decoder<T> decoder;
     private final List<String> bases = new ArrayList<>();
+    private final List<String> profiles = new ArrayList<>();
     private BiConsumer<T, T> validator;
+    private BiConsumer<T, T> listener;
+    private boolean asWritten = true;
+    private boolean asSpringProperties;
     private String cacheDir, id;
     private Map<String, String> labels = Map.of();
     private Duration initialTimeout, debounce;
@@ -36,12 +40,44 @@ public final class ConfigBuilder<T> {
         return this;
     }
 
+    /** Activates a profile, which selects documents of YAML and properties items as in Spring. */
+    public ConfigBuilder<T> profile(String name) {
+        profiles.add(Objects.requireNonNull(name, "name"));
+        return this;
+    }
+
     /**
-     * Sets a validator, which receives the old configuration (null on the first call) and the new one. It rejects the
+     * Sets whether a number that would print differently, such as {@code 0123} or {@code 1.10}, reaches the decoder as
+     * its written text. This is the default, because Jackson and Gson convert such a text for a number field, but
+     * cannot restore it for a text field.
+     */
+    public ConfigBuilder<T> asWritten(boolean asWritten) {
+        this.asWritten = asWritten;
+        return this;
+    }
+
+    /** Passes one flat object of texts to the decoder, with the names and values that Spring Boot reads. */
+    public ConfigBuilder<T> asSpringProperties() {
+        asSpringProperties = true;
+        return this;
+    }
+
+    /**
+     * Adds a validator, which receives the old configuration (null on the first call) and the new one. It rejects the
      * new configuration by throwing.
      */
     public ConfigBuilder<T> validate(BiConsumer<@Nullable T, T> validator) {
-        this.validator = validator;
+        this.validator = this.validator == null ? validator : this.validator.andThen(validator);
+        return this;
+    }
+
+    /**
+     * Adds a callback that puts each valid configuration into effect, and the first one before {@link #open} returns.
+     * It has the arguments of a validator. An exception rejects the release, and the callback then receives the last
+     * accepted configuration again.
+     */
+    public ConfigBuilder<T> onChange(BiConsumer<@Nullable T, T> callback) {
+        listener = listener == null ? callback : listener.andThen(callback);
         return this;
     }
 
@@ -75,28 +111,33 @@ public final class ConfigBuilder<T> {
         return this;
     }
 
-    /** Loads and watches the configuration. Fails if neither the store nor the cache has a valid configuration. */
+    /** Loads and watches the configuration. Fails if neither the store, the cache nor another reader has a valid one. */
     public ConfigWatch<T> open() {
         return Calls.await(openAsync());
     }
 
     public CompletableFuture<ConfigWatch<T>> openAsync() {
-        var options = new ConfigOptions(List.copyOf(bases), cacheDir, initialTimeout, debounce, id, labels);
-        var chosen = validator;
-        long callback = Calls.callback((Candidate candidate) -> check(candidate, chosen));
+        var options = new ConfigOptions(List.copyOf(bases), cacheDir, initialTimeout, debounce, id, labels,
+                List.copyOf(profiles), asSpringProperties, asWritten);
+        long check = register(validator);
+        Long onChange = listener == null ? null : register(listener);
         return Calls.start(
-                call -> handle.openReader(call, options, callback),
-                (NativeConfigReader reader) -> new ConfigWatch<>(reader, decoder));
+                call -> handle.openReader(call, options, check, onChange),
+                (NativeConfigReader reader) -> new ConfigWatch<>(reader, decoder, onChange != null));
     }
 
-    private void check(Candidate candidate, BiConsumer<T, T> validator) {
+    private long register(BiConsumer<T, T> callback) {
+        return Calls.callback((Candidate candidate) -> check(candidate, callback));
+    }
+
+    private void check(Candidate candidate, BiConsumer<T, T> callback) {
         Consumer<String> refuse = candidate::misfit;
         try {
             T value = Objects.requireNonNull(decoder.decode(candidate.newJson()), "decoder returned null");
             refuse = candidate::reject;
-            if (validator != null) {
+            if (callback != null) {
                 String old = candidate.oldJson();
-                validator.accept(old == null ? null : decoder.decode(old), value);
+                callback.accept(old == null ? null : decoder.decode(old), value);
             }
             candidate.accept();
         } catch (Throwable error) {

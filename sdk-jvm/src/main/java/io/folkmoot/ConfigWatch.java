@@ -3,18 +3,26 @@ package io.folkmoot;
 import io.folkmoot.internal.Records;
 import io.folkmoot.internal.calls.ConfigEventRecord;
 import io.folkmoot.internal.calls.NativeConfigReader;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 
 /** A configuration that is kept in sync with the store. After an invalid update, it keeps its last valid value. */
 public final class ConfigWatch<T> implements AutoCloseable {
     private record Decoded<T>(long id, T value) {}
 
+    /** Keeps the readers with a change callback alive, because a program may need no reference to them. */
+    private static final Set<NativeConfigReader> LISTENING = ConcurrentHashMap.newKeySet();
+
     private final NativeConfigReader handle;
     private final Decoder<T> decoder;
     private volatile Decoded<T> last = new Decoded<>(0, null);
 
-    ConfigWatch(NativeConfigReader handle, Decoder<T> decoder) {
+    ConfigWatch(NativeConfigReader handle, Decoder<T> decoder, boolean hasCallback) {
         this.handle = handle;
         this.decoder = decoder;
+        if (hasCallback) {
+            LISTENING.add(handle);
+        }
     }
 
     /** Returns the last valid configuration. Sends no request. */
@@ -61,6 +69,7 @@ public final class ConfigWatch<T> implements AutoCloseable {
     /** Stops updating the configuration once the streams of {@link #watch} are closed too. */
     @Override
     public void close() {
+        LISTENING.remove(handle);
         handle.stop();
     }
 }

@@ -1422,7 +1422,7 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_items(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
     ): Unit
-    external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_open_reader(`ptr`: Long,`call`: Long,`options`: RustBufferConfigOptions.ByValue,`check`: Long,uniffi_out_err: Pointer,
+    external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_open_reader(`ptr`: Long,`call`: Long,`options`: RustBufferConfigOptions.ByValue,`check`: Long,`onChange`: RustBuffer.ByValue,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_promote(`ptr`: Long,`call`: Long,`message`: RustBuffer.ByValue,uniffi_out_err: Pointer,
     ): Unit
@@ -1436,7 +1436,7 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_set_schema(`ptr`: Long,`call`: Long,`schema`: RustBuffer.ByValue,uniffi_out_err: Pointer,
     ): Unit
-    external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_wait_for_readers(`ptr`: Long,`call`: Long,`revision`: Long,`timeout`: RustBuffer.ByValue,`rollbackOnReject`: Byte,uniffi_out_err: Pointer,
+    external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_wait_for_readers(`ptr`: Long,`call`: Long,`revision`: Long,`timeout`: RustBuffer.ByValue,`rollbackOnReject`: Byte,`minReaders`: Long,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_clone_nativeconfigreader(`handle`: Long,uniffi_out_err: Pointer,
     ): Long
@@ -2025,7 +2025,7 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_items() and 0xFFFF) != 34867) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
-    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_open_reader() and 0xFFFF) != 10503) {
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_open_reader() and 0xFFFF) != 61082) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_promote() and 0xFFFF) != 31193) {
@@ -2046,7 +2046,7 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_set_schema() and 0xFFFF) != 39226) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
-    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_wait_for_readers() and 0xFFFF) != 12890) {
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_wait_for_readers() and 0xFFFF) != 41632) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfigreader_current() and 0xFFFF) != 6159) {
@@ -5138,9 +5138,9 @@ public interface NativeConfigInterface {
     fun `items`(`call`: kotlin.Long)
 
     /**
-     * `check` is the id of a callback, which receives `Reply::CheckConfig`.
+     * `check` and `on_change` are ids of callbacks, which receive `Reply::CheckConfig`.
      */
-    fun `openReader`(`call`: kotlin.Long, `options`: ConfigOptions, `check`: kotlin.Long)
+    fun `openReader`(`call`: kotlin.Long, `options`: ConfigOptions, `check`: kotlin.Long, `onChange`: kotlin.Long?)
 
     fun `promote`(`call`: kotlin.Long, `message`: kotlin.String)
 
@@ -5154,7 +5154,7 @@ public interface NativeConfigInterface {
 
     fun `setSchema`(`call`: kotlin.Long, `schema`: kotlin.String?)
 
-    fun `waitForReaders`(`call`: kotlin.Long, `revision`: kotlin.Long, `timeout`: java.time.Duration, `rollbackOnReject`: kotlin.Boolean)
+    fun `waitForReaders`(`call`: kotlin.Long, `revision`: kotlin.Long, `timeout`: java.time.Duration?, `rollbackOnReject`: kotlin.Boolean, `minReaders`: kotlin.Long)
 
     companion object
 }
@@ -5326,8 +5326,8 @@ open class NativeConfig: Disposable, AutoCloseable, NativeConfigInterface
     }
 
     /**
-     * `check` is the id of a callback, which receives `Reply::CheckConfig`.
-     */override fun `openReader`(`call`: kotlin.Long, `options`: ConfigOptions, `check`: kotlin.Long)
+     * `check` and `on_change` are ids of callbacks, which receive `Reply::CheckConfig`.
+     */override fun `openReader`(`call`: kotlin.Long, `options`: ConfigOptions, `check`: kotlin.Long, `onChange`: kotlin.Long?)
         =
     callWithHandle {
     uniffiRustCall() { _status ->
@@ -5336,7 +5336,8 @@ open class NativeConfig: Disposable, AutoCloseable, NativeConfigInterface
 
         FfiConverterLong.lower(`call`),
         FfiConverterTypeConfigOptions.lower(`options`),
-        FfiConverterLong.lower(`check`),_status)
+        FfiConverterLong.lower(`check`),
+        FfiConverterOptionalLong.lower(`onChange`),_status)
 }
     }
 
@@ -5412,7 +5413,7 @@ open class NativeConfig: Disposable, AutoCloseable, NativeConfigInterface
 }
     }
 
-    override fun `waitForReaders`(`call`: kotlin.Long, `revision`: kotlin.Long, `timeout`: java.time.Duration, `rollbackOnReject`: kotlin.Boolean)
+    override fun `waitForReaders`(`call`: kotlin.Long, `revision`: kotlin.Long, `timeout`: java.time.Duration?, `rollbackOnReject`: kotlin.Boolean, `minReaders`: kotlin.Long)
         =
     callWithHandle {
     uniffiRustCall() { _status ->
@@ -5421,8 +5422,9 @@ open class NativeConfig: Disposable, AutoCloseable, NativeConfigInterface
 
         FfiConverterLong.lower(`call`),
         FfiConverterLong.lower(`revision`),
-        FfiConverterDuration.lower(`timeout`),
-        FfiConverterBoolean.lower(`rollbackOnReject`),_status)
+        FfiConverterOptionalDuration.lower(`timeout`),
+        FfiConverterBoolean.lower(`rollbackOnReject`),
+        FfiConverterLong.lower(`minReaders`),_status)
 }
     }
 

@@ -1584,6 +1584,21 @@ data class ConfigOptions (
      * Labels of the reader, in addition to `FOLKMOOT_LABELS`.
      */
     val `labels`: Attributes
+    ,
+    /**
+     * Profiles that select the documents of YAML and properties items.
+     */
+    val `profiles`: List<kotlin.String>
+    ,
+    /**
+     * Whether to deliver one flat object of texts, with the names and values that Spring Boot reads.
+     */
+    val `springProperties`: kotlin.Boolean
+    ,
+    /**
+     * Whether a number or boolean that would print differently, such as `0123`, is delivered as its written text.
+     */
+    val `asWritten`: kotlin.Boolean
 
 ){
 
@@ -1602,6 +1617,9 @@ public object FfiConverterTypeConfigOptions: FfiConverterRustBuffer<ConfigOption
             FfiConverterOptionalDuration.read(buf),
             FfiConverterOptionalString.read(buf),
             FfiConverterTypeAttributes.read(buf),
+            FfiConverterSequenceString.read(buf),
+            FfiConverterBoolean.read(buf),
+            FfiConverterBoolean.read(buf),
         )
     }
 
@@ -1611,7 +1629,10 @@ public object FfiConverterTypeConfigOptions: FfiConverterRustBuffer<ConfigOption
             FfiConverterOptionalDuration.allocationSize(value.`initialTimeout`) +
             FfiConverterOptionalDuration.allocationSize(value.`debounce`) +
             FfiConverterOptionalString.allocationSize(value.`id`) +
-            FfiConverterTypeAttributes.allocationSize(value.`labels`)
+            FfiConverterTypeAttributes.allocationSize(value.`labels`) +
+            FfiConverterSequenceString.allocationSize(value.`profiles`) +
+            FfiConverterBoolean.allocationSize(value.`springProperties`) +
+            FfiConverterBoolean.allocationSize(value.`asWritten`)
     )
 
     override fun write(value: ConfigOptions, buf: ByteBuffer) {
@@ -1621,6 +1642,9 @@ public object FfiConverterTypeConfigOptions: FfiConverterRustBuffer<ConfigOption
             FfiConverterOptionalDuration.write(value.`debounce`, buf)
             FfiConverterOptionalString.write(value.`id`, buf)
             FfiConverterTypeAttributes.write(value.`labels`, buf)
+            FfiConverterSequenceString.write(value.`profiles`, buf)
+            FfiConverterBoolean.write(value.`springProperties`, buf)
+            FfiConverterBoolean.write(value.`asWritten`, buf)
     }
 }
 
@@ -3501,7 +3525,7 @@ data class ReaderStatus (
     val `labels`: Attributes
     ,
     /**
-     * The release that it runs; 0 for none, and for its disk cache.
+     * The release that it runs; 0 for none.
      */
     val `release`: kotlin.Long
     ,
@@ -5725,7 +5749,11 @@ enum class Source {
     /**
      * The disk cache, used when the store is unavailable or has no valid configuration. It may be outdated.
      */
-    DISK_CACHE;
+    DISK_CACHE,
+    /**
+     * An older release that another reader runs. This reader has rejected the newest one at its start, and has no cache.
+     */
+    FALLBACK;
 
     companion object
 }

@@ -106,14 +106,16 @@ public class Config internal constructor(private val java: io.folkmoot.Config) {
 
     /**
      * Waits until all readers run the publication at `revision`. The errors `REJECTED` and `DEADLINE_EXCEEDED` name the
-     * readers that refuse it or lag.
+     * readers that refuse it or lag. The default timeout is 30 s, plus the time for readers that restart in turns.
+     * Fails with `FAILED_PRECONDITION` if fewer than `minReaders` confirm the release; pass 0 for a first deployment.
      */
     public suspend fun waitForReaders(
         revision: Long,
-        timeout: Duration,
+        timeout: Duration? = null,
         rollbackOnReject: Boolean = false,
+        minReaders: Int = 1,
     ): List<ReaderStatus> =
-        java.waitForReadersAsync(revision, timeout.toJavaDuration(), rollbackOnReject).await()
+        java.waitForReadersAsync(revision, timeout?.toJavaDuration(), rollbackOnReject, minReaders).await()
 
     /** Watches the items, decoded into one `@Serializable` object. Invalid configurations are logged and skipped. */
     public inline fun <reified T : Any> watch(): Flow<ConfigEvent.Changed<T>> = flow {
@@ -121,8 +123,8 @@ public class Config internal constructor(private val java: io.folkmoot.Config) {
     }
 
     /**
-     * Decodes the items into one object, and keeps it up to date. Fails if neither the store nor the cache has a valid
-     * configuration.
+     * Decodes the items into one object, and keeps it up to date. Fails if neither the store, the cache nor another
+     * reader has a valid configuration.
      *
      * @param extends fallback namespaces for values that this namespace does not set
      * @param cacheDir folder for the last valid configuration, so that the program can start without the store
@@ -130,7 +132,9 @@ public class Config internal constructor(private val java: io.folkmoot.Config) {
      * @param debounce changes are batched until none has arrived for this long
      * @param id id in reports and in rollouts to a percentage; the host name by default
      * @param labels labels by which a rollout can select this reader
-     * @param validate throws to reject a configuration
+     * @param profiles select the documents of YAML and properties items, as in Spring
+     * @param onChange puts each valid configuration into effect; if it throws, it receives the last accepted one again
+     * @param validate receives the old configuration (null at first) and the new one, and throws to reject the new one
      */
     public suspend fun <T : Any> typed(
         deserializer: DeserializationStrategy<T>,
@@ -140,6 +144,8 @@ public class Config internal constructor(private val java: io.folkmoot.Config) {
         debounce: Duration? = null,
         id: String? = null,
         labels: Map<String, String> = emptyMap(),
+        profiles: List<String> = emptyList(),
+        onChange: ((old: T?, new: T) -> Unit)? = null,
         validate: ((old: T?, new: T) -> Unit)? = null,
     ): ConfigWatch<T> {
         val builder = java.typed { decode(deserializer, it) }
@@ -147,8 +153,12 @@ public class Config internal constructor(private val java: io.folkmoot.Config) {
             .debounce(debounce?.toJavaDuration())
             .id(id)
             .labels(labels)
+            // `decode` requests the written text for the fields that need it.
+            .asWritten(false)
+        profiles.forEach(builder::profile)
         extends.forEach(builder::extending)
         cacheDir?.let(builder::cacheDir)
+        onChange?.let { builder.onChange(it) }
         validate?.let { builder.validate(it) }
         return ConfigWatch(builder.openAsync().await { it.close() })
     }

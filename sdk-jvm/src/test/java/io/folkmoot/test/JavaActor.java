@@ -84,7 +84,8 @@ public final class JavaActor {
                 yield config(a).schema();
             }
             case "config.readers" -> config(a).readers();
-            case "config.wait" -> config(a).waitForReaders(a.number("revision"), a.seconds("timeout", 60), true);
+            case "config.wait" -> config(a).waitForReaders(
+                    a.number("revision"), a.seconds("timeout", 60), true, Math.toIntExact(a.number("min_readers")));
             case "client.configs" -> client.configs();
             case "client.locks" -> client.locks("");
             case "client.last_run" -> client.lastRun(name);
@@ -266,6 +267,7 @@ public final class JavaActor {
     private ConfigWatch<Settings> openConfig(Args a) {
         var builder = config(a).typed(json -> Protocol.getGson().fromJson(json, Settings.class));
         a.texts("extends").forEach(builder::extending);
+        a.texts("profiles").forEach(builder::profile);
         if (a.flag("cache")) {
             builder.cacheDir(folder);
         }

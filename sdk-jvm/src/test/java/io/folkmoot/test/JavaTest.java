@@ -228,4 +228,13 @@ class JavaTest extends WithStore {
             }
         }
     }
+
+    @Test
+    void aDecoderReceivesTheWrittenTextOfANumber() {
+        record Login(String pin, double share) {}
+        store.config("c").publish(java.util.Map.of("_.yaml", "{pin: 0123, share: 0.50}"));
+        try (var config = store.config("c").typed(json -> Protocol.getGson().fromJson(json, Login.class)).open()) {
+            assertEquals(new Login("0123", 0.5), config.current());
+        }
+    }
 }

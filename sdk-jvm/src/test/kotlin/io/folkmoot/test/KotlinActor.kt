@@ -121,7 +121,8 @@ object KotlinActor {
             "config.abort" -> config().abort()
             "config.set_schema" -> config().apply { setSchema(a.text("value")) }.schema()
             "config.readers" -> config().readers()
-            "config.wait" -> config().waitForReaders(a.number("revision"), a.time("timeout", 60.0), true)
+            "config.wait" -> config()
+                .waitForReaders(a.number("revision"), a.time("timeout", 60.0), true, a.number("min_readers").toInt())
             "client.configs" -> client.configs()
             "client.locks" -> client.locks()
             "client.every" -> every(a)
@@ -161,7 +162,9 @@ object KotlinActor {
                 val cache = folder.takeIf { a.flag("cache") }
                 val timeout = a.time("initial_timeout", 5.0)
                 val bases = a.texts("extends")
-                val watch = config().typed(Settings.serializer(), bases, cache, timeout, labels = a.attrs()) { _, new ->
+                val watch = config().typed(
+                    Settings.serializer(), bases, cache, timeout, labels = a.attrs(), profiles = a.texts("profiles"),
+                ) { _, new ->
                     if (a.flag("validate")) new.validate()
                 }
                 follow(keep(watch).watch())
