@@ -1,11 +1,14 @@
 package io.folkmoot.spring;
 
-import io.folkmoot.Client;
-import java.nio.file.Path;
 import org.springframework.beans.factory.support.DefaultSingletonBeanRegistry;
+import org.springframework.boot.context.properties.bind.BindHandler;
+import org.springframework.boot.context.properties.bind.Bindable;
 import org.springframework.boot.context.properties.bind.Binder;
+import org.springframework.boot.context.properties.bind.handler.NoUnboundElementsBindHandler;
+import org.springframework.boot.context.properties.source.UnboundElementsSourceFilter;
 import org.springframework.context.ApplicationContextInitializer;
 import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.util.Assert;
 
 /**
  * Loads the configuration before Spring evaluates conditions and creates beans. Boot's own hooks for this, such as
@@ -16,27 +19,29 @@ final class ConfigInitializer implements ApplicationContextInitializer<Configura
     public void initialize(ConfigurableApplicationContext context) {
         var binder = Binder.get(context.getEnvironment());
         var properties = binder.bindOrCreate("folkmoot", FolkmootProperties.class);
-        var options = properties.config();
-        if (!properties.enabled() || options.namespace() == null) {
+        if (!properties.enabled()) {
             return;
         }
-        Client client = properties.connect();
+
+        var refuseUnknown = new NoUnboundElementsBindHandler(BindHandler.DEFAULT, new UnboundElementsSourceFilter());
+        var options = binder.bind("folkmoot.config", Bindable.of(FolkmootProperties.Config.class), refuseUnknown);
+        if (!options.isBound()) {
+            return;
+        }
+        Assert.notNull(options.get().namespace(),
+                "the properties below folkmoot.config have no effect, set folkmoot.config.namespace too");
+
+        var source = new ConfigSource(context, properties.connect(), options.get());
         try {
-            var builder = client.config(options.namespace()).typed(ConfigSource::flatten);
-            options.extending().forEach(builder::extending);
-            if (options.cacheDir() != null) {
-                builder.cacheDir(Path.of(options.cacheDir()));
-            }
-            var source = new ConfigSource(context, builder.open());
-            context.addApplicationListener(source);
-            // Unlike a listener for the closed context, this also runs after a failed start.
-            ((DefaultSingletonBeanRegistry) context.getBeanFactory()).registerDisposableBean("folkmootConfig", () -> {
-                source.close();
-                client.close();
-            });
+            source.load();
         } catch (RuntimeException error) {
-            client.close();
+            source.close();
             throw error;
         }
+        context.addApplicationListener(source);
+        context.addBeanFactoryPostProcessor(beans -> source.checkBeforeBeansExist());
+        // Unlike a listener for the closed context, this also runs after a failed start.
+        var singletons = (DefaultSingletonBeanRegistry) context.getBeanFactory();
+        singletons.registerDisposableBean("folkmootConfig", source::close);
     }
 }

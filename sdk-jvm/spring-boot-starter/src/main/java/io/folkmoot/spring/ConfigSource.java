@@ -1,136 +1,213 @@
 package io.folkmoot.spring;
 
-import io.folkmoot.ConfigEvent;
-import io.folkmoot.ConfigWatch;
-import io.folkmoot.EventStream;
+import io.folkmoot.Client;
+import java.nio.file.Path;
+import java.util.Collections;
+import java.util.HashMap;
 import java.util.HashSet;
 import java.util.LinkedHashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import kotlinx.serialization.json.Json;
-import kotlinx.serialization.json.JsonArray;
-import kotlinx.serialization.json.JsonElement;
-import kotlinx.serialization.json.JsonNull;
 import kotlinx.serialization.json.JsonObject;
 import kotlinx.serialization.json.JsonPrimitive;
 import org.apache.commons.logging.Log;
 import org.apache.commons.logging.LogFactory;
+import org.springframework.boot.context.event.ApplicationStartedEvent;
 import org.springframework.cloud.context.environment.EnvironmentChangeEvent;
 import org.springframework.cloud.context.scope.refresh.RefreshScope;
-import org.springframework.context.ApplicationContext;
+import org.springframework.context.ApplicationEvent;
 import org.springframework.context.ApplicationListener;
 import org.springframework.context.ConfigurableApplicationContext;
-import org.springframework.context.event.ApplicationContextEvent;
 import org.springframework.context.event.ContextClosedEvent;
-import org.springframework.context.event.ContextRefreshedEvent;
 import org.springframework.core.env.MapPropertySource;
 import org.springframework.core.env.StandardEnvironment;
 import org.springframework.util.ClassUtils;
 
-/** Keeps the property source {@code folkmoot} equal to a configuration in the store. */
-final class ConfigSource implements ApplicationListener<ApplicationContextEvent>, AutoCloseable {
+/** Keeps the property source {@code folkmoot} equal to the newest configuration that the application accepts. */
+final class ConfigSource implements ApplicationListener<ApplicationEvent>, AutoCloseable {
+    static final String NAME = "folkmoot";
+
     private static final Log LOG = LogFactory.getLog(ConfigSource.class);
-    private static final String NAME = "folkmoot";
     private static final boolean HAS_SPRING_CLOUD = ClassUtils.isPresent(
             "org.springframework.cloud.context.scope.refresh.RefreshScope", ConfigSource.class.getClassLoader());
+    private static final List<String> EARLY_PREFIXES =
+            List.of("spring.profiles.", "spring.config.", "spring.main.", "logging.", "folkmoot.config.");
 
     private final ConfigurableApplicationContext context;
-    private final ConfigWatch<Map<String, Object>> config;
-    private final EventStream<ConfigEvent<Map<String, Object>>> events;
-    private Map<String, Object> values;
+    private final Client client;
+    private final FolkmootProperties.Config options;
+    private final List<String> profiles;
+    private final Rejections rejections;
+    /** The properties that Spring has requested before any bean existed, mostly for conditions. */
+    private final Set<String> readEarly = ConcurrentHashMap.newKeySet();
+    private volatile ConfigReader reader;
+    private volatile Map<String, Object> values = Map.of();
+    private boolean hasTriedFallback;
 
-    ConfigSource(ConfigurableApplicationContext context, ConfigWatch<Map<String, Object>> config) {
+    ConfigSource(ConfigurableApplicationContext context, Client client, FolkmootProperties.Config options) {
         this.context = context;
-        this.config = config;
-        values = config.current();
-        events = config.watch();
-        context.getEnvironment().getPropertySources().addAfter(
-                StandardEnvironment.SYSTEM_ENVIRONMENT_PROPERTY_SOURCE_NAME, new MapPropertySource(NAME, values));
+        this.client = client;
+        this.options = options;
+
+        var active = List.of(context.getEnvironment().getActiveProfiles());
+        var defaults = List.of(context.getEnvironment().getDefaultProfiles());
+        // Without a named profile, `spring.profiles.active` in the items applies.
+        profiles = active.isEmpty() && !defaults.equals(List.of("default")) ? defaults : active;
+        rejections = new Rejections(options.extending(), profiles);
+    }
+
+    /** Adds the property source, with the configuration for the start. */
+    void load() {
+        reader = open();
+        var rejectedBy = rejections.find(client.config(options.namespace()));
+        hasTriedFallback = rejectedBy != Rejections.By.NONE;
+        if (rejectedBy == Rejections.By.OTHER_INSTANCES && !reader.reject("other instances have rejected it")) {
+            // There is no earlier release, so the newest one gets its chance.
+            reader = open();
+        }
+
+        values = reader.values();
+        var source = new MapPropertySource(NAME, values) {
+            @Override
+            public Object getProperty(String name) {
+                readEarly.add(name);
+                return super.getProperty(name);
+            }
+        };
+        context.getEnvironment().getPropertySources()
+                .addAfter(StandardEnvironment.SYSTEM_ENVIRONMENT_PROPERTY_SOURCE_NAME, source);
+    }
+
+    /** Falls back to an earlier configuration if that binds better. This is the last moment at which that is safe. */
+    void checkBeforeBeansExist() {
+        var check = BindingCheck.beforeStart(context);
+        var faults = check.faults(values);
+        if (!faults.isEmpty() && !hasTriedFallback) {
+            boolean hasFallback = reader.reject(String.join("; ", faults));
+            if (!hasFallback || check.faults(reader.values()).size() >= faults.size()) {
+                // The fault is not one of the newest release. Spring has the last word, and the better message.
+                reader.close();
+                reader = open();
+            }
+        }
+
+        if (!Collections.disjoint(readEarly, changedNames(reader.values()))) {
+            reader.abandon();
+            throw new IllegalStateException("configuration does not bind, and conditions have already used it; "
+                    + "roll it back faults=" + faults);
+        }
+        install(reader.values());
+        warnOfEarlyProperties(values.keySet());
     }
 
     @Override
-    public void onApplicationEvent(ApplicationContextEvent event) {
-        if (event.getApplicationContext() != context) {
-            return;
-        }
-        // Changes wait until all beans exist, so that those start with one configuration.
-        if (event instanceof ContextRefreshedEvent) {
-            var thread = new Thread(this::follow, "folkmoot-config");
-            thread.setDaemon(true);
-            thread.start();
-        } else if (event instanceof ContextClosedEvent) {
-            close();
+    public void onApplicationEvent(ApplicationEvent event) {
+        // The trial ends before the runners, because a runner may never return.
+        if (event instanceof ApplicationStartedEvent started && started.getApplicationContext() == context) {
+            reader.accept(this::apply);
+        } else if (event instanceof ContextClosedEvent closed && closed.getApplicationContext() == context) {
+            reader.close();
         }
     }
 
     @Override
     public void close() {
-        events.close();
-        config.close();
-    }
-
-    private void follow() {
-        for (var event : events) {
-            if (event instanceof ConfigEvent.Changed<Map<String, Object>> change) {
-                try {
-                    apply(change.newValue());
-                } catch (RuntimeException error) {
-                    LOG.error("a bean rejects the configuration, roll it back revision=" + change.revision(), error);
-                }
-            }
+        if (reader != null) {
+            reader.close();
         }
+        client.close();
     }
 
+    private ConfigReader open() {
+        var labels = new HashMap<>(options.labels());
+        labels.putAll(rejections.labels());
+
+        var builder = client.config(options.namespace()).typed(ConfigSource::decode).asSpringProperties();
+        builder.id(options.id()).labels(labels);
+        options.extending().forEach(builder::extending);
+        profiles.forEach(builder::profile);
+        if (options.cacheDir() != null) {
+            builder.cacheDir(Path.of(options.cacheDir()));
+        }
+        return new ConfigReader(builder);
+    }
+
+    /** Throws to reject the configuration. The SDK then calls this method with the last accepted one. */
     private void apply(Map<String, Object> next) {
-        var changed = new HashSet<>(values.keySet());
-        changed.addAll(next.keySet());
-        changed.removeIf(name -> Objects.equals(values.get(name), next.get(name)));
+        var changed = changedNames(next);
         if (changed.isEmpty()) {
             return;
         }
+
+        var check = BindingCheck.afterStart(context);
+        var faults = check.faults(next);
+        if (!faults.isEmpty()) {
+            // The application runs with these values, so their faults are errors of the check.
+            faults.removeAll(check.faults(values));
+        }
+        if (!faults.isEmpty()) {
+            throw new IllegalStateException(String.join("; ", faults));
+        }
+
+        install(next);
+        try {
+            if (HAS_SPRING_CLOUD) {
+                SpringCloud.refresh(context, changed);
+            }
+        } catch (RuntimeException error) {
+            LOG.error("a bean rejects the configuration properties=" + changed, error);
+            throw new IllegalStateException(BindingCheck.describe(error));
+        }
+        LOG.info("configuration changed properties=" + changed);
+        warnOfEarlyProperties(changed);
+    }
+
+    private Set<String> changedNames(Map<String, Object> next) {
+        var changed = new HashSet<>(values.keySet());
+        changed.addAll(next.keySet());
+        changed.removeIf(name -> Objects.equals(values.get(name), next.get(name)));
+        return changed;
+    }
+
+    private void install(Map<String, Object> next) {
         values = next;
         // Boot caches the names in a source, so the source is replaced instead of modified.
         context.getEnvironment().getPropertySources().replace(NAME, new MapPropertySource(NAME, next));
-        LOG.info("configuration changed properties=" + changed);
-        if (HAS_SPRING_CLOUD) {
-            SpringCloud.refresh(context, changed);
+    }
+
+    private static void warnOfEarlyProperties(Set<String> names) {
+        var early = names.stream().filter(name -> EARLY_PREFIXES.stream().anyMatch(name::startsWith)).toList();
+        if (!early.isEmpty()) {
+            LOG.warn("at a start, Spring reads these properties before the store; move them to the application's "
+                    + "files properties=" + early);
         }
     }
 
-    /** Converts a tree to properties with names such as {@code a.b[0]}. */
-    static Map<String, Object> flatten(String json) {
+    private static Map<String, Object> decode(String json) {
         var properties = new LinkedHashMap<String, Object>();
-        flatten("", Json.Default.parseToJsonElement(json), properties);
+        var object = (JsonObject) Json.Default.parseToJsonElement(json);
+        object.forEach((name, value) -> properties.put(name, ((JsonPrimitive) value).getContent()));
         return properties;
-    }
-
-    private static void flatten(String name, JsonElement value, Map<String, Object> properties) {
-        if (value instanceof JsonObject object) {
-            object.forEach((key, child) -> flatten(join(name, key), child, properties));
-        } else if (value instanceof JsonArray array && !array.isEmpty()) {
-            for (int index = 0; index < array.size(); index++) {
-                flatten(name + "[" + index + "]", array.get(index), properties);
-            }
-        } else {
-            // As in Spring's YAML files, null and an empty list are an empty text.
-            properties.put(name, value instanceof JsonPrimitive it && it != JsonNull.INSTANCE ? it.getContent() : "");
-        }
-    }
-
-    private static String join(String parent, String key) {
-        if (parent.isEmpty() || key.startsWith("[")) {
-            return parent + key;
-        }
-        // Outside brackets, Boot drops all other characters from the key of a map.
-        return key.matches("[-.\\w]+(\\[.*)?") ? parent + "." + key : parent + "[" + key + "]";
     }
 
     /** A class of its own, so that the JVM loads the optional types only if they exist. */
     private static final class SpringCloud {
-        static void refresh(ApplicationContext context, Set<String> changed) {
+        static void refresh(ConfigurableApplicationContext context, Set<String> changed) {
             context.publishEvent(new EnvironmentChangeEvent(context, changed));
             context.getBeanProvider(RefreshScope.class).ifAvailable(RefreshScope::refreshAll);
+
+            // The scope would create its beans at their next use, after the release has been reported as running.
+            var beans = context.getBeanFactory();
+            for (String name : beans.getBeanDefinitionNames()) {
+                var definition = beans.getBeanDefinition(name);
+                if (BindingCheck.REFRESH_SCOPE.equals(definition.getScope()) && !definition.isLazyInit()) {
+                    beans.getBean(name);
+                }
+            }
         }
     }
 }

@@ -82,9 +82,13 @@ record FolkmootProperties(
     /**
      * @param namespace configuration namespace that becomes a property source
      * @param extending namespaces for the values that the first one does not set
-     * @param cacheDir folder for the last configuration, which allows a start without the store
+     * @param cacheDir folder for the last accepted configuration, which allows a start without the store
+     * @param id id in reports and in rollouts to a percentage; the host name by default
+     * @param labels labels by which a rollout can select this instance
      */
-    record Config(String namespace, @DefaultValue List<String> extending, String cacheDir) {}
+    record Config(
+            String namespace, @DefaultValue List<String> extending, String cacheDir, String id,
+            @DefaultValue Map<String, String> labels) {}
 
     /** Creates a client without contacting the store, so that an outage does not prevent a start. */
     Client connect() {

@@ -2,6 +2,7 @@ package io.folkmoot.spring;
 
 import static org.junit.jupiter.api.Assertions.*;
 
+import io.folkmoot.FolkmootException;
 import java.nio.file.Path;
 import java.util.Map;
 import java.util.function.Supplier;
@@ -9,10 +10,16 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.springframework.beans.factory.annotation.Value;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnProperty;
 import org.springframework.boot.context.properties.ConfigurationProperties;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
+import org.springframework.cloud.autoconfigure.RefreshAutoConfiguration;
 import org.springframework.cloud.context.config.annotation.RefreshScope;
 import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Import;
+import org.springframework.util.Assert;
+import org.springframework.validation.Errors;
+import org.springframework.validation.Validator;
 
 class ConfigTest extends WithApplications {
     @ConfigurationProperties("limits")
@@ -34,6 +41,97 @@ class ConfigTest extends WithApplications {
         }
     }
 
+    @ConfigurationProperties("pool")
+    record Pool(int size) implements Validator {
+        @Override
+        public boolean supports(Class<?> type) {
+            return type == Pool.class;
+        }
+
+        @Override
+        public void validate(Object pool, Errors errors) {
+            if (((Pool) pool).size() < 0) {
+                errors.rejectValue("size", "negative");
+            }
+        }
+    }
+
+    @Import(RefreshAutoConfiguration.class)
+    @EnableConfigurationProperties(Pool.class)
+    static class Strict {
+        @Value("${retries:1}")
+        int retries;
+
+        @Bean
+        @RefreshScope
+        Supplier<String> mode(@Value("${mode}") String mode) {
+            Assert.isTrue(!mode.equals("bad"), "unknown mode");
+            return () -> mode;
+        }
+
+        @Bean
+        @ConditionalOnProperty("extra")
+        Object extra() {
+            return new Object();
+        }
+    }
+
+    private void assertRejected(String path, String value, String reason) {
+        var config = client.config("shop");
+        long revision = config.publish(Map.of(path, value));
+        var error = assertThrows(FolkmootException.class, () -> config.waitForReaders(revision, null, false));
+        assertTrue(error.getMessage().contains(reason), error.getMessage());
+    }
+
+    @Test
+    void aReleaseThatABeanRefusesIsRejectedAndANewInstanceFallsBack() throws Exception {
+        var config = client.config("shop");
+        long first = config.publish(Map.of("mode", "good"));
+        String[] properties = {"folkmoot.config.namespace=shop", "logging.level.root=off"};
+        Supplier<?> mode = start(Strict.class, properties).getBean("mode", Supplier.class);
+        config.waitForReaders(first, null, false);
+
+        assertRejected("pool/size", "-1", "property=pool fields=[size]");
+        // With another profile, the instance has no report to go by, and must find the fault itself.
+        try (var other = start(Strict.class, "folkmoot.config.namespace=shop", "spring.profiles.active=eu")) {
+            assertEquals(0, other.getBean(Pool.class).size());
+        }
+        eventually(() -> config.readers().size() == 1);
+
+        config.rollback(1L, "");
+        assertRejected("retries", "often", "property=retries");
+        config.rollback(1L, "");
+        assertRejected("mode", "bad", "bean=scopedTarget.mode");
+        assertEquals("good", start(Strict.class, properties).getEnvironment().getProperty("mode"));
+        eventually(() -> {
+            try {
+                return mode.get().equals("good");
+            } catch (RuntimeException notYetRestored) {
+                return false;
+            }
+        });
+    }
+
+    @Test
+    void aFailedStartIsNeitherCachedNorRepeated(@TempDir Path cache) {
+        var config = client.config("shop");
+        String[] properties = {"folkmoot.config.namespace=shop", "folkmoot.config.cache-dir=" + cache};
+        config.publish(Map.of("mode", "good", "pool/size", "many"));
+        assertRefused("NumberFormatException", Strict.class, properties);
+        config.publish(Map.of("pool/size", "1"));
+        start(Strict.class, properties).close();
+
+        config.publish(Map.of("mode", "bad"));
+        assertRefused("unknown mode", Strict.class, properties);
+        try (var context = start(Strict.class, properties)) {
+            assertEquals("good", context.getEnvironment().getProperty("mode"));
+        }
+
+        config.publish(Map.of("mode", "good", "pool/size", "many", "extra", "true"));
+        assertRefused("conditions have already used it", Strict.class, properties);
+        assertFalse(start(Strict.class, properties).containsBean("extra"));
+    }
+
     @Test
     void beansFollowTheConfigurationAlsoAfterABadValue() throws Exception {
         var config = client.config("shop");
@@ -47,10 +145,10 @@ class ConfigTest extends WithApplications {
         assertEquals("hello", greeting.get());
         assertEquals(System.getProperty("user.dir"), context.getEnvironment().getProperty("user.dir"));
 
-        config.publish(Map.of("limits/rps", "many"));
-        eventually(() -> "many".equals(context.getEnvironment().getProperty("limits.rps")));
-        config.publish(Map.of("limits/rps", "3"));
-        eventually(() -> limits.rps == 3);
+        assertRejected("limits/rps", "many", "property=limits.rps");
+        assertEquals("2", context.getEnvironment().getProperty("limits.rps"));
+        config.waitForReaders(config.publish(Map.of("limits/rps", "3")), null, false);
+        assertEquals(3, limits.rps);
         client.config("common").publish(Map.of("_.yaml", "{limits: {rps: 1}}"));
         eventually(() -> greeting.get().equals("local"));
 
@@ -69,11 +167,23 @@ class ConfigTest extends WithApplications {
     }
 
     @Test
-    void treesBecomePropertiesWithExactValues() {
-        assertEquals(
-                Map.of("a.b[0].c", "18446744073709551615", "a[/x y]", "true", "a[d]", "", "e", "", "f.g", "null"),
-                ConfigSource.flatten("""
-                        {"a": {"b": [{"c": 18446744073709551615}], "/x y": true, "[d]": null}, "e": [], "f.g": "null"}
-                        """));
+    void theActiveProfilesSelectDocumentsAndTextsStayAsWritten() {
+        client.config("shop").publish(Map.of("pin", "0123", "_.yaml", """
+                hosts: [a, b]
+                ---
+                spring.config.activate.on-profile: dev
+                hosts: [c]
+                """));
+        var environment = start(FolkmootAutoConfiguration.class, "folkmoot.config.namespace=shop",
+                "spring.profiles.active=dev").getEnvironment();
+        assertEquals("0123", environment.getProperty("pin"));
+        assertEquals("c", environment.getProperty("hosts[0]"));
+        assertNull(environment.getProperty("hosts[1]"));
+    }
+
+    @Test
+    void aPropertyWithoutEffectIsRefused() {
+        assertRefused("set folkmoot.config.namespace", Strict.class, "folkmoot.config.extending=common");
+        assertRefused("folkmoot.config.namespce", Strict.class, "folkmoot.config.namespce=shop");
     }
 }
