@@ -30,7 +30,7 @@ fn split_documents(text: &str) -> Result<Vec<Vec<Property>>, String> {
     let mut documents = Vec::new();
     let mut current = Vec::new();
     let mut comment_mark = None;
-    let mut lines = text.split('\n').zip(1..);
+    let mut lines = text.split('\n').zip(1..).peekable();
     while let Some((whole, number)) = lines.next() {
         let mut part = whole.trim_start_matches(BLANKS);
         let previous_mark = comment_mark.take();
@@ -38,6 +38,10 @@ fn split_documents(text: &str) -> Result<Vec<Vec<Property>>, String> {
         if matches!(first, '#' | '!') {
             let is_separator = matches!(whole.trim_end_matches(BLANKS), "#---" | "!---");
             if is_separator && previous_mark != Some(first) {
+                if whole.ends_with(BLANKS) && lines.peek().is_some_and(|(next, _)| next.starts_with(BLANKS)) {
+                    let why = "blanks after the separator make Spring misread the next line, remove them";
+                    return Err(format!("{why} line={number}"));
+                }
                 comment_mark = previous_mark;
                 documents.extend((!current.is_empty()).then(|| std::mem::take(&mut current)));
                 check_document_count(documents.len())?;
