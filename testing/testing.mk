@@ -3,7 +3,8 @@
 .PHONY: tools programs client-tools clients unit deadlines large-tests doctests actors conformance cancels parity \
 	oracle oracle-control oracle-dose crash engines compat \
 	slips cluster-slips certificates software tour sim sim-dose mutant-programs mutants chaos chaos-on-etcd attacks attacks-generated attacks-dose fuzz bench \
-	discovery discovery-soak discovery-bench operations operations-soak go-recipes recipes recipes-soak stm-bench
+	discovery discovery-soak discovery-bench operations operations-soak go-recipes recipes recipes-soak stm-bench \
+	formats-soak
 
 ##@ Tests (testing/README.md explains them)
 
@@ -171,7 +172,7 @@ $(DISCOVERY)/ready: testing/discovery/requirements.txt
 discovery: setup-test tools $(DISCOVERY)/ready ## test the agent with dig, HAProxy, Prometheus, py-consul and gRPC
 	$(IN_DISCOVERY) -m pytest -q testing/discovery -m 'not soak' $(ARGS)
 
-discovery-soak: setup-test tools $(DISCOVERY)/ready ## also with Traefik, nginx, Envoy, Spring, Vault, Go, Java and Node
+discovery-soak: setup-test tools $(DISCOVERY)/ready ## also with the other gateways, Nomad, Vault, Go, Java and Node
 	testing/discovery/install $(DISCOVERY)
 	SOAK=1 $(IN_DISCOVERY) -m pytest -v testing/discovery $(ARGS)
 
@@ -197,13 +198,16 @@ go-recipes:
 # These tests use the harness of the examples.
 IN_RECIPES = $(IN_EXAMPLES) PYTHONPATH=. START=$(START) GO_RECIPES=$(GO_RECIPES) \
 	SPRING_CLASS_PATH=$(STARTER)/dependencies python
-recipes recipes-soak: setup-test tools python-dev node-dev go-recipes $(STARTER_JAR)
+recipes recipes-soak formats-soak: setup-test tools python-dev node-dev go-recipes $(STARTER_JAR)
 
 recipes: ## test the recipes beside those of Go, and jobs and shards under faults
-	$(IN_RECIPES) -m pytest -q ../testing/recipes -m 'not soak' $(ARGS)
+	$(IN_RECIPES) -m pytest -q ../testing/recipes ../testing/formats -m 'not soak' $(ARGS)
 
 recipes-soak: ## the same with 1,000 ticks and many faults, and with deliberate bugs
 	$(IN_RECIPES) -m pytest -v -s ../testing/recipes -m soak $(ARGS)
+
+formats-soak: ## pass 100,000 values through configurations, and compare 1,000 files with Spring Boot
+	$(IN_RECIPES) -m pytest -v -s ../testing/formats -m soak $(ARGS)
 
 stm-bench: tools python-dev go-recipes ## compare stm of the Rust SDK with that of Go
 	$(IN_RECIPES) ../testing/recipes/bench_stm.py $(ARGS)
