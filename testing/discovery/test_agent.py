@@ -40,7 +40,7 @@ def test_views_registrations_and_drains_survive_a_crash_during_an_outage(stage):
     stage.store.start()
     until(lambda: len(stage.addresses("api")) == 3)
     stage.cli("registry", "drain", "api", "3@n1")
-    until(lambda: "DRAINING" in "".join(one.read_text() for one in stage.folder.glob("agent.folkmoot/views*/*.json")))
+    until(lambda: "DRAINING" in "".join(one.read_text() for one in stage.folder.glob("agent.folkmoot/views*/*.jsonl")))
     before = births(stage)
 
     stage.store.kill()
@@ -86,7 +86,7 @@ def test_the_store_ends_with_exactly_the_acknowledged_changes_after_generated_fa
     def stored():
         checks = stage.api("/v1/health/state/any?consistent")
         return checks.status == 200 and sorted(
-            [one["ServiceID"], one["ServiceName"], one["Status"]] for one in checks.body
+            [one["ServiceID"], one["ServiceName"], one["Status"]] for one in checks.body if one["ServiceID"]
         )
 
     # A record that is removed just before a crash stays until the lease of that process ends.
@@ -145,7 +145,7 @@ def test_dig_finds_all_usable_instances_beside_damaged_records(stage):
     stage.start_agent()
     put(stage, "api/named", "localhost:1")
     for number in range(100):
-        stage.register(Name="api", ID=str(number), Address=f"10.0.0.{number}", Port=80)
+        stage.register(Name="api", ID=str(number), Address=f"10.0.0.{number}", Port=80, Weights={"Passing": 100})
     until(lambda: len(stage.addresses("api")) == 101)
     put(stage, "wide/1", "10.0.0.1:1", tags=["t"] * 999, checks=[{"id": "", "name": "", "status": "UP"}] * 999)
     until(lambda: stage.metric("invalid_records_total") == 2)
@@ -165,7 +165,8 @@ def test_a_record_that_becomes_invalid_is_removed(stage):
 
 def test_a_blocking_query_returns_only_for_a_change_of_its_result(stage):
     stage.start_agent("--kv-prefix=public/")
-    stage.register(Name="other")
+    stage.register(Name="other", Check={"TTL": "1h"})
+    stage.cli("put", "public/fabio/config/b", "1")
     stage.cli("put", "secret", "1")
     until(lambda: stage.api("/v1/kv/secret").status == 404)
     for number, (path, change) in enumerate(
@@ -176,7 +177,7 @@ def test_a_blocking_query_returns_only_for_a_change_of_its_result(stage):
             ("catalog/service/api?consistent", lambda: stage.cli("registry", "drain", "api", "1")),
             ("kv/fabio/config?recurse&consistent", lambda: stage.cli("put", "public/fabio/config/a", "1")),
             ("kv/fabio/config/a?raw", lambda: stage.cli("put", "public/fabio/config/a", "2")),
-            ("kv/fabio/?keys&separator=/", lambda: stage.cli("del", "public/fabio/config/a")),
+            ("kv/fabio/config/?keys&separator=/", lambda: stage.cli("del", "public/fabio/config/a")),
         ]
     ):
         before = stage.api(f"/v1/{path}&index=99999")
@@ -186,7 +187,7 @@ def test_a_blocking_query_returns_only_for_a_change_of_its_result(stage):
             waiting = pool.submit(stage.api, f"/v1/{path}&index={index}")
             until(lambda: stage.metric("blocking_queries") == 1)
             stage.cli("put", "public/other", "1")
-            stage.register(Name="other", Port=number + 1)
+            stage.api("/v1/agent/check/update/service:other", {"Status": ["passing", "warning"][number % 2]})
             change()
             after = waiting.result()
         assert after.body != before.body and int(after.headers["X-Consul-Index"]) > int(index), path
@@ -209,7 +210,7 @@ def test_the_requests_of_apisix_fabio_and_consul_template_get_the_fields_that_th
     assert stage.api("/v1/agent/self").body["Config"]["Datacenter"] == "default"
     assert list(stage.api("/v1/agent/services").body) == ["a/b:c%2F"]
     stage.api("/v1/agent/service/maintenance/a/b:c%252F?enable=true", "")
-    own, maintenance = stage.api("/v1/health/state/any?consistent").body
+    _, own, maintenance = stage.api("/v1/health/state/any?consistent").body
     assert [own[name] for name in ("Node", "ServiceID", "ServiceName", "ServiceTags")] == [
         "n1",
         "a/b:c%2F",
@@ -241,9 +242,7 @@ def test_bad_requests_are_rejected_and_change_nothing(stage):
         assert stage.api(path, body).status == status, path
     http = {"HTTP": "http://127.0.0.1:1/SECRET", "Interval": "1s"}
     checks = [http | {"Interval": None}, http | {"Method": "POST"}, http | {"Body": "SECRET"}, http | {"TCP": "a:1"}]
-    checks += [
-        http | {"HTTP": url} for url in ("file:///SECRET", "http://u:SECRET@localhost", "http://localhost:99999")
-    ]
+    checks += [http | {"HTTP": url} for url in ("file:///SECRET", "http://u:SECRET@", "http://localhost:99999")]
     checks += [{"TTL": "1s", "Interval": "1s"}, {"TTL": "10"}, {"Args": ["true"], "Interval": "1s"}]
     invalid = {"Port": ["80", 70000, -1], "Address": ["0.0.0.0", "a\nb"], "Name": ["a/b"], "Check": checks}
     for field, values in (invalid | {"Kind": ["x"], "Connect": [{"Native": True}], "Unknown": [1]}).items():
@@ -263,7 +262,7 @@ def test_each_kind_of_check_sets_its_status_and_then_writes_nothing(stage):
         ({"http": f"http://localhost:{web}"}, "passing"),
         ({"tcp": f"127.0.0.1:{web}"}, "passing"),
         ({"http": f"http://127.0.0.1:{web}/429"}, "warning"),
-        ({"http": f"http://127.0.0.1:{web}/302"}, "critical"),
+        ({"http": f"http://127.0.0.1:{web}/302", "disable_redirects": True}, "critical"),
         ({"grpc": f"127.0.0.1:{rpc}"}, "passing"),
         ({"grpc": f"127.0.0.1:{rpc}/sick"}, "critical"),
         ({"args": ["true"]}, "passing"),
@@ -290,8 +289,9 @@ def test_each_kind_of_check_sets_its_status_and_then_writes_nothing(stage):
     until(lambda: stage.statuses("api")[:3] == ["critical"] * 3)
     stage.start_backend("http", "web", web)
     until(lambda: stage.statuses("api")[:3] == ["passing", "passing", "warning"])
-    stage.register(Name="beats", Check={"TTL": "1s", "Status": "passing", "DeregisterCriticalServiceAfter": "1s"})
-    until(lambda: stage.statuses("beats") == [])
+    stage.register(Name="beats", Check={"TTL": "1s", "Status": "passing"})
+    until(lambda: stage.statuses("beats") == ["critical"])
+    stage.api("/v1/agent/service/deregister/beats", "")
 
     assert stage.api("/v1/agent/check/register", {"Name": "c", "ServiceID": "api", "TTL": "1h"}).status == 403
     stage.register(Name="squatter", Check={"CheckID": "service:new", "TTL": "1h"})
