@@ -128,9 +128,8 @@ class Site(contextlib.ExitStack):
 
         self._numbers = itertools.count(1)
         self._processes: list[subprocess.Popen[str]] = []
-        # `process_group` needs Python 3.11. A lone system call takes no lock, so it is safe beside threads.
         guard = ["sh", "-c", _GUARD_SCRIPT]
-        self._guard = subprocess.Popen(guard, stdin=subprocess.PIPE, preexec_fn=os.setpgrp)  # noqa: PLW1509
+        self._guard = subprocess.Popen(guard, stdin=subprocess.PIPE, **_in_group(0))
 
     def __exit__(self, *exception: Any) -> None:  # noqa: PYI036
         try:
@@ -184,7 +183,7 @@ class Site(contextlib.ExitStack):
                 stdout=stdout or output,
                 stderr=output,
                 text=True,
-                preexec_fn=functools.partial(os.setpgid, 0, self._guard.pid),  # noqa: PLW1509
+                **_in_group(self._guard.pid),
             )
         self._processes = [earlier for earlier in self._processes if earlier.returncode is None]
         self._processes.append(process)
@@ -390,6 +389,14 @@ def form_cluster(members: list[Member]) -> list[Member]:
     for member in members:
         member.initial_cluster = initial_cluster
     return members
+
+
+def _in_group(group: int) -> dict[str, Any]:
+    """Returns the arguments of `Popen` that put a process into this group, or into a new one for 0."""
+    if sys.version_info >= (3, 11):
+        return {"process_group": group}
+    # This needs a full fork, which is slower. A lone system call takes no lock, so it is safe beside threads.
+    return {"preexec_fn": functools.partial(os.setpgid, 0, group)}
 
 
 def _locate(program: object) -> str:
