@@ -55,7 +55,7 @@ PARTS ?= programs client-tools then clients \
 	then idle:sim unit oracle quick-starts virtual-time doctests crash slips certificates attacks-dose \
 	python-lint node-lint console-lint examples-lint \
 	then operations conformance python-test node-test examples-test deadlines software jvm compat recipes spring ruby \
-	then console-test discovery fixtures tour then chaos
+	then console-test discovery fixtures stories-dose tour then chaos
 # The soak also runs five members, and the scenarios and examples on etcd.
 test: export ROUNDS = 2
 test: export SIZES = 3

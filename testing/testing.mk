@@ -4,7 +4,7 @@
 	oracle oracle-control oracle-dose crash engines compat \
 	slips cluster-slips certificates software tour sim sim-dose mutant-programs mutants chaos chaos-on-etcd attacks attacks-generated attacks-dose fuzz bench \
 	discovery discovery-soak discovery-bench operations operations-soak go-recipes recipes recipes-soak stm-bench \
-	formats-soak
+	formats-soak consul-oracle
 
 ##@ Tests (testing/README.md explains them)
 
@@ -176,6 +176,13 @@ discovery-soak: setup-test tools $(DISCOVERY)/ready ## also with the other gatew
 	testing/discovery/install $(DISCOVERY)
 	SOAK=1 $(IN_DISCOVERY) -m pytest -v testing/discovery $(ARGS)
 
+CONSUL := $(DISCOVERY)/consul/bin/consul
+$(CONSUL): | $(DISCOVERY)/ready
+	micromamba create --quiet -y -p $(DISCOVERY)/consul -c conda-forge consul=1.7.3
+
+consul-oracle: setup-test tools $(DISCOVERY)/ready $(CONSUL) ## compare the answers of the agent and Consul (requires micromamba)
+	$(IN_DISCOVERY) testing/discovery/consul_oracle $(CONSUL) --start $(START) $(ARGS)
+
 discovery-bench: setup-test tools $(DISCOVERY)/ready ## compare the speed and the memory of the agent and Consul
 	scripts/setup dnsperf
 	testing/discovery/install $(DISCOVERY)
@@ -211,6 +218,21 @@ formats-soak: ## pass 100,000 values through configurations, and compare 1,000 f
 
 stm-bench: tools python-dev go-recipes ## compare stm of the Rust SDK with that of Go
 	$(IN_RECIPES) ../testing/recipes/bench_stm.py $(ARGS)
+
+.PHONY: stories stories-control stories-dose
+STORIES ?= 500
+PLAY_STORIES = PATH="$(NODE_ENV_DIR)/node_modules/.bin:$$PATH" $(PYTHON_ENV)/bin/python testing/stories/run.py $(FOLKMOOT)
+stories stories-control stories-dose: setup-test tools python-dev node-dev
+
+stories: ## play STORIES=500 generated stories of good and bad releases with real readers (ARGS=17 for one seed)
+	$(PLAY_STORIES) --start $(START) --stories $(STORIES) --logs $(TARGET)/stories $(ARGS)
+
+stories-control: ## check that the stories find the outages of readers without turns and trials
+	$(PLAY_STORIES) --stories 19 --control
+
+# Short stories that together have each kind of reader. Choose them again after a change of the generator.
+stories-dose:
+	$(PLAY_STORIES) 64 88 857 1538 1658 1887 1890 2455 2477
 
 tour: tools
 	python3 testing/tour.py $(FOLKMOOT)
