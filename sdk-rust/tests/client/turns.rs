@@ -70,6 +70,85 @@ on_each! {
         tokio::join!(accept(&mut first, "better"), accept(&mut second, "better"));
     }
 
+    async fn cf_22_a_reader_that_begins_with_its_cache_receives_a_newer_release_afterwards(server) {
+        let config = server.client().await.config("c");
+        let dir = tempfile::tempdir().unwrap();
+        publish(&config, "old").await;
+        config.typed::<Value>().cache_dir(dir.path()).once().open().await.unwrap();
+
+        publish(&config, "new").await;
+        let mut watch = reader(&config, "a").cache_dir(dir.path()).begin_with_cache().open().await.unwrap();
+        assert_eq!(accept(&mut watch, "old").await, Source::DiskCache);
+        assert_eq!(accept(&mut watch, "new").await, Source::Live);
+    }
+
+    async fn cf_4_a_search_that_finds_no_fallback_is_repeated_after_the_next_failure(server) {
+        let config = server.client().await.config("c");
+        publish(&config, "good").await;
+        let mut peer = reader(&config, "a").open().await.unwrap();
+        let on_trial = next(&mut peer, "good").await;
+
+        publish(&config, "bad").await;
+        let mut watch = reader(&config, "b").open().await.unwrap();
+        let bad = next(&mut watch, "bad").await;
+        assert!(!watch.confirm(&bad, Err("crashed".into())).await);
+
+        peer.confirm(&on_trial, Ok(())).await;
+        eventually("the report of the peer", async || {
+            config.readers().await.unwrap().into_iter().find(|reader| reader.release > 0)
+        })
+        .await;
+        assert!(watch.confirm(&bad, Err("crashed".into())).await);
+        assert_eq!(accept(&mut watch, "good").await, Source::Fallback);
+    }
+
+    async fn cf_22_a_stopped_reader_restarts_with_its_cache(server) {
+        let config = server.client().await.config("c");
+        let dir = tempfile::tempdir().unwrap();
+        let open = async || reader(&config, "b").cache_dir(dir.path()).open().await.unwrap();
+        publish(&config, "good").await;
+        let _on_trial = reader(&config, "a").open().await.unwrap();
+        let mut second = open().await;
+        accept(&mut second, "good").await;
+
+        // This reader takes no turns, whereas the unfinished trial holds back the second one.
+        let mut rejecting = config.typed::<Value>().id("c").confirm_manually().open().await.unwrap();
+        accept(&mut rejecting, "good").await;
+        publish(&config, "bad").await;
+        assert!(reject(&mut rejecting, "bad").await);
+        eventually("the stop", async || {
+            config.readers().await.unwrap().into_iter().find(|reader| reader.reason.starts_with("stopped"))
+        })
+        .await;
+
+        eventually("a start with the cache", async || (open().await.current()["mode"] == "good").then_some(())).await;
+    }
+
+    async fn cf_4_a_fallback_on_trial_serves_the_next_reader_with_the_release_of_its_base(server) {
+        let client = server.client().await;
+        let base = client.config("base");
+        let config = client.config("c");
+        let open = async |id| reader(&config, id).extends("base").open().await.unwrap();
+        publish(&base, "good").await;
+        let mut old = open("a").await;
+        accept(&mut old, "good").await;
+        eventually("its report", async || base.readers().await.unwrap().pop().filter(|old| old.release > 0)).await;
+
+        publish(&base, "bad").await;
+        let mut first = open("b").await;
+        assert!(reject(&mut first, "bad").await);
+        old.withdraw().await;
+        eventually("only the rejection", async || {
+            let readers = config.readers().await.unwrap();
+            matches!(&readers[..], [only] if only.reason == "crashed").then_some(())
+        })
+        .await;
+
+        let mut second = open("c").await;
+        assert!(reject(&mut second, "bad").await);
+        assert_eq!(accept(&mut second, "good").await, Source::Fallback);
+    }
+
     async fn cf_22_a_rollback_interrupts_a_trial(server) {
         let config = server.client().await.config("c");
         publish(&config, "good").await;

@@ -84,12 +84,13 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             watch::channel(State { loaded: first.loaded.clone(), returns: 0, rejected: None, is_stale });
         let progress = watch::Sender::default();
         let (grant, grants) = watch::channel(0);
+        let (stop, stops) = watch::channel(String::new());
         // If it is full, the caller waits.
         let (call, calls) = mpsc::channel(1);
 
         let (started, reported) = oneshot::channel();
         if let Some(identity) = task.identity.clone().filter(|_| !task.is_once) {
-            let reporter = Reporter::new(&task, identity, grant);
+            let reporter = Reporter::new(&task, identity, grant, stop);
             handle.spawn(reporter.run(progress.subscribe(), (!is_stale).then_some(started)));
         }
 
@@ -113,11 +114,17 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             turn: 1,
             task,
         };
-        let task = handle.spawn(delivery.run(feed, calls, grants)).abort_handle();
+        let task = handle.spawn(delivery.run(feed, calls, grants, stops)).abort_handle();
         Ok((Follower { pid: runtime::pid(), states, task, progress, call }, reported))
     }
 
-    async fn run(mut self, feed: Feed, mut calls: mpsc::Receiver<Call<T>>, mut grants: watch::Receiver<u64>) {
+    async fn run(
+        mut self,
+        feed: Feed,
+        mut calls: mpsc::Receiver<Call<T>>,
+        mut grants: watch::Receiver<u64>,
+        mut stops: watch::Receiver<String>,
+    ) {
         // The stream keeps an unfinished update while a call is served.
         let mut updates = pin!(stream::unfold(feed, |mut feed| async { Some((feed.next().await?, feed)) }));
         if let Some(received) = self.newest.clone().filter(|_| !self.task.is_once) {
@@ -137,6 +144,10 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
                     let Some((request, reply)) = call else { return };
                     // The caller may have dropped its future.
                     let _ = reply.send(self.serve(request).await);
+                }
+                Ok(()) = stops.changed() => {
+                    let version = stops.borrow_and_update().clone();
+                    self.task.remember_stop(version);
                 }
                 Ok(()) = grants.changed() => {
                     let is_granted = *grants.borrow_and_update() == self.turn;
@@ -282,13 +293,16 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         let is_target = self.has_target_values(&self.delivered);
         let blames_release = match &self.condition {
             Condition::Working => is_target,
+            // The last search for a fallback has found none, perhaps because of an outage.
+            Condition::Failing(_) if self.accepted.is_none() && self.may_fall_back => {
+                if self.replace(&reason, false).await {
+                    return true;
+                }
+                false
+            }
             Condition::Failing(failure) => failure.blames_release,
             &Condition::OnTrial { was_failing } => {
-                if let Some(replacement) = self.replacement().await {
-                    if is_target {
-                        self.set_rejection(Some(Failure { reason, blames_release: !was_failing }));
-                    }
-                    self.deliver(replacement);
+                if self.replace(&reason, !was_failing).await {
                     return true;
                 }
                 // The earlier values fail too, so the next process has no reason to prefer them.
@@ -298,6 +312,17 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         };
         self.condition = Condition::Failing(Failure { reason, blames_release });
         false
+    }
+
+    /// Delivers a replacement for the failed configuration. Returns whether there is one.
+    async fn replace(&mut self, reason: &str, blames_release: bool) -> bool {
+        let is_target = self.has_target_values(&self.delivered);
+        let Some(replacement) = self.replacement().await else { return false };
+        if is_target {
+            self.set_rejection(Some(Failure { reason: reason.to_owned(), blames_release }));
+        }
+        self.deliver(replacement);
+        true
     }
 
     /// Returns the configuration to try after a failed trial.
@@ -326,7 +351,11 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
                 (self.task.notice)("newest release rejected, starting with the cached configuration");
                 Some(cached)
             }
-            None => self.task.load_fallback(&self.delivered.loaded.layers).await,
+            None => {
+                let fallback = self.task.load_fallback(&self.delivered.loaded.layers).await;
+                self.may_fall_back = fallback.is_none();
+                fallback
+            }
         }
     }
 
@@ -341,7 +370,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         let failure = self.rejection.as_ref().filter(|failure| failure.blames_release)?;
         Some(RejectedRelease {
             version: self.newest.as_ref()?.version.clone(),
-            reason: failure.reason.clone(),
+            reason: Some(failure.reason.clone()),
         })
     }
 
@@ -366,6 +395,14 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         }
     }
 
+    /// Returns the releases with which a new reader may start.
+    fn proven_releases(&self) -> Vec<i64> {
+        // A cache or a fallback has passed an earlier trial, and a deployment may replace all readers during this one.
+        let has_worked = self.is_on_trial() && self.delivered.loaded.source != Source::Live;
+        let proven = self.accepted.as_ref().or(has_worked.then_some(&self.delivered));
+        proven.map(|proven| proven.releases.clone()).unwrap_or_default()
+    }
+
     fn report(&self) {
         let Some(newest) = &self.newest else { return };
         let response = self.response();
@@ -383,6 +420,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
                     .as_ref()
                     .map(|accepted| accepted.releases.clone())
                     .unwrap_or_default(),
+                proven: self.proven_releases(),
                 response,
                 phase,
                 turn: self.turn,

@@ -16,6 +16,7 @@ use super::report::Identity;
 use super::tree::{self, Items};
 use super::turns::Turns;
 use super::watcher::Source;
+use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 
@@ -59,6 +60,7 @@ pub(super) struct ConfigTask<T> {
     pub confirms_manually: bool,
     pub turns: Option<Turns>,
     pub is_once: bool,
+    pub begins_with_cache: bool,
     /// Shows a line to a person.
     pub notice: fn(&str),
 }
@@ -111,6 +113,14 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             return Ok(Start { feed, received: connected.ok(), first, rejection: Some(reason) });
         }
 
+        if let Ok(received) = &connected
+            && (self.begins_with_cache || self.was_stopped(received))
+            && let Some(first) = self.load_cached().await
+            && first.loaded.layers != received.layers
+        {
+            return Ok(Start { feed, received: connected.ok(), first, rejection: None });
+        }
+
         let live = match &connected {
             Ok(received) => self.load(received, None).await,
             Err(error) => Err(error.clone()),
@@ -159,7 +169,12 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         };
         for (namespace, items) in &layers {
             if items.is_empty() && old.is_none_or(|old| old.layers.get(namespace) != Some(items)) {
-                tracing::warn!(namespace, "configuration namespace has no items, check its name");
+                let text = "configuration namespace has no items, check its name";
+                if namespace == self.namespace() {
+                    tracing::warn!(namespace, "{text}");
+                } else {
+                    (self.notice)(&format!("{text} namespace={namespace:?}"));
+                }
             }
         }
         let ordered: Vec<_> = self.namespaces.iter().filter_map(|name| layers.get_key_value(name)).collect();
@@ -178,7 +193,15 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             (self.notice)(&format!("cannot start with the release of another reader: {why}"));
         };
 
-        let search = Box::pin(fallback::find(&self.client, &self.namespaces, rejected));
+        let search = Box::pin(async {
+            let mut backoff = Backoff::default();
+            loop {
+                match fallback::find(&self.client, &self.namespaces, rejected).await {
+                    Err(error) if error.is_retryable() => backoff.wait().await,
+                    result => return result,
+                }
+            }
+        });
         let found = timeout(FALLBACK_TIME_MAX, search).await.inspect_err(|why| note_failure(why)).ok()?;
         let found = found.inspect_err(|why| note_failure(why)).ok()??;
         let loaded = self.decode(found.layers, found.revision, Source::Fallback, None).await;
@@ -243,7 +266,23 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             return None;
         }
         let rejected = self.cached()?.rejected?;
-        (rejected.version == received.version).then_some(rejected.reason)
+        rejected.reason.filter(|_| rejected.version == received.version)
+    }
+
+    /// Records that another reader has stopped this version, so that a restart does not skip the queue for it.
+    pub fn remember_stop(&self, version: String) {
+        // The reader that has rejected it may share the cache.
+        if !self.has_cached_rejection(&version) {
+            self.remember(Some(RejectedRelease { version, reason: None }));
+        }
+    }
+
+    fn was_stopped(&self, received: &Received) -> bool {
+        self.turns.is_some() && !self.is_once && self.has_cached_rejection(&received.version)
+    }
+
+    fn has_cached_rejection(&self, version: &str) -> bool {
+        self.cached().and_then(|cached| cached.rejected).is_some_and(|rejected| rejected.version == version)
     }
 
     fn write(&self, cached: &Cached) {

@@ -114,6 +114,7 @@ pub struct ConfigBuilder<T> {
     confirms_manually: bool,
     turns: Option<Turns>,
     is_once: bool,
+    begins_with_cache: bool,
     /// A label that was given two values.
     ambiguous_label: Option<String>,
     notice: fn(&str),
@@ -146,6 +147,7 @@ impl Config {
             confirms_manually: false,
             turns: None,
             is_once: false,
+            begins_with_cache: false,
             ambiguous_label: None,
             notice: |text| tracing::warn!("{text}"),
         }
@@ -295,6 +297,14 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         self.confirm_manually()
     }
 
+    /// Delivers the cached configuration first, so that a newer release waits for its turn. This suits a program that
+    /// keeps serving while its reader restarts.
+    #[doc(hidden)]
+    pub fn begin_with_cache(mut self) -> Self {
+        self.begins_with_cache = true;
+        self
+    }
+
     /// Delivers only the first configuration. The reader does not report, and never starts with another reader's release.
     pub fn once(mut self) -> Self {
         self.is_once = true;
@@ -361,6 +371,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
             confirms_manually: self.confirms_manually,
             turns,
             is_once: self.is_once,
+            begins_with_cache: self.begins_with_cache,
             notice: self.notice,
             client: self.client,
             namespaces,

@@ -182,7 +182,7 @@ impl RenderArgs {
         // A failed reload is followed by one with the old files.
         let reloads = 2 * self.reload.len();
         let limit = self.timeout * (checks + reloads) as u32 + self.interval + TURN_MARGIN;
-        builder.in_turns(self.turns.with_times(limit, self.interval))
+        builder.begin_with_cache().in_turns(self.turns.with_times(limit, self.interval))
     }
 
     fn print(&self, texts: &[String]) -> Result<()> {
