@@ -1,7 +1,7 @@
 //! The data directory: JSON files that are replaced atomically.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, BufReader, BufWriter};
+use std::io::{self, BufReader, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::{Error, Result};
 
 #[derive(Clone)]
 pub struct DataDir {
-    /// One file for each namespace.
+    /// One journal for each namespace.
     pub views: Arc<Folder>,
     /// One file for each local service.
     pub services: Arc<Folder>,
@@ -33,7 +33,8 @@ impl DataDir {
         };
         let open = || {
             // The names carry the version of the format.
-            let (views, services) = (folder("views-1")?, folder("services-1")?);
+            let views = folder("views-2")?;
+            let services = folder("services-1")?;
             let lock = File::options().create(true).append(true).open(path.join("LOCK"))?;
             lock.try_lock().map_err(|_| io::Error::other("another process uses it"))?;
             let downtime = lock.metadata()?.modified()?.elapsed().ok();
@@ -86,16 +87,17 @@ impl Folder {
     fn replace(&self, path: &Path, content: Option<impl Serialize>) -> io::Result<()> {
         if let Some(content) = content {
             // After a start, all registrations are saved again. New ones must not wait for thousands of syncs.
-            let is_small = fs::metadata(path).is_ok_and(|file| file.len() < 4096);
-            if is_small && fs::read(path).ok() == Some(serde_json::to_vec(&content)?) {
+            let bytes = serde_json::to_vec(&content)?;
+            let has_same_length = fs::metadata(path).is_ok_and(|file| file.len() == bytes.len() as u64);
+            if has_same_length && fs::read(path).is_ok_and(|old| old == bytes) {
                 return Ok(());
             }
             let draft = self.path.join("draft");
             // The headers of a check can contain credentials.
-            let file = File::options().create(true).write(true).truncate(true).mode(0o600).open(&draft)?;
-            let mut writer = BufWriter::new(file);
-            serde_json::to_writer(&mut writer, &content)?;
-            writer.into_inner()?.sync_data()?;
+            let mut file =
+                File::options().create(true).write(true).truncate(true).mode(0o600).open(&draft)?;
+            file.write_all(&bytes)?;
+            file.sync_data()?;
             fs::rename(draft, path)?;
         } else if path.try_exists()? {
             fs::remove_file(path)?;

@@ -17,9 +17,11 @@ pub mod definition;
 pub mod dns;
 
 mod config;
+mod details;
 mod disk;
 mod error;
 mod http;
+mod journal;
 mod limits;
 mod listener;
 mod local;
@@ -79,7 +81,7 @@ impl Agent {
         let api = Arc::new(http::Api::new(config, client.clone(), catalog.clone(), local)?);
         let mut tasks = JoinSet::new();
         for namespace in catalog.namespaces() {
-            namespace.load(&disk);
+            namespace.load(&namespace.cache_path(&disk));
             tasks.spawn(namespace.clone().maintain(client.clone(), disk.clone()));
         }
         let is_recent = disk.downtime.is_some_and(|downtime| downtime.as_secs() <= api.config.ttl);
@@ -92,6 +94,7 @@ impl Agent {
                 local.flush().await;
             }
         });
+        tasks.spawn(api.local.clone().report_unpublished());
         if let Some((tcp, udp)) = dns {
             let zone = dns::Zone::new(&api.config.dns_domain, catalog.clone());
             dns::serve(zone, &api.config.dns_allow, tcp, udp, &mut tasks);

@@ -9,13 +9,12 @@ use folkmoot_client::recipes::registry::Instance;
 use folkmoot_client::{Client, KeyValue, PrefixView, ViewEvent};
 use futures_util::{StreamExt as _, stream};
 use rand::seq::SliceRandom as _;
-use serde::{Deserialize, Serialize, Serializer};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, sleep_until, timeout};
 
-use super::{Entry, Namespace, Service, View};
+use super::{Entry, Namespace, View};
 use crate::Result;
-use crate::disk::{self, DataDir};
+use crate::disk::DataDir;
 use crate::metrics::INVALID_RECORDS;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -25,104 +24,16 @@ const LOOKUPS_MAX: usize = 16;
 const LOOKUP_ROUND: Duration = Duration::from_secs(2);
 /// After a change that took this long to apply, further changes are collected for as long, and applied together.
 const SLOW_CHANGE: Duration = Duration::from_millis(2);
-/// A cache can be this many times larger than the records of its view, because of escapes and default values.
-const CACHE_GROWTH_MAX: usize = 3;
-/// No record within the limits of the registry has a larger entry.
-const ENTRY_BYTES_MAX: usize = 4 << 20;
-
-/// The file of a namespace.
-#[derive(Serialize, Deserialize)]
-struct Cache<S> {
-    /// When the view was last known to be current.
-    current_at: SystemTime,
-    index: u64,
-    names_index: u64,
-    absent_index: u64,
-    services: Vec<S>,
-}
-
-/// An entry of the cache. One beyond the limits is dropped before the next is read.
-#[derive(Deserialize)]
-#[serde(from = "Entry")]
-struct CachedEntry(Option<Box<Entry>>);
-
-impl From<Entry> for CachedEntry {
-    fn from(Entry { instance, index, ip, .. }: Entry) -> Self {
-        let entry = Entry::new(instance, index, ip);
-        let fits = entry.bytes <= ENTRY_BYTES_MAX;
-        if !fits && INVALID_RECORDS.is_worth_a_log_line() {
-            tracing::warn!(service = ?entry.instance.service, "cached record too large, skipped");
-        }
-        Self(fits.then(|| Box::new(entry)))
-    }
-}
-
-/// Writes name, index and entries without copying them.
-struct SharedService(Arc<Service>);
-
-impl Serialize for SharedService {
-    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
-        let entries: Vec<&Entry> = self.0.entries.iter().map(Arc::as_ref).collect();
-        (&self.0.name, self.0.index, entries).serialize(serializer)
-    }
-}
+/// An unchanged view is saved at this interval, which keeps the age in the cache close to the truth.
+const SAVE_AGE_EVERY: Duration = Duration::from_secs(600);
+/// Pause after a failed save. The next attempt writes the whole view.
+const SAVE_RETRY: Duration = Duration::from_secs(30);
 
 impl Namespace {
     /// Gives an instance the name under which its namespace is exported.
     fn exported(&self, mut instance: Instance) -> Instance {
         instance.namespace.clone_from(&self.name);
         instance
-    }
-
-    pub(crate) fn load(&self, disk: &DataDir) {
-        let path = disk.views.file(self.layout.namespace());
-        let limit_bytes = self.bytes_max.saturating_mul(CACHE_GROWTH_MAX) as u64;
-        if path.metadata().is_ok_and(|file| file.len() > limit_bytes) {
-            tracing::warn!(
-                ?path,
-                limit_bytes,
-                "cache too large for --max-memory-bytes, waiting for the store"
-            );
-            return;
-        }
-
-        let cache = disk::read::<Cache<(String, u64, Vec<CachedEntry>)>>(&path);
-        let Some(Cache { current_at, index, names_index, absent_index, services }) = cache else { return };
-        let mut view = View {
-            index,
-            names_index,
-            absent_index,
-            stale_since: Some(current_at),
-            is_ready: true,
-            has_dotted_names: self.layout.is_foreign(),
-            ..View::default()
-        };
-        let services = services.into_iter().map(|(name, index, entries)| {
-            let entries: Vec<_> = entries
-                .into_iter()
-                .filter_map(|cached| cached.0)
-                .map(|entry| Arc::new(Entry { instance: self.exported(entry.instance), ..*entry }))
-                .collect();
-            let emptied = entries.is_empty().then(Instant::now);
-            (name.to_ascii_lowercase(), Service { name, entries, index, emptied, ..Service::default() })
-        });
-        view.publish(services.collect());
-        self.view.send_replace(view);
-    }
-
-    pub(crate) async fn save(&self, disk: &DataDir) {
-        let view = self.view.subscribe();
-        if !view.borrow().is_ready {
-            return;
-        }
-        let content = move || {
-            let View { index, names_index, absent_index, stale_since, ref services, .. } = *view.borrow();
-            let services = services.values().cloned().map(SharedService).collect();
-            let current_at = stale_since.unwrap_or_else(SystemTime::now);
-            Some(Cache { current_at, index, names_index, absent_index, services })
-        };
-        // A failure is logged, and the view in memory stays usable.
-        let _ = disk.views.write(self.layout.namespace(), content).await;
     }
 
     /// Runs for the life of the agent.
@@ -140,10 +51,11 @@ impl Namespace {
         let save = async {
             let mut view = self.view.subscribe();
             loop {
-                // The timer repeats a failed write, and keeps the age in the file close to the truth.
-                let _ = timeout(600 * SECOND, view.changed()).await;
+                let _ = timeout(SAVE_AGE_EVERY, view.changed()).await;
                 let start = Instant::now();
-                self.save(&disk).await;
+                while !self.save(&disk).await {
+                    sleep(SAVE_RETRY).await;
+                }
                 sleep((start.elapsed() * 20).clamp(SECOND / 10, 5 * SECOND)).await;
             }
         };
@@ -173,6 +85,12 @@ impl Namespace {
         self.view.send_modify(|view| {
             view.apply(keys.revision(), put, &removed);
             view.is_partial = keys.is_partial();
+            // Without a cache, any service may have been deleted up to now. Its index must not go back.
+            if !view.is_ready {
+                view.index = view.index.max(keys.revision().unsigned_abs());
+                view.names_index = view.index;
+                view.absent_index = view.index;
+            }
         });
         drop(removed);
         if !self.view.borrow().is_ready {

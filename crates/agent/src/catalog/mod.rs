@@ -1,5 +1,6 @@
-//! The agent's copy of the registry. This file performs no I/O; `follow` keeps the copy current.
+//! The agent's copy of the registry. This file performs no I/O; `follow` keeps the copy current, and `cache` saves it.
 
+mod cache;
 mod follow;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,9 +10,11 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use folkmoot_client::recipes::registry::{Health, Instance, Layout};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::details::is_same_registration;
 use crate::limits::STRING_BYTES;
 use crate::metrics::UNNAMED_SERVICES;
 
@@ -35,6 +38,8 @@ pub struct Namespace {
     bytes_max: usize,
     /// The current state. Each change notifies the receivers.
     pub view: watch::Sender<View>,
+    /// The content of the cache, if it is known. The lock also orders the writes.
+    saved: Mutex<Option<cache::Saved>>,
 }
 
 /// Returns the exported name and the layout for a value of `--namespace`: `NAME`, or `[NAME=]FORMAT:[PREFIX]`.
@@ -64,7 +69,13 @@ impl Catalog {
                 stale_since: Some(SystemTime::now()),
                 ..View::default()
             };
-            Arc::new(Namespace { name: name.to_owned(), layout, bytes_max, view: watch::Sender::new(view) })
+            Arc::new(Namespace {
+                name: name.to_owned(),
+                layout,
+                bytes_max,
+                view: watch::Sender::new(view),
+                saved: Mutex::default(),
+            })
         };
         Self(namespaces.iter().map(namespace).collect())
     }
@@ -89,6 +100,9 @@ pub(crate) struct Entry {
     pub instance: Instance,
     /// The view's index when the record last changed.
     pub index: u64,
+    /// The view's index when the record appeared.
+    #[serde(default)]
+    pub create_index: u64,
     /// The host, or the last address that its name resolved to.
     pub ip: Option<IpAddr>,
     /// Estimated size in a response.
@@ -113,7 +127,7 @@ impl Entry {
         let labels = labels.chain(checks.iter().flat_map(|check| [&check.id, &check.name]));
         let label_bytes: usize = labels.map(|label| STRING_BYTES + label.len()).sum();
         let bytes = INSTANCE_BYTES + name_bytes + label_bytes + repeated_bytes(&instance, checks.len());
-        Self { instance, index, ip, bytes }
+        Self { instance, index, create_index: index, ip, bytes }
     }
 
     /// Returns whether Consul's API shows the instance. Some gateways also call `critical` ones, so a drain hides it.
@@ -154,6 +168,14 @@ impl Service {
             .binary_search_by(|entry| (&*entry.instance.service, &*entry.instance.id).cmp(&(service, id)))
     }
 
+    fn has_same_registrations(&self, other: &Self) -> bool {
+        let is_same = |(old, new): (&Arc<Entry>, &Arc<Entry>)| {
+            Arc::ptr_eq(old, new)
+                || (old.is_listed() == new.is_listed() && is_same_registration(&old.instance, &new.instance))
+        };
+        self.entries.len() == other.entries.len() && self.entries.iter().zip(&other.entries).all(is_same)
+    }
+
     /// Returns the name and the tags for the list of services, if an instance is listed.
     pub fn summary(&self) -> Option<(&str, BTreeSet<&String>)> {
         let mut listed = self.entries.iter().filter(|entry| entry.is_listed()).peekable();
@@ -175,7 +197,7 @@ pub struct View {
     pub(crate) revision: i64,
     /// The revision of the last change, and at least the previous index plus 1, since a restored store goes back.
     pub(crate) index: u64,
-    /// The index when a [`Service::summary`] last changed.
+    /// The index of the list of services. As in Consul, it moves with every registration, but not with its health.
     pub(crate) names_index: u64,
     /// The index of all unknown services.
     pub(crate) absent_index: u64,
@@ -258,7 +280,8 @@ impl View {
             };
             let ip = instance.host.parse().ok().as_ref().map(IpAddr::to_canonical).or_else(known_ip);
             let at = service.position(&instance.service, &instance.id);
-            let entry = Arc::new(Entry::new(instance, index, ip));
+            let create_index = at.map_or(index, |at| service.entries[at].create_index);
+            let entry = Arc::new(Entry { create_index, ..Entry::new(instance, index, ip) });
             match at {
                 Ok(at) => service.entries[at] = entry,
                 Err(at) => service.entries.insert(at, entry),
@@ -270,7 +293,7 @@ impl View {
                 None => service.emptied = Some(Instant::now()),
             }
             (service.index, self.index) = (index, index);
-            if self.services.get(key).and_then(|old| old.summary()) != service.summary() {
+            if !self.services.get(key).is_some_and(|old| old.has_same_registrations(service)) {
                 self.names_index = index;
             }
         }

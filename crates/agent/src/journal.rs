@@ -1,0 +1,135 @@
+//! A file of JSON lines that grows in atomic batches.
+//!
+//! Each batch ends with a line `#CHECKSUM`. A reader stops before the first batch that is incomplete or damaged.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, BufWriter, Read as _, Seek as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use serde::Serialize;
+use xxhash_rust::xxh3::Xxh3;
+
+/// A longer line counts as damage.
+const LINE_BYTES_MAX: u64 = 16 << 20;
+/// A journal may grow by this much however small its first batch is.
+const GROWTH_BYTES_MIN: u64 = 64 << 10;
+
+/// The lengths of a journal.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Extent {
+    first_batch_bytes: u64,
+    /// Up to the end of the last valid batch.
+    pub valid_bytes: u64,
+}
+
+impl Extent {
+    /// Returns whether a batch should be appended. If not, the file has changed, or has doubled and is due for
+    /// [`replace`], which therefore at most triples the bytes that are written.
+    pub fn can_append(self, path: &Path) -> bool {
+        let is_intact = path.metadata().is_ok_and(|file| file.len() == self.valid_bytes);
+        let growth_bytes = self.valid_bytes - self.first_batch_bytes;
+        is_intact && growth_bytes < self.first_batch_bytes.max(GROWTH_BYTES_MIN)
+    }
+}
+
+/// A batch that is being written.
+pub struct Batch {
+    file: BufWriter<File>,
+    checksum: Xxh3,
+}
+
+impl Batch {
+    pub fn push(&mut self, record: &impl Serialize) -> io::Result<()> {
+        let mut line = serde_json::to_vec(record)?;
+        line.push(b'\n');
+        self.checksum.update(&line);
+        self.file.write_all(&line)
+    }
+
+    fn write(file: File, fill: impl FnOnce(&mut Self) -> io::Result<()>) -> io::Result<File> {
+        let mut batch = Self { file: BufWriter::new(file), checksum: Xxh3::new() };
+        fill(&mut batch)?;
+        batch.file.write_all(end_line(&batch.checksum).as_bytes())?;
+        Ok(batch.file.into_inner()?)
+    }
+}
+
+fn end_line(checksum: &Xxh3) -> String {
+    format!("#{:016x}\n", checksum.digest())
+}
+
+/// Appends a batch without a sync, which would write several pages for each small change.
+pub fn append(
+    path: &Path,
+    extent: Extent,
+    fill: impl FnOnce(&mut Batch) -> io::Result<()>,
+) -> io::Result<Extent> {
+    let file = Batch::write(File::options().append(true).open(path)?, fill)?;
+    Ok(Extent { valid_bytes: file.metadata()?.len(), ..extent })
+}
+
+/// Replaces the journal atomically with one batch. A failure leaves the old one.
+pub fn replace(path: &Path, fill: impl FnOnce(&mut Batch) -> io::Result<()>) -> io::Result<Extent> {
+    let draft = path.with_extension("draft");
+    let write = || {
+        let file = File::options().create(true).write(true).truncate(true).mode(0o600).open(&draft)?;
+        let file = Batch::write(file, fill)?;
+        file.sync_data()?;
+        fs::rename(&draft, path)?;
+
+        let bytes = file.metadata()?.len();
+        Ok(Extent { first_batch_bytes: bytes, valid_bytes: bytes })
+    };
+    // On a full disk, the draft would take the room that registrations need.
+    write().inspect_err(|_| drop(fs::remove_file(&draft)))
+}
+
+/// Calls `visit` with each record of the valid batches.
+pub fn read(path: &Path, mut visit: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<Extent> {
+    let mut file = BufReader::new(File::open(path)?);
+    // With two passes, no batch has to wait in memory for its checksum.
+    let extent = verify(&mut file)?;
+    file.rewind()?;
+
+    let mut valid = file.take(extent.valid_bytes);
+    let mut line = Vec::new();
+    while read_line(&mut valid, &mut line)? {
+        if !line.starts_with(b"#") {
+            visit(&line)?;
+        }
+    }
+    Ok(extent)
+}
+
+fn verify(file: &mut impl BufRead) -> io::Result<Extent> {
+    let mut extent = Extent::default();
+    let mut checksum = Xxh3::new();
+    let mut position = 0;
+    let mut line = Vec::new();
+
+    while read_line(file, &mut line)? {
+        position += line.len() as u64;
+        if !line.starts_with(b"#") {
+            checksum.update(&line);
+            continue;
+        }
+        if line != end_line(&checksum).as_bytes() {
+            break;
+        }
+
+        checksum.reset();
+        extent.valid_bytes = position;
+        if extent.first_batch_bytes == 0 {
+            extent.first_batch_bytes = position;
+        }
+    }
+    Ok(extent)
+}
+
+/// Returns whether there was a whole line.
+fn read_line(file: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
+    line.clear();
+    file.take(LINE_BYTES_MAX).read_until(b'\n', line)?;
+    Ok(line.ends_with(b"\n"))
+}

@@ -1,0 +1,63 @@
+"""The bytes that an agent writes for its cache."""
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+from harness import b64
+from stage import Stage, until
+
+TRANSACTION_KEYS = 100
+SINGLE_CHANGES = 30
+
+
+def put(stage, numbers, port):
+    def request(number):
+        value = json.dumps({"Addr": f"10.0.0.1:{port}"})
+        return {"requestPut": {"key": b64(f"services/default/s{number // 10}/{number}"), "value": b64(value)}}
+
+    for start in range(0, len(numbers), TRANSACTION_KEYS):
+        stage.store.call("kv/txn", success=[request(number) for number in numbers[start : start + TRANSACTION_KEYS]])
+
+
+def written_once_saved(stage):
+    """Waits until the cache has the store's revision, and returns the bytes that the agent has written so far."""
+    revision = int(stage.store.call("maintenance/status")["header"]["revision"])
+
+    def is_saved(path):
+        with path.open("rb") as file:
+            file.seek(max(0, path.stat().st_size - 300))
+            position = re.search(rb'"index":(\d+),"names_index"', file.read())
+        return position and int(position[1]) >= revision
+
+    until(lambda: any(map(is_saved, stage.folder.glob("agent.folkmoot/views*/*.jsonl"))))
+    return int(re.search(r"wchar: (\d+)", Path(f"/proc/{stage.agent.pid}/io").read_text())[1])
+
+
+def bytes_for_a_change(folder, count):
+    """Returns the cost of a single change, and the average over enough changes to replace the file several times."""
+    folder.mkdir()
+    with Stage(folder) as stage:
+        put(stage, range(count), 80)
+        stage.start_agent()
+        at_start = written_once_saved(stage)
+        for number in range(SINGLE_CHANGES):
+            put(stage, [number], 81)
+            after_singles = written_once_saved(stage)
+
+        ports = range(82, 86)
+        tenth = count // 10
+        for port in ports:
+            for start in range(0, count, tenth):
+                put(stage, range(start, start + tenth), port)
+                at_end = written_once_saved(stage)
+        return (after_singles - at_start) // SINGLE_CHANGES, (at_end - after_singles) // (count * len(ports))
+
+
+@pytest.mark.soak
+def test_the_bytes_for_a_change_do_not_grow_with_the_registry(tmp_path):
+    small = bytes_for_a_change(tmp_path / "small", 1_000)
+    large = bytes_for_a_change(tmp_path / "large", 100_000)
+    print(f"bytes for a change (single, average): {small} at 1,000 instances, {large} at 100,000")
+    assert all(at_large <= 2 * at_small for at_small, at_large in zip(small, large))
