@@ -188,7 +188,7 @@ fn read_tagged_addresses(fields: &mut Fields) -> Result<BTreeMap<String, TaggedA
 }
 
 fn uses_mesh(fields: &mut Fields) -> Result<bool> {
-    let Some(mut connect) = fields.object("Connect")? else { return Ok(false) };
-    // An empty object requests a sidecar with all defaults.
-    Ok(connect.object("SidecarService")?.is_some() || !connect.is_blank())
+    let Some(connect) = fields.object("Connect")? else { return Ok(false) };
+    // An empty object requests a sidecar or a proxy with all defaults.
+    Ok(connect.0.values().any(Value::is_object) || !connect.is_blank())
 }
