@@ -47,7 +47,8 @@ pub(crate) struct Cached {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RejectedRelease {
     pub version: String,
-    pub reason: String,
+    /// `None` if another reader has rejected it, so this one has not tried it.
+    pub reason: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]

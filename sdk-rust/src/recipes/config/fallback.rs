@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::history::ReleaseKind;
-use super::is_plain;
+use super::report::Report;
 use super::tree::Items;
+use super::{is_plain, ledger};
 use crate::client::Client;
 use crate::error::{ErrorKind, Result};
 
@@ -31,17 +32,27 @@ pub(super) async fn find(
     for (index, namespace) in namespaces.iter().enumerate().rev().filter(|(_, name)| !is_plain(name)) {
         let config = client.config(namespace);
         let snapshot = config.snapshot().await?;
-        for reader in config.readers().await? {
-            let record = snapshot.ledger.0.get(&reader.release);
-            // The values of a rollout are meant only for its readers.
-            let is_for_all = record.is_some_and(|record| record.kind != ReleaseKind::Rollout);
+        for (kv, reader) in config.reports().await? {
             let instance = (reader.id, reader.process);
             // Other services also read a base namespace, and prove nothing about this one.
             if snapshots.is_empty() {
-                by_reader.entry(instance.clone()).or_insert_with(|| vec![0; namespaces.len()]);
+                let report = ledger::decode::<Report>(&kv).ok();
+                let proven = report.and_then(|report| report.proven?.releases_of(namespaces));
+                let releases = by_reader.entry(instance.clone()).or_insert_with(|| vec![0; namespaces.len()]);
+                if let Some(proven) = proven {
+                    *releases = proven;
+                }
             }
-            if let Some(releases) = by_reader.get_mut(&instance).filter(|_| is_for_all) {
+            if let Some(releases) = by_reader.get_mut(&instance).filter(|_| reader.release > 0) {
                 releases[index] = reader.release;
+            }
+        }
+
+        for releases in by_reader.values_mut() {
+            // The values of a rollout are meant only for its readers.
+            let record = snapshot.ledger.0.get(&releases[index]);
+            if record.is_none_or(|record| record.kind == ReleaseKind::Rollout) {
+                releases[index] = 0;
             }
         }
         snapshots.insert(index, snapshot);

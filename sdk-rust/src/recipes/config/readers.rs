@@ -90,12 +90,17 @@ impl Config {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn readers(&self) -> Result<Vec<ReaderStatus>> {
+        Ok(sorted(self.reports().await?.into_iter().map(|(_, reader)| reader)))
+    }
+
+    /// Returns the stored reports that count, with their status.
+    pub(super) async fn reports(&self) -> Result<Vec<(KeyValue, ReaderStatus)>> {
         let (prefix, revision) = (self.own_key(READERS)?, self.last_put().await?);
         let reports = Arc::new(Reports(prefix.len()));
         let table = selection::get(&self.client, &Keys::prefix(prefix), Some(reports), 0).await?;
         let kvs: Vec<_> = table.values().cloned().collect();
         let readers = self.verified_reports(&kvs, revision).await?;
-        Ok(sorted(readers.into_iter().map(|(_, reader)| reader)))
+        Ok(readers.into_iter().map(|(kv, reader)| (kv.clone(), reader)).collect())
     }
 
     /// Returns the reports that count, with their keys and users, as responses to the configuration at `revision`.

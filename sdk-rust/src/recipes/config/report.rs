@@ -98,6 +98,28 @@ pub(super) struct Report {
     /// Whether the rejection stops the readers that wait for the same version.
     #[serde(default)]
     pub stops_release: bool,
+    /// `None` in a namespace that the reader only extends.
+    pub proven: Option<Proven>,
+}
+
+/// Releases that have passed a trial together, also of the namespaces in which the reader may not report.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Proven {
+    /// Digest of the reader's namespaces.
+    namespaces: String,
+    releases: Vec<i64>,
+}
+
+impl Proven {
+    fn digest(namespaces: &[String]) -> String {
+        ledger::digest(&ledger::encode(&namespaces))
+    }
+
+    /// Returns one release for each namespace, if the reader has just these namespaces.
+    pub fn releases_of(self, namespaces: &[String]) -> Option<Vec<i64>> {
+        let fits = self.namespaces == Self::digest(namespaces) && self.releases.len() == namespaces.len();
+        fits.then_some(self.releases)
+    }
 }
 
 /// A reader's step in applying a release.
@@ -134,6 +156,8 @@ pub(super) struct Progress {
     pub version: String,
     /// The releases of the last accepted configuration.
     pub releases: Vec<i64>,
+    /// See [`Proven`].
+    pub proven: Vec<i64>,
     pub response: Response,
     pub phase: Phase,
     /// Number of the request for a turn.
@@ -169,10 +193,17 @@ pub(super) struct Reporter {
     standing: Standing,
     /// Sends the number of each granted request.
     grant: watch::Sender<u64>,
+    /// Sends each version that another reader has stopped.
+    stop: watch::Sender<String>,
 }
 
 impl Reporter {
-    pub fn new<T>(task: &ConfigTask<T>, identity: Identity, grant: watch::Sender<u64>) -> Self {
+    pub fn new<T>(
+        task: &ConfigTask<T>,
+        identity: Identity,
+        grant: watch::Sender<u64>,
+        stop: watch::Sender<String>,
+    ) -> Self {
         Self {
             client: task.client.clone(),
             namespaces: task.namespaces.clone(),
@@ -184,6 +215,7 @@ impl Reporter {
             turn: 0,
             standing: Standing::Waiting,
             grant,
+            stop,
         }
     }
 
@@ -276,6 +308,7 @@ impl Reporter {
         if let Standing::Stopped { id, reason } = &standing
             && standing != self.standing
         {
+            self.stop.send_replace(now.version.clone());
             (self.notice)(&format!(
                 "release stopped, because another reader rejected it; publish another release, \
                  or repair and restart that reader; reader={id:?} reason={reason:?}"
@@ -342,6 +375,8 @@ impl Reporter {
             let mut report = self.content(progress, index);
             if index == own {
                 report.version.clone_from(&progress.version);
+                let namespaces = Proven::digest(&self.namespaces);
+                report.proven = Some(Proven { namespaces, releases: progress.proven.clone() });
             }
 
             // A key that ends with a slash and its lease would count as a lock.
