@@ -43,6 +43,12 @@ def request(port, path, body=None, method=None, headers=None, tls=None):
         return Response(response.status, json.loads(text) if is_json else text, response.headers)
 
 
+def java(project):
+    """Returns the command for a project that `install` has compiled."""
+    libraries = (INSTALLED / f"{project}.classpath").read_text()
+    return ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{INSTALLED / project}:{libraries}", "discovery.Main"]
+
+
 def kill(process):
     process.kill()
     process.wait()
