@@ -4,19 +4,31 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+REQUESTS_PER_CONNECTION = 20
+"""Connections end, because an open one would hide that a gateway can no longer resolve this server."""
+
 protocol, port, name = sys.argv[1], int(sys.argv[2]), sys.argv[3].encode()
 
 
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     wbufsize = -1
+    requests = 0
 
     def do_GET(self):
         """A numeric path selects the status."""
-        body = b"" if self.path == "/metrics" else name
+        self.respond(b"" if self.path == "/metrics" else name)
+
+    def do_POST(self):
+        self.respond(self.rfile.read(int(self.headers.get("Content-Length", 0))))
+
+    def respond(self, body):
+        self.requests += 1
         self.send_response_only(int(self.path[1:]) if self.path[1:].isdigit() else 200)
         self.send_header("Location", "/")
         self.send_header("Content-Length", str(len(body)))
+        if self.requests == REQUESTS_PER_CONNECTION:
+            self.send_header("Connection", "close")
         self.end_headers()
         self.wfile.write(body)
 

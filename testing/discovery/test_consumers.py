@@ -1,7 +1,7 @@
 """Unchanged programs, with the configurations from their guides in docs/gateways.
 
 The gate waits until a consumer has noticed a drain. With SOAK=1, the drain lasts only as long as the guide says, the
-outage lasts a minute, and the split of the weights is measured.
+outages of the agent and the store are long, and the split of the weights is measured.
 """
 
 import http.client
@@ -13,19 +13,30 @@ import threading
 import time
 
 import pytest
-from stage import CONDA, HERE, INSTALLED, PATIENCE, kill, request, until
+from stage import CONDA, HERE, INSTALLED, PATIENCE, java, kill, request, until
 
 IS_SOAK = bool(os.environ.get("SOAK"))
 OUTAGE = 60 if IS_SOAK else 0
+AGENT_OUTAGE = 45 if IS_SOAK else 2
+"""Seconds. The short outage outlasts the TTL of an answer, and the long one the common timeout of 30 s."""
+FABIO = os.environ.get("FABIO")
+"""The path of Fabio, which neither Debian nor conda-forge has. Its story runs only with this variable."""
 
 
 def soak(*values):
     return pytest.param(*values, marks=pytest.mark.soak)
 
 
-def java(project):
-    libraries = (INSTALLED / f"{project}.classpath").read_text()
-    return ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{INSTALLED / project}:{libraries}", "discovery.Main"]
+def spring(stage, _file):
+    source = stage.write("LastList.java", stage.guide("spring", 1))
+    libraries = (INSTALLED / "spring.classpath").read_text()
+    subprocess.run(["javac", "-proc:none", "-cp", libraries, "-d", INSTALLED / "spring", source], check=True)
+    return java("spring")
+
+
+def fabio(stage, _file):
+    settings = stage.guide("fabio").replace(":9998", f":{stage.port()}")
+    return [FABIO, "-insecure", "-cfg", stage.write("fabio.properties", settings)]
 
 
 def go(stage):
@@ -35,8 +46,8 @@ def go(stage):
 
 
 GATEWAYS = {
-    "haproxy": lambda file: ["haproxy", "-n", "100", "-f", file],
-    "nginx": lambda file: [
+    "haproxy": lambda stage, file: ["haproxy", "-n", "100", "-f", file],
+    "nginx": lambda stage, file: [
         CONDA / "nginx",
         "-e",
         "stderr",
@@ -45,9 +56,11 @@ GATEWAYS = {
         "-c",
         file,
     ],
-    "traefik": lambda file: [CONDA / "traefik", "--configFile", file],
-    "envoy": lambda file: [INSTALLED / "bin/envoy", "--disable-hot-restart", "-l", "warn", "-c", file],
-    "spring": lambda file: java("spring"),
+    "traefik": lambda stage, file: [CONDA / "traefik", "--configFile", file],
+    "envoy": lambda stage, file: [INSTALLED / "bin/envoy", "--disable-hot-restart", "-l", "warn", "-c", file],
+    "spring": spring,
+    "caddy": lambda stage, file: [CONDA / "caddy", "run", "--adapter=caddyfile", "--config", file],
+    "fabio": fabio,
 }
 CLIENTS = {
     "python": lambda stage: [sys.executable, HERE / "client.py", "xds:///api"],
@@ -56,6 +69,12 @@ CLIENTS = {
     "java": lambda stage: java("java"),
     "go": go,
 }
+
+
+def start_gateway(stage, guide, file):
+    # Caddy would save its state in the user's home.
+    home = str(stage.folder)
+    return stage.start(guide, *GATEWAYS[guide](stage, file), XDG_CONFIG_HOME=home, XDG_DATA_HOME=home)
 
 
 def get_for_ever(port, gateway):
@@ -95,12 +114,13 @@ class Load:
     [
         ("haproxy", None),
         ("grpc", "python"),
-        *[soak(gateway, None) for gateway in ("nginx", "traefik", "envoy", "spring")],
+        *[soak(gateway, None) for gateway in ("nginx", "caddy", "traefik", "envoy", "spring")],
+        *([soak("fabio", None)] if FABIO else []),
         *[soak("grpc", language) for language in ("go", "java", "node")],
         soak("envoy", "proxied"),
     ],
 )
-def test_no_request_fails_in_a_rolling_restart_or_without_the_store(stage, guide, client):
+def test_no_request_fails_in_a_rolling_restart_or_without_store_and_agent(stage, guide, client):
     drain = re.search(r"Drain for (\d+) s", (HERE / f"../../docs/gateways/{guide}.md").read_text())[1]
     protocol, running = "grpc" if client else "http", {}
 
@@ -108,7 +128,11 @@ def test_no_request_fails_in_a_rolling_restart_or_without_the_store(stage, guide
         backend, port = stage.start_backend(protocol, name)
         flags = [f"--check-grpc=127.0.0.1:{port}" if client else "--check-http=/", "--check-interval=1s"]
         flags += ["--check-timeout=60s", f"--weight={weight}", f"--attr=protocol={protocol}"]
-        flags += ["--tag=traefik.enable=true", "--tag=traefik.http.routers.api.rule=PathPrefix(`/`)"]
+        flags += [
+            "--tag=traefik.enable=true",
+            "--tag=traefik.http.routers.api.rule=PathPrefix(`/`)",
+            "--tag=urlprefix-/",
+        ]
         flags += [f"--drain={drain}s"] if IS_SOAK else ["--drain=1h", "--ttl=600"]
         running[name] = (
             backend,
@@ -117,18 +141,21 @@ def test_no_request_fails_in_a_rolling_restart_or_without_the_store(stage, guide
 
     def stop(name):
         backend, registration = running.pop(name)
+        before_drain = len(load.results)
         registration.terminate()
         if not IS_SOAK:
             load.settles_on(running)
             registration.terminate()
         assert registration.wait(PATIENCE) == 0
-        # Some gateways would hide a late request by retrying it.
-        assert name not in load.results[-30:]
+        # Some gateways would hide a late request by retrying it. On a busy machine, a drain has few requests.
+        during_drain = load.results[before_drain:]
+        last_quarter = during_drain[len(during_drain) * 3 // 4 :]
+        assert name not in last_quarter[-30:]
         kill(backend)
 
     stage.start_agent("--traefik-weight-tags")
     file = stage.write("application.yaml", stage.guide(guide))
-    gateway = guide in GATEWAYS and stage.start(guide, *GATEWAYS[guide](file))
+    gateway = guide in GATEWAYS and start_gateway(stage, guide, file)
     if client:
         load = Load(
             stage.start(client, *CLIENTS[client](stage), stdout=subprocess.PIPE, GRPC_XDS_BOOTSTRAP=file).stdout
@@ -153,31 +180,73 @@ def test_no_request_fails_in_a_rolling_restart_or_without_the_store(stage, guide
 
     stage.store.kill()
     load.settles_on("ef")
-    load.assert_no_failure("before the agent's restart")
+    load.assert_no_failure("without the store")
+
     stage.stop_agent()
+    time.sleep(AGENT_OUTAGE)
+    load.assert_no_failure("without the agent")
+    load.settles_on("ef")
+
     stage.start_agent("--traefik-weight-tags")
-    if guide == "spring":
-        # Spring keeps no last list, so it can fail while the agent is stopped. Its guide says so.
-        load.settles_on("ef")
-        print("failed during the agent's restart:", sum(one.startswith("error") for one in load.take()))
-    until(lambda: guide not in ("haproxy", "nginx") or stage.metric("dns_queries_total") > 1)
+    until(lambda: guide not in ("haproxy", "nginx", "caddy") or stage.metric("dns_queries_total") > 1)
     until(lambda: guide not in ("grpc", "envoy") or stage.metric("xds_streams"))
     time.sleep(OUTAGE)
     load.settles_on("ef")
     stage.store.start()
     start("light", weight=10)
     load.settles_on(running)
-    load.assert_no_failure("outage")
+    load.assert_no_failure("return of the agent and the store")
 
-    if IS_SOAK and guide != "spring":
+    if IS_SOAK and guide not in ("spring", "caddy", "fabio"):
         # gRPC picks at random. The margin is more than four standard deviations.
-        until(lambda: len(load.results) > 5000)
+        while len(load.results) < 5000:
+            load.settles_on(running)
         light = load.results[:5000].count("light")
         print(f"weights 100 and 10: split {(5000 - light) / 2 / light:.1f} to 1")
         assert abs(light - 5000 / 21) < 70
     assert stage.metric("xds_rejections_total") == 0
-    if own_service := {"spring": "gateway", "go": "worker"}.get(client or guide):
-        until(lambda: stage.statuses(own_service) == ["passing"])
+    if own_service := {"spring": "gateway", "fabio": "fabio", "go": "worker"}.get(client or guide):
+        until(lambda: set(stage.statuses(own_service)) == {"passing"})
+
+
+def start_with_one_instance(stage, guide, settings):
+    stage.start_agent()
+    _, port = stage.start_backend("http", "a")
+    stage.register(Name="api", Port=port)
+    gateway = start_gateway(stage, guide, stage.write("application.yaml", settings))
+    load = Load(get_for_ever(stage.front, gateway))
+    load.settles_on("a")
+    load.take()
+    return load
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize(
+    ("guide", "line"), [("haproxy", "hold timeout"), ("caddy", "grace_period"), ("caddy", "reverse_proxy @unresolved")]
+)
+def test_the_outage_of_the_agent_finds_a_guide_without_this_line(stage, guide, line):
+    load = start_with_one_instance(stage, guide, stage.guide(guide).replace(line, "#"))
+    stage.stop_agent()
+    time.sleep(AGENT_OUTAGE)
+    assert set(load.take()) & {"error 502", "error 503"}
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("guide", ["haproxy", "spring"])
+def test_the_last_list_does_not_outlive_an_empty_answer(stage, guide):
+    load = start_with_one_instance(stage, guide, stage.guide(guide))
+    stage.api("/v1/agent/service/maintenance/api?enable=true", "")
+    load.settles_on(["error 503"])
+
+
+@pytest.mark.soak
+def test_caddy_passes_on_the_body_of_a_request_without_the_agent(stage):
+    load = start_with_one_instance(stage, "caddy", stage.guide("caddy"))
+    stage.stop_agent()
+    # These requests use up the open connections.
+    load.settles_on("a")
+    body = "order " * 10_000
+    assert request(stage.front, "/", body, "POST").body == body
 
 
 @pytest.mark.parametrize(("program", "block"), [("prometheus", 0), soak(CONDA / "prometheus", 1)])
