@@ -92,8 +92,8 @@ impl Check {
         origin: Origin,
         ignored: &mut Ignored,
     ) -> Result<Self> {
-        let kind = match fields.duration("TTL")? {
-            Some(_) if fields.duration("Interval")?.is_some() => {
+        let kind = match fields.duration("TTL", origin)? {
+            Some(_) if fields.duration("Interval", origin)?.is_some() => {
                 return Err(wrong("Interval", "either an interval or a TTL"));
             }
             Some(ttl) => CheckKind::Ttl(ttl),
@@ -103,7 +103,7 @@ impl Check {
                 CheckKind::Probe(Box::new(probe), schedule)
             }
         };
-        let deregister_after = fields.duration("DeregisterCriticalServiceAfter")?;
+        let deregister_after = fields.duration("DeregisterCriticalServiceAfter", origin)?;
         let check = Self {
             id: fields.name("CheckID")?.or(fields.name("ID")?).unwrap_or(default_id),
             name: fields.name("Name")?.unwrap_or(default_name),
@@ -122,7 +122,7 @@ impl Check {
 
 fn read_schedule(fields: &mut Fields, probe: &Probe, origin: Origin) -> Result<Schedule> {
     let default_interval = (origin == Origin::File).then_some(Schedule::default().interval);
-    let interval = fields.duration("Interval")?.or(default_interval);
+    let interval = fields.duration("Interval", origin)?.or(default_interval);
     let default_timeout =
         if matches!(probe, Probe::Command(_)) { COMMAND_TIMEOUT_DEFAULT } else { TIMEOUT_DEFAULT };
 
@@ -133,7 +133,7 @@ fn read_schedule(fields: &mut Fields, probe: &Probe, origin: Origin) -> Result<S
     }
     Ok(Schedule {
         interval: interval.ok_or_else(|| wrong("Interval", "a duration, such as 5s"))?,
-        timeout: fields.duration("Timeout")?.unwrap_or(default_timeout),
+        timeout: fields.duration("Timeout", origin)?.unwrap_or(default_timeout),
         failures,
         successes: fields.count("SuccessBeforePassing")?.unwrap_or(1),
         counting: Counting::Consul { warn_after },

@@ -7,6 +7,7 @@ use folkmoot_client::recipes::registry::Health;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+use super::Origin;
 use crate::{Error, Result};
 
 const NAME_BYTES_MAX: usize = 255;
@@ -81,11 +82,13 @@ impl Fields {
         Ok(count.filter(|count| *count > 0).map(i32::cast_unsigned))
     }
 
-    /// Takes a duration, as a text or in nanoseconds. One that is not positive counts as missing.
-    pub fn duration(&mut self, name: &str) -> Result<Option<Duration>> {
+    /// Takes a duration, as a text or, in a request, in nanoseconds. One that is not positive counts as missing.
+    pub fn duration(&mut self, name: &str, origin: Origin) -> Result<Option<Duration>> {
         let duration = match self.take(name, "")? {
             None => return Ok(None),
             Some(Value::String(text)) => parse_duration(&text),
+            // Consul refuses it too. Whoever writes `timeout = 5` does not mean nanoseconds.
+            Some(_) if origin == Origin::File => None,
             Some(number) => number.as_f64().and_then(from_nanoseconds),
         };
         let duration = duration.ok_or_else(|| wrong(name, "a duration with a unit, such as 10s"))?;
@@ -210,6 +213,13 @@ pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn durations_in_files_need_a_unit() {
+        let read = |origin| Fields::parse(br#"{"timeout": 5}"#).unwrap().duration("Timeout", origin);
+        assert!(read(Origin::File).unwrap_err().to_string().contains("with a unit"));
+        assert_eq!(read(Origin::Api).unwrap(), Some(Duration::from_nanos(5)));
+    }
 
     #[test]
     fn durations_have_the_syntax_of_go() {
