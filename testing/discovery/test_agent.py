@@ -323,9 +323,10 @@ def test_a_failed_write_to_the_disk_is_undone_or_repeated(stage):
     stage.register(Name="old")
     folder = stage.folder / "agent.folkmoot/services-1"
     moved = folder.rename(stage.folder / "moved")
+    folder.symlink_to(stage.folder / "back")  # The agent would create a missing folder again.
     assert stage.api(REGISTER, {"Name": "new"}).status == 500
     assert stage.api("/v1/agent/service/deregister/old", "").status == 500
-    moved.rename(folder)
+    moved.rename(stage.folder / "back")
     until(lambda: not list(folder.iterdir()) and stage.cli("registry", "list") == "")
 
 

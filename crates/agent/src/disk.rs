@@ -28,7 +28,7 @@ pub struct DataDir {
 impl DataDir {
     pub fn open(path: &Path) -> Result<Self> {
         let folder = |name| {
-            DirBuilder::new().recursive(true).mode(0o700).create(path.join(name))?;
+            create_folder(&path.join(name))?;
             io::Result::Ok(Arc::new(Folder { path: path.join(name), writer: Mutex::new(()) }))
         };
         let open = || {
@@ -48,6 +48,11 @@ impl DataDir {
         let lock = self.lock.clone();
         let _ = tokio::task::spawn_blocking(move || lock.set_modified(SystemTime::now())).await;
     }
+}
+
+/// Creates a folder unless it exists. Writers call this too, because a cleanup can remove it while the agent runs.
+pub fn create_folder(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 pub struct Folder {
@@ -85,6 +90,8 @@ impl Folder {
     }
 
     fn replace(&self, path: &Path, content: Option<impl Serialize>) -> io::Result<()> {
+        create_folder(&self.path)?;
+
         if let Some(content) = content {
             // After a start, all registrations are saved again. New ones must not wait for thousands of syncs.
             let bytes = serde_json::to_vec(&content)?;
@@ -132,4 +139,23 @@ pub fn json_files(directory: &Path) -> Result<Vec<PathBuf>> {
     paths.retain(|path| path.is_file() || !path.exists());
     paths.sort();
     Ok(paths)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_succeed_after_the_folders_were_removed() {
+        let root = tempfile::tempdir().unwrap();
+        let disk = DataDir::open(root.path()).unwrap();
+        let path = disk.services.file("a");
+
+        for content in [Some(1), None] {
+            fs::remove_dir_all(root.path()).unwrap();
+            disk.services.replace(&path, content).unwrap();
+            assert_eq!(read::<i32>(&path), content);
+        }
+        crate::journal::replace(&disk.views.file("a"), |batch| batch.push(&1)).unwrap();
+    }
 }

@@ -71,6 +71,10 @@ pub fn append(
 
 /// Replaces the journal atomically with one batch. A failure leaves the old one.
 pub fn replace(path: &Path, fill: impl FnOnce(&mut Batch) -> io::Result<()>) -> io::Result<Extent> {
+    if let Some(folder) = path.parent() {
+        crate::disk::create_folder(folder)?;
+    }
+
     let draft = path.with_extension("draft");
     let write = || {
         let file = File::options().create(true).write(true).truncate(true).mode(0o600).open(&draft)?;

@@ -26,8 +26,8 @@ const LOOKUP_ROUND: Duration = Duration::from_secs(2);
 const SLOW_CHANGE: Duration = Duration::from_millis(2);
 /// An unchanged view is saved at this interval, which keeps the age in the cache close to the truth.
 const SAVE_AGE_EVERY: Duration = Duration::from_secs(600);
-/// Pause after a failed save. The next attempt writes the whole view.
-const SAVE_RETRY: Duration = Duration::from_secs(30);
+/// Longest pause after a failed save. The next attempt writes the whole view.
+const SAVE_RETRY_MAX: Duration = Duration::from_secs(30);
 
 impl Namespace {
     /// Gives an instance the name under which its namespace is exported.
@@ -53,8 +53,10 @@ impl Namespace {
             loop {
                 let _ = timeout(SAVE_AGE_EVERY, view.changed()).await;
                 let start = Instant::now();
+                let mut pause = SECOND;
                 while !self.save(&disk).await {
-                    sleep(SAVE_RETRY).await;
+                    sleep(pause).await;
+                    pause = (pause * 2).min(SAVE_RETRY_MAX);
                 }
                 sleep((start.elapsed() * 20).clamp(SECOND / 10, 5 * SECOND)).await;
             }
