@@ -87,7 +87,7 @@ impl Fields {
         let duration = match self.take(name, "")? {
             None => return Ok(None),
             Some(Value::String(text)) => parse_duration(&text),
-            // Consul refuses it too. Whoever writes `timeout = 5` does not mean nanoseconds.
+            // Consul refuses it too. The author of `timeout = 5` does not mean nanoseconds.
             Some(_) if origin == Origin::File => None,
             Some(number) => number.as_f64().and_then(from_nanoseconds),
         };
