@@ -46,6 +46,14 @@ def test_every_agent_gives_back_what_was_registered(stage):
     assert "consul" not in str(stage.api("/prometheus/targets").body)
 
 
+def test_a_changed_check_keeps_its_note(stage):
+    stage.start_agent()
+    stage.register(Name="api", Check={"CheckID": "c", "TTL": "1h"})
+    stage.api("/v1/agent/check/warn/c?note=slow", "")
+    stage.register(Name="api", Check={"CheckID": "c", "TTL": "2h"})
+    assert stage.api("/v1/agent/checks").body["c"]["Output"] == "slow"
+
+
 def test_an_instance_with_a_warning_stays_in_dns_and_moves_the_list_of_services(stage):
     stage.start_agent()
     weights = {"Passing": 4, "Warning": 2}

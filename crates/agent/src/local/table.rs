@@ -247,12 +247,15 @@ impl Table {
         start: impl Fn(&Check, &Definition, Health) -> AbortHandle,
     ) {
         self.account_for(id, new.as_ref());
+
+        // A changed check keeps its status, so it also keeps the note that explains it.
+        let mut notes = HashMap::new();
         if let Some((old, _)) = self.instances.remove(id) {
             for check in &old.definition.checks {
                 let stays = new.as_ref().is_some_and(|new| new.continues(&old.definition, check));
                 // A reload of the files may have moved the check to another instance already.
                 if !stays && self.runs.get(&check.id).is_some_and(|run| run.instance_id == id) {
-                    self.runs.remove(&check.id);
+                    notes.extend(self.runs.remove_entry(&check.id).map(|(id, run)| (id, run.note.clone())));
                 }
             }
         }
@@ -264,7 +267,7 @@ impl Table {
                     instance_id: id.into(),
                     task,
                     last_heartbeat: Instant::now(),
-                    note: String::new(),
+                    note: notes.remove(&check.id).unwrap_or_default(),
                     failing_since: None,
                 };
                 self.runs.insert(check.id.clone(), run);
