@@ -62,6 +62,7 @@ nav:
           - Services of go-zero and Kratos: gateways/frameworks.md
           - Prometheus: gateways/prometheus.md
           - Programs written for Consul: gateways/consul-clients.md
+          - Differences from Consul: consul-differences.md
       - Run Folkmoot:
           - Install: install.md
           - The Helm chart: chart.md
