@@ -98,6 +98,29 @@ def test_a_value_is_printed_as_written_or_named_in_an_error(stage):
         assert name in error_of(stage, "{{ " + expression + " }}")
 
 
+def test_the_spelling_of_a_value_does_not_change_its_meaning(stage):
+    document = "{r: 0.50, z: 0.00, v: 1.1, f: false, n: no, pw: hunter2, nil: null, l: [0.50, '0.50', False, 0x10, 01]}"
+    stage.cli("config", "set", "c", "_.yaml", document)
+    stage.cli("config", "set", "c", "plain", "0.50")
+    start = "{% set c = config('c') %}"
+    as_json = '[0.50,"0.50",false,16,"01"]'
+    cases = {
+        "c.r > 0.9 or c.plain > 0.9 or env('N') > 10 or c.z or c.n | bool or c.v == '1.10'": "false",
+        "0 < c.r == 0.5 and c.r == '0.50' and c.l[2] == false and c.f == 'false'": "true",
+        "[c.r + c.r, c.plain * 2, c.l[3] | int]": "[1.0,1.0,16]",
+        "c.f ~ c.r ~ c.f | indent ~ '%s' | format(c.f)": "false0.50falsefalse",
+        "c.l | tojson": as_json.replace(",", ", "),
+        "c.l | toyaml | fromyaml": as_json,
+    }
+    stage.write("parts/cases", "\n".join("{{ " + case + " }}" for case in cases))
+    found = render(stage, start + "{% include 'cases' %}", "--include-dir=parts", N="5")
+    assert found.splitlines() == list(cases.values())
+
+    for case, advice in {"1 if c.n": "bool", "c.pw > 1": "float", "c.l | max": "float", "1 ~ c.nil": "null"}.items():
+        assert advice in error_of(stage, start + "{{ " + case + " }}")
+    assert run(stage, "config", "exec", "c", "--once", "--only=L", "--", "printenv", "L").stdout == as_json + "\n"
+
+
 def test_a_value_selects_no_file_outside_the_includes(stage):
     secret = stage.write("hunter2", "secret")
     stage.write("parts/good", "{{ key('name') }}")

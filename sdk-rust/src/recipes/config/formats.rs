@@ -11,7 +11,7 @@ use toml::de::{DeTable, DeValue};
 use super::limits::{TreeSize, check_document};
 use super::profiles::{self, Profiles, Settings};
 use super::scalars::{self, NOT_FINITE, TOO_LARGE};
-use super::{properties, spring, yaml};
+use super::{marks, properties, spring, yaml};
 use crate::error::{Error, ErrorKind, Result};
 
 /// Most names in the path of an item or in the key of a property. The tree is traversed by recursion.
@@ -26,6 +26,8 @@ pub enum Reading {
     Alternative,
     /// For variables and files: a number or a boolean that would print differently is the written text.
     Written,
+    /// Like `Written`, but each string is [`Marked`](super::Marked). Only for whole trees.
+    Marked,
     /// Flat properties, with the names and the texts that Spring Boot reads.
     Spring,
 }
@@ -293,12 +295,18 @@ pub(super) fn parse(path: &str, bytes: &[u8], reading: Reading) -> Result<Item> 
     Ok(Item { place: place.to_owned(), documents, reading })
 }
 
-/// Parses a text like an item with this suffix, in [`Reading::Written`].
+/// Parses a text like an item with this suffix, in [`Reading::Marked`].
 ///
 /// # Errors
 /// [`InvalidConfig`](ErrorKind::InvalidConfig) if the text is invalid or too large, or has several documents.
 pub fn parse_as_written(suffix: &str, text: &str) -> Result<Value> {
-    let mut documents = parse(&format!("_.{suffix}"), text.as_bytes(), Reading::Written)?.documents;
+    let mut tree = parse_single(suffix, text, Reading::Written)?;
+    marks::mark(&mut tree, &parse_single(suffix, text, Reading::Default)?);
+    Ok(tree)
+}
+
+fn parse_single(suffix: &str, text: &str, reading: Reading) -> Result<Value> {
+    let mut documents = parse(&format!("_.{suffix}"), text.as_bytes(), reading)?.documents;
     if documents.len() > 1 {
         return Err(Error::new(
             ErrorKind::InvalidConfig,

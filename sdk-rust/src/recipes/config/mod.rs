@@ -27,6 +27,7 @@ mod history;
 mod layer;
 mod ledger;
 mod limits;
+mod marks;
 mod model;
 mod profiles;
 mod properties;
@@ -52,6 +53,8 @@ mod yaml;
 
 #[doc(hidden)]
 pub use formats::{Reading, parse_as_written};
+#[doc(hidden)]
+pub use marks::Marked;
 pub use history::{ItemChange, Release, ReleaseKind};
 pub use publish::Publish;
 pub use reader::ConfigWatch;

@@ -264,6 +264,12 @@ impl Selection {
         layers: &[(&String, &Items)],
         locate: impl Fn(Error, &str) -> Error,
     ) -> Result<(Value, Value)> {
+        if self.reading == Reading::Marked {
+            let mut tree = self.tree(Reading::Written, layers, &locate)?;
+            super::marks::mark(&mut tree, &self.tree(Reading::Default, layers, &locate)?);
+            return Ok((tree, Value::Null));
+        }
+
         let tree = self.tree(self.reading, layers, &locate)?;
         let alternative = match self.reading {
             Reading::Default => self.tree(Reading::Alternative, layers, &locate)?,

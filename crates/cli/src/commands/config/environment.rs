@@ -124,7 +124,7 @@ impl EnvironmentArgs {
                 return refuse(&format!("{why} variable={} other={other:?}", shown(&name)));
             }
 
-            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            let text = super::literals::text_of(value);
             let bytes = name.len() + text.len();
             environment_bytes += bytes + VARIABLE_OVERHEAD_BYTES;
             if text.contains('\0') {

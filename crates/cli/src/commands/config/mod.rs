@@ -3,6 +3,7 @@
 mod diff;
 mod environment;
 mod exec;
+pub mod literals;
 mod publish;
 mod read;
 mod status;
@@ -115,7 +116,7 @@ impl ReaderArgs {
     /// Returns a reader that reports each change after the command has confirmed it.
     pub fn builder(&self, store: &Client, namespace: &str) -> ConfigBuilder<Value> {
         let builder = store.config(namespace).typed().confirm_manually().on_notice(note);
-        let builder = self.profiles.select(builder).reading(Reading::Written);
+        let builder = self.profiles.select(builder).reading(Reading::Marked);
         let builder = self.id.iter().fold(builder, ConfigBuilder::id);
         self.label.iter().fold(builder, |builder, (name, value)| builder.label(name, value))
     }

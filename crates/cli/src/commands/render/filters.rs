@@ -7,8 +7,10 @@ use minijinja::value::{Rest, ValueKind, ValueOrKwargs};
 use minijinja::{Environment, Error, State, Value, filters};
 
 use super::errors::refusal;
-use super::values::{check_defined, from_bytes, from_tree, to_text, to_yaml};
+use super::operators::{meaning, number, text, typed};
+use super::values::{check_defined, from_bytes, from_tree, is_literal, to_text, to_yaml, with_marks};
 use crate::args::boolean;
+use crate::commands::config::literals::unmark_json;
 
 /// Converting this many bytes counts as one instruction.
 const BYTES_PER_FUEL: usize = 4;
@@ -33,11 +35,57 @@ pub fn install(environment: &mut Environment<'static>) {
     environment.add_filter("b64decode", b64decode);
     environment.add_filter("bool", to_bool);
 
-    prepare_input(environment, "tojson", Value::from_function(filters::tojson), |value| Ok(value.clone()));
+    environment.add_filter("tojson", to_json);
+    environment.add_filter("format", format);
+
     prepare_input(environment, "join", Value::from_function(filters::join), items_as_text);
-    prepare_input(environment, "trim", Value::from_function(filters::trim), |value| {
-        Ok(to_text(value)?.into())
-    });
+    prepare_input(environment, "int", Value::from_function(filters::int), |value| Ok(typed(value)));
+    prepare_input(environment, "float", Value::from_function(filters::float), |value| Ok(number(value)));
+    prepare_input(environment, "min", Value::from_function(filters::min), sortable);
+    prepare_input(environment, "max", Value::from_function(filters::max), sortable);
+    prepare_input(environment, "sort", Value::from_function(filters::sort), sortable);
+    for (name, filter) in [
+        ("trim", Value::from_function(filters::trim)),
+        ("upper", Value::from_function(filters::upper)),
+        ("lower", Value::from_function(filters::lower)),
+        ("split", Value::from_function(filters::split)),
+        ("escape", Value::from_function(filters::escape)),
+        ("e", Value::from_function(filters::escape)),
+    ] {
+        prepare_input(environment, name, filter, text);
+    }
+}
+
+fn to_json(state: &mut State, value: &Value, options: Rest<ValueOrKwargs>) -> Filtered {
+    check_defined(value)?;
+    let mut arguments = options.into_values();
+    arguments.insert(0, with_marks(value)?);
+    let json = Value::from_function(filters::tojson).call(state, &arguments)?;
+    charged(state, unmark_json(&json.to_string()))
+}
+
+/// Jinja's own filter would print `False` and `None`.
+fn format(state: &mut State, arguments: Rest<ValueOrKwargs>) -> Filtered {
+    let mut arguments = arguments.into_values();
+    for argument in &mut arguments {
+        check_defined(argument)?;
+        if matches!(argument.kind(), ValueKind::Bool | ValueKind::None) {
+            *argument = text(argument)?;
+        }
+    }
+    Value::from_function(filters::format).call(state, &arguments)
+}
+
+/// Refuses a list whose numbers the engine would order as texts.
+fn sortable(list: &Value) -> Filtered {
+    let items: Vec<_> = list.try_iter()?.collect();
+    let has_number = items.iter().any(|item| item.is_number() || is_literal(item));
+    if has_number && items.iter().any(|item| item.as_str().is_some()) {
+        return Err(refusal(
+            "numbers would be ordered as texts, apply map(\"float\") or map(\"string\") first",
+        ));
+    }
+    Ok(items.into())
 }
 
 /// Replaces a filter of Jinja by one that refuses undefined values, and converts its input first.
@@ -54,7 +102,8 @@ fn prepare_input(
             *input = convert(input)?;
         }
         let output = filter.call(state, &arguments)?;
-        charged(state, output.to_string())
+        state.consume_fuel((output.as_str().map_or(0, str::len) / BYTES_PER_FUEL) as u64)?;
+        Ok(output)
     });
 }
 
@@ -98,5 +147,6 @@ fn b64decode(state: &State, value: &Value) -> Filtered {
 /// Keys and variables are texts, and Jinja's own filter would make `"false"` true.
 fn to_bool(value: &Value) -> Result<bool, Error> {
     check_defined(value)?;
+    let value = meaning(value);
     value.as_str().map_or(Ok(value.is_true()), |text| boolean(text).map_err(refusal))
 }

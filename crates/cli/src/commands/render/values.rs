@@ -3,18 +3,23 @@
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
+use folkmoot_client::recipes::config::Marked;
 use minijinja::value::{Object, ObjectRepr, Serde, ValueKind};
 use minijinja::{Error, Value};
 use serde_json::Value as Json;
 
 use super::errors::refusal;
+use crate::commands::config::literals;
 
 /// YAML limits a key without a leading `?` to 1024 characters.
 const YAML_KEY_BYTES_MAX: usize = 1000;
 
 /// `False` or `FALSE`. As a boolean it would lose its spelling, and as a text it would be true in a condition.
 #[derive(Debug)]
-struct SpelledFalse(String);
+struct SpelledFalse {
+    text: String,
+    is_literal: bool,
+}
 
 impl Object for SpelledFalse {
     fn repr(self: &Arc<Self>) -> ObjectRepr {
@@ -26,7 +31,7 @@ impl Object for SpelledFalse {
     }
 
     fn render(self: &Arc<Self>, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.0)
+        out.write_str(&self.text)
     }
 }
 
@@ -37,10 +42,47 @@ pub fn from_tree(tree: &Json) -> Value {
             Value::from_pairs(map.iter().map(|(name, value)| (name.as_str(), from_tree(value))))
         }
         Json::Array(items) => items.iter().map(from_tree).collect(),
-        Json::String(text) if text == "False" || text == "FALSE" => {
-            Value::from_object(SpelledFalse(text.clone()))
-        }
+        Json::String(text) => match Marked::decode(text) {
+            Marked { text: text @ ("False" | "FALSE"), is_literal } => {
+                Value::from_object(SpelledFalse { text: text.to_owned(), is_literal })
+            }
+            // Unlike an object, a safe string works wherever a text does, as the version `1.10` must.
+            Marked { text, is_literal: true } => Value::from_safe_string(text.to_owned()),
+            Marked { text, .. } => text.into(),
+        },
         scalar => Serde(scalar).into(),
+    }
+}
+
+/// Returns the characters of a text or a literal.
+pub fn written(value: &Value) -> Option<&str> {
+    value.downcast_object_ref::<SpelledFalse>().map(|spelled| spelled.text.as_str()).or(value.as_str())
+}
+
+/// Returns whether a value is one of the [`literals`].
+pub fn is_literal(value: &Value) -> bool {
+    match value.downcast_object_ref::<SpelledFalse>() {
+        Some(spelled) => spelled.is_literal,
+        None => value.is_safe() && value.as_str().and_then(literals::meaning).is_some(),
+    }
+}
+
+/// Restores the marks that [`from_tree`] has read, so that they survive a serializer.
+pub fn with_marks(value: &Value) -> Result<Value, Error> {
+    if let Some(text) = written(value) {
+        return Ok(Marked { text, is_literal: is_literal(value) }.encode().into());
+    }
+    match value.kind() {
+        ValueKind::Map => {
+            let mut pairs = Vec::new();
+            for key in value.try_iter()? {
+                let inner = with_marks(&value.get_item(&key)?)?;
+                pairs.push((key, inner));
+            }
+            Ok(Value::from_pairs(pairs))
+        }
+        ValueKind::Seq | ValueKind::Iterable => value.try_iter()?.map(|item| with_marks(&item)).collect(),
+        _ => Ok(value.clone()),
     }
 }
 
@@ -67,15 +109,14 @@ pub fn check_defined(value: &Value) -> Result<(), Error> {
 
 fn to_tree(value: &Value) -> Result<Json, Error> {
     check_defined(value)?;
-    serde_json::to_value(value).map_err(|_| refusal("keys of a map must be texts or numbers"))
+    serde_json::to_value(with_marks(value)?).map_err(|_| refusal("keys of a map must be texts or numbers"))
 }
 
 /// Returns the text that `config exec` would pass. Jinja would print as Python does: `True`, `None`, `['a']`.
 pub fn to_text(value: &Value) -> Result<String, Error> {
     match to_tree(value)? {
         Json::Null => Err(refusal("value is null, supply a text with default(TEXT, true)")),
-        Json::String(text) => Ok(text),
-        other => Ok(other.to_string()),
+        other => Ok(literals::text_of(&other)),
     }
 }
 
@@ -103,7 +144,10 @@ fn write_yaml(out: &mut String, tree: &Json, indent: &str) -> fmt::Result {
             write!(out, "\n{indent}-")?;
             write_yaml(out, item, &deeper)
         }),
-        Json::String(text) => write!(out, " {}", yaml_text(text)),
+        Json::String(text) => match Marked::decode(text) {
+            Marked { text, is_literal: true } => write!(out, " {text}"),
+            Marked { text, .. } => write!(out, " {}", yaml_text(text)),
+        },
         other => write!(out, " {other}"),
     }
 }

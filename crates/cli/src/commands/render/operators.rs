@@ -1,0 +1,111 @@
+//! The spelling of a value does not change the result of an operator: `0.50` acts like `0.5`, or the template fails.
+//!
+//! The engine alone would rank each text above each number, and append `false` as `False`.
+
+use std::cmp::Ordering;
+
+use minijinja::value::{Rest, Serde, ValueKind};
+use minijinja::{Environment, Error, Value};
+
+use super::errors::refusal;
+use super::values::{check_defined, is_literal, to_text, written};
+use crate::commands::config::literals;
+
+/// Adds the functions that [`super::rewrite`] inserts, and the tests that order values.
+pub fn install(environment: &mut Environment<'static>) {
+    environment.add_function("_compare", compare_chain);
+    environment.add_function("_condition", condition);
+    environment.add_function("_number", number);
+    environment.add_function("_spelling", spelling);
+    environment.add_function("_text", text);
+    environment.add_function("_typed", typed);
+    environment.add_filter("_text", text);
+
+    let tests: [&[&str]; 4] =
+        [&["<", "lt", "lessthan"], &["<=", "le"], &[">", "gt", "greaterthan"], &[">=", "ge"]];
+    for names in tests {
+        let operator = names[0];
+        for &name in names {
+            environment.add_test(name, move |left: &Value, right: &Value| compare(left, operator, right));
+        }
+    }
+}
+
+/// Returns the number or the boolean that a text spells, or else the value itself.
+pub fn meaning(value: &Value) -> Value {
+    written(value).and_then(literals::meaning).map_or_else(|| value.clone(), |meaning| Serde(meaning).into())
+}
+
+/// Returns the number that a text spells, or else the value itself.
+pub fn number(value: &Value) -> Value {
+    let meaning = meaning(value);
+    if meaning.is_number() { meaning } else { value.clone() }
+}
+
+/// Returns the meaning of a literal. Other texts stay, because `+` also joins texts.
+pub fn typed(value: &Value) -> Value {
+    if is_literal(value) { meaning(value) } else { value.clone() }
+}
+
+fn spelling(value: &Value) -> Result<Value, Error> {
+    match value.kind() {
+        ValueKind::Bool | ValueKind::Number | ValueKind::Plain => text(value),
+        _ => Ok(value.clone()),
+    }
+}
+
+/// Returns the text that a value prints as. An undefined one is left to the engine, which names it.
+pub fn text(value: &Value) -> Result<Value, Error> {
+    match value.kind() {
+        ValueKind::Undefined | ValueKind::String if !is_literal(value) => Ok(value.clone()),
+        _ => to_text(value).map(Value::from),
+    }
+}
+
+fn condition(value: &Value) -> Result<Value, Error> {
+    if value.as_str().is_none_or(str::is_empty) || meaning(value).is_true() {
+        return Ok(value.clone());
+    }
+    if is_literal(value) {
+        return Ok(meaning(value));
+    }
+    Err(refusal("text may mean false but would count as true, apply the filter bool or compare it with \"\""))
+}
+
+/// Evaluates operands with operators between them, such as `1 < a <= 3`.
+fn compare_chain(chain: Rest<Value>) -> Result<bool, Error> {
+    for link in chain.windows(3).step_by(2) {
+        if !compare(&link[0], link[1].as_str().unwrap_or_default(), &link[2])? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn compare(left: &Value, operator: &str, right: &Value) -> Result<bool, Error> {
+    check_defined(left)?;
+    check_defined(right)?;
+    Ok(match operator {
+        "==" => is_equal(left, right),
+        "!=" => !is_equal(left, right),
+        "<" => order(left, right)?.is_lt(),
+        "<=" => order(left, right)?.is_le(),
+        ">" => order(left, right)?.is_gt(),
+        _ => order(left, right)?.is_ge(),
+    })
+}
+
+fn is_equal(left: &Value, right: &Value) -> bool {
+    match (written(left), written(right)) {
+        (Some(one), Some(other)) if !is_literal(left) || !is_literal(right) => one == other,
+        _ => meaning(left) == meaning(right),
+    }
+}
+
+fn order(left: &Value, right: &Value) -> Result<Ordering, Error> {
+    match (number(left), number(right)) {
+        (one, other) if one.is_number() && other.is_number() => Ok(one.cmp(&other)),
+        _ if left.kind() == right.kind() => Ok(left.cmp(right)),
+        _ => Err(refusal("values of different types have no order, convert one with float or string")),
+    }
+}

@@ -1,0 +1,208 @@
+//! Inserts the functions of [`super::operators`] into a template, because the engine has no hook for its operators.
+//!
+//! `a > 1` becomes `_compare(a, ">", 1)`, and `a ~ b` becomes `_text(a) ~ _text(b)`. All lines keep their numbers.
+
+use minijinja::machinery::{Token, parse, tokenize};
+use minijinja::syntax::SyntaxConfig;
+
+/// The words that end the expression before them.
+const KEYWORDS: [&str; 11] =
+    ["and", "or", "in", "if", "else", "as", "import", "ignore", "with", "without", "recursive"];
+/// The operators, from the loosest to the tightest.
+const PRECEDENCE: [Role; 4] = [Role::Comparison, Role::Sum, Role::Concatenation, Role::Product];
+
+#[derive(Clone, Copy, PartialEq)]
+enum Role {
+    /// The start of a statement.
+    Tag,
+    /// A keyword, a comma, or another thing between two expressions.
+    Separator,
+    /// A name, a number, or brackets with their content.
+    Atom,
+    Quoted,
+    /// A dot, a pipe or a sign, after which the operand continues.
+    Link,
+    Is,
+    TestName,
+    Comparison,
+    Sum,
+    Concatenation,
+    Product,
+}
+
+struct Piece<'a> {
+    role: Role,
+    /// The source since the previous piece, including all that is outside of expressions.
+    gap: &'a str,
+    text: String,
+}
+
+fn role_of(token: &Token<'_>, previous: Role) -> Role {
+    let follows_operand = matches!(previous, Role::Atom | Role::Quoted | Role::TestName);
+    match token {
+        Token::BlockStart => Role::Tag,
+        Token::Ident(word) => match (previous, *word) {
+            (Role::Link, _) => Role::Atom,
+            (Role::Is, "not") | (_, "is") => Role::Is,
+            (Role::Is, _) => Role::TestName,
+            (Role::Tag, _) | (_, "not" | "in") => Role::Separator,
+            _ if follows_operand && KEYWORDS.contains(word) => Role::Separator,
+            _ => Role::Atom,
+        },
+        Token::Int(_) | Token::Int128(_) | Token::Float(_) => Role::Atom,
+        Token::Str(_) | Token::String(_) => Role::Quoted,
+        Token::Dot | Token::Pipe => Role::Link,
+        Token::Minus if !follows_operand || previous == Role::TestName => Role::Link,
+        Token::Eq | Token::Ne | Token::Lt | Token::Lte | Token::Gt | Token::Gte => Role::Comparison,
+        Token::Plus | Token::Minus => Role::Sum,
+        Token::Tilde => Role::Concatenation,
+        Token::Mul | Token::Div | Token::FloorDiv | Token::Mod | Token::Pow if follows_operand => {
+            Role::Product
+        }
+        _ => Role::Separator,
+    }
+}
+
+/// Returns the template to run. One with a syntax error stays as it is, so that the engine reports the original.
+pub fn rewrite(source: &str) -> String {
+    if parse(source, "", SyntaxConfig::default()).is_err() {
+        return source.to_owned();
+    }
+
+    let mut pieces: Vec<Piece<'_>> = Vec::new();
+    let mut open_brackets = Vec::new();
+    let mut end = 0;
+    for (token, span) in tokenize(source, false, SyntaxConfig::default()).map_while(Result::ok) {
+        let role = role_of(&token, pieces.last().map_or(Role::Separator, |piece| piece.role));
+        if matches!(
+            token,
+            Token::TemplateData(_)
+                | Token::BlockStart
+                | Token::BlockEnd
+                | Token::VariableStart
+                | Token::VariableEnd
+        ) {
+            pieces.push(Piece { role, gap: "", text: String::new() });
+            continue;
+        }
+
+        let start = span.start_offset as usize;
+        let gap = &source[end..start];
+        end = span.end_offset as usize;
+        let mut text = source[start..end].to_owned();
+        // `filters` cannot wrap these two: the engine exports them without their limits and named arguments.
+        if matches!(&*text, "indent" | "replace") && pieces.last().is_some_and(|piece| piece.text == "|") {
+            text.insert_str(0, "_text|");
+        }
+        pieces.push(Piece { role, gap, text });
+
+        match token {
+            Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => open_brackets.push(pieces.len() - 1),
+            Token::ParenClose | Token::BracketClose | Token::BraceClose => {
+                let mut group = pieces.split_off(open_brackets.pop().unwrap_or_default());
+                let gap = std::mem::take(&mut group[0].gap);
+                pieces.push(Piece { role: Role::Atom, gap, text: rewrite_sequence(&mut group) });
+            }
+            _ => {}
+        }
+    }
+    rewrite_sequence(&mut pieces) + &source[end..]
+}
+
+/// Rewrites expressions that each end with a separator, and returns their source.
+fn rewrite_sequence(pieces: &mut [Piece<'_>]) -> String {
+    let mut before = "";
+    let mut is_in_condition = false;
+    for part in pieces.split_inclusive_mut(|piece| matches!(piece.role, Role::Tag | Role::Separator)) {
+        let Some((separator, expression)) = part.split_last_mut() else { continue };
+        let after = separator.text.as_str();
+        rewrite_operators(expression);
+
+        let is_membership = before == "in" || matches!(after, "in" | "not");
+        let is_tested = is_in_condition || before == "not" || matches!(after, "and" | "or");
+        if is_tested && !is_membership {
+            wrap(expression, "_condition");
+        }
+
+        if !matches!(after, "and" | "or" | "not" | "in") {
+            is_in_condition = matches!(after, "if" | "elif");
+        }
+        before = after;
+    }
+    pieces.iter().flat_map(|piece| [piece.gap, &piece.text]).collect()
+}
+
+fn rewrite_operators(expression: &mut [Piece<'_>]) {
+    let is_present = |role: &Role| expression.iter().any(|piece| piece.role == *role);
+    let Some(loosest) = PRECEDENCE.into_iter().find(is_present) else { return };
+    let is_operator = |piece: &Piece<'_>| piece.role == loosest;
+    let is_quoted = |operand: &[Piece<'_>]| matches!(operand, [Piece { role: Role::Quoted, .. }]);
+
+    let is_equality = expression.iter().any(|piece| matches!(piece.text.as_str(), "==" | "!="));
+    let conversion = match loosest {
+        // `version == "1.10"` must not hold for 1.1.
+        Role::Comparison if is_equality && expression.split(is_operator).any(is_quoted) => Some("_spelling"),
+        Role::Comparison => None,
+        Role::Sum => Some("_typed"),
+        Role::Concatenation => Some("_text"),
+        _ => Some("_number"),
+    };
+    for operand in expression.split_mut(is_operator).filter(|operand| !is_quoted(operand)) {
+        rewrite_operators(operand);
+        if let Some(function) = conversion {
+            wrap(operand, function);
+        }
+    }
+
+    if conversion.is_none() {
+        for operator in expression.iter_mut().filter(|piece| is_operator(piece)) {
+            operator.text = format!(", {:?},", operator.text);
+        }
+        wrap(expression, "_compare");
+    }
+}
+
+fn wrap(expression: &mut [Piece<'_>], function: &str) {
+    if let Some(first) = expression.first_mut() {
+        first.text = format!(" {function}({}", first.text);
+    }
+    if let Some(last) = expression.last_mut() {
+        last.text.push(')');
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use minijinja::Environment;
+
+    use super::super::operators;
+    use super::*;
+
+    #[test]
+    fn a_template_without_doubtful_values_keeps_its_meaning() {
+        let mut environment = Environment::new();
+        operators::install(&mut environment);
+        let check = |template: &str| {
+            let run = |source: &str| environment.render_str(source, ()).ok();
+            let expected = run(template);
+            assert!(expected.is_none() || run(&rewrite(template)) == expected, "{}", rewrite(template));
+            expected.is_some()
+        };
+
+        let operators = ["+", "-", "*", "//", "%", "**", "==", "<", ">=", "and", "or not", "if 0 else"];
+        for first in operators {
+            for second in operators {
+                check(&format!("{{{{ 7 {first} -2 | abs {second} (1 + [3][0]) }}}}"));
+            }
+        }
+        for template in [
+            "é {#- a > b #} {{-1+2-}} {% raw %}{{ a ~ b }}{% endraw %}\n",
+            "{% for a, b in [(1, 2)] + [(3, 4)] if a > 1 recursive %}{{ a ~ 'é' ~ b * 2 }}{% endfor %}",
+            "{%if(1)and 'no' not in ['a'] and x is not defined and 0 is gt -1-%} a{% elif 1 %}b{% endif %}",
+            "{% macro m(a=1+1) %}{{ a * 2 }}{% endmacro %}{{ m() ~ m(*[1] + []) ~ m(a={'if': 1}.if + 1) }}",
+            "{% include 'a' ~ 1 ignore missing %}{{ '0' * 3 ~ ('a' if 0) ~ 'abc'[1+0:-1] }}",
+        ] {
+            assert!(check(template), "{template}");
+        }
+    }
+}
