@@ -53,9 +53,9 @@ mod yaml;
 
 #[doc(hidden)]
 pub use formats::{Reading, parse_as_written};
+pub use history::{ItemChange, Release, ReleaseKind};
 #[doc(hidden)]
 pub use marks::Marked;
-pub use history::{ItemChange, Release, ReleaseKind};
 pub use publish::Publish;
 pub use reader::ConfigWatch;
 pub use readers::{ReaderState, ReaderStatus};
