@@ -282,6 +282,21 @@ def test_a_member_is_not_forced_beside_a_restored_cluster_that_lists_it(site):
     refuses(survivor.launch("--force-new-cluster"), "another cluster serves at the addresses")
 
 
+def test_a_member_that_overtakes_the_history_that_it_fell_behind_does_not_write_into_it(site):
+    member, _ = rolled_back(site)
+    (original,) = (site.folder / "backups").iterdir()
+    files = set(original.iterdir())
+    member.start().run("backup", "now")
+    member.kill()
+
+    member.start(f"--backup-to=file://{site.folder}/unmounted")
+    for _ in range(10):
+        member.put("key", "stale")
+    member.stop()
+    member.start().run("backup", "now")
+    assert set(original.iterdir()) == files
+
+
 def test_a_start_below_the_backups_is_reported_until_an_operator_chooses(site):
     member, _ = rolled_back(site)
     for _ in range(2):

@@ -494,9 +494,13 @@ impl Cursor {
             |object: &Object| object.point.index > applied.index.0 || object.revision > applied.revision;
         let own =
             listing.iter().filter(|history| history.has_mark(marks) && !history.objects.iter().any(is_ahead));
-        // A copy of a data directory has the same marks, and writes a history of its own.
+        // A copy of a data directory has the same marks, and writes a history of its own. Its position can overtake
+        // that of the original, so the content decides first.
         let own = own.max_by_key(|history| {
-            (history.name == round.history, history.objects.last().map(|last| last.point.index))
+            let last = history.objects.last();
+            let has_last_write =
+                last.is_some_and(|last| fingerprint(last.revision).ok() == Some(last.point.fingerprint));
+            (history.name == round.history, has_last_write, last.map(|last| last.point.index))
         });
         let mut history = own.cloned().unwrap_or_else(|| History::new(now_ms, rand::random()));
 
