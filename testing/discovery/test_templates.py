@@ -84,7 +84,8 @@ def test_a_value_is_printed_as_written_or_named_in_an_error(stage):
     for expression, name in {
         "config('c').db.host": ".db",
         "[config('c').port] | toyaml": ".port",
-        "config('c').port + 1": ".port",
+        "config('c').port + 1": "undefined",
+        "config('c').port * 2": ".port",
         "config('c').nothing": "nothing",
         "config('typo').port": "typo",
         "key('motd') | b64encode": "motd",
@@ -109,6 +110,8 @@ def test_the_spelling_of_a_value_does_not_change_its_meaning(stage):
         "0 < c.r == 0.5 and c.r == '0.50' and c.l[2] == false and c.f == 'false'": "true",
         "[c.r + c.r, c.plain * 2, c.l[3] | int]": "[1.0,1.0,16]",
         "c.f ~ c.r ~ c.f | indent ~ '%s' | format(c.f)": "false0.50falsefalse",
+        "c.l[2] is false and c.l[0] is number and c.l[1] is not number": "true",
+        "[c.r | abs, c.r | round(1), [c.r, c.plain] | sum]": "[0.5,0.5,1.0]",
         "c.l | tojson": as_json.replace(",", ", "),
         "c.l | toyaml | fromyaml": as_json,
     }
@@ -119,6 +122,11 @@ def test_the_spelling_of_a_value_does_not_change_its_meaning(stage):
     for case, advice in {"1 if c.n": "bool", "c.pw > 1": "float", "c.l | max": "float", "1 ~ c.nil": "null"}.items():
         assert advice in error_of(stage, start + "{{ " + case + " }}")
     assert run(stage, "config", "exec", "c", "--once", "--only=L", "--", "printenv", "L").stdout == as_json + "\n"
+
+
+def test_a_feature_of_jinja_works_or_is_refused(stage):
+    assert render(stage, "{% for n in [1, 2] %}{{ loop.previtem | default(0) }}{% endfor %}") == "01"
+    assert "filter escape" in error_of(stage, "{% autoescape true %}{{ env('A') }}{% endautoescape %}", A="<")
 
 
 def test_a_value_selects_no_file_outside_the_includes(stage):

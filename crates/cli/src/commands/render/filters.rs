@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use folkmoot_client::recipes::config::parse_as_written;
 use minijinja::value::{Rest, ValueKind, ValueOrKwargs};
-use minijinja::{Environment, Error, State, Value, filters};
+use minijinja::{AutoEscape, Environment, Error, State, Value, filters};
 
 use super::errors::refusal;
 use super::operators::{meaning, number, text, typed};
@@ -21,7 +21,11 @@ type Filtered = Result<Value, Error>;
 
 /// Adds the filters, and makes the engine print values as they were written.
 pub fn install(environment: &mut Environment<'static>) {
-    environment.set_formatter(|out, _, value| match value.kind() {
+    environment.set_formatter(|out, state, value| match value.kind() {
+        // In such a block, the engine marks captured texts as safe, which would turn "12" into a number.
+        _ if !matches!(state.auto_escape(), AutoEscape::None) => {
+            Err(refusal("autoescape is not supported, apply the filter escape or tojson to each value"))
+        }
         // Only an `if` without an `else` arrives here as undefined.
         ValueKind::Undefined => Ok(()),
         _ => Ok(out.write_str(&to_text(value)?)?),
@@ -41,6 +45,9 @@ pub fn install(environment: &mut Environment<'static>) {
     prepare_input(environment, "join", Value::from_function(filters::join), items_as_text);
     prepare_input(environment, "int", Value::from_function(filters::int), |value| Ok(typed(value)));
     prepare_input(environment, "float", Value::from_function(filters::float), |value| Ok(number(value)));
+    prepare_input(environment, "abs", Value::from_function(filters::abs), |value| Ok(number(value)));
+    prepare_input(environment, "round", Value::from_function(filters::round), |value| Ok(number(value)));
+    prepare_input(environment, "sum", Value::from_function(filters::sum), items_as_numbers);
     prepare_input(environment, "min", Value::from_function(filters::min), sortable);
     prepare_input(environment, "max", Value::from_function(filters::max), sortable);
     prepare_input(environment, "sort", Value::from_function(filters::sort), sortable);
@@ -114,6 +121,10 @@ fn items_as_text(list: &Value) -> Filtered {
         _ => to_text(&item).map(Value::from),
     };
     list.try_iter()?.map(convert).collect()
+}
+
+fn items_as_numbers(list: &Value) -> Filtered {
+    Ok(list.try_iter()?.map(|item| number(&item)).collect())
 }
 
 /// Counts a text towards the limit of instructions, and returns it.

@@ -5,30 +5,51 @@
 use std::cmp::Ordering;
 
 use minijinja::value::{Rest, Serde, ValueKind};
-use minijinja::{Environment, Error, Value};
+use minijinja::{Environment, Error, Value, tests};
 
 use super::errors::refusal;
 use super::values::{check_defined, is_literal, to_text, written};
 use crate::commands::config::literals;
 
-/// Adds the functions that [`super::rewrite`] inserts, and the tests that order values.
+/// Adds the functions that [`super::rewrite`] inserts, and the tests of type and order.
 pub fn install(environment: &mut Environment<'static>) {
     environment.add_function("_compare", compare_chain);
     environment.add_function("_condition", condition);
-    environment.add_function("_number", number);
+    environment.add_function("_number", |value: &Value| operand(value).map(number));
     environment.add_function("_spelling", spelling);
     environment.add_function("_text", text);
-    environment.add_function("_typed", typed);
+    environment.add_function("_typed", |value: &Value| operand(value).map(typed));
     environment.add_filter("_text", text);
 
-    let tests: [&[&str]; 4] =
+    // A literal still passes the test `string`, or `a if a is string else a | join(",")` would split it.
+    for (name, test) in [
+        ("true", tests::is_true as fn(&Value) -> bool),
+        ("false", tests::is_false),
+        ("boolean", tests::is_boolean),
+        ("number", tests::is_number),
+        ("integer", tests::is_integer),
+        ("int", tests::is_integer),
+        ("float", tests::is_float),
+    ] {
+        environment.add_test(name, move |value: &Value| test(&typed(value)));
+    }
+
+    let orders: [&[&str]; 4] =
         [&["<", "lt", "lessthan"], &["<=", "le"], &[">", "gt", "greaterthan"], &[">=", "ge"]];
-    for names in tests {
+    for names in orders {
         let operator = names[0];
         for &name in names {
             environment.add_test(name, move |left: &Value, right: &Value| compare(left, operator, right));
         }
     }
+}
+
+/// Names an undefined operand, for which the engine would only report an invalid operation.
+fn operand(value: &Value) -> Result<&Value, Error> {
+    if value.is_undefined() {
+        check_defined(value)?;
+    }
+    Ok(value)
 }
 
 /// Returns the number or the boolean that a text spells, or else the value itself.
