@@ -149,6 +149,20 @@ on_each! {
         assert_eq!(accept(&mut second, "good").await, Source::Fallback);
     }
 
+    async fn cf_4_the_first_override_of_a_base_has_a_fallback(server) {
+        let client = server.client().await;
+        let base = client.config("base");
+        let config = client.config("c");
+        publish(&base, "good").await;
+        let is_good = |_: Option<&Value>, new: &Value| if new["mode"] == "good" { Ok(()) } else { Err("bad") };
+        let open = async |id| config.typed::<Value>().id(id).extends("base").validate(is_good).open().await.unwrap();
+        let _old = open("a").await;
+        eventually("its report", async || config.readers().await.unwrap().pop()).await;
+
+        publish(&config, "bad").await;
+        assert_eq!(next(&mut open("b").await, "good").await.source, Source::Fallback);
+    }
+
     async fn cf_22_a_rollback_interrupts_a_trial(server) {
         let config = server.client().await.config("c");
         publish(&config, "good").await;

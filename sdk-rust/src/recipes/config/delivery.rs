@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::cache::RejectedRelease;
+use super::fallback::UNPUBLISHED;
 use super::feed::{Feed, Received, Update};
 use super::reader::{Follower, Loaded, State};
 use super::report::{Phase, Progress, Reporter, Response};
@@ -400,7 +401,13 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         // A cache or a fallback has passed an earlier trial, and a deployment may replace all readers during this one.
         let has_worked = self.is_on_trial() && self.delivered.loaded.source != Source::Live;
         let proven = self.accepted.as_ref().or(has_worked.then_some(&self.delivered));
-        proven.map(|proven| proven.releases.clone()).unwrap_or_default()
+        let Some(Candidate { loaded, releases }) = proven else { return Vec::new() };
+
+        let releases = releases.iter().zip(&self.task.namespaces).map(|(&release, namespace)| {
+            let is_empty = loaded.layers.get(namespace).is_some_and(|items| items.is_empty());
+            if release == 0 && is_empty { UNPUBLISHED } else { release }
+        });
+        releases.collect()
     }
 
     fn report(&self) {

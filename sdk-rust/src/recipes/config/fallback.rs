@@ -11,10 +11,12 @@ use crate::error::{ErrorKind, Result};
 
 /// Most combinations of releases whose values are read.
 const CANDIDATES_MAX: usize = 16;
+/// Stands for an empty namespace before its first release. The number 0 can also mean unknown items.
+pub(super) const UNPUBLISHED: i64 = -1;
 
 pub(super) struct Fallback {
     pub layers: BTreeMap<String, Items>,
-    /// One for each namespace; 0 where the current items stay.
+    /// One for each namespace; 0 where the items belong to no release.
     pub releases: Vec<i64>,
     pub revision: i64,
 }
@@ -48,7 +50,7 @@ pub(super) async fn find(
             }
         }
 
-        for releases in by_reader.values_mut() {
+        for releases in by_reader.values_mut().filter(|releases| releases[index] != UNPUBLISHED) {
             // The values of a rollout are meant only for its readers.
             let record = snapshot.ledger.0.get(&releases[index]);
             if record.is_none_or(|record| record.kind == ReleaseKind::Rollout) {
@@ -59,7 +61,7 @@ pub(super) async fn find(
     }
 
     let candidates: BTreeSet<_> = by_reader.into_values().collect();
-    'candidates: for releases in candidates.into_iter().rev().take(CANDIDATES_MAX) {
+    'candidates: for mut releases in candidates.into_iter().rev().take(CANDIDATES_MAX) {
         let mut layers = rejected.clone();
         let mut revision = 0;
         for (&index, snapshot) in snapshots.iter().filter(|(index, _)| releases[**index] > 0) {
@@ -70,6 +72,19 @@ pub(super) async fn find(
             };
             layers.insert(namespaces[index].clone(), items);
             revision = revision.max(snapshot.ledger.0[&releases[index]].revision);
+        }
+
+        for (index, release) in
+            releases.iter_mut().enumerate().filter(|(_, release)| **release == UNPUBLISHED)
+        {
+            *release = 0;
+            if snapshots.contains_key(&index) {
+                layers.insert(namespaces[index].clone(), Items::new());
+            }
+            // A report alone must not start a program without any configuration.
+            if layers.values().all(Items::is_empty) {
+                continue 'candidates;
+            }
         }
         if layers != *rejected {
             return Ok(Some(Fallback { layers, releases, revision }));
