@@ -102,6 +102,25 @@ def test_cf_22_a_failed_health_check_reaches_one_instance_and_a_new_one_falls_ba
     stage.cli("config", "rollback", "shop", "--wait")
 
 
+def test_cf_4_exec_searches_again_while_it_has_no_fallback(stage):
+    def start_instance(name, limit):
+        ready = stage.folder / f"{name}.ready"
+        script = f"trap 'rm -f {ready}; exit' TERM; echo mode=$MODE; sleep 600"
+        trial = ["--min-uptime=0", f"--start-timeout={limit}", f"--check-command=ls {ready}"]
+        start(stage, name, "config", "exec", "shop", "--only=MODE", f"--id={name}", *trial, "--", "sh", "-c", script)
+
+    stage.cli("config", "set", "shop", "mode", "good")
+    start_instance("old", "10m")
+    until(lambda: "mode=good" in stage.log("old"))
+
+    stage.cli("config", "set", "shop", "mode", "bad")
+    start_instance("new", "100ms")
+    until(lambda: "keeps running" in stage.log("new"))
+
+    stage.write("old.ready", "")
+    until(lambda: "mode=good" in stage.log("new"))
+
+
 def test_exec_reads_plain_keys_and_signals(stage):
     stage.cli("put", "/myapp/db", "")
     stage.cli("put", "/myapp/db/host", "h")

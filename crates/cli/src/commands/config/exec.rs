@@ -137,6 +137,7 @@ struct Supervisor<'a> {
 impl Supervisor<'_> {
     async fn run(mut self, mut stop_requests: StopRequests) -> Result<()> {
         loop {
+            let lasting_failure = self.trial.lasting_failure();
             // A service manager signals the command too, whose end is then no failure.
             tokio::select! {
                 biased;
@@ -155,6 +156,10 @@ impl Supervisor<'_> {
                     ConfigEvent::Changed(change) => self.apply(change).await?,
                     event => note_event(&event),
                 },
+                // Repeats the search for a fallback, which an outage may have hidden.
+                verdict = lasting_failure, if !self.has_worked && !self.has_ended => {
+                    self.config.confirm(&self.current, verdict).await;
+                }
             }
         }
     }

@@ -19,6 +19,8 @@ use crate::failure::Result;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Assumed time until a health check passes.
 const START_TYPICAL: Duration = Duration::from_secs(10);
+/// Time after which a failure counts as lasting.
+const FAILURE_REPEAT: Duration = Duration::from_secs(5);
 
 /// Whether the command works, or else the reason.
 pub(super) type Verdict = std::result::Result<(), String>;
@@ -138,6 +140,16 @@ pub(super) struct Trial {
 impl Trial {
     pub fn is_decided(&self) -> bool {
         self.verdicts.borrow().is_some()
+    }
+
+    /// Returns the present verdict after a pause if it is a failure, and otherwise never.
+    pub fn lasting_failure(&self) -> impl Future<Output = Verdict> + use<> {
+        let verdict = self.verdicts.borrow().clone();
+        async move {
+            let Some(Err(reason)) = verdict else { return std::future::pending().await };
+            sleep(FAILURE_REPEAT).await;
+            Err(reason)
+        }
     }
 
     /// Makes [`Self::next`] return the last verdict again, if there is one.
