@@ -115,7 +115,7 @@ async def test_an_instance_is_registered_again_when_its_lease_is_revoked(client:
     await registration.deregister()
 
 
-async def test_health_checks_are_called(client: Client) -> None:
+async def test_health_checks_are_called(client: Client, caplog: pytest.LogCaptureFixture) -> None:
     registry = client.registry("prod")
     asked = asyncio.Event()
 
@@ -127,13 +127,13 @@ async def test_health_checks_are_called(client: Client) -> None:
         await asyncio.wait_for(asked.wait(), 20)
 
     def failing() -> Health:
-        loop.call_soon_threadsafe(asked.set)
         raise ZeroDivisionError
 
-    asked.clear()
-    loop = asyncio.get_running_loop()
+    async def is_logged() -> bool:
+        return "ZeroDivisionError" in caplog.text
+
     async with registry.register("users", port=1, health=failing, drain=0):
-        await asyncio.wait_for(asked.wait(), 20)
+        await eventually("the log of the failed check", is_logged)
 
 
 def test_registration_is_exported() -> None:
