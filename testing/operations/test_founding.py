@@ -282,12 +282,14 @@ def test_a_member_is_not_forced_beside_a_restored_cluster_that_lists_it(site):
     refuses(survivor.launch("--force-new-cluster"), "another cluster serves at the addresses")
 
 
-def test_a_member_that_overtakes_the_history_that_it_fell_behind_does_not_write_into_it(site):
+@pytest.mark.parametrize("was_reported", [True, False])
+def test_a_member_that_overtakes_the_history_that_it_fell_behind_does_not_write_into_it(site, was_reported):
     member, _ = rolled_back(site)
     (original,) = (site.folder / "backups").iterdir()
     files = set(original.iterdir())
-    member.start().run("backup", "now")
-    member.kill()
+    if was_reported:
+        member.start().run("backup", "now")
+        member.kill()
 
     member.start(f"--backup-to=file://{site.folder}/unmounted")
     for _ in range(10):
@@ -295,14 +297,13 @@ def test_a_member_that_overtakes_the_history_that_it_fell_behind_does_not_write_
     member.stop()
     member.start().run("backup", "now")
     assert set(original.iterdir()) == files
+    expect(member, "degraded", "backup-fails")
 
 
 def test_a_start_below_the_backups_is_reported_until_an_operator_chooses(site):
     member, _ = rolled_back(site)
     for _ in range(2):
-        # The first round compares the positions, so the write must not precede it.
-        member.start().run("backup", "now")
-        member.put("key", "stale")
+        member.start().put("key", "stale")
         member.run("backup", "now")
         expect(member, "degraded", "backup-fails")
         member.stop()

@@ -54,13 +54,24 @@ pub(crate) fn marks(view: &dyn RowSource, members: &[Member]) -> Result<Vec<u64>
 
 /// Hashes the first row of a revision, which has its time, with the key. A leader continues a backup only if it gets
 /// the same result, so a chain never mixes two keys, or two copies of a cluster.
-pub(super) fn fingerprint(view: &dyn RowSource, revision: i64, key: Option<&Key>) -> Result<u32> {
-    let mut hash = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key.map_or(&[], |key| &key.0)));
+///
+/// The upper half depends only on the key.
+pub(super) fn fingerprint(view: &dyn RowSource, revision: i64, key: Option<&Key>) -> Result<u64> {
+    let half = |hash: hmac::Context| {
+        u64::from(u32::from_be_bytes(*hash.sign().as_ref().first_chunk().expect("is longer")))
+    };
+    let of_key = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key.map_or(&[], |key| &key.0)));
+    let mut of_row = of_key.clone();
     visit_revisions(view, revision, revision, &mut |_, row| {
-        hash.update(row);
+        of_row.update(row);
         ScanStep::Stop
     })?;
-    Ok(u32::from_be_bytes(*hash.sign().as_ref().first_chunk().expect("is longer")))
+    Ok((half(of_key) << u32::BITS) | half(of_row))
+}
+
+/// Returns whether two fingerprints prove different rows. With different keys, they prove nothing.
+pub(super) fn rows_differ(first: u64, second: u64) -> bool {
+    first != second && first >> u32::BITS == second >> u32::BITS
 }
 
 /// Returns the time of a revision in milliseconds since 1970, if it has one.

@@ -41,13 +41,13 @@ pub(super) struct Point {
     /// The applied log index.
     pub index: u64,
     /// See `capture::fingerprint`.
-    pub fingerprint: u32,
+    pub fingerprint: u64,
 }
 
 impl Point {
     fn parse(text: &str) -> Option<Self> {
         let (index, fingerprint) = text.split_once('.')?;
-        Some(Self { index: index.parse().ok()?, fingerprint: u32::from_str_radix(fingerprint, 16).ok()? })
+        Some(Self { index: index.parse().ok()?, fingerprint: u64::from_str_radix(fingerprint, 16).ok()? })
     }
 }
 

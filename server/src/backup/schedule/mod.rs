@@ -485,7 +485,7 @@ impl Cursor {
         marks: &[u64],
         view: &dyn RowSource,
         now_ms: i64,
-        fingerprint: impl Fn(i64) -> Result<u32>,
+        fingerprint: impl Fn(i64) -> Result<u64>,
     ) -> Result<Self> {
         let applied = view.applied()?;
 
@@ -494,6 +494,13 @@ impl Cursor {
             |object: &Object| object.point.index > applied.index.0 || object.revision > applied.revision;
         let own =
             listing.iter().filter(|history| history.has_mark(marks) && !history.objects.iter().any(is_ahead));
+        // Such a cluster can catch up with other writes. It then has another row at the last saved revision.
+        let has_diverged = |last: &Object| {
+            let differs = |own| capture::rows_differ(own, last.point.fingerprint);
+            last.revision > applied.compact_revision && fingerprint(last.revision).is_ok_and(differs)
+        };
+        let own = own.filter(|history| !history.objects.last().is_some_and(has_diverged));
+
         // A copy of a data directory has the same marks, and writes a history of its own. Its position can overtake
         // that of the original, so the content decides first.
         let own = own.max_by_key(|history| {
