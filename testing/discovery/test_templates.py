@@ -111,6 +111,7 @@ def test_the_spelling_of_a_value_does_not_change_its_meaning(stage):
         "[c.r + c.r, c.plain * 2, c.l[3] | int]": "[1.0,1.0,16]",
         "c.f ~ c.r ~ c.f | indent ~ '%s' | format(c.f)": "false0.50falsefalse",
         "c.l[2] is false and c.l[0] is number and c.l[1] is not number": "true",
+        "c.l[2] is eq(false) and c.l[2] is sameas(false) and c.r is not ne(0.5) and c.v is ne('1.10')": "true",
         "[c.r | abs, c.r | round(1), [c.r, c.plain] | sum]": "[0.5,0.5,1.0]",
         "c.l | tojson": as_json.replace(",", ", "),
         "c.l | toyaml | fromyaml": as_json,

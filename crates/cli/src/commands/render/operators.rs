@@ -11,7 +11,7 @@ use super::errors::refusal;
 use super::values::{check_defined, is_literal, to_text, written};
 use crate::commands::config::literals;
 
-/// Adds the functions that [`super::rewrite`] inserts, and the tests of type and order.
+/// Adds the functions that [`super::rewrite`] inserts, and the tests of type, equality and order.
 pub fn install(environment: &mut Environment<'static>) {
     environment.add_function("_compare", compare_chain);
     environment.add_function("_condition", condition);
@@ -33,6 +33,15 @@ pub fn install(environment: &mut Environment<'static>) {
     ] {
         environment.add_test(name, move |value: &Value| test(&typed(value)));
     }
+
+    for name in ["==", "eq", "equalto"] {
+        environment.add_test(name, is_same_value);
+    }
+    for name in ["!=", "ne"] {
+        environment.add_test(name, |left: &Value, right: &Value| !is_same_value(left, right));
+    }
+    environment
+        .add_test("sameas", |left: &Value, right: &Value| tests::is_sameas(&typed(left), &typed(right)));
 
     let orders: [&[&str]; 4] =
         [&["<", "lt", "lessthan"], &["<=", "le"], &[">", "gt", "greaterthan"], &[">=", "ge"]];
@@ -121,6 +130,11 @@ fn is_equal(left: &Value, right: &Value) -> bool {
         (Some(one), Some(other)) if !is_literal(left) || !is_literal(right) => one == other,
         _ => meaning(left) == meaning(right),
     }
+}
+
+/// Unlike [`is_equal`], this converts only literals: `selectattr("version", "eq", "1.10")` must not select 1.1.
+fn is_same_value(left: &Value, right: &Value) -> bool {
+    left == right || typed(left) == typed(right)
 }
 
 fn order(left: &Value, right: &Value) -> Result<Ordering, Error> {
