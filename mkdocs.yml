@@ -109,6 +109,7 @@ nav:
           - Robustness checks of etcd: ../testing/robustness/README.md
           - Power cuts: ../testing/power_cuts/README.md
           - Conformance of the SDKs: ../testing/conformance/README.md
+          - Stories of releases: ../testing/stories/README.md
           - Third-party software: ../testing/compat/README.md
           - Mutants: mutants.md
       # A folder stands for a list of its pages, followed by these pages.
