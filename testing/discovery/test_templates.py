@@ -125,6 +125,15 @@ def test_the_spelling_of_a_value_does_not_change_its_meaning(stage):
     assert run(stage, "config", "exec", "c", "--once", "--only=L", "--", "printenv", "L").stdout == as_json + "\n"
 
 
+def test_the_tests_of_equality_agree_with_the_operator(stage):
+    spellings = ["False", "false", "True", "0.50", "0.5", "1.1", "1.10", "8080"]
+    values = [*spellings, *map(repr, [*spellings, "None", "x"])]
+    stage.cli("config", "set", "c", "_.yaml", f"l: [{', '.join(values)}]")
+    case = "{% if (v is eq(X)) != (v == X) or (v is ne(X)) != (v != X) %}{{ v }} against X, {% endif %}"
+    cases = "".join(case.replace("X", value) for value in values)
+    assert render(stage, "{% for v in config('c').l %}" + cases + ".{% endfor %}") == "." * len(values)
+
+
 def test_a_feature_of_jinja_works_or_is_refused(stage):
     assert render(stage, "{% for n in [1, 2] %}{{ loop.previtem | default(0) }}{% endfor %}") == "01"
     assert "filter escape" in error_of(stage, "{% autoescape true %}{{ env('A') }}{% endautoescape %}", A="<")

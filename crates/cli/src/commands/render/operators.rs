@@ -132,9 +132,12 @@ fn is_equal(left: &Value, right: &Value) -> bool {
     }
 }
 
-/// Unlike [`is_equal`], this converts only literals: `selectattr("version", "eq", "1.10")` must not select 1.1.
+/// The test `eq`. As with `==`, a text on the right matches only its spelling: "1.10" must not select 1.1.
 fn is_same_value(left: &Value, right: &Value) -> bool {
-    left == right || typed(left) == typed(right)
+    match written(right).filter(|_| !is_literal(right)) {
+        Some(text) => spelling(left).is_ok_and(|left| written(&left) == Some(text)),
+        None => is_equal(left, right),
+    }
 }
 
 fn order(left: &Value, right: &Value) -> Result<Ordering, Error> {
