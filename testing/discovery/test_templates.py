@@ -90,6 +90,8 @@ def test_a_value_is_printed_as_written_or_named_in_an_error(stage):
         "config('typo').port": "typo",
         "key('motd') | b64encode": "motd",
         "env('UNSET')": "UNSET",
+        "[1] | select('eq', env('UNSET')) | list": "UNSET",
+        "[1] | reject('in', [config('c').port]) | list": ".port",
         "key(config('c').pw)": "undefined",
         "config('c').pw | fromjson": "invalid json",
         "key('binary')": "UTF-8",
@@ -129,7 +131,7 @@ def test_the_tests_of_equality_agree_with_the_operator(stage):
     spellings = ["False", "false", "True", "0.50", "0.5", "1.1", "1.10", "8080"]
     values = [*spellings, *map(repr, [*spellings, "None", "x"])]
     stage.cli("config", "set", "c", "_.yaml", f"l: [{', '.join(values)}]")
-    case = "{% if (v is eq(X)) != (v == X) or (v is ne(X)) != (v != X) %}{{ v }} against X, {% endif %}"
+    case = "{% if [v is eq(X), v is not ne(X), v is in([X])] != [v == X] * 3 %}{{ v }} against X, {% endif %}"
     cases = "".join(case.replace("X", value) for value in values)
     assert render(stage, "{% for v in config('c').l %}" + cases + ".{% endfor %}") == "." * len(values)
 

@@ -5,7 +5,7 @@
 use std::cmp::Ordering;
 
 use minijinja::value::{Rest, Serde, ValueKind};
-use minijinja::{Environment, Error, Value, tests};
+use minijinja::{Environment, Error, State, Value, tests};
 
 use super::errors::refusal;
 use super::values::{check_defined, is_literal, to_text, written};
@@ -38,8 +38,10 @@ pub fn install(environment: &mut Environment<'static>) {
         environment.add_test(name, is_same_value);
     }
     for name in ["!=", "ne"] {
-        environment.add_test(name, |left: &Value, right: &Value| !is_same_value(left, right));
+        environment
+            .add_test(name, |left: &Value, right: &Value| is_same_value(left, right).map(|is_same| !is_same));
     }
+    environment.add_test("in", is_element);
     environment
         .add_test("sameas", |left: &Value, right: &Value| tests::is_sameas(&typed(left), &typed(right)));
 
@@ -133,11 +135,21 @@ fn is_equal(left: &Value, right: &Value) -> bool {
 }
 
 /// The test `eq`. As with `==`, a text on the right matches only its spelling: "1.10" must not select 1.1.
-fn is_same_value(left: &Value, right: &Value) -> bool {
-    match written(right).filter(|_| !is_literal(right)) {
+fn is_same_value(left: &Value, right: &Value) -> Result<bool, Error> {
+    // The left side may be undefined, because `selectattr` also visits instances that lack the attribute.
+    check_defined(right)?;
+    Ok(match written(right).filter(|_| !is_literal(right)) {
         Some(text) => spelling(left).is_ok_and(|left| written(&left) == Some(text)),
         None => is_equal(left, right),
+    })
+}
+
+/// The test `in`, which compares the elements of a list as `eq` does.
+fn is_element(state: &State<'_, '_>, value: &Value, container: &Value) -> Result<bool, Error> {
+    if !matches!(container.kind(), ValueKind::Seq | ValueKind::Iterable) {
+        return tests::is_in(state, value, container);
     }
+    container.try_iter()?.try_fold(false, |found, element| Ok(is_same_value(value, &element)? || found))
 }
 
 fn order(left: &Value, right: &Value) -> Result<Ordering, Error> {
