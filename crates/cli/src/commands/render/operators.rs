@@ -136,7 +136,7 @@ fn is_equal(left: &Value, right: &Value) -> bool {
 
 /// The test `eq`. As with `==`, a text on the right matches only its spelling: "1.10" must not select 1.1.
 fn is_same_value(left: &Value, right: &Value) -> Result<bool, Error> {
-    // The left side may be undefined, because `selectattr` also visits instances that lack the attribute.
+    check_defined(left)?;
     check_defined(right)?;
     Ok(match written(right).filter(|_| !is_literal(right)) {
         Some(text) => spelling(left).is_ok_and(|left| written(&left) == Some(text)),
@@ -144,12 +144,16 @@ fn is_same_value(left: &Value, right: &Value) -> Result<bool, Error> {
     })
 }
 
-/// The test `in`, which compares the elements of a list as `eq` does.
+/// The test `in`, which compares the elements of a list and the keys of a map as `eq` does.
 fn is_element(state: &State<'_, '_>, value: &Value, container: &Value) -> Result<bool, Error> {
-    if !matches!(container.kind(), ValueKind::Seq | ValueKind::Iterable) {
-        return tests::is_in(state, value, container);
+    check_defined(value)?;
+    match operand(container)?.kind() {
+        ValueKind::String => tests::is_in(state, value, container),
+        ValueKind::Seq | ValueKind::Iterable | ValueKind::Map => container
+            .try_iter()?
+            .try_fold(false, |found, element| Ok(is_same_value(value, &element)? || found)),
+        _ => Err(refusal("test in needs a list, a map or a text, replace a null with default([], true)")),
     }
-    container.try_iter()?.try_fold(false, |found, element| Ok(is_same_value(value, &element)? || found))
 }
 
 fn order(left: &Value, right: &Value) -> Result<Ordering, Error> {
