@@ -232,7 +232,8 @@ impl WriteBatch {
             let length =
                 |at: usize| u32::from_le_bytes(rest[at..at + 4].try_into().expect("four bytes")) as usize;
             let family = Family::from_number(rest[0]).expect("written by this type");
-            let (key_bytes, value_bytes) = (length(2), length(6));
+            let key_bytes = length(2);
+            let value_bytes = length(6);
             let key = &rest[RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + key_bytes];
             let value_at = RECORD_HEADER_BYTES + key_bytes;
             let change = match rest[1] {

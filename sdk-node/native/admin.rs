@@ -121,7 +121,8 @@ impl Client {
         id: Option<BigInt>,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Lease>> {
-        let (client, ttl) = (self.0.clone(), millis(ttl_ms)?);
+        let client = self.0.clone();
+        let ttl = millis(ttl_ms)?;
         let id = id.as_ref().map(signed).transpose()?;
         call(env, cancel, async move { client.lease_grant(ttl, id).await }, Lease::from)
     }
@@ -133,7 +134,8 @@ impl Client {
         id: BigInt,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, bool>> {
-        let (client, id) = (self.0.clone(), signed(&id)?);
+        let client = self.0.clone();
+        let id = signed(&id)?;
         call(env, cancel, async move { client.lease_revoke(id).await }, |there| there)
     }
 
@@ -152,7 +154,8 @@ impl Client {
                 keys: left.keys.iter().map(buffer).collect(),
             })
         }
-        let (client, id) = (self.0.clone(), signed(&id)?);
+        let client = self.0.clone();
+        let id = signed(&id)?;
         call(env, cancel, async move { client.lease_ttl(id, keys).await }, left)
     }
 
@@ -163,7 +166,8 @@ impl Client {
         id: BigInt,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Lease>> {
-        let (client, id) = (self.0.clone(), signed(&id)?);
+        let client = self.0.clone();
+        let id = signed(&id)?;
         call(env, cancel, async move { client.lease_renew(id).await }, Lease::from)
     }
 
@@ -200,7 +204,8 @@ impl Client {
         id: BigInt,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Vec<Member>>> {
-        let (client, id) = (self.0.clone(), unsigned(&id)?);
+        let client = self.0.clone();
+        let id = unsigned(&id)?;
         call(env, cancel, async move { client.member_remove(id).await }, members)
     }
 
@@ -212,7 +217,8 @@ impl Client {
         peer_urls: Vec<String>,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Vec<Member>>> {
-        let (client, id) = (self.0.clone(), unsigned(&id)?);
+        let client = self.0.clone();
+        let id = unsigned(&id)?;
         call(env, cancel, async move { client.member_update(id, peer_urls).await }, members)
     }
 
@@ -223,7 +229,8 @@ impl Client {
         id: BigInt,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Vec<Member>>> {
-        let (client, id) = (self.0.clone(), unsigned(&id)?);
+        let client = self.0.clone();
+        let id = unsigned(&id)?;
         call(env, cancel, async move { client.member_promote(id).await }, members)
     }
 
@@ -284,7 +291,8 @@ impl Client {
                 compact_revision: hash.compact_revision.into(),
             }
         }
-        let (client, revision) = (self.0.clone(), signed(&revision)?);
+        let client = self.0.clone();
+        let revision = signed(&revision)?;
         call(env, cancel, async move { client.hash_kv(endpoint, revision).await }, hash)
     }
 
@@ -296,7 +304,8 @@ impl Client {
         target: BigInt,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, ()>> {
-        let (client, target) = (self.0.clone(), unsigned(&target)?);
+        let client = self.0.clone();
+        let target = unsigned(&target)?;
         call(env, cancel, async move { client.move_leader(endpoint, target).await }, |()| ())
     }
 
@@ -361,7 +370,8 @@ impl Auth {
         write: bool,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, ()>> {
-        let (auth, keys) = (self.0.clone(), bridge::Keys::try_from(&keys)?);
+        let auth = self.0.clone();
+        let keys = bridge::Keys::try_from(&keys)?;
         call(env, cancel, async move { auth.role_grant(role, keys, read, write).await }, |()| ())
     }
 
@@ -373,7 +383,8 @@ impl Auth {
         keys: Keys,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, ()>> {
-        let (auth, keys) = (self.0.clone(), bridge::Keys::try_from(&keys)?);
+        let auth = self.0.clone();
+        let keys = bridge::Keys::try_from(&keys)?;
         call(env, cancel, async move { auth.role_revoke(role, keys).await }, |()| ())
     }
 

@@ -115,13 +115,15 @@ impl Client {
 
     #[napi]
     pub fn get<'e>(&self, env: &'e Env, get: GetIn, cancel: Option<u32>) -> Result<PromiseRaw<'e, GetOut>> {
-        let (client, get) = (self.0.clone(), bridge::Get::try_from(&get)?);
+        let client = self.0.clone();
+        let get = bridge::Get::try_from(&get)?;
         call(env, cancel, async move { client.get(get).await }, GetOut::from)
     }
 
     #[napi]
     pub fn put<'e>(&self, env: &'e Env, put: PutIn, cancel: Option<u32>) -> Result<PromiseRaw<'e, PutOut>> {
-        let (client, put) = (self.0.clone(), bridge::Put::try_from(&put)?);
+        let client = self.0.clone();
+        let put = bridge::Put::try_from(&put)?;
         call(env, cancel, async move { client.put(put).await }, PutOut::from)
     }
 
@@ -132,7 +134,8 @@ impl Client {
         what: DeleteIn,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, DeleteOut>> {
-        let (client, delete) = (self.0.clone(), bridge::Delete::try_from(&what)?);
+        let client = self.0.clone();
+        let delete = bridge::Delete::try_from(&what)?;
         call(env, cancel, async move { client.delete(delete).await }, DeleteOut::from)
     }
 
@@ -143,7 +146,8 @@ impl Client {
         txn: TxnIn,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, TxnOut>> {
-        let (client, txn) = (self.0.clone(), bridge::Txn::try_from(&txn)?);
+        let client = self.0.clone();
+        let txn = bridge::Txn::try_from(&txn)?;
         call(env, cancel, async move { client.commit(txn).await }, TxnOut::from)
     }
 
@@ -155,7 +159,8 @@ impl Client {
         physical: bool,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Header>> {
-        let (client, revision) = (self.0.clone(), signed(&revision)?);
+        let client = self.0.clone();
+        let revision = signed(&revision)?;
         call(env, cancel, async move { client.compact(revision, physical).await }, Header::from)
     }
 
@@ -166,7 +171,8 @@ impl Client {
         watch: WatchIn,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, WatchStream>> {
-        let (keys, options) = (bridge::Keys::try_from(&watch.keys)?, bridge::WatchOptions::try_from(&watch)?);
+        let keys = bridge::Keys::try_from(&watch.keys)?;
+        let options = bridge::WatchOptions::try_from(&watch)?;
         let client = self.0.clone();
         call(env, cancel, async move { client.watch(keys, options).await }, WatchStream)
     }

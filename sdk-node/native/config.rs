@@ -121,7 +121,8 @@ impl std::fmt::Debug for Check {
 
 impl bridge::ConfigCheck for Check {
     fn check(&self, candidate: bridge::Candidate) {
-        let (document, old) = (candidate.document().into(), candidate.old().map(Into::into));
+        let document = candidate.document().into();
+        let old = candidate.old().map(Into::into);
         let number = CANDIDATES.put(candidate);
         let request = CheckRequest { number, document, old };
         if self.0.call(request, ThreadsafeFunctionCallMode::NonBlocking) != Status::Ok {

@@ -48,7 +48,8 @@ impl Puts {
     #[napi]
     pub fn begin(&self, client: &Client, number: u32, key: &[u8], value: &[u8]) -> Result<()> {
         let put = bridge::Put::new(key, value);
-        let (client, shared) = (client.0.clone(), self.0.clone());
+        let client = client.0.clone();
+        let shared = self.0.clone();
         let call = async move {
             let outcome = client.put(put).await.map(|response| response.header);
             let mut done = shared.done.lock();
@@ -65,7 +66,9 @@ impl Puts {
     #[napi]
     pub fn take(&self) -> PutsDone {
         let done = std::mem::take(&mut *self.0.done.lock());
-        let (mut puts, mut failed, mut errors) = (Vec::with_capacity(done.len()), Vec::new(), Vec::new());
+        let mut puts = Vec::with_capacity(done.len());
+        let mut failed = Vec::new();
+        let mut errors = Vec::new();
         let mut headers = Vec::with_capacity(done.len() * 4);
         for (number, outcome) in done {
             match outcome {

@@ -125,7 +125,8 @@ impl Client {
         prefix: Buffer,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, View>> {
-        let (client, prefix) = (self.0.clone(), bytes(&prefix));
+        let client = self.0.clone();
+        let prefix = bytes(&prefix);
         call(env, cancel, async move { client.view(prefix).await }, View)
     }
 
@@ -137,7 +138,9 @@ impl Client {
         by: BigInt,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, BigInt>> {
-        let (client, key, by) = (self.0.clone(), bytes(&key), signed(&by)?);
+        let client = self.0.clone();
+        let key = bytes(&key);
+        let by = signed(&by)?;
         call(env, cancel, async move { client.increment(key, by).await }, BigInt::from)
     }
 
@@ -171,7 +174,8 @@ impl Client {
         timeout: Option<f64>,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, ()>> {
-        let (client, timeout) = (self.0.clone(), maybe_millis(timeout)?);
+        let client = self.0.clone();
+        let timeout = maybe_millis(timeout)?;
         call(env, cancel, async move { client.wait_barrier(name, timeout).await }, |()| ())
     }
 
@@ -184,7 +188,8 @@ impl Client {
         options: AcquireIn,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Held>> {
-        let (client, options) = (self.0.clone(), options.convert()?);
+        let client = self.0.clone();
+        let options = options.convert()?;
         call(
             env,
             cancel,
@@ -201,7 +206,8 @@ impl Client {
         value: Buffer,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, ()>> {
-        let (client, value) = (self.0.clone(), bytes(&value));
+        let client = self.0.clone();
+        let value = bytes(&value);
         call(env, cancel, async move { client.enqueue(name, value).await }, |()| ())
     }
 
@@ -213,7 +219,8 @@ impl Client {
         options: ReceiveIn,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Held>> {
-        let (client, options) = (self.0.clone(), options.convert()?);
+        let client = self.0.clone();
+        let options = options.convert()?;
         call(env, cancel, async move { client.receive(name, options).await }, Held::with_own_session)
     }
 }
@@ -283,7 +290,8 @@ impl View {
         timeout_ms: Option<f64>,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, ()>> {
-        let (view, revision) = (self.0.clone(), signed(&revision)?);
+        let view = self.0.clone();
+        let revision = signed(&revision)?;
         let timeout = maybe_millis(timeout_ms)?;
         call(env, cancel, async move { view.wait_for(revision, timeout).await }, |()| ())
     }
@@ -306,7 +314,8 @@ impl Stm {
         key: Buffer,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Option<Buffer>>> {
-        let (stm, key) = (self.0.clone(), bytes(&key));
+        let stm = self.0.clone();
+        let key = bytes(&key);
         call(env, cancel, async move { stm.get(key).await }, |value| value.as_ref().map(buffer))
     }
 

@@ -335,7 +335,8 @@ impl Registration {
 
     #[napi]
     pub fn drain<'e>(&self, env: &'e Env, grace_ms: f64, cancel: Option<u32>) -> Result<PromiseRaw<'e, ()>> {
-        let (registration, grace) = (self.0.clone(), millis(grace_ms)?);
+        let registration = self.0.clone();
+        let grace = millis(grace_ms)?;
         call(env, cancel, async move { registration.drain(grace).await }, |()| ())
     }
 

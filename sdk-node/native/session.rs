@@ -122,7 +122,8 @@ impl Mutex {
         caller: i64,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Held>> {
-        let (mutex, timeout) = (self.0.clone(), maybe_millis(timeout_ms)?);
+        let mutex = self.0.clone();
+        let timeout = maybe_millis(timeout_ms)?;
         call(env, cancel, async move { mutex.lock(timeout, caller).await }, Held::in_session)
     }
 
@@ -152,7 +153,8 @@ pub struct AcquireIn {
 
 impl AcquireIn {
     pub fn convert(self) -> Result<bridge::AcquireOptions> {
-        let (ttl, timeout) = (maybe_millis(self.ttl_ms)?, maybe_millis(self.timeout_ms)?);
+        let ttl = maybe_millis(self.ttl_ms)?;
+        let timeout = maybe_millis(self.timeout_ms)?;
         Ok(bridge::AcquireOptions { value: bytes(&self.value), ttl, timeout })
     }
 }
@@ -171,7 +173,8 @@ impl Client {
         caller: i64,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Held>> {
-        let (client, options) = (self.0.clone(), options.convert()?);
+        let client = self.0.clone();
+        let options = options.convert()?;
         let mode = match mode.as_str() {
             "lock" => bridge::LockMode::Exclusive,
             "read" => bridge::LockMode::Read,
@@ -195,7 +198,8 @@ impl Client {
         options: AcquireIn,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Held>> {
-        let (client, options) = (self.0.clone(), options.convert()?);
+        let client = self.0.clone();
+        let options = options.convert()?;
         call(env, cancel, async move { client.try_lock(name, options).await }, Held::with_own_session)
     }
 }
@@ -250,7 +254,8 @@ impl Held {
         txn: TxnIn,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, TxnOut>> {
-        let (held, txn) = (self.0.clone(), bridge::Txn::try_from(&txn)?);
+        let held = self.0.clone();
+        let txn = bridge::Txn::try_from(&txn)?;
         call(env, cancel, async move { held.commit(txn).await }, TxnOut::from)
     }
 
@@ -292,7 +297,8 @@ impl Held {
         value: Buffer,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, ()>> {
-        let (held, value) = (self.0.clone(), bytes(&value));
+        let held = self.0.clone();
+        let value = bytes(&value);
         call(env, cancel, async move { held.proclaim(value).await }, |()| ())
     }
 
@@ -314,7 +320,8 @@ impl Held {
     /// Calls the function once with the error after a loss, but not after a release.
     #[napi]
     pub fn on_lost(&self, callback: Function<String, ()>) -> Result<()> {
-        let (callback, lost) = (weak(&callback)?, self.0.lost());
+        let callback = weak(&callback)?;
+        let lost = self.0.lost();
         bridge::runtime().map_err(fail)?.spawn(async move {
             if let Ok(Some(why)) = lost.await {
                 callback.call(text(&why), ThreadsafeFunctionCallMode::NonBlocking);
@@ -386,7 +393,9 @@ impl Election {
         timeout_ms: Option<f64>,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Held>> {
-        let (election, value, timeout) = (self.0.clone(), bytes(&value), maybe_millis(timeout_ms)?);
+        let election = self.0.clone();
+        let value = bytes(&value);
+        let timeout = maybe_millis(timeout_ms)?;
         call(env, cancel, async move { election.campaign(value, timeout).await }, Held::in_session)
     }
 

@@ -93,7 +93,8 @@ fn known(address: usize) -> Option<Arc<Inner>> {
 
 /// Returns the queue of the event loop that runs in this thread. Creates it on the first call.
 pub(crate) fn of(running: &Bound<'_, PyAny>) -> PyResult<Arc<Inner>> {
-    let (py, address) = (running.py(), running.as_ptr() as usize);
+    let py = running.py();
+    let address = running.as_ptr() as usize;
     if let Some(inner) = known(address) {
         return Ok(inner);
     }

@@ -126,7 +126,8 @@ impl ToPy for bridge::Alarm {
 
 impl ToPy for bridge::Permission {
     fn to_py(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        let (read, write) = (self.access != bridge::Access::Write, self.access != bridge::Access::Read);
+        let read = self.access != bridge::Access::Write;
+        let write = self.access != bridge::Access::Read;
         tuple(py, [read.to_py(py)?, write.to_py(py)?, self.key.to_py(py)?, self.range_end.to_py(py)?])
     }
 }
@@ -153,7 +154,8 @@ fn frozen<const N: usize>(
 macro_rules! object {
     ($py:expr, $class:expr, $record:expr, { $($field:ident),* }) => {{
         static CLASS: PyOnceLock<Py<PyType>> = PyOnceLock::new();
-        let (py, record) = ($py, $record);
+        let py = $py;
+        let record = $record;
         let class = CLASS.import(py, "folkmoot._types", $class)?;
         frozen(class, [$((intern!(py, stringify!($field)), record.$field.to_py(py)?)),*])
     }};
@@ -366,7 +368,8 @@ impl ToPy for bridge::ConfigDocument {
 
 impl ToPy for bridge::ConfigState {
     fn to_py(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        let (document, revision) = (self.document.to_py(py)?, self.revision.to_py(py)?);
+        let document = self.document.to_py(py)?;
+        let revision = self.revision.to_py(py)?;
         tuple(py, [document, revision, self.source.to_py(py)?, self.stale.to_py(py)?])
     }
 }
@@ -440,7 +443,8 @@ impl<'a, 'py> FromPyObject<'a, 'py> for Keys {
     fn extract(object: Borrowed<'a, 'py, PyAny>) -> PyResult<Self> {
         let object = object.to_owned();
         let (kind, first, end): (String, Vec<u8>, Vec<u8>) = object.extract()?;
-        let (first, end) = (Bytes::from(first), Bytes::from(end));
+        let first = Bytes::from(first);
+        let end = Bytes::from(end);
         Ok(Self(match kind.as_str() {
             "one" => bridge::Keys::from(first),
             "prefix" => bridge::Keys::prefix(first),

@@ -95,7 +95,8 @@ calls! { Held {
     }
 
     fn proclaim(&self, py: Python<'_>, value: &[u8]) -> PyResult<Pending> {
-        let (held, value) = (self.0.clone(), bytes(value));
+        let held = self.0.clone();
+        let value = bytes(value);
         start(py, async move { held.proclaim(value).await })
     }
 
@@ -129,7 +130,9 @@ calls! { Election {
     observe();
 } and {
     fn campaign(&self, py: Python<'_>, value: &[u8], timeout: Option<f64>) -> PyResult<Pending> {
-        let (election, value, timeout) = (self.0.clone(), bytes(value), durations(timeout)?);
+        let election = self.0.clone();
+        let value = bytes(value);
+        let timeout = durations(timeout)?;
         start(py, async move { election.campaign(value, timeout).await })
     }
 } }

@@ -97,7 +97,8 @@ calls! { Registry {
     }
 
     fn balancer(&self, py: Python<'_>, service: String, policy: &str) -> PyResult<Pending> {
-        let (registry, policy) = (self.0.clone(), named("policy", policy, &POLICIES)?);
+        let registry = self.0.clone();
+        let policy = named("policy", policy, &POLICIES)?;
         start(py, async move { registry.balancer(service, policy).await })
     }
 } }

@@ -68,8 +68,8 @@ impl Client {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn top(&self, endpoint: &str, duration: Duration) -> Result<Activity> {
-        let (connections, duration_ms) =
-            (self.connections()?, duration.as_millis().try_into().unwrap_or(u32::MAX));
+        let connections = self.connections()?;
+        let duration_ms = duration.as_millis().try_into().unwrap_or(u32::MAX);
         let timeout = Some(
             connections.options.request_timeout.saturating_add(Duration::from_millis(duration_ms.into())),
         );

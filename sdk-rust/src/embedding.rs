@@ -81,7 +81,8 @@ pub async fn changed(client: &Client, ranges: &[Keys], after: i64, timeout: Dura
         WatchClient::new(channel).max_decoding_message_size(EVENTS_BYTES_MAX).watch(request).await
     };
     let mut responses = client.connections()?.unary(CallOptions::read(), requests, rpc).await?;
-    let (mut revision, until) = (after, tokio::time::Instant::now() + timeout);
+    let mut revision = after;
+    let until = tokio::time::Instant::now() + timeout;
     while let Ok(Some(response)) = tokio::time::timeout_at(until, responses.next()).await {
         let response = match response {
             Err(status) if status.code() == Code::OutOfRange => break,

@@ -138,7 +138,8 @@ impl Messages {
     /// Makes the leader at `endpoint` upload a full backup, and waits for up to a day.
     pub async fn back_up(&self, endpoint: &str) -> Result<folkmoot_proto::folkmootpb::BackUpResponse> {
         use folkmoot_proto::folkmootpb::{BackUpRequest, backups_client::BackupsClient};
-        let (connections, timeout) = (self.connections()?, Some(std::time::Duration::from_secs(24 * 3600)));
+        let connections = self.connections()?;
+        let timeout = Some(std::time::Duration::from_secs(24 * 3600));
         let call =
             CallOptions { only: Some(index_of(&connections, endpoint)?), timeout, ..CallOptions::once() };
         let rpc = |channel, request| async move { BackupsClient::new(channel).back_up(request).await };

@@ -258,7 +258,8 @@ impl Proxy {
     async fn dial(&self, url: &ServiceUrl) -> io::Result<Stream> {
         let socket = TcpStream::connect((url.host.as_str(), url.port)).await?;
         // `is_own` alone would refuse remote members on a machine that may bind foreign addresses.
-        let (local, target) = (socket.local_addr()?, socket.peer_addr()?);
+        let local = socket.local_addr()?;
+        let target = socket.peer_addr()?;
         if (local.ip() == target.ip() || target.ip().is_loopback()) && is_own(self.own, target) {
             return Err(io::Error::other("endpoint is this proxy, name a member in --endpoints"));
         }

@@ -27,9 +27,12 @@ async fn increment(tx: Stm, name: &str, first: u64, width: u64) -> Result<()> {
 
 /// Returns the number of attempts, and the duration of the slowest transaction.
 async fn write(client: Client, name: String, seed: u64, each: u64, width: u64) -> Result<(u64, Duration)> {
-    let (mut random, mut attempts, mut slowest) = (StdRng::seed_from_u64(seed), 0, Duration::ZERO);
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut attempts = 0;
+    let mut slowest = Duration::ZERO;
     for _ in 0..each {
-        let (first, start) = (random.random_range(0..KEYS), Instant::now());
+        let first = random.random_range(0..KEYS);
+        let start = Instant::now();
         let body = |tx| {
             attempts += 1;
             increment(tx, &name, first, width)
@@ -47,7 +50,8 @@ async fn main() -> Result<()> {
         return Err("usage: folkmoot-stm-writers ENDPOINTS NAME WRITERS EACH WIDTH".into());
     };
     let client = Client::connect(endpoints.split(',')).await?;
-    let (mut tasks, start) = (JoinSet::new(), Instant::now());
+    let mut tasks = JoinSet::new();
+    let start = Instant::now();
     for seed in 0..writers.parse()? {
         tasks.spawn(write(client.clone(), name.clone(), seed, each.parse()?, width.parse()?));
     }

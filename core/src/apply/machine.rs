@@ -239,7 +239,8 @@ impl Machine {
         if let Some(observer) = &mut self.observer {
             observer.begins();
         }
-        let (rows_before, revision_before) = (self.rows.size_bytes(), self.applied.revision);
+        let rows_before = self.rows.size_bytes();
+        let revision_before = self.applied.revision;
         if rows_before == 0 && entry.data.len() > crate::limits::ENTRY_BYTES_TARGET / 2 {
             // A large entry is usually followed by more. Reserve the space now, so that the batch is not reallocated
             // and copied several times as it grows.

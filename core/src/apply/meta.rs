@@ -89,9 +89,12 @@ impl Applied {
         if value.len() < 48 {
             return Err(damaged());
         }
-        let (index, term) = (LogIndex(value.get_u64_le()), Term(value.get_u64_le()));
-        let (revision, compact_revision) = (value.get_i64_le(), value.get_i64_le());
-        let (chain_hash, cluster_id) = (value.get_u64_le(), ClusterId(value.get_u64_le()));
+        let index = LogIndex(value.get_u64_le());
+        let term = Term(value.get_u64_le());
+        let revision = value.get_i64_le();
+        let compact_revision = value.get_i64_le();
+        let chain_hash = value.get_u64_le();
+        let cluster_id = ClusterId(value.get_u64_le());
         let mut members = || -> Option<Vec<MemberId>> {
             let count = (value.len() >= 4).then(|| value.get_u32_le())? as usize;
             (value.len() / 8 >= count).then(|| (0..count).map(|_| MemberId(value.get_u64_le())).collect())

@@ -209,7 +209,8 @@ impl Auth {
         if identity.revision < self.logins_valid_since(&account.user) {
             return Err(Error::AuthOldRevision);
         }
-        let (user, access) = (&account.user, &account.access);
+        let user = &account.user;
+        let access = &account.access;
         let is_met = access.root
             || match need {
                 Requirement::User => true,
@@ -303,14 +304,18 @@ mod tests {
     #[test]
     fn each_call_needs_the_same_permissions_as_in_etcd() {
         let auth = auth();
-        let (id, none) = (LeaseId::from_wire(7).unwrap(), TxnRequest::default());
+        let id = LeaseId::from_wire(7).unwrap();
+        let none = TxnRequest::default();
         let delete = DeleteRangeRequest { key: key("b"), ..DeleteRangeRequest::default() };
         let range = RangeRequest { key: key("a"), range_end: key("c"), ..RangeRequest::default() };
-        let (span, all) = (KeyRange::Span(key("a"), key("c")), KeyRange::From(key("\0")));
-        let (own, other) = (put("c"), put("d"));
+        let span = KeyRange::Span(key("a"), key("c"));
+        let all = KeyRange::From(key("\0"));
+        let own = put("c");
+        let other = put("d");
         // The key `c` is attached to the lease: the user may write it, but not read it.
         let attached = |_: LeaseId, from: &[u8]| (from <= b"c".as_slice()).then(|| key("c"));
-        let (ok, denied) = (Ok(()), Err(Error::PermissionDenied));
+        let ok = Ok(());
+        let denied = Err(Error::PermissionDenied);
         let cases = [
             (Call::Range(&range), ok, Error::PermissionDenied),
             (Call::Watch(&span), ok, Error::PermissionDenied),

@@ -37,12 +37,14 @@ fn delete_role(name: &str) -> Change {
 }
 
 fn permit(role: &str, kind: i32, key: &str, range_end: &str) -> Change {
-    let (key, range_end) = (key.as_bytes().to_vec().into(), range_end.as_bytes().to_vec().into());
+    let key = key.as_bytes().to_vec().into();
+    let range_end = range_end.as_bytes().to_vec().into();
     Change::GrantPermission { role: role.into(), permission: Some(Permission { kind, key, range_end }) }
 }
 
 fn forbid(role: &str, key: &str, range_end: &str) -> Change {
-    let (key, range_end) = (key.as_bytes().to_vec().into(), range_end.as_bytes().to_vec().into());
+    let key = key.as_bytes().to_vec().into();
+    let range_end = range_end.as_bytes().to_vec().into();
     Change::RevokePermission { role: role.into(), key, range_end }
 }
 
@@ -147,7 +149,8 @@ fn the_auth_revision_rises_as_in_etcd() {
 
 #[test]
 fn a_permission_with_the_same_range_is_replaced_and_others_coexist() {
-    let (read, write) = (permission_type::READ, permission_type::WRITE);
+    let read = permission_type::READ;
+    let write = permission_type::WRITE;
     let granted = [permit("r", read, "b", "c"), permit("r", read, "b", ""), permit("r", read, "a", "z")];
     let auth = after(&enabled(), &granted);
     let ranges = |auth: &Auth| -> Vec<_> {

@@ -172,7 +172,8 @@ impl Auth {
     pub fn permissions(&self, role: &str) -> Result<Vec<Permission>, Error> {
         let found = self.roles.get(role).ok_or(Error::RoleNotFound)?;
         if role == ROOT {
-            let (key, range_end) = (Bytes::new(), Bytes::from_static(&[0]));
+            let key = Bytes::new();
+            let range_end = Bytes::from_static(&[0]);
             return Ok(vec![Permission { kind: permission_type::READ_WRITE, key, range_end }]);
         }
         Ok(found.permissions.clone())

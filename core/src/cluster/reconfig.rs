@@ -143,7 +143,8 @@ mod tests {
             for (started_count, in_touch) in (1..=size).flat_map(|s| (1..=size).map(move |t| (s, t))) {
                 for steady in 1..=in_touch {
                     let voters = voters(size, started_count, in_touch, steady);
-                    let (n, s) = (size as usize, started_count as usize);
+                    let n = size as usize;
+                    let s = started_count as usize;
                     if check_add(&voters, false).is_ok() && n > 1 {
                         assert!(s >= quorum(n + 1) && in_touch as usize >= quorum(n + 1), "{voters:?}");
                     }

@@ -102,7 +102,9 @@ pub fn load_entry_format(engine: &dyn Engine) -> Result<u64, Fatal> {
 
 /// Reads the members, the alarms and the cluster version.
 pub fn load(engine: &dyn Engine) -> Result<(Members, Alarms, String), Fatal> {
-    let (mut members, mut alarms, mut version) = (Members::default(), Alarms::default(), String::new());
+    let mut members = Members::default();
+    let mut alarms = Alarms::default();
+    let mut version = String::new();
     let mut damaged = None;
     for_each_row(engine, Family::Sys, |key, value| {
         let read = read_row(key, value, &mut members, &mut alarms, &mut version);

@@ -113,8 +113,8 @@ fn hash(text: &str) -> Option<PasswordHash> {
 
 fn permission_from_wire(permission: authpb::Permission) -> Permission {
     // Copy the keys: as slices of a log entry, they would keep its whole buffer in memory.
-    let (key, range_end) =
-        (Bytes::copy_from_slice(&permission.key), Bytes::copy_from_slice(&permission.range_end));
+    let key = Bytes::copy_from_slice(&permission.key);
+    let range_end = Bytes::copy_from_slice(&permission.range_end);
     Permission { kind: permission.perm_type, key, range_end }
 }
 
@@ -140,7 +140,8 @@ mod tests {
             password: "secret".into(),
             hashed_password: "x".into(),
         };
-        let (add, change) = (user_add(add), user_change_password(change));
+        let add = user_add(add);
+        let change = user_change_password(change);
         for command in [&add, &change] {
             assert!(!command.body.windows(6).any(|bytes| bytes == b"secret"));
         }

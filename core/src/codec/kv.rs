@@ -268,7 +268,8 @@ mod tests {
                 lease: crate::types::LeaseId::from_wire(lease),
                 value: Bytes::new(),
             };
-            let (key, value) = (Bytes::from_static(b"key"), vec![7; value_bytes].into());
+            let key = Bytes::from_static(b"key");
+            let value = vec![7; value_bytes].into();
             let with = KeyValue { key, value, ..without.clone() };
             assert_eq!(
                 record_wire_bytes(without, [3, value_bytes]),

@@ -61,7 +61,8 @@ impl RowBuilder {
             self.bumps.push(revision);
             return Ok(());
         }
-        let (key, own) = (&kv.key[..], (kv.create_revision, kv.version, LeaseId::from_wire(kv.lease)));
+        let key = &kv.key[..];
+        let own = (kv.create_revision, kv.version, LeaseId::from_wire(kv.lease));
         let previous = match tombstone {
             true => self.live.remove(key),
             false => self
@@ -74,7 +75,8 @@ impl RowBuilder {
             None if tombstone => (revision.main, 1, None),
             _ => own,
         };
-        let (prev, value) = (previous.map(|live| live.revision), if tombstone { &[] } else { &kv.value[..] });
+        let prev = previous.map(|live| live.revision);
+        let value = if tombstone { &[] } else { &kv.value[..] };
         let version = Version {
             revision,
             tombstone,
@@ -113,7 +115,9 @@ impl RowBuilder {
     pub fn etcd_hash(&self, engine: &dyn Engine, compact_revision: i64) -> Result<Option<u32>, Fatal> {
         let counts = |bump: &&Revision| bump.main > compact_revision || self.bumps.last() == Some(bump);
         let mut bumps = self.bumps.iter().filter(counts).peekable();
-        let (mut hash, mut buffer, mut outcome) = (crc32c::crc32c(b"key"), Vec::new(), Ok(()));
+        let mut hash = crc32c::crc32c(b"key");
+        let mut buffer = Vec::new();
+        let mut outcome = Ok(());
         for_each_row(engine, Family::Rev, |key, row| {
             outcome = rows::decode_rev(key, row).map(|version| {
                 buffer.clear();

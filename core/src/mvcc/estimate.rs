@@ -112,7 +112,8 @@ fn check(view: &View<'_>, request: &TxnRequest, depth: usize, left: &mut usize) 
     }
     for compare in &request.compare {
         let keys_only = compare.target != compare_target::VALUE;
-        let (key, range_end) = (compare.key.clone(), compare.range_end.clone());
+        let key = compare.key.clone();
+        let range_end = compare.range_end.clone();
         let request = RangeRequest { key, range_end, keys_only, ..RangeRequest::default() };
         // Charge extra for each value that a compare reads, because the engine lookup blocks the apply loop.
         let lookups = if keys_only { 0 } else { view.records_examined(&request) };

@@ -98,7 +98,8 @@ pub(super) fn load_previous(engine: &dyn Engine, compact_revision: i64) -> Resul
     if row.len() != 16 {
         return Err(Fatal::Damaged("record of the last compactions cannot be decoded".into()));
     }
-    let (recorded, previous) = (row.get_i64_le(), row.get_i64_le());
+    let recorded = row.get_i64_le();
+    let previous = row.get_i64_le();
     Ok(if recorded == compact_revision { previous } else { compact_revision })
 }
 
@@ -119,7 +120,8 @@ fn decode(mut row: &[u8]) -> Option<GcState> {
         return None;
     }
     row.advance(1);
-    let (from, to) = (row.get_i64_le(), row.get_i64_le());
+    let from = row.get_i64_le();
+    let to = row.get_i64_le();
     let cursor = Revision { main: row.get_i64_le(), sub: row.get_u32_le() };
     let examined = match row.is_empty() {
         true => Checksum::default(),
@@ -139,8 +141,11 @@ pub fn step(
 ) -> Result<GcStep, Failure> {
     let previous = load_previous(engine, state.to)?;
     let mut batch = WriteBatch::new();
-    let (mut scratch, mut hashed_row) = (Vec::new(), Vec::new());
-    let (mut seen, mut seen_bytes, mut removed) = (0, 0, 0);
+    let mut scratch = Vec::new();
+    let mut hashed_row = Vec::new();
+    let mut seen = 0;
+    let mut seen_bytes = 0;
+    let mut removed = 0;
     let mut failed = None;
     let mut next = GcState { cursor: Revision::start_of(state.to + 1), ..state };
     let end = rows::rev_key(next.cursor);

@@ -82,7 +82,8 @@ impl Span {
     ) -> Result<(), Fatal> {
         let last = self.revision.min(self.stored_revision);
         if last >= from.main {
-            let (start, end) = (rows::rev_key(from), rows::rev_key(Revision::start_of(last + 1)));
+            let start = rows::rev_key(from);
+            let end = rows::rev_key(Revision::start_of(last + 1));
             let mut failed = None;
             engine.scan(
                 Family::Rev,
@@ -107,7 +108,8 @@ impl Span {
             // A version that was compacted meanwhile is skipped, like one in the engine.
             let Some(whole) = version.with_value(engine)? else { continue };
             let Version { revision, tombstone, create_revision, version, lease, prev, .. } = whole;
-            let (key, value) = (whole.key.as_ref(), whole.value.as_ref());
+            let key = whole.key.as_ref();
+            let value = whole.value.as_ref();
             visit(&Version {
                 revision,
                 tombstone,
@@ -167,7 +169,8 @@ impl Reader {
     /// Returns a checksum of all rows except those of the `meta` column family, which tracks apply and compaction
     /// progress. Not comparable with etcd's.
     pub fn hash_all(&self) -> Result<u32, Failure> {
-        let (mut hash, revision) = (0, self.revision());
+        let mut hash = 0;
+        let revision = self.revision();
         for family in Family::ALL.into_iter().filter(|family| *family != Family::Meta) {
             hash = crc32c::crc32c_append(hash, family.name().as_bytes());
             self.engine.scan(family, &[], None, &mut |key, row| {

@@ -149,7 +149,8 @@ impl History for Reader {
     }
 
     fn value(&self, event: &Event) -> Result<Option<Bytes>, Failure> {
-        let (main, sub) = (event.kv.mod_revision, event.sub);
+        let main = event.kv.mod_revision;
+        let sub = event.sub;
         let epoch = self.state()?.epoch;
         match self.version(Revision { main, sub })? {
             _ if self.epoch() != epoch => Err(Error::Timeout.into()),
@@ -233,7 +234,8 @@ impl Reader {
         let Some(row) = self.engine.get(Family::Rev, &key)? else { return Ok(None) };
         let Version { revision, tombstone, create_revision, version, lease, prev, key, value, omitted_bytes } =
             rows::decode_rev(&key, &row)?;
-        let (key, value) = (row.slice_ref(key), row.slice_ref(value));
+        let key = row.slice_ref(key);
+        let value = row.slice_ref(value);
         Ok(Some(Version {
             revision,
             tombstone,

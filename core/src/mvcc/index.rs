@@ -279,7 +279,8 @@ impl Tree {
 
     /// Returns the number of keys below `key`.
     fn rank(&self, key: &[u8]) -> usize {
-        let (mut node, mut below) = (&self.root, 0);
+        let mut node = &self.root;
+        let mut below = 0;
         loop {
             match node.as_ref() {
                 Node::Leaf(records) => {

@@ -54,7 +54,8 @@ impl Reader {
         let state = self.state()?;
         let view = state.view(self.engine.as_ref());
         let at = view.resolve(request.revision)?;
-        let (revision, epoch) = (state.revision, state.epoch);
+        let revision = state.revision;
+        let epoch = state.epoch;
         let snapshot = if at < revision { Snapshot::of_past(&view) } else { Snapshot::of(&view, at) };
         drop(state);
 
@@ -83,7 +84,8 @@ impl Reader {
             let (records, count, more) = selected.into_parts();
             (Source::Records(records.into_iter()), count, more)
         };
-        let (count, keys_only) = (i64::try_from(count).unwrap_or(i64::MAX), request.keys_only);
+        let count = i64::try_from(count).unwrap_or(i64::MAX);
+        let keys_only = request.keys_only;
         Ok(Some(Listing { epoch, keys_only, source, revision, count, more }))
     }
 }

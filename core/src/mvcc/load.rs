@@ -75,7 +75,8 @@ fn load_part(
     revision: i64,
     newest: i64,
 ) -> Result<Part, Fatal> {
-    let (mut part, mut too_new) = (Part::default(), None);
+    let mut part = Part::default();
+    let mut too_new = None;
     // The scan has no upper bound, so that the engine does not cache its rows.
     rows::newest_versions(engine, &KeyRange::From(start.clone()), newest, &mut |key, row| {
         if end.is_some_and(|end| key >= &end[..]) {

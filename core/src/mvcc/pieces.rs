@@ -94,7 +94,9 @@ impl Deferred {
         if first == self.revisions.len() {
             return Ok(xxh3_64_with_seed(batch.bytes_from(from), seed));
         }
-        let (mut hasher, mut rows, mut scratch) = (Xxh3::with_seed(seed), WriteBatch::new(), Vec::new());
+        let mut hasher = Xxh3::with_seed(seed);
+        let mut rows = WriteBatch::new();
+        let mut scratch = Vec::new();
         for deferred in &self.revisions[first..] {
             hasher.update(&batch.bytes_from(from)[..deferred.offset - from]);
             from = deferred.offset;
@@ -146,7 +148,8 @@ impl Rows {
         mut write: impl FnMut(&WriteBatch) -> Result<bool, EngineError>,
     ) -> Result<bool, Fatal> {
         if let Some(last) = self.deferred.revisions.last() {
-            let (mut piece, mut scratch) = (WriteBatch::new(), Vec::new());
+            let mut piece = WriteBatch::new();
+            let mut scratch = Vec::new();
             piece.put(Family::Meta, EARLY, &early_revision(engine)?.max(last.changes.revision).to_le_bytes());
             let mut events = self.deferred.events().peekable();
             while let Some(event) = events.next() {
@@ -187,7 +190,9 @@ impl Rows {
                 (&event.kv.key, Reverse((event.kv.mod_revision, event.sub)))
             });
         }
-        let (mut rows, mut scratch, mut result) = (WriteBatch::new(), Vec::new(), Ok(()));
+        let mut rows = WriteBatch::new();
+        let mut scratch = Vec::new();
+        let mut result = Ok(());
         let deferred = events.into_iter().map_while(|event| {
             rows.clear();
             result = encode(engine, event, &mut rows, &mut scratch);
@@ -216,7 +221,8 @@ fn overlay<B: AsRef<[u8]>>(
     visit: &mut Visit<'_>,
     scan: impl FnOnce(&mut Visit<'_>) -> Result<(), EngineError>,
 ) -> Result<(), EngineError> {
-    let (mut changes, mut stopped) = (changes.peekable(), false);
+    let mut changes = changes.peekable();
+    let mut stopped = false;
     let mut emit = |key: &[u8], value: Option<&[u8]>| {
         stopped = stopped || value.is_some_and(|value| visit(key, value) == ScanStep::Stop);
         if stopped { ScanStep::Stop } else { ScanStep::Next }
@@ -284,7 +290,8 @@ impl<'a> Version<&'a Bytes> {
             bytes => kept_value(engine, key, revision, bytes)?,
         };
         let Some(value) = value else { return Ok(None) };
-        let (key, omitted_bytes) = (key.clone(), 0);
+        let key = key.clone();
+        let omitted_bytes = 0;
         Ok(Some(Version {
             revision,
             tombstone,
@@ -309,7 +316,9 @@ pub(super) fn kept_value(
     revision: Revision,
     value_bytes: u32,
 ) -> Result<Option<Bytes>, Fatal> {
-    let (mut from, mut to, mut tried) = (Vec::new(), Vec::new(), None);
+    let mut from = Vec::new();
+    let mut to = Vec::new();
+    let mut tried = None;
     rows::idx_key(&mut from, key, revision);
     rows::idx_key(&mut to, key, Revision::default());
     loop {
@@ -346,7 +355,9 @@ pub fn early_revision(engine: &dyn Engine) -> Result<i64, Fatal> {
 pub fn remove_early_rows(engine: &dyn Engine, revision: i64) -> Result<(), Fatal> {
     let mut next = (early_revision(engine)? > revision).then(|| Revision::start_of(revision + 1));
     while let Some(from) = next.take() {
-        let (mut piece, mut scratch, mut result) = (WriteBatch::new(), Vec::new(), Ok(()));
+        let mut piece = WriteBatch::new();
+        let mut scratch = Vec::new();
+        let mut result = Ok(());
         engine.scan(Family::Rev, &rows::rev_key(from), None, &mut |key, row| {
             match rows::decode_rev(key, row) {
                 Ok(version) if piece.size_bytes() < PIECE_BYTES => {

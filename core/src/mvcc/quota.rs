@@ -253,7 +253,8 @@ impl Reader {
     /// The quota that the puts would exceed. Nothing is reserved then.
     pub fn reserve(&self, request: &TxnRequest) -> Result<Reservation, Arc<Quota>> {
         let state = self.shared.state.read();
-        let (mut quotas, mut claims) = (state.quotas.lock(), Vec::new());
+        let mut quotas = state.quotas.lock();
+        let mut claims = Vec::new();
         if let Err(quota) = quotas.claim(&state.tree, request, &mut claims) {
             quotas.release(&state.tree, &claims);
             return Err(quota);

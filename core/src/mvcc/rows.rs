@@ -213,7 +213,8 @@ pub(super) fn put_version<B: AsRef<[u8]>>(
     version: &Version<B>,
     stamp: Option<&Stamp>,
 ) {
-    let (key, value) = (version.key.as_ref(), version.value.as_ref());
+    let key = version.key.as_ref();
+    let value = version.value.as_ref();
     let head = StackBuffer::head(version);
 
     let mut idx_value = StackBuffer { bytes: head.bytes, len: head.len };
@@ -221,7 +222,8 @@ pub(super) fn put_version<B: AsRef<[u8]>>(
     idx_key(scratch, key, version.revision);
     rows.put(Family::Idx, scratch, idx_value.as_slice());
 
-    let (stamp_at, mut rev_head) = (head.len, head);
+    let stamp_at = head.len;
+    let mut rev_head = head;
     scratch.clear();
     // A tombstone needs no stamp of its own: it is readable only as long as the first row of its revision is stored.
     let is_first = version.revision.sub == 0;
@@ -326,7 +328,8 @@ pub(super) fn load_stamp(engine: &dyn Engine, revision: Revision) -> Result<Opti
 
 /// Decodes the stamp in a row of the family `rev` with the main revision `main`.
 pub(super) fn decode_stamp(key: &[u8], row: &[u8], main: i64) -> Result<Option<Stamp>, Fatal> {
-    let (mut rest, bad) = (row, || damaged("stamp cannot be decoded", key));
+    let mut rest = row;
+    let bad = || damaged("stamp cannot be decoded", key);
     match get_head(&mut rest, main).ok_or_else(bad)?.flags & STAMP {
         0 => Ok(None),
         _ => Stamp::decode(&mut rest).ok_or_else(bad).map(Some),
@@ -366,7 +369,8 @@ pub(super) fn newest_versions(
     if keys.is_empty() {
         return Ok(());
     }
-    let (mut from, mut to) = (Vec::new(), Vec::new());
+    let mut from = Vec::new();
+    let mut to = Vec::new();
     escape(&mut from, keys.start());
     match keys {
         KeyRange::One(key) => {
@@ -506,7 +510,8 @@ mod tests {
 
         #[test]
         fn rows_of_two_keys_never_interleave(a in short_keys(), b in short_keys(), main in 0..i64::MAX) {
-            let (mut row_a, mut row_b) = (Vec::new(), Vec::new());
+            let mut row_a = Vec::new();
+            let mut row_b = Vec::new();
             idx_key(&mut row_a, &a, Revision { main, sub: 7 });
             idx_key(&mut row_b, &b, Revision { main: 5, sub: 0 });
             if a != b {
@@ -517,7 +522,8 @@ mod tests {
         #[test]
         fn newer_versions_of_a_key_come_first(a in (0..i64::MAX, any::<u32>()), b in (0..i64::MAX, any::<u32>())) {
             let revision = |(main, sub)| Revision { main, sub };
-            let (mut row_a, mut row_b) = (Vec::new(), Vec::new());
+            let mut row_a = Vec::new();
+            let mut row_b = Vec::new();
             idx_key(&mut row_a, b"k", revision(a));
             idx_key(&mut row_b, b"k", revision(b));
             prop_assert_eq!(row_a.cmp(&row_b), b.cmp(&a));

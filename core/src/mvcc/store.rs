@@ -224,7 +224,8 @@ impl Store {
         let clock = Clock::load(self.engine(), revision)?;
         self.compaction_unrecorded = false;
         let mut state = self.shared.state.write();
-        let (epoch, operations) = (state.epoch, state.operations);
+        let epoch = state.epoch;
+        let operations = state.operations;
         *state = State {
             quotas: state.quotas.get_mut().recounted(&tree),
             tree,

@@ -97,7 +97,8 @@ impl<'a> Txn<'a> {
     fn put_ref(&mut self, request: &PutRequest, wants_prev: bool) -> Result<Option<KeyValue>, Failure> {
         self.ops += 1;
         self.state.operations.puts += 1;
-        let (mut value, mut omitted_bytes) = (None, 0);
+        let mut value = None;
+        let mut omitted_bytes = 0;
         let mut lease = LeaseId::from_wire(request.lease);
         let mut prev_kv = None;
         if wants_prev || request.ignore_value || request.ignore_lease {

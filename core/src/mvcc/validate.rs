@@ -95,7 +95,8 @@ impl<'a> Touched<'a> {
         }
         for op in ops {
             if let RequestOp::Txn(inner) = op {
-                let (then, otherwise) = (Self::of(&inner.success)?, Self::of(&inner.failure)?);
+                let then = Self::of(&inner.success)?;
+                let otherwise = Self::of(&inner.failure)?;
                 for &key in &then.puts {
                     touched.put(key)?;
                 }

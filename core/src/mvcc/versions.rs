@@ -120,7 +120,8 @@ impl Reader {
             .filter_map(|batch| batch.events.iter().rfind(|event| event.kv.key == key))
             .map(|event| Revision { main: event.kv.mod_revision, sub: event.sub })
             .collect();
-        let (mut from, mut to) = (Vec::new(), Vec::new());
+        let mut from = Vec::new();
+        let mut to = Vec::new();
         rows::idx_key(&mut from, key, Revision { main: start.clamp(0, stored), sub: u32::MAX });
         rows::idx_key(&mut to, key, Revision::default());
         self.engine.scan(Family::Idx, &from, Some(&to), &mut |row_key, _| {
@@ -129,7 +130,9 @@ impl Reader {
             if revisions.len() > count_max { ScanStep::Stop } else { ScanStep::Next }
         })?;
         revisions.truncate(revisions.partition_point(|revision| revision.main > compacted) + 1);
-        let (mut versions, mut bytes, mut more) = (Vec::new(), 0, false);
+        let mut versions = Vec::new();
+        let mut bytes = 0;
+        let mut more = false;
         for revision in revisions.into_iter().filter(|revision| revision.main <= newest) {
             more = versions.len() >= count_max || bytes >= bytes_max;
             let version = if more { None } else { self.version(revision)? };
@@ -169,7 +172,8 @@ impl Reader {
             }
             Ok::<_, Failure>(low)
         };
-        let (oldest, step) = (compacted.max(1), step.filter(|step| step.revision > compacted));
+        let oldest = compacted.max(1);
+        let step = step.filter(|step| step.revision > compacted);
         let (low, high) = match step {
             Some(step) if time_of(step.revision)? <= Some(time_ms) => (step.revision, newest + 1),
             Some(step) => (oldest, step.revision),

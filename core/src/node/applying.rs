@@ -55,7 +55,8 @@ impl Node {
             self.ready.committed.clear();
         }
         let mut committed = std::mem::take(&mut self.ready.committed).into_iter();
-        let (mut last, mut emitted) = (None, false);
+        let mut last = None;
+        let mut emitted = false;
         self.applying.output_bytes = 0;
         while !self.waits_for_engine()
             && self.applying.watch_bytes + self.applying.output_bytes <= self.config.backlog_bytes_max
@@ -87,7 +88,8 @@ impl Node {
 
     fn emit_rows(&mut self, out: &mut Vec<Output>) {
         let applied = self.machine.applied();
-        let (index, revision) = (applied.index, applied.revision);
+        let index = applied.index;
+        let revision = applied.revision;
         let batch = self.machine.take_rows();
         if mutant!("the_position_is_written_before_its_rows") {
             let mut position = crate::env::WriteBatch::new();

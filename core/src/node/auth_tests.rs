@@ -27,7 +27,8 @@ fn grant(user: &str, role: &str) -> Command {
 }
 
 fn permit(role: &str, perm_type: i32, key: &str, range_end: &str) -> Command {
-    let (key, range_end) = (key.as_bytes().to_vec().into(), range_end.as_bytes().to_vec().into());
+    let key = key.as_bytes().to_vec().into();
+    let range_end = range_end.as_bytes().to_vec().into();
     let perm = Some(authpb::Permission { perm_type, key, range_end });
     let request = pb::AuthRoleGrantPermissionRequest { name: role.into(), perm };
     codec::auth::encode(Kind::RoleGrantPermission, &request)
@@ -163,7 +164,8 @@ fn permissions_survive_restarts_and_reach_a_new_member_with_its_snapshot() {
 #[test]
 fn a_login_is_invalid_after_its_user_is_recreated() {
     let mut cluster = protected();
-    let (root, ann) = (by(&cluster, 0, "root"), by(&cluster, 0, "ann"));
+    let root = by(&cluster, 0, "root");
+    let ann = by(&cluster, 0, "ann");
     let reader = cluster.hosts[0].node().auth();
     let changes = cluster.hosts[0].auth_changes;
     result(&mut cluster, 0, delete_user("ann").by(root.clone())).unwrap();
@@ -207,7 +209,8 @@ fn a_login_reaches_every_member_unless_the_user_has_changed() {
 #[test]
 fn s_14_a_disconnect_ends_only_leases_that_the_caller_may_revoke() {
     let mut cluster = protected();
-    let (root, ann) = (by(&cluster, 0, "root"), by(&cluster, 0, "ann"));
+    let root = by(&cluster, 0, "root");
+    let ann = by(&cluster, 0, "ann");
     for (id, key) in [(1, "a"), (2, "c"), (3, "a2")] {
         result(&mut cluster, 0, codec::lease::grant(id, 60).by(ann.clone())).unwrap();
         result(&mut cluster, 0, put(key, id).by(root.clone())).unwrap();
@@ -230,7 +233,8 @@ fn s_14_an_early_end_respects_all_that_was_acknowledged_before_it() {
     let commands = [(put("forbidden", 1), true), (delete_user("ann"), true), (put("a2", 1), false)];
     for ((command, forbids), tenths) in commands.iter().flat_map(|one| (0..14).map(move |at| (one, at))) {
         let mut cluster = protected();
-        let (root, ann) = (by(&cluster, 0, "root"), by(&cluster, 0, "ann"));
+        let root = by(&cluster, 0, "root");
+        let ann = by(&cluster, 0, "ann");
         result(&mut cluster, 0, codec::lease::grant(1, 60).by(ann.clone())).unwrap();
         result(&mut cluster, 0, put("a", 1).by(ann.clone())).unwrap();
         let leases = vec![cluster.renew(0, 1)];
@@ -257,7 +261,8 @@ fn s_14_an_early_end_respects_all_that_was_acknowledged_before_it() {
 #[test]
 fn lease_calls_need_the_permissions_for_the_attached_keys() {
     let mut cluster = protected();
-    let (root, ann) = (by(&cluster, 0, "root"), by(&cluster, 0, "ann"));
+    let root = by(&cluster, 0, "root");
+    let ann = by(&cluster, 0, "ann");
     for (id, keys) in [(1, ["a", "a2"]), (2, ["a3", "b"]), (3, ["a4", "c"])] {
         result(&mut cluster, 0, codec::lease::grant(id, 60).by(ann.clone())).unwrap();
         for key in keys {
@@ -304,7 +309,8 @@ fn lease_calls_need_the_permissions_for_the_attached_keys() {
 fn a_denied_removal_of_the_leader_does_not_transfer_leadership() {
     let (mut cluster, leader) = settled();
     protect(&mut cluster, leader);
-    let (ann, id) = (by(&cluster, leader, "ann"), cluster.hosts[leader].id);
+    let ann = by(&cluster, leader, "ann");
+    let id = cluster.hosts[leader].id;
     for at in 0..3 {
         let slot = cluster.command(at, codec::cluster::member_remove(id).by(ann.clone()));
         cluster.pass(SECOND);

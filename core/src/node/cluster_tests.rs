@@ -241,9 +241,11 @@ fn a_new_member_joins_as_a_learner_and_votes_after_promotion() {
 #[test]
 fn concurrent_membership_changes_on_two_members_both_succeed() {
     let (mut cluster, leader) = settled();
-    let (other, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    let other = (leader + 1) % 3;
+    let third = (leader + 2) % 3;
     let third_id = cluster.hosts[third].id;
-    let (one, two) = (Slot(1001), Slot(1002));
+    let one = Slot(1001);
+    let two = Slot(1002);
     let now = cluster.now;
     let propose = |slot, command| Input::Propose { slot, command };
     cluster.hosts[leader].node.as_mut().unwrap().step(now, propose(one, add(4, true)));
@@ -580,7 +582,8 @@ fn the_state_does_not_depend_on_which_member_served_the_request() {
         }
     }
     same_everywhere(&cluster);
-    let (other, revision) = ((leader + 1) % 3, cluster.hosts[leader].node().chain_hash().0);
+    let other = (leader + 1) % 3;
+    let revision = cluster.hosts[leader].node().chain_hash().0;
     cluster.crash(other);
     cluster.start(other);
     cluster.pass(2 * SECOND);

@@ -205,8 +205,11 @@ mod tests {
     #[test]
     fn a_new_leader_inherits_the_contact_durations_of_the_old_leader() {
         let at = |millis: u64| Instant64(millis * 1_000_000);
-        let (mut old, mut new) = (Contacts::default(), Contacts::default());
-        let (early, late, silent) = (MemberId(1), MemberId(2), MemberId(3));
+        let mut old = Contacts::default();
+        let mut new = Contacts::default();
+        let early = MemberId(1);
+        let late = MemberId(2);
+        let silent = MemberId(3);
         for second in 1..=6 {
             old.received(early, at(second * 1000));
             old.responded(early, at(second * 1000));

@@ -43,7 +43,8 @@ impl Node {
             return;
         }
         if self.raft.role() == Role::Leader {
-            let (me, now) = (self.config.member_id, self.now);
+            let me = self.config.member_id;
+            let now = self.now;
             let reported = &self.entry_formats.reported;
             let can_read =
                 |id| id == me || reported.get(&id).is_some_and(|at| now.since(*at) < REPORT_VALID_FOR);

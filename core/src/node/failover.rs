@@ -61,7 +61,8 @@ impl Node {
         let earlier: Duration = voters.filter(|id| **id < self.config.member_id).map(|_| turn).sum();
         // The first candidate leaves the others a moment to get their evidence.
         let offset = earlier + turn / 4;
-        let (next, until) = (self.now.after(offset), self.now.after(self.config.election_timeout()));
+        let next = self.now.after(offset);
+        let until = self.now.after(self.config.election_timeout());
         self.failover.turns = Some(Turns { term: self.raft.term(), round, offset, next, until });
     }
 

@@ -90,7 +90,8 @@ impl Integrity {
     /// Returns the hashes to send: the newest one for all members, and a reply for each member that sent a different
     /// hash.
     pub fn report(&mut self) -> Option<StateReport> {
-        let (index, hash) = (self.newest, *self.own.back()?);
+        let index = self.newest;
+        let hash = *self.own.back()?;
         if self.sent.back() != Some(&(index, hash)) {
             self.sent.push_back((index, hash));
         }
@@ -303,7 +304,9 @@ pub(super) mod tests {
 
     #[test]
     fn a_member_that_differs_replies_with_its_hash_at_the_same_index() {
-        let (mut wrong, mut second, mut third) = (at_ten(666), at_ten(5), at_ten(5));
+        let mut wrong = at_ten(666);
+        let mut second = at_ten(5);
+        let mut third = at_ten(5);
         second.applied(LogIndex(11), 50);
         for index in 11..=12 {
             third.applied(LogIndex(index), index + 39);

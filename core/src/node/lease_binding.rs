@@ -158,7 +158,8 @@ impl Node {
     /// Sends each report once to the leader of each term. Called once per tick.
     pub(super) fn report_disconnects(&mut self) {
         let Some(leader) = self.raft.leader() else { return };
-        let (now, term) = (self.now, self.raft.term());
+        let now = self.now;
+        let term = self.raft.term();
         let mut reports = std::mem::take(&mut self.lessor.disconnects.reports);
         reports.retain(|report| {
             let is_recent = now.since(report.closed) < REPORT_VALID_FOR || mutant!("a_report_never_gets_old");
@@ -169,7 +170,8 @@ impl Node {
                 continue;
             }
             report.sent_in = Some(term);
-            let (caller, leases) = (report.caller.clone(), report.leases.clone());
+            let caller = report.caller.clone();
+            let leases = report.leases.clone();
             if leader == self.config.member_id {
                 self.disconnect_reported(term, caller, leases);
             } else {
@@ -208,7 +210,8 @@ impl Node {
 
     /// Reports the cancelled graces to all members.
     pub(super) fn withdraw_reports(&mut self, out: &mut Vec<Output>) {
-        let (term, leases) = (self.raft.term(), std::mem::take(&mut self.lessor.disconnects.cancelled));
+        let term = self.raft.term();
+        let leases = std::mem::take(&mut self.lessor.disconnects.cancelled);
         if !leases.is_empty() && !mutant!("a_cancelled_report_is_not_withdrawn") {
             self.lessor.disconnects.withdraw(term, leases.clone());
             let message = Message::Withdraw { term, leases }.encode();
@@ -367,7 +370,9 @@ pub(super) mod tests {
             [5, 50, 400].into_iter().flat_map(|millis| (0..12).map(move |case| (millis, case)))
         {
             let (mut cluster, members @ [leader, ..]) = with_leases();
-            let (closed_at, grants, elects) = (members[case / 4], case & 1 != 0, case & 2 != 0);
+            let closed_at = members[case / 4];
+            let grants = case & 1 != 0;
+            let elects = case & 2 != 0;
             disconnect(&mut cluster, closed_at, 1);
             cluster.pass(Duration::from_millis(millis));
             if grants {

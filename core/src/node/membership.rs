@@ -194,7 +194,9 @@ impl Node {
 
     /// Sends this member's commands to the leader. On the leader, checks and proposes the queued commands.
     pub(super) fn change_membership(&mut self, out: &mut Vec<Output>) {
-        let (me, generation, term) = (self.config.member_id, self.config.generation, self.raft.term());
+        let me = self.config.member_id;
+        let generation = self.config.generation;
+        let term = self.raft.term();
         let leads = self.raft.role() == Role::Leader;
         let leader = self.raft.leader();
         if !leads {
@@ -350,7 +352,8 @@ impl Node {
     }
 
     fn voters(&self, requested_at: Option<Instant64>) -> Vec<Voter> {
-        let (now, me) = (self.now, self.config.member_id);
+        let now = self.now;
+        let me = self.config.member_id;
         let voter = |member: &Member| {
             let reach = match self.contacts.reach(member.id, now) {
                 _ if member.id == me => Reach::InTouch(Instant64(0)),

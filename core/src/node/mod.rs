@@ -445,7 +445,8 @@ impl Node {
 
     /// Times out old requests. The server has already answered them, because its timeout is shorter.
     fn give_up_on_requests(&mut self) {
-        let (now, longest) = (self.now, self.config.give_up_after());
+        let now = self.now;
+        let longest = self.config.give_up_after();
         let commands = self.proposals.expire(now, longest);
         let changes = self.membership.expire(now, longest);
         let reads = self.reads.expire(now, longest);

@@ -33,7 +33,8 @@ fn txn(requests: impl Iterator<Item = Request>) -> pb::TxnRequest {
 }
 
 fn command(rng: &mut ChaCha8Rng, revision: i64) -> Command {
-    let (first, lease) = (rng.random_range(0..KEYS), rng.random_range(0..2));
+    let first = rng.random_range(0..KEYS);
+    let lease = rng.random_range(0..2);
     let put = |number| pb::PutRequest { key: key(number), lease, ..Default::default() };
     let inner = match rng.random_range(0..24) {
         0..2 => return codec::lease::grant(1, 60),
@@ -100,7 +101,8 @@ impl Replica {
 
     /// Applies the entries that the machine lacks, and returns the events of the last one.
     fn apply(&mut self, log: &[CommittedEntry]) -> Vec<Event> {
-        let (applied, mut effects) = (self.machine.applied().index, Vec::new());
+        let applied = self.machine.applied().index;
+        let mut effects = Vec::new();
         for entry in log.iter().filter(|entry| entry.index > applied) {
             effects.clear();
             self.machine.apply(entry.clone(), &|_, _, _| false, &mut effects).unwrap();
@@ -124,12 +126,14 @@ impl Replica {
 
 #[test]
 fn pieces_are_bounded_and_change_neither_state_nor_hash_across_crashes() {
-    let (mut omitted, mut torn) = (0, 0);
+    let mut omitted = 0;
+    let mut torn = 0;
     for seed in 0..40 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let piece_bytes = rng.random_range(0..3) * 700;
-        let (mut twin, mut replica, mut log) =
-            (Replica::new(usize::MAX), Replica::new(piece_bytes), Vec::new());
+        let mut twin = Replica::new(usize::MAX);
+        let mut replica = Replica::new(piece_bytes);
+        let mut log = Vec::new();
         for _ in 0..50 {
             let Applied { index, revision, .. } = *twin.machine.applied();
             let mut entry = EntryBuilder::new(MemberId(1), 1);
@@ -138,9 +142,11 @@ fn pieces_are_bounded_and_change_neither_state_nor_hash_across_crashes() {
             }
             let mut payload = entry.finish();
             crate::command::add_time(&mut payload, index.0);
-            let (index, data) = (LogIndex(index.0 + 1), payload.into());
+            let index = LogIndex(index.0 + 1);
+            let data = payload.into();
             log.push(CommittedEntry { index, term: Term(1), conf_change: false, data });
-            let (expected, events) = (twin.apply(&log), replica.apply(&log));
+            let expected = twin.apply(&log);
+            let events = replica.apply(&log);
             assert_eq!(replica.machine.applied(), twin.machine.applied(), "seed={seed}");
             let [reader, model] = [&replica, &twin].map(|one| one.machine.store().reader());
             for (event, expected) in events.iter().zip(&expected) {
@@ -188,21 +194,25 @@ fn pieces_are_bounded_and_change_neither_state_nor_hash_across_crashes() {
 
 #[test]
 fn a_replay_waits_for_the_engine_and_for_the_watch_hub() {
-    let (mut cluster, mut rng) = (TestCluster::new(1), ChaCha8Rng::seed_from_u64(1));
+    let mut cluster = TestCluster::new(1);
+    let mut rng = ChaCha8Rng::seed_from_u64(1);
     for _ in 0..300 {
         cluster.command(0, command(&mut rng, 1));
     }
     let revision = cluster.hosts[0].node().chain_hash().0;
     for engine_lags in [true, false] {
         cluster.crash(0);
-        let (host, now) = (&cluster.hosts[0], cluster.now);
+        let host = &cluster.hosts[0];
+        let now = cluster.now;
         let config = NodeConfig {
             piece_bytes: 1_000,
             backlog_bytes_max: 10_000,
             ..NodeConfig::new(CLUSTER, host.id, 2, 0)
         };
         let mut node = Node::new(config, host.engine.clone(), host.log.recovered()).unwrap();
-        let (mut rows, mut events_bytes, mut out) = (Vec::new(), 0, Vec::new());
+        let mut rows = Vec::new();
+        let mut events_bytes = 0;
+        let mut out = Vec::new();
         for round in 1..2_000 {
             node.set_watch_backlog(events_bytes);
             node.drain(now, &mut out);
@@ -235,8 +245,8 @@ fn a_replay_waits_for_the_engine_and_for_the_watch_hub() {
 fn an_entry_has_few_puts_that_read_previous_values() {
     for (prev_kv, count) in [(false, limits::ENTRY_COMMANDS_MAX), (true, limits::ENTRY_PREV_KVS_MAX)] {
         let put = pb::PutRequest { key: key(0), value: key(1), lease: 4, prev_kv, ..Default::default() };
-        let (put, mut entry) =
-            (Command::new(Kind::Put, put.encode_to_vec()), EntryBuilder::new(MemberId(1), 1));
+        let put = Command::new(Kind::Put, put.encode_to_vec());
+        let mut entry = EntryBuilder::new(MemberId(1), 1);
         while !entry.is_full(&put) {
             entry.push(1, &put);
         }
@@ -258,7 +268,8 @@ fn only_the_largest_unstored_batch_is_left_out_of_the_backlog() {
 
 #[test]
 fn many_rows_make_a_flush_due_although_the_log_is_short() {
-    let (mut upkeep, mut out) = (Upkeep::new(LogIndex(1), 1), Vec::new());
+    let mut upkeep = Upkeep::new(LogIndex(1), 1);
+    let mut out = Vec::new();
     upkeep.handed_out(LogIndex(2), 1 << 30);
     upkeep.plan(Instant64(1), &NodeConfig::new(CLUSTER, MemberId(1), 1, 0), LogIndex(1), &mut out);
     assert!(matches!(out[..], [Output::Flush]));
@@ -268,7 +279,8 @@ fn many_rows_make_a_flush_due_although_the_log_is_short() {
 fn a_recovery_writes_pieces_and_an_interrupted_one_leaves_no_rows() {
     let mut cluster = TestCluster::new(1);
     // The keys are long, so that removing their rows takes several pieces, too.
-    let (keys, value) = (["a", "b", "c"].map(|key| key.repeat(100_000)), "v".repeat(100_000));
+    let keys = ["a", "b", "c"].map(|key| key.repeat(100_000));
+    let value = "v".repeat(100_000);
     for key in &keys {
         cluster.put(0, key, &value, 0);
     }
@@ -277,10 +289,12 @@ fn a_recovery_writes_pieces_and_an_interrupted_one_leaves_no_rows() {
         let put = pb::PutRequest { key: key.clone().into(), ignore_value: true, ..Default::default() };
         cluster.command(0, Command::new(Kind::Put, put.encode_to_vec()));
     }
-    let (host, before) = (&cluster.hosts[0], stored_rows(&engine));
+    let host = &cluster.hosts[0];
+    let before = stored_rows(&engine);
     let state = replay(engine.clone(), &host.log.recovered()).unwrap();
     assert!(previewed(&state.rows, &engine) == stored_rows(&host.engine));
-    let (rows, mut pieces) = (force_new_cluster(state, host.id).unwrap(), Vec::new());
+    let rows = force_new_cluster(state, host.id).unwrap();
+    let mut pieces = Vec::new();
     let collected = rows.for_each_piece(&*engine, |piece| {
         pieces.push(piece.clone());
         Ok(true)
@@ -297,7 +311,8 @@ fn a_recovery_writes_pieces_and_an_interrupted_one_leaves_no_rows() {
 
 #[test]
 fn a_deletion_keeps_one_small_record_for_each_key() {
-    let (mut replica, mut batch) = (Replica::new(0), crate::env::WriteBatch::new());
+    let mut replica = Replica::new(0);
+    let mut batch = crate::env::WriteBatch::new();
     let store = replica.machine.store_mut();
     for number in 0..600 {
         let put = mvcc::PutRequest { key: format!("k{number}").into(), ..Default::default() };

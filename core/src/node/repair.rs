@@ -38,8 +38,8 @@ impl Node {
         self.integrity.catch_up();
         if let Some(report) = self.integrity.report() {
             let encode = |(index, hash)| Message::Hash { index, hash }.encode();
-            let (state, wrong) =
-                (encode(report.broadcast), Message::Corrupt { newest: report.broadcast.0 }.encode());
+            let state = encode(report.broadcast);
+            let wrong = Message::Corrupt { newest: report.broadcast.0 }.encode();
             out.extend(others.iter().map(|to| {
                 let knows = report.shown_by.contains(to) && !mutant!("a_corrupt_member_does_not_report");
                 Output::Send { to: *to, message: if knows { wrong.clone() } else { state.clone() } }

@@ -69,7 +69,8 @@ fn a_corrupt_member_still_votes_for_the_next_leader() {
 #[test]
 fn entries_that_only_a_corrupt_member_has_are_not_lost_with_the_leader() {
     let (mut cluster, leader) = settled();
-    let (wrong, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    let wrong = (leader + 1) % 3;
+    let third = (leader + 2) % 3;
     cluster.hosts[wrong].node.as_mut().unwrap().corrupt_state();
     cluster.put(leader, "a", "1", 0);
     cluster.pass(3 * SECOND);
@@ -96,7 +97,8 @@ fn entries_that_only_a_corrupt_member_has_are_not_lost_with_the_leader() {
 #[test]
 fn a_snapshot_in_transit_is_not_installed_once_its_sender_is_disputed() {
     let (mut cluster, leader) = settled();
-    let (lagging, right) = ((leader + 1) % 3, (leader + 2) % 3);
+    let lagging = (leader + 1) % 3;
+    let right = (leader + 2) % 3;
     cluster.cut = vec![cluster.hosts[lagging].id];
     cluster.pass(SECOND);
     for number in 0..30 {
@@ -119,7 +121,8 @@ fn a_snapshot_in_transit_is_not_installed_once_its_sender_is_disputed() {
 #[test]
 fn a_leader_is_not_removed_if_only_a_corrupt_member_would_remain() {
     let (mut cluster, leader) = settled();
-    let (wrong, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    let wrong = (leader + 1) % 3;
+    let third = (leader + 2) % 3;
     cluster.hosts[wrong].node.as_mut().unwrap().corrupt_state();
     cluster.put(leader, "a", "1", 0);
     cluster.pass(3 * SECOND);
@@ -194,7 +197,8 @@ fn turns_off_its_old_alarm(is_still_wrong: bool) {
 /// Corrupts the state of one member, and clears its alarm as an operator would. Returns the corrupt member and the
 /// other follower.
 fn about_to_repair(cluster: &mut TestCluster, leader: usize, delay: Duration) -> (usize, usize) {
-    let (wrong, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    let wrong = (leader + 1) % 3;
+    let third = (leader + 2) % 3;
     cluster.hosts[wrong].node.as_mut().unwrap().corrupt_state();
     cluster.put(leader, "a", "1", 0);
     cluster.pass(3 * SECOND);
@@ -330,7 +334,8 @@ fn a_lost_repair_snapshot_does_not_block_writes_with_slow_heartbeats() {
         }
         let leader = cluster.elect();
         cluster.pass(15 * SECOND);
-        let (wrong, third) = ((leader + 1) % 3, (leader + 2) % 3);
+        let wrong = (leader + 1) % 3;
+        let third = (leader + 2) % 3;
         cluster.hosts[wrong].node.as_mut().unwrap().corrupt_state();
         cluster.put(leader, "a", "1", 0);
         cluster.pass(15 * SECOND);

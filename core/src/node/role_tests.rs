@@ -19,7 +19,8 @@ proptest! {
         let mut cluster = TestCluster::new(3);
         let mut states = [RoleState::default(); 3];
         for (fault, at, millis) in steps {
-            let (id, leader) = (cluster.hosts[at].id, cluster.leader().unwrap_or(at));
+            let id = cluster.hosts[at].id;
+            let leader = cluster.leader().unwrap_or(at);
             match fault {
                 0 => cluster.cut = vec![id],
                 1 => cluster.cut.clear(),

@@ -287,7 +287,8 @@ impl Node {
                 applied.index, installed.position.index
             )));
         }
-        let (revision, compact_revision) = (applied.revision, applied.compact_revision);
+        let revision = applied.revision;
+        let compact_revision = applied.compact_revision;
         let applied = (applied.index, applied.chain_hash);
         self.upkeep = Upkeep::new(applied.0, revision);
         if !mutant!("hashes_outlive_a_snapshot") {

@@ -122,8 +122,10 @@ impl Node {
 
     /// Publishes the status if it has changed.
     pub(super) fn publish_status(&mut self, out: &mut Vec<Output>) {
-        let (term, leader) = (self.raft.term(), self.raft.leader());
-        let (committed, applied) = (self.raft.committed(), self.machine.applied().index);
+        let term = self.raft.term();
+        let leader = self.raft.leader();
+        let committed = self.raft.committed();
+        let applied = self.machine.applied().index;
         let sole_leader = self.raft.is_sole_voter() && self.raft.has_committed_in_term()
             // Once an entry of this term is applied, so are all entries committed in earlier terms.
             && self.machine.applied().term == term

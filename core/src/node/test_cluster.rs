@@ -244,7 +244,8 @@ impl TestCluster {
 
     pub fn drain(&mut self, at: usize) -> bool {
         let host = &mut self.hosts[at];
-        let (now, hold_log) = (self.now, self.hold_log || self.stuck.contains(&host.id));
+        let now = self.now;
+        let hold_log = self.hold_log || self.stuck.contains(&host.id);
         let Some(node) = &mut host.node else { return false };
         let mut out = Vec::new();
         node.drain(now, &mut out);

@@ -51,11 +51,13 @@ fn deliver(cluster: &mut TestCluster) -> bool {
 fn a_removal_is_durable_on_the_last_voter_before_the_peer_stops() {
     let (mut cluster, leader) = two();
     let other = 1 - leader;
-    let (leader_id, other_id) = (cluster.hosts[leader].id, cluster.hosts[other].id);
+    let leader_id = cluster.hosts[leader].id;
+    let other_id = cluster.hosts[other].id;
     cluster.stuck = vec![leader_id];
     let slot = cluster.command(leader, codec::cluster::member_remove(other_id));
     // The entry becomes durable and is committed. The commit index does not become durable.
-    let (now, host) = (cluster.now, &mut cluster.hosts[leader]);
+    let now = cluster.now;
+    let host = &mut cluster.hosts[leader];
     for write in std::mem::take(&mut host.unsynced) {
         host.log.append(&write.batch);
         host.node.as_mut().unwrap().step(now, Input::WalDone { number: write.number });
@@ -231,13 +233,15 @@ fn leadership_is_not_transferred_to_a_corrupt_member() {
 #[test]
 fn a_late_duplicate_of_a_refused_command_is_not_applied() {
     let (mut cluster, leader) = settled();
-    let (dead, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    let dead = (leader + 1) % 3;
+    let third = (leader + 2) % 3;
     let dead_id = cluster.hosts[dead].id;
     cluster.crash(dead);
     cluster.pass(3 * SECOND);
     // During the unsuccessful transfer the leader rejects the command. The follower sends it again.
     cluster.submit(leader, |slot| Input::TransferLeader { slot, target: dead_id });
-    let (now, slot) = (cluster.now, Slot(1 << 40));
+    let now = cluster.now;
+    let slot = Slot(1 << 40);
     let command = put(b"a", b"1".to_vec());
     cluster.hosts[third].node.as_mut().unwrap().step(now, Input::Propose { slot, command });
     cluster.drain(third);
@@ -249,7 +253,8 @@ fn a_late_duplicate_of_a_refused_command_is_not_applied() {
     cluster.pass(3 * SECOND);
     ok(cluster.reply(third, slot));
     let before = cluster.hosts[leader].node().chain_hash().0;
-    let (now, from) = (cluster.now, cluster.hosts[third].id);
+    let now = cluster.now;
+    let from = cluster.hosts[third].id;
     cluster.hosts[leader].node.as_mut().unwrap().step(now, Input::Peer { from, message: copy });
     cluster.run();
     cluster.pass(SECOND);
@@ -372,7 +377,8 @@ fn a_follower_stops_accepting_entries_while_its_engine_is_far_behind() {
     let slow = (leader + 1) % 3;
     let mut waits = 0;
     for number in 0..160 {
-        let (slot, now) = (Slot(1 << 40 | number), cluster.now);
+        let slot = Slot(1 << 40 | number);
+        let now = cluster.now;
         let command = put(b"a", vec![0; 1_000_000]);
         cluster.hosts[leader].node.as_mut().unwrap().step(now, Input::Propose { slot, command });
         for _ in 0..6 {
@@ -380,7 +386,8 @@ fn a_follower_stops_accepting_entries_while_its_engine_is_far_behind() {
                 cluster.drain(at);
             }
             let host = &mut cluster.hosts[slow];
-            let (node, mut out) = (host.node.as_mut().unwrap(), Vec::new());
+            let node = host.node.as_mut().unwrap();
+            let mut out = Vec::new();
             node.drain(now, &mut out);
             for output in out {
                 match output {
@@ -451,7 +458,8 @@ fn remove(cluster: &mut TestCluster, at: usize, target: usize) -> Result<(), Err
 fn a_just_restarted_member_is_not_removed_while_another_is_down() {
     for (is_noticed, via) in [(true, 0), (true, 1), (false, 0), (false, 1)] {
         let (mut cluster, leader) = settled();
-        let (back, dead) = ((leader + 1) % 3, (leader + 2) % 3);
+        let back = (leader + 1) % 3;
+        let dead = (leader + 2) % 3;
         let dead_id = cluster.hosts[dead].id;
         cluster.crash(dead);
         if is_noticed {
@@ -477,7 +485,8 @@ fn a_just_restarted_member_is_not_removed_while_another_is_down() {
 #[test]
 fn a_member_is_not_removed_right_after_another_crashes() {
     let (mut cluster, leader) = settled();
-    let (healthy, dead) = ((leader + 1) % 3, (leader + 2) % 3);
+    let healthy = (leader + 1) % 3;
+    let dead = (leader + 2) % 3;
     cluster.crash(dead);
     assert_eq!(remove(&mut cluster, leader, healthy), Err(Error::Unhealthy));
 }
@@ -491,7 +500,8 @@ fn a_leader_removal_is_checked_with_inherited_contact_durations() {
         cluster.pass(3 * SECOND);
         cluster.start(third);
         // The members reconnect at different moments, the leader first.
-        let (third_id, other_id) = (cluster.hosts[third].id, cluster.hosts[(leader + 1) % 3].id);
+        let third_id = cluster.hosts[third].id;
+        let other_id = cluster.hosts[(leader + 1) % 3].id;
         cluster.cut_pair = Some((third_id, other_id));
         cluster.pass(2 * SECOND);
         cluster.cut_pair = None;

@@ -352,7 +352,8 @@ impl RaftDriver {
             batch.push_reset(point);
         }
         let mut write = Unpersisted { wal_number: 0, ready_number: 0, term: 0, messages: Vec::new() };
-        let (mut records, mut sync) = (false, false);
+        let mut records = false;
+        let mut sync = false;
         let mut committed_bytes = 0;
         while committed_bytes < limits::COMMITTED_BYTES_PER_DRAIN
             && self.installing.is_none()

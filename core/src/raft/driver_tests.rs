@@ -208,7 +208,8 @@ fn a_snapshot_request_acknowledges_uncommitted_entries() {
     let mut driver = leader();
     let (_, write) = drain(&mut driver);
     driver.wal_done(write, &mut Ready::default());
-    let (last, term) = (driver.last_index().0, driver.term().0);
+    let last = driver.last_index().0;
+    let term = driver.term().0;
     let request = |log_term, reject_hint| Message {
         term,
         index: 1,
@@ -254,7 +255,8 @@ fn read_index_needs_a_leader_with_a_committed_entry_in_its_term() {
     assert!(!driver.read_index(ReadRound(1)), "no entry of this term is committed");
     let (_, write) = drain(&mut driver);
     driver.wal_done(write, &mut Ready::default());
-    let (index, term) = (driver.last_index().0, driver.term().0);
+    let index = driver.last_index().0;
+    let term = driver.term().0;
     receive(&mut driver, &Message { term, index, ..message(MessageType::MsgAppendResponse) }).unwrap();
     assert!(driver.read_index(ReadRound(2)));
 }
@@ -309,7 +311,8 @@ fn a_vote_request_with_a_priority_is_refused_on_an_empty_log() {
 #[test]
 fn a_response_about_unknown_entries_does_not_change_the_progress() {
     let mut driver = leader();
-    let (last, term) = (driver.last_index().0, driver.term().0);
+    let last = driver.last_index().0;
+    let term = driver.term().0;
     let response = |index| Message { term, index, ..message(MessageType::MsgAppendResponse) };
     assert_eq!(receive(&mut driver, &response(u64::MAX)), Err(Refused::Inconsistent));
     assert_eq!(receive(&mut driver, &response(last + 1)), Err(Refused::Inconsistent));

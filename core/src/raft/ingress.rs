@@ -39,7 +39,8 @@ pub enum Refused {
 
 /// Returns whether the entries have consecutive indexes, and terms that never decrease or exceed the message's term.
 fn is_consistent(message: &Message) -> bool {
-    let (mut index, mut term) = (message.index, message.log_term);
+    let mut index = message.index;
+    let mut term = message.log_term;
     message.entries.iter().all(|entry| {
         let follows =
             index.checked_add(1) == Some(entry.index) && term <= entry.term && entry.term <= message.term;

@@ -76,7 +76,8 @@ impl Chain {
     }
 
     fn observe_entry(&mut self, point: LogPoint) -> Result<(), ChainError> {
-        let (index, last) = (point.index, self.last.index);
+        let index = point.index;
+        let last = self.last.index;
         if index.0 > last.0.saturating_add(1) {
             return Err(ChainError::Hole { index, last });
         }

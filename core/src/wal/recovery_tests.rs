@@ -217,7 +217,9 @@ fn a_flipped_bit_is_harmless_or_refused_or_drops_the_last_frame() {
     let (writer, states) = small_log();
     let [.., before_last, whole] = &states[..] else { panic!("several states") };
     let last_frame = *writer.frames.last().expect("frames");
-    let (mut harmless, mut refused, mut cut) = (0, 0, 0);
+    let mut harmless = 0;
+    let mut refused = 0;
+    let mut cut = 0;
     for segment in 0..2 {
         for bit in 0..SEGMENT_BYTES * 8 {
             let byte = bit / 8;
@@ -279,7 +281,9 @@ fn an_unsynced_frame_may_be_lost_while_a_later_frame_survives() {
     let mut writer = Writer::new();
     writer.append(&entries(1..3, 1), true);
     writer.append(&hard_state(1, 0, 1), false);
-    let (_, lazy, lazy_end) = (0, writer.frames[1].1, writer.frames[1].2);
+    let _ = 0;
+    let lazy = writer.frames[1].1;
+    let lazy_end = writer.frames[1].2;
     writer.append(&entries(3..4, 1), true);
     writer.segments[0].1[lazy..lazy_end].fill(0);
     let recovered = writer.recover().expect("cut");
@@ -319,7 +323,8 @@ fn zeroing_a_torn_tail_keeps_stale_frames_from_reappearing() {
     assert!(tail.is_torn());
 
     second.append(&entries(2..3, 2), true);
-    let (from, to) = (second.frames[1].1, second.offset);
+    let from = second.frames[1].1;
+    let to = second.offset;
     let new_frame = second.segments[0].1[from..to].to_vec();
     let mut ghost = first.segments.clone();
     ghost[0].1[from..to].copy_from_slice(&new_frame);
@@ -447,7 +452,9 @@ proptest! {
     #[test]
     fn recovery_matches_the_model(steps in proptest::collection::vec((0u8..10, 0u64..6, 1u64..4), 1..60)) {
         let mut writer = Writer::new();
-        let (mut start, mut list, mut state) = (point(0, 0), Vec::<(u64, u64)>::new(), HardState::default());
+        let mut start = point(0, 0);
+        let mut list = Vec::<(u64, u64)>::new();
+        let mut state = HardState::default();
         let mut term = 1;
         let mut first = 1;
         for (kind, back, count) in steps {

@@ -235,7 +235,8 @@ impl Hub {
     /// Advances one cursor through the history. Returns the cost in bytes.
     fn advance(&mut self, at: WatcherIndex) -> Result<usize, Fatal> {
         let watcher = self.watchers.get(at);
-        let (next, stream) = (watcher.next, watcher.stream);
+        let next = watcher.next;
+        let stream = watcher.stream;
         if next < self.compact_revision {
             let skips = mutant!("a_slow_watch_skips_what_was_compacted");
             #[cfg(test)]
@@ -438,7 +439,9 @@ impl Hub {
     fn cancel_compacted(&mut self, at: WatcherIndex, compact_revision: i64, reason: &str) {
         let watcher = self.watchers.get_mut(at);
         watcher.state = State::Compacted;
-        let (watch_id, stream, group) = (watcher.id, watcher.stream, watcher.group);
+        let watch_id = watcher.id;
+        let stream = watcher.stream;
+        let group = watcher.group;
         self.groups.leave(group);
         self.cursor_count -= 1;
         let frame = WatchFrame {

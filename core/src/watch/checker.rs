@@ -176,7 +176,8 @@ fn events(watch: &mut Watch, frame: &WatchFrame, store: &Store) -> Result<(), St
     }
     let got = std::mem::take(&mut watch.partial);
     let (Some(first), Some(last)) = (got.first(), got.last()) else { return fail("empty", watch.cursor) };
-    let (first, last) = (first.0.kv.mod_revision, last.0.kv.mod_revision);
+    let first = first.0.kv.mod_revision;
+    let last = last.0.kv.mod_revision;
     if first < watch.cursor {
         return fail("went back", watch.cursor);
     }

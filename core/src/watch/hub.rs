@@ -296,7 +296,8 @@ impl Hub {
         while let Some(at) = self.groups.get(group).live.get(position).copied() {
             position += 1;
             let watcher = self.watchers.get(at);
-            let (variant, stream) = (watcher.variant, watcher.stream);
+            let variant = watcher.variant;
+            let stream = watcher.stream;
             #[cfg(test)]
             self.steps.update(|steps| steps + 1);
             // Possible only after a reset to an older revision.
@@ -345,7 +346,8 @@ impl Hub {
     ) {
         let watcher = self.watchers.get_mut(at);
         watcher.active = true;
-        let (watch_id, stream) = (watcher.id, watcher.stream);
+        let watch_id = watcher.id;
+        let stream = watcher.stream;
         let limit_bytes = self.config.fragment_bytes;
         let whole = std::slice::from_ref(set);
         let pieces =

@@ -133,7 +133,8 @@ impl Intervals {
         if at == NIL {
             return (NIL, NIL);
         }
-        let (node, pivot_node) = (self.node(at), self.node(pivot));
+        let node = self.node(at);
+        let pivot_node = self.node(pivot);
         if (&node.start, &node.end) < (&pivot_node.start, &pivot_node.end) {
             let (near, far) = self.split(node.right, pivot);
             self.node_mut(at).right = near;
@@ -170,7 +171,8 @@ impl Intervals {
             return NIL;
         }
         let node = self.node(at);
-        let (left, right) = (node.left, node.right);
+        let left = node.left;
+        let right = node.right;
         match (start, end).cmp(&(node.start.as_ref(), &node.end)) {
             std::cmp::Ordering::Less => {
                 let left = self.remove_below(left, start, end);

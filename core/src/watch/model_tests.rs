@@ -380,7 +380,9 @@ fn small_pieces_and_omitted_values_keep_the_guarantees() {
 fn a_large_revision_is_read_as_the_client_receives_it() {
     for case in 0..16 {
         let [fragment, resumes, deletes, fits] = [1, 2, 4, 8].map(|bit| case & bit != 0);
-        let (store, stream, count) = (Arc::new(Store::default()), StreamId(0), if fits { 20u8 } else { 200 });
+        let store = Arc::new(Store::default());
+        let stream = StreamId(0);
+        let count = if fits { 20u8 } else { 200 };
         let keys = || (1..=count).map(|key| Bytes::from(vec![key]));
         let put = |key| Change::Put(key, vec![7; 500].into(), None);
         store.apply(keys().map(put).collect(), true);
@@ -415,7 +417,8 @@ fn a_large_revision_is_read_as_the_client_receives_it() {
 
 #[test]
 fn a_revision_with_too_many_matches_reaches_every_watcher() {
-    let (store, stream) = (Arc::new(Store::default()), StreamId(0));
+    let store = Arc::new(Store::default());
+    let stream = StreamId(0);
     let mut hub = Hub::new(HubConfig::default(), store.clone(), 1, -1);
     hub.open_stream(stream, 0, Instant64(0));
     let keys = |prefix: &'static str| (0..1_100).map(move |number| Bytes::from(format!("{prefix}{number}")));

@@ -43,7 +43,8 @@ impl Hub {
         bytes_max: usize,
     ) -> Result<Selection, SelectError> {
         let mut picks: Vec<SelectedEvent> = Vec::with_capacity(1);
-        let (mut bytes, mut rest) = (0, None);
+        let mut bytes = 0;
+        let mut rest = None;
         for event in events.filter(|event| variant.wants(event)) {
             if bytes > bytes_max {
                 let main = event.kv.mod_revision;

@@ -74,9 +74,11 @@ impl Folder {
         name: &str,
         content: C,
     ) -> impl Future<Output = Result<()>> + use<T, C> {
-        let (folder, path) = (self.clone(), self.file(name));
+        let folder = self.clone();
+        let path = self.file(name);
         let task = tokio::spawn(async move {
-            let (_guard, writer) = (folder.writer.lock().await, folder.clone());
+            let _guard = folder.writer.lock().await;
+            let writer = folder.clone();
             let written = tokio::task::spawn_blocking(move || writer.replace(&path, content())).await?;
             written.inspect_err(
                 |error| tracing::warn!(%error, path = ?folder.path, "cannot write to --data-dir"),

@@ -86,7 +86,8 @@ impl Agent {
         }
         let is_recent = disk.downtime.is_some_and(|downtime| downtime.as_secs() <= api.config.ttl);
         api.local.restore(is_recent)?;
-        let (local, marked) = (api.local.clone(), disk.clone());
+        let local = api.local.clone();
+        let marked = disk.clone();
         tasks.spawn(async move {
             loop {
                 marked.mark_use().await;

@@ -63,7 +63,8 @@ pub async fn lookup(host: &str, permit: impl Send + 'static) -> io::Result<Vec<I
 /// Makes the kernel close a connection whose client has vanished or, on Linux, has stopped reading. On Linux, an unread
 /// response also stays in the agent, where it is charged, instead of in megabytes of the kernel's buffers.
 pub fn limit_client(socket: &TcpStream) -> io::Result<()> {
-    let (socket, limit) = (SockRef::from(socket), Duration::from_secs(30));
+    let socket = SockRef::from(socket);
+    let limit = Duration::from_secs(30);
     #[cfg(target_os = "linux")]
     {
         const UNSENT_BYTES_MAX: u32 = 16 << 10;

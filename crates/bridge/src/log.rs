@@ -78,7 +78,8 @@ impl Subscriber for Listener {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
             return;
         }
-        let (log, waiting) = (self.log.clone(), self.waiting.clone());
+        let log = self.log.clone();
+        let waiting = self.waiting.clone();
         runtime.spawn_blocking(move || {
             log.log(record);
             waiting.fetch_sub(1, Ordering::Relaxed);

@@ -240,7 +240,8 @@ impl Stm {
 
     /// Commits. After a conflict, backs off, starts anew and returns false: the body must run again.
     pub async fn commit(&self) -> Result<bool, BridgeError> {
-        let (run, slot) = (self.run()?, self.0.get()?);
+        let run = self.run()?;
+        let slot = self.0.get()?;
         *slot.lock() = None;
         let next = ffi_future(async { Ok(run.commit().await?) }).await?;
         let is_done = next.is_none();

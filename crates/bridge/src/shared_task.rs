@@ -127,9 +127,11 @@ mod tests {
 
     #[tokio::test]
     async fn futures_that_wake_each_other_all_complete() {
-        let (gate, open) = (Arc::new(Notify::new()), Arc::new(tokio::sync::Semaphore::new(0)));
+        let gate = Arc::new(Notify::new());
+        let open = Arc::new(tokio::sync::Semaphore::new(0));
         for _ in 0..500 {
-            let (gate, open) = (gate.clone(), open.clone());
+            let gate = gate.clone();
+            let open = open.clone();
             spawn_short(async move {
                 open.add_permits(1);
                 gate.notified().await;

@@ -125,7 +125,8 @@ on_each! {
 
     async fn locks_time_out_fence_writes_and_report_their_loss(server) {
         let client = client(&server);
-        let (a, b) = (session(&client).await, session(&client).await);
+        let a = session(&client).await;
+        let b = session(&client).await;
         let lock = |session: &Session| session.mutex("m/x".into(), MutexOptions::default()).expect("no fork");
         let first = lock(&a).lock(None, 0).await.expect("locks");
         assert_eq!(lock(&b).try_lock().await.expect_err("is taken").code, "WOULD_BLOCK");
@@ -167,7 +168,8 @@ on_each! {
         let mutex = session.mutex("m/y".into(), MutexOptions::default()).expect("no fork");
         // The delay follows the duration of a call on this machine, so that calls are aborted around their end.
         let mut delay = Duration::ZERO;
-        let (mut delivered, mut aborted) = (0, 0);
+        let mut delivered = 0;
+        let mut aborted = 0;
         while delivered < 30 || aborted < 30 {
             // Spawn the call as a language binding would, so that it can complete without its result ever being
             // collected.
@@ -191,7 +193,8 @@ on_each! {
 
     async fn leaders_are_elected_and_observed(server) {
         let client = client(&server);
-        let (a, b) = (session(&client).await, session(&client).await);
+        let a = session(&client).await;
+        let b = session(&client).await;
         let observer = client.observe("e/x".into()).await.expect("observes");
         assert!(matches!(next!(observer), LeaderEvent::Vacant { .. }));
         let election = a.election("e/x".into()).expect("no fork");

@@ -84,7 +84,8 @@ impl AgentArgs {
         folkmoot_server::raise_file_limit();
         let runtime = runtime()?;
         let outcome = runtime.block_on(async {
-            let (mut stop_requests, mut reloads) = (StopRequests::listen()?, signal(SignalKind::hangup())?);
+            let mut stop_requests = StopRequests::listen()?;
+            let mut reloads = signal(SignalKind::hangup())?;
             let mut agent = start(self.config, connect.lazy()?).await?;
             loop {
                 tokio::select! {
@@ -115,8 +116,10 @@ pub struct DevAgent {
 
 /// Runs `dev`. A flag of both programs goes to the member.
 pub fn dev(words: Vec<OsString>) -> Result<()> {
-    let (command, mut words) = (DevAgent::command(), words.into_iter());
-    let (mut of_member, mut of_agent) = (Vec::new(), Vec::new());
+    let command = DevAgent::command();
+    let mut words = words.into_iter();
+    let mut of_member = Vec::new();
+    let mut of_agent = Vec::new();
     if ["ETCD_LOG_FORMAT", "FOLKMOOT_LOG_FORMAT"].iter().all(|name| std::env::var_os(name).is_none()) {
         of_member.push("--log-format=console".into());
     }

@@ -53,7 +53,8 @@ fn hide_surplus_argument(mut error: clap::Error) -> clap::Error {
 
 /// Removes the names of the command and its subcommand from `words`. Returns their definitions, after `root`.
 fn take_commands<'a>(root: &'a Command, words: &mut Vec<OsString>) -> Vec<&'a Command> {
-    let (mut commands, mut at) = (vec![root], 0);
+    let mut commands = vec![root];
+    let mut at = 0;
     while let Some(word) = words.get(at).filter(|word| *word != "--") {
         let parent = commands[commands.len() - 1];
         if let Some((name, value)) = split_flag(word) {

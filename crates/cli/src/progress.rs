@@ -17,7 +17,8 @@ pub struct Progress(Option<(mpsc::Sender<()>, JoinHandle<()>)>);
 impl Progress {
     /// Shows the result of `describe`, and the elapsed time.
     pub fn new(describe: impl Fn() -> String + Send + 'static) -> Self {
-        let ((sender, receiver), start) = (mpsc::channel(), Instant::now());
+        let (sender, receiver) = mpsc::channel();
+        let start = Instant::now();
         // The command continues if the terminal is gone.
         let show = move || {
             let mut end = "";
@@ -32,7 +33,8 @@ impl Progress {
 
     /// Shows by how much the file or directory at `path` has grown.
     pub fn of_path(action: &'static str, path: &Path) -> Self {
-        let (before, path) = (size(path), path.to_owned());
+        let before = size(path);
+        let path = path.to_owned();
         Self::new(move || format!("{action}: {} written", plain::size(size(&path).saturating_sub(before))))
     }
 }

@@ -272,7 +272,8 @@ impl Route {
     async fn look_up(&self, domain: &str) -> Result<Vec<String>> {
         let suffix = self.discovery_srv_name.as_ref().map_or_else(String::new, |name| format!("-{name}"));
         let plain = (self.insecure_discovery == Some(true)).then_some(("http", "etcd-client"));
-        let (resolver, mut urls) = (crate::serve::resolver()?, Vec::new());
+        let resolver = crate::serve::resolver()?;
+        let mut urls = Vec::new();
         for (scheme, service) in std::iter::once(("https", "etcd-client-ssl")).chain(plain) {
             let Ok(response) = resolver.srv_lookup(format!("_{service}{suffix}._tcp.{domain}")).await else {
                 continue;
@@ -299,7 +300,8 @@ impl Route {
 
     async fn serve(&self, config: ProxyConfig, ready: &str) -> Result<()> {
         let proxy = Proxy::new(ProxyConfig { retry_delay: self.retry_delay, ..config }).map_err(failed)?;
-        let (url, mut stop) = (self.listen_url()?, StopRequests::listen()?);
+        let url = self.listen_url()?;
+        let mut stop = StopRequests::listen()?;
         let listener = match url.bind_ip().filter(IpAddr::is_unspecified) {
             Some(wildcard) => {
                 folkmoot_tls::listen::listen((wildcard, url.port).into()).and_then(TcpListener::from_std)

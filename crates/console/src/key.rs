@@ -56,7 +56,8 @@ impl From<Key> for String {
 impl From<String> for Key {
     fn from(text: String) -> Self {
         let digit = |byte: &u8| char::from(*byte).to_digit(16).unwrap_or(0) as u8;
-        let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
+        let mut bytes = Vec::new();
+        let mut rest = text.as_bytes();
         loop {
             let (byte, length) = match rest {
                 [] => return Self(bytes),

@@ -28,14 +28,17 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 impl Console {
     /// Serves browsers that address it by an IP address, as `localhost`, or by one of `names`. Never returns.
     pub async fn serve(self, listener: TcpListener, acceptor: Acceptor, names: Vec<String>) {
-        let (permits, names) = (Permits::new(CONNECTIONS_MAX, CONNECTIONS_MAX / 2), Arc::new(names));
+        let permits = Permits::new(CONNECTIONS_MAX, CONNECTIONS_MAX / 2);
+        let names = Arc::new(names);
         loop {
             let Ok((socket, peer)) = folkmoot_tls::listen::accept(&listener).await else {
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
             let Some(permit) = permits.acquire(Some(peer.ip()), Duration::ZERO).await else { continue };
-            let (console, acceptor, names) = (self.clone(), acceptor.clone(), Arc::clone(&names));
+            let console = self.clone();
+            let acceptor = acceptor.clone();
+            let names = Arc::clone(&names);
             tokio::spawn(async move {
                 let Ok(stream) = acceptor.accept(socket).await else { return };
                 let service = hyper::service::service_fn(|request| async {

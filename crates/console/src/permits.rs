@@ -42,7 +42,8 @@ mod tests {
 
     #[tokio::test]
     async fn one_address_leaves_a_permit_to_the_others() {
-        let (permits, mut held) = (Permits::new(3, 2), Vec::new());
+        let permits = Permits::new(3, 2);
+        let mut held = Vec::new();
         for last in [1, 1, 1, 2, 3] {
             held.push(permits.acquire(Some([10, 0, 0, last].into()), Duration::ZERO).await);
         }

@@ -88,7 +88,8 @@ impl<'a> Scan<'a> {
     /// Returns the keys and folders directly below a prefix of this length, and the position of further ones. A folder
     /// ends with a slash. Stops after `limit` of them, or after the bytes of a page.
     pub async fn children(mut self, prefix_bytes: usize, limit: usize) -> Result<(Vec<Key>, Option<Key>)> {
-        let (mut children, mut bytes) = (Vec::<Key>::new(), 0);
+        let mut children = Vec::<Key>::new();
+        let mut bytes = 0;
         let is_folder = |child: &&Key| child.0.len() > prefix_bytes && child.0.ends_with(b"/");
         while let Some(page) = self.next().await? {
             let before = children.len();

@@ -25,7 +25,8 @@ pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
     if value.is_empty() {
         return false;
     }
-    let (key, value) = (key.to_ascii_lowercase(), value.to_ascii_lowercase());
+    let key = key.to_ascii_lowercase();
+    let value = value.to_ascii_lowercase();
     is_configuration(&key)
         || MARKS.iter().any(|mark| memmem::find(&value, mark.as_bytes()).is_some())
         || ["://", r":\/\/"].iter().any(|start| {

@@ -47,7 +47,8 @@ pub async fn call(caller: &Caller, name: &str, arguments: &[u8], is_change: bool
         .map_err(|error| {
             Error::new(ErrorKind::Internal, format!("cannot start the console's worker: {error}"))
         })?;
-    let (mut own, mut result) = (register(own)?, Vec::new());
+    let mut own = register(own)?;
+    let mut result = Vec::new();
     own.write_all(&job).await?;
     own.shutdown().await?;
     own.take(RESULT_BYTES_MAX).read_to_end(&mut result).await?;
@@ -65,8 +66,8 @@ impl Console {
     /// # Errors
     /// If the standard streams do not come from a console.
     pub fn work(self) -> io::Result<()> {
-        let (mut parent, mut job) =
-            (UnixStream::from(io::stderr().as_fd().try_clone_to_owned()?), Vec::new());
+        let mut parent = UnixStream::from(io::stderr().as_fd().try_clone_to_owned()?);
+        let mut job = Vec::new();
         parent.read_to_end(&mut job)?;
         let Job { identity, name, arguments } = serde_json::from_slice(&job)?;
         let sockets = Mutex::new(vec![

@@ -50,7 +50,8 @@ impl<'a> Decoder<'a> {
         }
         self.open(b'{')?;
         // Bit sets, indexed by field and by oneof.
-        let (mut seen, mut seen_oneofs) = (0_u64, 0_u64);
+        let mut seen = 0_u64;
+        let mut seen_oneofs = 0_u64;
         while self.has_more(b'}') {
             let name_at = self.at;
             let name = self.string()?;
@@ -119,7 +120,8 @@ impl<'a> Decoder<'a> {
                 }
             }
             Kind::Bytes if quoted => {
-                let (value_at, start) = (self.at, self.out.len());
+                let value_at = self.at;
+                let start = self.out.len();
                 let text = self.string()?;
                 let length = self.base64(field.number, &text);
                 match length.ok_or_else(|| self.invalid(value_at, field))? {
@@ -276,7 +278,8 @@ impl<'a> Decoder<'a> {
 
     /// Returns the byte range of a string, including its quotes, and whether it contains escape sequences.
     fn string_at(&self, start: usize) -> (Range<usize>, bool) {
-        let (mut at, mut escaped) = (start + 1, false);
+        let mut at = start + 1;
+        let mut escaped = false;
         while let Some(next) = memchr2(b'"', b'\\', &self.text[at..]) {
             if self.text[at + next] == b'"' {
                 return (start..at + next + 1, escaped);
@@ -297,7 +300,9 @@ impl<'a> Decoder<'a> {
     }
 
     fn invalid(&self, at: usize, field: &Field) -> Status {
-        let (kind, name, token) = (field.kind.name(), &field.json_name, self.token(at));
+        let kind = field.kind.name();
+        let name = &field.json_name;
+        let token = self.token(at);
         let token = if name.to_lowercase().ends_with("password") { "(hidden)".into() } else { token };
         self.error(at, &format!("invalid value for {kind} field {name}: {token}"))
     }

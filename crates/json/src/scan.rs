@@ -249,7 +249,9 @@ mod tests {
 
     /// Returns the lengths of the values, or the error, for text that arrives in parts of `part_bytes`.
     fn lengths(text: &str, part_bytes: usize) -> Result<Vec<usize>, String> {
-        let (mut scanner, mut lengths, mut length) = (Scanner::default(), Vec::new(), 0);
+        let mut scanner = Scanner::default();
+        let mut lengths = Vec::new();
+        let mut length = 0;
         for mut part in text.as_bytes().chunks(part_bytes) {
             while !part.is_empty() {
                 match scanner.scan(part)? {

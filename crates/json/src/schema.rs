@@ -172,7 +172,8 @@ impl Schema {
             for service in &file.service {
                 for method in &service.method {
                     let name = format!("/{}.{}/{}", file.package(), service.name(), method.name());
-                    let (request, response) = (message(method.input_type()), message(method.output_type()));
+                    let request = message(method.input_type());
+                    let response = message(method.output_type());
                     methods.insert(name, Signature { request, response });
                 }
             }

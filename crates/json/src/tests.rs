@@ -14,7 +14,8 @@ use crate::decode::PREFIX_BYTES;
 use crate::{Encoder, MessageId, Scanner, Signature, Step, decode};
 
 fn to_json(message: MessageId, wire: &[u8]) -> String {
-    let (mut wire, mut out) = (Bytes::copy_from_slice(wire), Vec::new());
+    let mut wire = Bytes::copy_from_slice(wire);
+    let mut out = Vec::new();
     let mut encoder = Encoder::begin(message, wire.len(), &mut out);
     while encoder.step(&mut wire, &mut out).unwrap() != Step::Ended {}
     String::from_utf8(out).unwrap()

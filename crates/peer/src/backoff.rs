@@ -40,7 +40,8 @@ mod tests {
 
     #[test]
     fn backoff_doubles_up_to_the_maximum_and_resets_after_a_success() {
-        let (min, max) = (Duration::from_millis(50), Duration::from_secs(2));
+        let min = Duration::from_millis(50);
+        let max = Duration::from_secs(2);
         let mut backoff = Backoff::new(min, max);
         for bound in [50, 100, 200, 400, 800, 1600, 2000, 2000] {
             let bound = Duration::from_millis(bound);

@@ -265,7 +265,9 @@ mod tests {
             let stream: Vec<u8> =
                 payloads.iter().flat_map(|payload| encode(&mut encoder, Kind::Message, payload)).collect();
             let mut decoder = Decoder::new(salt(seed), MAX);
-            let (mut buffer, mut rest, mut arrived) = (BytesMut::new(), stream.as_slice(), Vec::new());
+            let mut buffer = BytesMut::new();
+            let mut rest = stream.as_slice();
+            let mut arrived = Vec::new();
             let mut cuts = cuts.into_iter();
             while !rest.is_empty() {
                 let (now, later) = rest.split_at(cuts.next().unwrap_or(usize::MAX).min(rest.len()));

@@ -16,7 +16,8 @@ use crate::warnings::Subject;
 /// Passes messages to the event callback until the connection ends.
 pub(crate) async fn run(shared: Arc<Shared>, accepted: Accepted) {
     let Accepted { hello, mut registered, mut reader, mut writer } = accepted;
-    let (current, pings) = (registered.current(), reader.pings());
+    let current = registered.current();
+    let pings = reader.pings();
     let ended = tokio::select! {
         biased;
         // The sending half of the `close` channel cannot be dropped while the connection is registered.

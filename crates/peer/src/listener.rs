@@ -74,7 +74,8 @@ fn accept(shared: &Arc<Shared>, acceptor: &Acceptor, tcp: TcpStream, from: IpAdd
         return;
     };
     let task = {
-        let (shared, acceptor) = (Arc::clone(shared), acceptor.clone());
+        let shared = Arc::clone(shared);
+        let acceptor = acceptor.clone();
         async move {
             let within = shared.config.handshake_timeout;
             let handshaken = tokio::select! {

@@ -124,7 +124,8 @@ impl<'a> ConnectedGuard<'a> {
         shared.clear_problem(peer);
         peer.outbox.lock().open();
         tracing::info!(peer = %peer.id, boot = welcome.generation, "connected to a peer");
-        let (generation, disk_id) = (welcome.generation, welcome.disk_id);
+        let generation = welcome.generation;
+        let disk_id = welcome.disk_id;
         shared.emit(Event::Connected { peer: peer.id, generation, disk_id });
         Self { shared, peer }
     }
@@ -142,7 +143,8 @@ impl Drop for ConnectedGuard<'_> {
 async fn run_connection(shared: &Shared, peer: &Peer, link: Link) -> ConnectionError {
     let Link { mut reader, mut writer, welcome } = link;
     let _open = ConnectedGuard::new(shared, peer, &welcome);
-    let (start, pings) = (Instant::now(), reader.pings());
+    let start = Instant::now();
+    let pings = reader.pings();
     tokio::select! {
         // Writing is polled last: with a full queue it would use up tokio's cooperative budget and starve the other
         // branches.

@@ -44,7 +44,8 @@ impl Outbox {
 
     /// Removes and returns the oldest messages, stopping once their total size reaches `bytes` or the queue is empty.
     pub fn take(&mut self, bytes: usize) -> Vec<Bytes> {
-        let (mut taken, mut taken_bytes) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut taken_bytes = 0;
         while taken_bytes < bytes
             && let Some(frame) = self.frames.pop_front()
         {

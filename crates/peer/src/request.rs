@@ -41,7 +41,8 @@ pub async fn fetch_cluster(
 
 async fn fetch_from(tls: &PeerTls, url: &str, within: Duration) -> Result<ClusterInfo, DialError> {
     let url = PeerUrl::parse(url)?;
-    let (request, response) = (BlockKind::ClusterInfo, BlockKind::ClusterInfoResponse);
+    let request = BlockKind::ClusterInfo;
+    let response = BlockKind::ClusterInfoResponse;
     let block = fetch(tls, &url, request, response, INFO_BYTES_MAX, within).await?;
     ClusterInfo::decode(&block.body).map_err(|error| malformed(&url, error))
 }
@@ -49,7 +50,8 @@ async fn fetch_from(tls: &PeerTls, url: &str, within: Duration) -> Result<Cluste
 /// Requests the identity of the member that listens at a URL.
 pub async fn probe(tls: &PeerTls, url: &str, within: Duration) -> Result<ProbeResponse, DialError> {
     let url = PeerUrl::parse(url)?;
-    let (request, response) = (BlockKind::Probe, BlockKind::ProbeResponse);
+    let request = BlockKind::Probe;
+    let response = BlockKind::ProbeResponse;
     let block = fetch(tls, &url, request, response, HANDSHAKE_BYTES_MAX, within).await?;
     ProbeResponse::decode(&block.body).map_err(|error| malformed(&url, error))
 }

@@ -124,9 +124,11 @@ mod tests {
             change(&mut hello);
             roster.check(&hello).unwrap_err()
         };
-        let (acceptor, dialler) = (ClusterId(9), ClusterId(8));
+        let acceptor = ClusterId(9);
+        let dialler = ClusterId(8);
         assert_eq!(refused(|h| h.cluster = ClusterId(8)), Refusal::WrongCluster { acceptor, dialler });
-        let (acceptor, wanted) = (MemberId(1), MemberId(7));
+        let acceptor = MemberId(1);
+        let wanted = MemberId(7);
         assert_eq!(refused(|h| h.to = MemberId(7)), Refusal::NotForMe { acceptor, wanted });
         assert_eq!(refused(|h| h.from = MemberId(3)), Refusal::Removed { member: MemberId(3) });
         assert_eq!(refused(|h| h.from = MemberId(4)), Refusal::UnknownMember { member: MemberId(4) });

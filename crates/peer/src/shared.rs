@@ -301,7 +301,8 @@ impl Shared {
         // If the member has restarted, close the connections of its old process, so that messages still in flight on
         // them do not mix with new ones.
         state.end_refused();
-        let (serial, key) = (state.next_serial(), (hello.from, purpose));
+        let serial = state.next_serial();
+        let key = (hello.from, purpose);
         let (close, closed) = oneshot::channel();
         let current = Arc::new(AtomicBool::new(true));
         let inbound = Inbound { hello: *hello, serial, current: Arc::clone(&current), close };

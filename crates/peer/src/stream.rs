@@ -49,7 +49,8 @@ impl PeerTls {
     /// Like [`Self::new`].
     pub fn acceptor(options: &TlsOptions, protocol: &TlsProtocol) -> Result<Acceptor, TlsError> {
         // The allowed names are checked after the TLS handshake, so that a refused member receives the reason.
-        let (allowed_cn, allowed_hostname) = (Vec::new(), Vec::new());
+        let allowed_cn = Vec::new();
+        let allowed_hostname = Vec::new();
         Acceptor::new(&TlsOptions { allowed_cn, allowed_hostname, ..options.clone() }, protocol, &[])
     }
 

@@ -115,7 +115,8 @@ impl BallastFile {
     /// # Errors
     /// A file operation fails; the next call tries again.
     pub fn follow(&mut self, space: DiskSpace, engine_waits: bool) -> io::Result<bool> {
-        let (free, reserved) = (space.free_bytes, space.reserved_bytes());
+        let free = space.free_bytes;
+        let reserved = space.reserved_bytes();
         match self.held {
             BallastSize::Nothing if !engine_waits && free < 2 * reserved && free >= reserved / 8 => {
                 let file = File::create(&self.path)?;

@@ -136,8 +136,8 @@ struct Settings {
 
 impl Handshakes {
     fn new(options: &TlsOptions, protocol: &TlsProtocol, alpn: &[&[u8]]) -> Result<Self, TlsError> {
-        let (timeout, permits) =
-            (protocol.handshake_timeout, Semaphore::new(protocol.handshakes_max.get().into()));
+        let timeout = protocol.handshake_timeout;
+        let permits = Semaphore::new(protocol.handshakes_max.get().into());
         let protocol = protocol.parse()?;
         options.check()?;
         let identity = Identity::of_server(options);
@@ -146,7 +146,8 @@ impl Handshakes {
             identity.paths().into_iter().chain(options.trusted_ca_file.clone()).collect();
         let alpn: Vec<Vec<u8>> = alpn.iter().map(|name| name.to_vec()).collect();
         let revocations = Revocations::start(options.crl_file.as_deref())?;
-        let (options, revoked) = (options.clone(), Arc::clone(&revocations));
+        let options = options.clone();
+        let revoked = Arc::clone(&revocations);
         let make = move || Settings::load(&options, &protocol, &identity, &revoked, &alpn);
         Ok(Self { settings: Reloaded::start(files, make, |_| ())?, permits, timeout, revocations })
     }

@@ -93,7 +93,8 @@ impl Connector {
         let files: Vec<PathBuf> =
             identity.iter().flat_map(Identity::paths).chain(options.trusted_ca_file.clone()).collect();
         let revocations = Revocations::start(options.crl_file.as_deref())?;
-        let (loaded, revoked) = (options.clone(), Arc::clone(&revocations));
+        let loaded = options.clone();
+        let revoked = Arc::clone(&revocations);
         let make = move || {
             let client = Arc::new(load(&loaded, &protocol, identity.as_ref(), &revoked, is_anonymous)?);
             let credentials = Credentials::load(&loaded, identity.as_ref(), &protocol.provider)?;

@@ -73,7 +73,8 @@ pub(crate) struct Identity {
 impl Identity {
     /// Returns the files for accepted connections.
     pub fn of_server(options: &TlsOptions) -> Option<Self> {
-        let (certificate, key) = (options.cert_file.as_ref()?, options.key_file.as_ref()?);
+        let certificate = options.cert_file.as_ref()?;
+        let key = options.key_file.as_ref()?;
         Some(Self {
             certificate: SettingFile::new("cert-file", certificate),
             key: SettingFile::new("key-file", key),
@@ -85,8 +86,8 @@ impl Identity {
         let (Some(certificate), Some(key)) = (&options.client_cert_file, &options.client_key_file) else {
             return Self::of_server(options);
         };
-        let (certificate, key) =
-            (SettingFile::new("client-cert-file", certificate), SettingFile::new("client-key-file", key));
+        let certificate = SettingFile::new("client-cert-file", certificate);
+        let key = SettingFile::new("client-key-file", key);
         Some(Self { certificate, key })
     }
 
@@ -108,7 +109,8 @@ impl Identity {
         }
         folkmoot_trust::identity(chain, &key.read()?, provider).map_err(|error| match error {
             KeyError::Mismatch => {
-                let (certificate, key) = (certificate.path.display(), key.path.display());
+                let certificate = certificate.path.display();
+                let key = key.path.display();
                 TlsError(format!("{error}; certificate={certificate} key={key}"))
             }
             _ => key.error(&error.to_string()),

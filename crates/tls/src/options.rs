@@ -83,8 +83,10 @@ impl TlsOptions {
         for (text, key, certificate) in pairs {
             if key.is_some() != certificate.is_some() {
                 let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
-                let (key, certificate) = (path(key), path(certificate));
-                let (key, certificate) = (key.unwrap_or_default(), certificate.unwrap_or_default());
+                let key = path(key);
+                let certificate = path(certificate);
+                let key = key.unwrap_or_default();
+                let certificate = certificate.unwrap_or_default();
                 return Err(TlsError(format!("{text}[key: {key}, cert: {certificate}]")));
             }
         }

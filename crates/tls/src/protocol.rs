@@ -50,9 +50,11 @@ impl TlsProtocol {
     }
 
     pub(crate) fn parse(&self) -> Result<Protocol, TlsError> {
-        let (min, max) = (minor(&self.min_version)?.unwrap_or(2), minor(&self.max_version)?.unwrap_or(3));
+        let min = minor(&self.min_version)?.unwrap_or(2);
+        let max = minor(&self.max_version)?.unwrap_or(3);
         if min > max {
-            let (min, max) = (&self.min_version, &self.max_version);
+            let min = &self.min_version;
+            let max = &self.max_version;
             return Err(TlsError(format!("min version ({min}) is greater than max version ({max})")));
         }
         if min == 3 && !self.cipher_suites.is_empty() {
@@ -122,7 +124,8 @@ mod tests {
 
     fn parse(min: &str, max: &str, suites: &[&str]) -> Result<Protocol, TlsError> {
         let cipher_suites = suites.iter().map(|name| (*name).to_owned()).collect();
-        let (min_version, max_version) = (min.to_owned(), max.to_owned());
+        let min_version = min.to_owned();
+        let max_version = max.to_owned();
         TlsProtocol { min_version, max_version, cipher_suites, ..TlsProtocol::default() }.parse()
     }
 

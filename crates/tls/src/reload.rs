@@ -140,7 +140,8 @@ mod tests {
         let file = folder.path().join("number");
         fs::write(&file, "1").unwrap();
         let attempts = Arc::new(AtomicUsize::new(0));
-        let (counted, path) = (Arc::clone(&attempts), file.clone());
+        let counted = Arc::clone(&attempts);
+        let path = file.clone();
         let make = move || {
             counted.fetch_add(1, Ordering::Relaxed);
             let text = fs::read_to_string(&path).map_err(|error| TlsError(error.to_string()))?;

@@ -45,7 +45,8 @@ impl TlsOptions {
                 YEARS.end()
             )));
         }
-        let (cert_file, key_file) = (Some(dir.join("cert.pem")), Some(dir.join("key.pem")));
+        let cert_file = Some(dir.join("cert.pem"));
+        let key_file = Some(dir.join("key.pem"));
         let options = Self { cert_file, key_file, ..self.clone() };
         if !options.is_usable_for(hosts) {
             create(dir, hosts, years * YEAR).map_err(|error| {

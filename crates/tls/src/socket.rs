@@ -97,7 +97,8 @@ impl AsyncWrite for Socket {
         if bufs.iter().map(|buf| buf.len()).sum::<usize>() > JOINED_BYTES_MAX {
             return either!(self.get_mut(), stream => Pin::new(stream).poll_write_vectored(cx, bufs));
         }
-        let (mut joined, mut length) = ([0; JOINED_BYTES_MAX], 0);
+        let mut joined = [0; JOINED_BYTES_MAX];
+        let mut length = 0;
         for buf in bufs {
             joined[length..][..buf.len()].copy_from_slice(buf);
             length += buf.len();
@@ -128,8 +129,8 @@ mod tests {
     async fn a_vectored_write_keeps_the_order_of_its_parts_at_any_size() {
         for length in [3, JOINED_BYTES_MAX, JOINED_BYTES_MAX + 1] {
             let (one, mut other) = UnixStream::pair().expect("a pair of sockets");
-            let (mut socket, sent) =
-                (Socket::from(one), Vec::from_iter((0..length).map(|at| (at % 251) as u8)));
+            let mut socket = Socket::from(one);
+            let sent = Vec::from_iter((0..length).map(|at| (at % 251) as u8));
             let parts = [&sent[..1], &[], &sent[1..]].map(IoSlice::new);
             assert_eq!(socket.write_vectored(&parts).await.expect("is written"), length);
             drop(socket);

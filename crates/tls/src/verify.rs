@@ -37,7 +37,8 @@ pub(crate) fn verifier(
     options: &TlsOptions,
     provider: &CryptoProvider,
 ) -> Arc<Verifier> {
-    let (revocations, options) = (Arc::clone(revocations), options.clone());
+    let revocations = Arc::clone(revocations);
+    let options = options.clone();
     Verifier::new(provider, trust.subjects(), move |presented| {
         let certificate = Certificate::parse(presented.leaf).ok_or(CertificateError::BadEncoding)?;
         let verified = REMOTE.try_with(|remote| {

@@ -129,7 +129,8 @@ impl Trust {
     /// its first trusted certificate, but the revocation of an authority above that must still apply.
     fn lineage<'a>(&self, anchor: &'a Anchor) -> &'a [CertificateId] {
         anchor.lineage.get_or_init(|| {
-            let (mut ids, mut seen) = (Vec::new(), HashSet::from([&anchor.der[..]]));
+            let mut ids = Vec::new();
+            let mut seen = HashSet::from([&anchor.der[..]]);
             let mut pending = Vec::from_iter(parse(&anchor.der));
             while let Some(child) = pending.pop() {
                 ids.push(CertificateId::of(&child));
@@ -265,8 +266,8 @@ fn check_period(certificate: &X509Certificate<'_>, now: UnixTime) -> Result {
     let unix = |time: ASN1Time| {
         UnixTime::since_unix_epoch(Duration::from_secs(time.timestamp().try_into().unwrap_or(0)))
     };
-    let (not_before, not_after) =
-        (unix(certificate.validity.not_before), unix(certificate.validity.not_after));
+    let not_before = unix(certificate.validity.not_before);
+    let not_after = unix(certificate.validity.not_after);
     if now < not_before {
         return Err(CertificateError::NotValidYetContext { time: now, not_before });
     }
@@ -310,7 +311,8 @@ fn check_not_revoked(ids: &[CertificateId], revoked: &HashSet<CertificateId>) ->
 }
 
 fn of_issuer(issuer: &X509Certificate<'_>, error: &CertificateError) -> CertificateError {
-    let (reason, issuer) = (explain(error, "the issuer"), issuer.subject().to_string());
+    let reason = explain(error, "the issuer");
+    let issuer = issuer.subject().to_string();
     refusal(format!("certificate is not signed by a usable authority: {reason}; issuer={issuer:?}"))
 }
 

@@ -148,7 +148,8 @@ fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> Option<bool> {
 
 /// A base that starts with a dot contains only its subdomains, and an empty one contains all names.
 fn is_in_domain(name: &str, base: &str) -> Option<bool> {
-    let (name, base) = (name.to_ascii_lowercase(), base.to_ascii_lowercase());
+    let name = name.to_ascii_lowercase();
+    let base = base.to_ascii_lowercase();
     let ends_at_label = |rest: &str| rest.is_empty() || rest.ends_with('.') || base.starts_with('.');
     is_domain(&name).then(|| base.is_empty() || name.strip_suffix(&base).is_some_and(ends_at_label))
 }

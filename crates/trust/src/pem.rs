@@ -16,7 +16,9 @@ use crate::chain::parse;
 
 /// Returns the contents of the blocks with a wanted label. As in Go, headers and damaged blocks are skipped.
 fn blocks(text: &[u8], is_wanted: fn(&[u8]) -> bool) -> Vec<Vec<u8>> {
-    let (mut blocks, mut label, mut content) = (Vec::new(), None, Vec::new());
+    let mut blocks = Vec::new();
+    let mut label = None;
+    let mut content = Vec::new();
     for line in text.split(|byte| b"\r\n".contains(byte)) {
         let marker = |start: &[u8]| line.trim_ascii_end().strip_prefix(start)?.strip_suffix(b"-----");
         if let Some(begin) = marker(b"-----BEGIN ") {

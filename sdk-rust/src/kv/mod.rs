@@ -146,7 +146,8 @@ impl Client {
     /// Returns each `name` for which a key begins with `<prefix><name>/`.
     #[doc(hidden)]
     pub async fn folders(&self, prefix: &str) -> Result<Vec<String>> {
-        let (mut names, mut keys) = (std::collections::BTreeSet::new(), Keys::prefix(prefix));
+        let mut names = std::collections::BTreeSet::new();
+        let mut keys = Keys::prefix(prefix);
         let folder_end = |key: &[u8]| {
             key[prefix.len()..].iter().position(|byte| *byte == b'/').map(|at| prefix.len() + at)
         };

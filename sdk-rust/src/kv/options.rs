@@ -321,7 +321,8 @@ pub struct Put {
 impl Put {
     /// Stores the value under the key.
     pub fn new(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
-        let (key, value) = (Bytes::copy_from_slice(key.as_ref()), Bytes::copy_from_slice(value.as_ref()));
+        let key = Bytes::copy_from_slice(key.as_ref());
+        let value = Bytes::copy_from_slice(value.as_ref());
         Self { key, value, options: PutOptions::default() }
     }
 

@@ -348,10 +348,8 @@ impl Stream {
                     (0..count).map(|_| self.connections.pick(Some(connection.index)).0).collect();
                 for index in others {
                     let once = once(self.connections.clone(), entry.deadline.clone(), index);
-                    let (events, event) = (
-                        self.events.0.clone(),
-                        (connection.number, ConnectionEvent::RenewedElsewhere(*lease)),
-                    );
+                    let events = self.events.0.clone();
+                    let event = (connection.number, ConnectionEvent::RenewedElsewhere(*lease));
                     self.connections.handle.spawn(async move { once.await && events.send(event).is_ok() });
                 }
             }
@@ -573,7 +571,9 @@ pub(crate) fn give_up(connections: &Arc<Connections>, deadline: &Arc<LeaseDeadli
     if deadline.state() == crate::session::SessionState::Lost(LostReason::LeaseGone) {
         return;
     }
-    let (connections, lease, ttl) = (connections.clone(), deadline.lease, deadline.ttl);
+    let connections = connections.clone();
+    let lease = deadline.lease;
+    let ttl = deadline.ttl;
     let handle = connections.handle.clone();
     handle.spawn(async move {
         let outcome = super::revoke(&connections, lease, Some(ttl)).await;

@@ -154,7 +154,8 @@ impl Cleanup {
         let (session, name) = self.0.take().filter(|(session, _)| !session.connections().is_foreign())?;
         Some(session.connections().handle.clone().spawn(async move {
             // `close` would not wait if another task is closing the session.
-            let (client, lease) = (session.client().clone(), session.lease());
+            let client = session.client().clone();
+            let lease = session.lease();
             session.detach();
             client.lease_revoke(lease).await?;
             let is_empty = Compare::absent(Keys::prefix(format!("{name}/waiters/")));
@@ -171,7 +172,9 @@ impl Drop for Cleanup {
 
 /// Returns this participant, and the revision at which all were present.
 async fn enter(session: &Session, name: &str, count: u32) -> Result<(Waiter, i64)> {
-    let (folder, ready, value) = (format!("{name}/waiters"), format!("{name}/ready"), count.to_string());
+    let folder = format!("{name}/waiters");
+    let ready = format!("{name}/ready");
+    let value = count.to_string();
     let key = key_of(&folder, session.lease());
     // The view starts before the put, so that it passes through every state after it.
     let mut view = through_outages(|| PrefixView::open(session.client(), prefix(name))).await?;

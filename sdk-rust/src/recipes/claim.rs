@@ -170,7 +170,8 @@ impl Claim {
             Kind::Tick(run) => run.end(self.held, error).await,
             Kind::Partition(_) => {
                 if let (Some(error), Ok(())) = (error, self.check()) {
-                    let (name, index) = (&self.held.waiter().name, self.info.index);
+                    let name = &self.held.waiter().name;
+                    let index = self.info.index;
                     tracing::error!(name, index, error, "work of a partition failed, will start again");
                 }
                 let _ = tokio::time::timeout(RESTART_DELAY, self.lost()).await;

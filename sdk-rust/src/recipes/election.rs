@@ -419,7 +419,9 @@ mod tests {
 
     #[test]
     fn e_5_the_initial_state_is_always_reported() {
-        let (a, b, a2) = (leader(1, "a"), leader(2, "b"), leader(1, "a2"));
+        let a = leader(1, "a");
+        let b = leader(2, "b");
+        let a2 = leader(1, "a2");
         assert_eq!(change(None, None, 9, true), Some(LeaderEvent::Vacant { revision: 9 }));
         assert_eq!(change(None, None, 9, false), None);
         assert_eq!(change(None, Some(&a), 9, true), Some(LeaderEvent::Elected(a.clone())));

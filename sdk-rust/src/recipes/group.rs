@@ -42,7 +42,8 @@ impl Group {
     /// Joins with `value`. If `agreed` names that value, all members must have the same.
     async fn join(session: Session, name: &str, value: &str, agreed: Option<&str>) -> Result<Self> {
         let folder = format!("{name}/members");
-        let (key, members) = (key_of(&folder, session.lease()), Keys::prefix(prefix(&folder)));
+        let key = key_of(&folder, session.lease());
+        let members = Keys::prefix(prefix(&folder));
         let put = Txn::new().and_then(Put::new(&key, value).lease(session.lease()));
         loop {
             let mut txn = put.clone();

@@ -157,7 +157,9 @@ impl Mutex {
             .and_then(Put::new(&key, &self.options.value).lease(self.session.lease()))
             .or_else(Get::new(key.clone()))
             .or_else(keys::first(&self.name));
-        let (session, name, value) = (self.session.clone(), self.name.clone(), self.options.value.clone());
+        let session = self.session.clone();
+        let name = self.name.clone();
+        let value = self.options.value.clone();
         // Run on this crate's own runtime, so that no key is left behind if the caller drops the future.
         let taking = move |gate| async move {
             let lost_before = session.connections().lost_responses();
@@ -181,8 +183,8 @@ impl Mutex {
             let stale = own.filter(|kv| kv.value != value).map(|kv| kv.mod_revision);
             let own = own.map(|kv| kv.create_revision);
             let created = if response.succeeded { Some(response.header.revision) } else { own };
-            let (read_revision, maybe_in_flight) =
-                (response.header.revision, session.connections().lost_responses() != lost_before);
+            let read_revision = response.header.revision;
+            let maybe_in_flight = session.connections().lost_responses() != lost_before;
             let Some(created) = created else {
                 if maybe_in_flight {
                     // A delayed attempt may still arrive after the lock is freed, and create a key that blocks it.

@@ -166,7 +166,8 @@ impl HeldLock {
 
 impl Drop for HeldLock {
     fn drop(&mut self) {
-        let (waiter, gate) = (self.waiter.take(), self.gate.take());
+        let waiter = self.waiter.take();
+        let gate = self.gate.take();
         let Some(waiter) = waiter else { return };
         if waiter.session.connections().is_foreign() {
             // The key and the gate belong to the parent process.

@@ -167,8 +167,10 @@ mod tests {
             change in prop::sample::select(&["03-29T01:00", "10-25T01:00"][..]),
             offset in -8_000_000..8_000_000i64,
         ) {
-            let (schedule, time) = (in_berlin(text), at(change) + offset);
-            let (last, next) = (schedule.until(time).unwrap(), schedule.after(time).unwrap());
+            let schedule = in_berlin(text);
+            let time = at(change) + offset;
+            let last = schedule.until(time).unwrap();
+            let next = schedule.after(time).unwrap();
             prop_assert!(last <= time && time < next);
             prop_assert_eq!(schedule.after(last), Some(next));
             prop_assert_eq!(schedule.after(last - 1), Some(last));

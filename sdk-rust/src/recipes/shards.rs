@@ -112,7 +112,8 @@ impl Shards {
 
     /// Starts and stops work to match the view. Returns a transaction that claims free partitions.
     fn rebalance(&mut self, group: &Group) -> Result<Txn> {
-        let (lease, mut txn) = (group.session.lease(), Txn::new());
+        let lease = group.session.lease();
+        let mut txn = Txn::new();
         let key = |index| format!("{}/partitions/{index}", group.name);
         // A job with the same name has members too, which would never claim their shares.
         let count = self.count.to_string();
@@ -202,7 +203,8 @@ mod tests {
             count in 1..300usize,
             changes in prop::collection::vec(1..12i64, 1..30),
         ) {
-            let (mut members, mut owners) = (vec![], vec![None; count]);
+            let mut members = vec![];
+            let mut owners = vec![None; count];
             for changed in changes {
                 match members.contains(&changed) {
                     true => members.retain(|member| *member != changed),
@@ -215,7 +217,8 @@ mod tests {
                     prop_assert!((count / members.len()..=count.div_ceil(members.len())).contains(&share));
                 }
                 for index in 0..count {
-                    let (old, new) = (std::mem::replace(&mut owners[index], next[index]), next[index]);
+                    let old = std::mem::replace(&mut owners[index], next[index]);
+                    let new = next[index];
                     prop_assert!(old == new || [old, new].contains(&Some(changed)));
                     // A move in progress does not change the goal.
                     prop_assert!(old == new || assign(&members, &owners) == next);

@@ -88,7 +88,8 @@ impl Stm {
     }
 
     fn txn(&self) -> Txn {
-        let (reads, mut txn) = (self.0.reads.lock(), Txn::new());
+        let reads = self.0.reads.lock();
+        let mut txn = Txn::new();
         for (key, kv) in reads.iter() {
             txn = txn.when(Compare::mod_revision(
                 key.clone(),

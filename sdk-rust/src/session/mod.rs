@@ -218,7 +218,9 @@ impl Drop for Inner {
             return;
         }
         self.deadline.close();
-        let (connections, lease, ttl) = (self.connections.clone(), self.deadline.lease, self.deadline.ttl);
+        let connections = self.connections.clone();
+        let lease = self.deadline.lease;
+        let ttl = self.deadline.ttl;
         self.connections.handle.spawn(async move {
             let outcome = lease::revoke(&connections, lease, Some(ttl.min(CLOSE_MAX))).await;
             tracing::debug!(lease, ?outcome, "a dropped session was revoked");

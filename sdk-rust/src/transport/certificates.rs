@@ -191,7 +191,8 @@ impl Texts {
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let mut config = match &tls.identity {
             Some((certificate, key)) => {
-                let (certificate, key) = (certificate.place(), key.place());
+                let certificate = certificate.place();
+                let key = key.place();
                 let chain = folkmoot_trust::certificates(&self.certificate);
                 if chain.is_empty() {
                     return Err(Error::invalid(format!("no certificate found {certificate}")));

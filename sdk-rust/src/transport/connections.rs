@@ -160,7 +160,8 @@ impl Connections {
 
     /// Updates the pool to match the roster: enables the members that the roster lists and retires all others.
     fn update_pool(&self, roster: &Roster) {
-        let (links, mut pool) = (self.links.read(), self.pool.lock());
+        let links = self.links.read();
+        let mut pool = self.pool.lock();
         let is_retired = |link: &Link| !roster.wanted().any(|target| *target == link.target);
         let (retired, wanted): (Vec<_>, Vec<_>) =
             (0..links.len()).partition(|index| is_retired(&links[*index]));

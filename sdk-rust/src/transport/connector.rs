@@ -298,7 +298,8 @@ mod tests {
 
     #[test]
     fn a_call_counts_as_refused_only_if_every_connection_it_could_have_used_was_refused() {
-        let (refused, lost) = (alert(AlertDescription::UnknownCA), io::ErrorKind::ConnectionReset.into());
+        let refused = alert(AlertDescription::UnknownCA);
+        let lost = io::ErrorKind::ConnectionReset.into();
         let attempts = Arc::<Attempts>::default();
         let before_all = attempts.mark();
         assert_eq!(attempts.refusal_since(before_all), None);

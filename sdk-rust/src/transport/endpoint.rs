@@ -570,7 +570,8 @@ mod tests {
     #[cfg(feature = "srv")]
     #[test]
     fn c_1_an_srv_endpoint_uses_the_etcd_service_name_unless_one_is_given() {
-        let (etcd, ssl) = ("_etcd-client._tcp.example.org", "_etcd-client-ssl._tcp.example.org");
+        let etcd = "_etcd-client._tcp.example.org";
+        let ssl = "_etcd-client-ssl._tcp.example.org";
         let services = [
             ("dns+srv://example.org", false, etcd, "example.org"),
             ("dns+srv:///example.org./", false, "_etcd-client._tcp.example.org.", "example.org"),
@@ -593,7 +594,8 @@ mod tests {
     #[test]
     fn a_malformed_dns_endpoint_is_rejected_with_the_expected_form() {
         let host = "dns:///store.example.org:2379";
-        let (domain, service) = ("dns+srv://example.org", "dns+srv:///_name._tcp.example.org");
+        let domain = "dns+srv://example.org";
+        let service = "dns+srv:///_name._tcp.example.org";
         let wrong = [
             ("dns:///", "host:port"),
             ("dns:///store", host),

@@ -22,7 +22,8 @@ pub(crate) async fn follow(connections: Weak<Connections>) {
         let Some(strong) = connections.upgrade().filter(|connections| connections.check().is_ok()) else {
             return;
         };
-        let (mut closing, again) = (strong.closing(), strong.again());
+        let mut closing = strong.closing();
+        let again = strong.again();
         tokio::select! {
             () = look_up(&strong) => {}
             _ = closing.changed() => return,

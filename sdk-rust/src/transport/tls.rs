@@ -156,7 +156,8 @@ mod tests {
     #[test]
     fn c_11_a_key_in_place_of_a_path_is_accepted_or_not_repeated() {
         let made = rcgen::generate_simple_self_signed(["h".to_owned()]).unwrap();
-        let (cert, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+        let cert = made.cert.pem();
+        let key = made.signing_key.serialize_pem();
         let builder = |[ca, cert, key]: [&str; 3]| {
             Client::builder().endpoints(["h:1"]).tls(Tls::from_files(ca).identity(cert, key))
         };

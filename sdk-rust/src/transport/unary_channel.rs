@@ -312,7 +312,8 @@ where
     S: Socket,
 {
     Box::new(move || {
-        let (mut connector, url) = (connector.clone(), url.clone());
+        let mut connector = connector.clone();
+        let url = url.clone();
         Box::pin(async move {
             let connecting = async {
                 poll_fn(|cx| connector.poll_ready(cx)).await.map_err(Into::into)?;

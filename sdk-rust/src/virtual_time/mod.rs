@@ -56,7 +56,8 @@ fn run<T>(request_timeout: Duration, test: impl AsyncFnOnce(Client) -> T) -> T {
 fn for_each_case(faults: &[Fault], test: impl AsyncFn(Client, Case)) {
     for &fault in faults {
         for (ttl, request_timeout) in [(5, 5), (15, 5), (10, 20)] {
-            let (ttl, request_timeout) = (ttl * SECOND, request_timeout * SECOND);
+            let ttl = ttl * SECOND;
+            let request_timeout = request_timeout * SECOND;
             for thirds in (1..=9).chain([24]) {
                 let case = Case { fault, ttl, length: ttl * thirds / 3, request_timeout };
                 eprintln!("{case:?}");
@@ -146,7 +147,8 @@ fn r_11_an_instance_that_starts_without_the_store_succeeds_its_dead_predecessor(
 #[test]
 fn r_3_an_instance_is_not_up_before_its_check_passes() {
     run(5 * SECOND, async |client| {
-        let (registry, ready) = (client.registry("n"), Instant::now() + 7 * SECOND);
+        let registry = client.registry("n");
+        let ready = Instant::now() + 7 * SECOND;
         let check = move || async move { if Instant::now() < ready { Health::Down } else { Health::Up } };
         let _registration = registry.register(Instance::new("s", "h:1")).health(check).await.unwrap();
         for (pause, health) in [(0, Health::Down), (14, Health::Down), (2, Health::Up)] {
@@ -159,7 +161,8 @@ fn r_3_an_instance_is_not_up_before_its_check_passes() {
 #[test]
 fn e_8_one_candidate_works_at_a_time_and_all_finish_despite_an_outage() {
     for_each_case(&FAULTS, async |client, case| {
-        let (working, starts) = (tokio::sync::Mutex::new(()), Cell::new(0));
+        let working = tokio::sync::Mutex::new(());
+        let starts = Cell::new(0);
         let work = async |_| {
             let _alone = working.try_lock().expect("no other leader works");
             starts.set(starts.get() + 1);
@@ -183,7 +186,8 @@ fn m_4_m_13_a_wait_ends_on_time_and_leaves_nothing() {
         let holder = AcquireOptions { ttl: Some(900 * SECOND), ..AcquireOptions::default() };
         client.lock_with("m", holder).await.unwrap().forget();
         let wait = async {
-            let (start, limit) = (Instant::now(), 2 * case.ttl);
+            let start = Instant::now();
+            let limit = 2 * case.ttl;
             let waited =
                 client.lock_with("m", AcquireOptions { timeout: Some(limit), ..case.options() }).await;
             assert_eq!(waited.unwrap_err().kind(), ErrorKind::DeadlineExceeded);

@@ -299,7 +299,8 @@ impl Stream {
         watch.has_event = false;
         watch.mark_at_create = Some(self.connections.seen.mark_at(watch.reached));
         self.has_responded = false;
-        let (spec, options) = (&watch.entry.spec, watch.entry.spec.options);
+        let spec = &watch.entry.spec;
+        let options = watch.entry.spec.options;
         let mut request = pb::WatchCreateRequest {
             key: spec.key.clone(),
             range_end: spec.end.clone(),
@@ -449,7 +450,8 @@ impl Stream {
                 if let Some(mark_at_create) =
                     watch.mark_at_create.filter(|mark_at_create| mark_at_create.is_after(revision))
                 {
-                    let (key, end) = (watch.entry.spec.key.clone(), watch.entry.spec.end.clone());
+                    let key = watch.entry.spec.key.clone();
+                    let end = watch.entry.spec.end.clone();
                     self.check_for_reset(mark_at_create, key, end);
                 }
             }

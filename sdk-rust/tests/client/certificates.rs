@@ -134,13 +134,15 @@ impl Member {
         let listener = TcpListener::bind((host, 0)).await?;
         let address = listener.local_addr()?;
         let (side, now) = watch::channel(side.build());
-        let (store, connection_count) = (Store::default(), Arc::<AtomicU64>::default());
+        let store = Store::default();
+        let connection_count = Arc::<AtomicU64>::default();
         let (accepted, connections) = mpsc::channel::<io::Result<_>>(16);
         let count = connection_count.clone();
         tokio::spawn(async move {
             while let Ok((tcp, _)) = listener.accept().await {
                 count.fetch_add(1, Ordering::SeqCst);
-                let (acceptor, accepted) = (TlsAcceptor::from(now.borrow().clone()), accepted.clone());
+                let acceptor = TlsAcceptor::from(now.borrow().clone());
+                let accepted = accepted.clone();
                 tokio::spawn(async move {
                     // Nothing more to do on failure: the handshake has already sent the client a TLS alert.
                     let Ok(mut tls) = acceptor.accept(tcp).await else { return };
@@ -206,7 +208,8 @@ fn replace_identity(folder: &Path, authority: &Authority) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_reloads_its_ca_file() {
-    let (old, new) = (Authority::new(), Authority::new());
+    let old = Authority::new();
+    let new = Authority::new();
     let folder = tempfile::tempdir().unwrap();
     replace(folder.path(), "ca.pem", &old.pem);
     let member = Member::start(Side::new(&old, "127.0.0.1")).await;
@@ -238,7 +241,8 @@ async fn a_client_reloads_its_ca_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_reloads_its_certificate_file() {
-    let (old, new) = (Authority::new(), Authority::new());
+    let old = Authority::new();
+    let new = Authority::new();
     let folder = tempfile::tempdir().unwrap();
     replace_identity(folder.path(), &old);
     let member = Member::start(Side::new(&old, "127.0.0.1").asks(&old)).await;
@@ -262,7 +266,8 @@ async fn a_client_reloads_its_certificate_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rejected_client_certificate_is_reported_and_no_write_is_applied() {
-    let (ours, other) = (Authority::new(), Authority::new());
+    let ours = Authority::new();
+    let other = Authority::new();
     let trust = || Tls::from_pem(ours.pem.clone());
     let shows = |(certificate, key): (String, String)| trust().identity_pem(certificate, key);
     for version in [&TLS12, &TLS13] {
@@ -287,7 +292,8 @@ async fn a_rejected_client_certificate_is_reported_and_no_write_is_applied() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_skips_verification_accepts_any_certificate() {
-    let (ours, other) = (Authority::new(), Authority::new());
+    let ours = Authority::new();
+    let other = Authority::new();
     for version in [&TLS12, &TLS13] {
         let member = Member::start(Side { version, ..Side::new(&other, "elsewhere.test") }).await;
         let strict = impatient(member.address, Tls::from_pem(ours.pem.clone()));
@@ -339,7 +345,8 @@ async fn a_stalled_handshake_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (certificate, _) = Authority::new().sign(&["127.0.0.1"]);
-    let (endpoint, tls) = (format!("https://{address}"), Tls::from_pem(certificate));
+    let endpoint = format!("https://{address}");
+    let tls = Tls::from_pem(certificate);
     let dialing = folkmoot_client::dial(&endpoint, Some(&tls), Duration::from_millis(200));
     let error = soon("the timeout", dialing).await.expect_err("the handshake stalls");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
@@ -386,7 +393,8 @@ fn self_signed(key: &KeyPair, change: Change) -> (String, String) {
 async fn check_member(trusted: &str, shows: &(String, String), expected: Result<(), &str>) {
     for version in [&TLS12, &TLS13] {
         let member = Member::start(Side { shows: shows.clone(), asks: None, version, protocol: H2 }).await;
-        let (endpoint, tls) = (format!("https://{}", member.address), Tls::from_pem(trusted));
+        let endpoint = format!("https://{}", member.address);
+        let tls = Tls::from_pem(trusted);
         match (folkmoot_client::dial(&endpoint, Some(&tls), HANG_TIMEOUT).await.map(drop), expected) {
             (Ok(()), Ok(())) => drop(soon("an answer", member.client(tls).get("k")).await.unwrap()),
             (Err(error), Err(reason)) => assert!(error.to_string().contains(reason), "{reason}: {error}"),
@@ -432,7 +440,8 @@ async fn a_certificate_in_the_ca_file_is_accepted_while_it_is_valid_for_the_memb
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_needs_the_exact_certificate_in_the_ca_file_and_its_key() {
-    let (key, other_key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+    let key = KeyPair::generate().unwrap();
+    let other_key = KeyPair::generate().unwrap();
     let (trusted, _) = self_signed(&key, |_| {});
     let other_serial = self_signed(&key, |params| params.serial_number = Some(8.into()));
     for (shows, reason) in

@@ -179,7 +179,8 @@ on_each! {
     async fn cf_2_one_of_two_conflicting_concurrent_publications_is_rejected(server) {
         let config = server.client().await.config("gw");
         for round in 0..10 {
-            let (folder, plain) = (format!("n{round}/a"), format!("n{round}"));
+            let folder = format!("n{round}/a");
+            let plain = format!("n{round}");
             let (one, other) = tokio::join!(
                 config.publish().set(&folder, "1").commit(),
                 config.publish().set(&plain, "2").commit(),
@@ -230,7 +231,8 @@ on_each! {
             direct.publish().set("timeout_ms", timeout.to_string()).commit().await.unwrap();
             proxy.set(Faults::NONE);
             // The two events may come in any order.
-            let (mut is_fresh, mut seen) = (false, 0);
+            let mut is_fresh = false;
+            let mut seen = 0;
             while !is_fresh || seen != timeout {
                 match soon("the current value", watch.next()).await.unwrap() {
                     ConfigEvent::Changed(change) => seen = change.new.timeout_ms,

@@ -48,7 +48,8 @@ on_each! {
     async fn c_2_an_unresponsive_member_fails_one_write_and_is_used_again_once_it_responds(server) {
         // Wait for a leader first, because the election may take longer than the request timeout.
         drop(server.client().await);
-        let (silent, healthy) = (server.proxy().await, server.proxy().await);
+        let silent = server.proxy().await;
+        let healthy = server.proxy().await;
         let client = Client::builder()
             .endpoints([silent.endpoint(), healthy.endpoint()])
             .connect_lazy()
@@ -326,7 +327,8 @@ on_each! {
         let client = server.client().await;
         let delay = Duration::from_secs(2);
         let open = async || client.session().open().await.unwrap();
-        let (left, waiting) = (open().await, open().await);
+        let left = open().await;
+        let waiting = open().await;
         let waits = async || {
             eventually("the waiter", async || {
                 (client.get(Get::prefix("m/").count_only()).await.unwrap().count == 2).then_some(())

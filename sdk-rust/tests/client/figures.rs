@@ -224,7 +224,9 @@ on_each! {
         let ready = Arc::new(tokio::sync::Semaphore::new(0));
         let mut following = JoinSet::new();
         for _ in 0..SUBSCRIBERS {
-            let (registry, told, ready) = (registry.clone(), told.clone(), ready.clone());
+            let registry = registry.clone();
+            let told = told.clone();
+            let ready = ready.clone();
             following.spawn(async move {
                 let mut subscription = registry.subscribe("gw").await.unwrap();
                 loop {

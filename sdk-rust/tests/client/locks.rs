@@ -26,7 +26,8 @@ async fn waiters(client: &Client, prefix: &str, expected: i64) {
 on_each! {
     async fn m_7_try_lock_fails_and_deletes_its_delayed_key_behind_the_holder(server) {
         let client = server.client().await;
-        let (one, two) = (session(&client).await, session(&client).await);
+        let one = session(&client).await;
+        let two = session(&client).await;
         let held = one.mutex("m").lock().await.unwrap();
         // Simulate a delayed put from a cancelled lock attempt.
         let late = format!("m/{:x}", two.lease());
@@ -111,7 +112,8 @@ on_each! {
 
     async fn m_1_a_forgotten_guard_holds_the_lock_until_the_session_ends(server) {
         let client = server.client().await;
-        let (one, two) = (session(&client).await, session(&client).await);
+        let one = session(&client).await;
+        let two = session(&client).await;
         one.mutex("m").lock().await.unwrap().forget();
         assert_eq!(one.mutex("m").try_lock().await.unwrap_err().kind(), ErrorKind::WouldBlock);
         let own = one.clone();
@@ -142,7 +144,8 @@ on_each! {
         let mut tasks = Vec::new();
         let order = Arc::new(parking_lot::Mutex::new(Vec::new()));
         for n in 0..5 {
-            let (session, order) = (session(&client).await, order.clone());
+            let session = session(&client).await;
+            let order = order.clone();
             tasks.push(tokio::spawn(async move {
                 let guard = session.mutex("m").lock().await.unwrap();
                 order.lock().push((n, guard.token().revision));
@@ -164,7 +167,8 @@ on_each! {
         let session = session(&server.client().await).await;
         let inside = Arc::new(AtomicUsize::new(0));
         let tasks: Vec<_> = (0..20).map(|_| {
-            let (session, inside) = (session.clone(), inside.clone());
+            let session = session.clone();
+            let inside = inside.clone();
             tokio::spawn(async move {
                 let guard = session.mutex("m").lock().await.unwrap();
                 assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0);
@@ -255,7 +259,8 @@ on_each! {
 
     async fn m_7_try_lock_acquires_only_a_free_lock(server) {
         let client = server.client().await;
-        let (one, two) = (session(&client).await, session(&client).await);
+        let one = session(&client).await;
+        let two = session(&client).await;
         let guard = one.mutex("m").try_lock().await.unwrap();
         let revision = guard.token().revision;
         assert_eq!(two.mutex("m").try_lock().await.unwrap_err().kind(), ErrorKind::WouldBlock);
@@ -317,7 +322,8 @@ on_each! {
 
     async fn e_1_e_4_candidates_lead_one_after_the_other(server) {
         let client = server.client().await;
-        let (one, two) = (session(&client).await, session(&client).await);
+        let one = session(&client).await;
+        let two = session(&client).await;
         let mut observer = client.observe("e").await.unwrap();
         assert!(matches!(observer.next().await.unwrap(), LeaderEvent::Vacant { .. }));
         let first = one.election("e").campaign("one").await.unwrap();
@@ -415,7 +421,8 @@ on_each! {
         let (order, mut turns) = tokio::sync::mpsc::unbounded_channel();
         let mut tasks = Vec::new();
         for name in ["a", "b"] {
-            let (session, order) = (session(&client).await, order.clone());
+            let session = session(&client).await;
+            let order = order.clone();
             tasks.push((session.lease(), tokio::spawn(async move {
                 session.election("e").run_repeatedly(name, |tenure| {
                     let order = order.clone();

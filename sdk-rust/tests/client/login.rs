@@ -23,9 +23,12 @@ on_each! {
         let mut watcher = client.watch(Keys::prefix("k/")).open().await.unwrap();
         let is_enabled = Arc::new(AtomicBool::new(false));
         let call = |caller: usize| {
-            let (client, is_enabled) = (client.clone(), is_enabled.clone());
+            let client = client.clone();
+            let is_enabled = is_enabled.clone();
             tokio::spawn(async move {
-                let (key, mut put_count, mut left) = (format!("k/{caller}"), 0, PUTS);
+                let key = format!("k/{caller}");
+                let mut put_count = 0;
+                let mut left = PUTS;
                 while left > 0 {
                     client.put(&key, "").await?;
                     client.get(&key).await?;
@@ -59,7 +62,9 @@ on_each! {
         let anonymous = server.client().await;
         support::create_root(&anonymous).await;
         anonymous.auth().enable().await.unwrap();
-        let (root, client, endpoint) = (server.root().await, server.root().await, server.endpoint());
+        let root = server.root().await;
+        let client = server.root().await;
+        let endpoint = server.endpoint();
         let lease = client.lease_grant(Duration::from_secs(60)).await.unwrap();
         // Disabling authentication invalidates all tokens.
         let end_logins = async || {

@@ -360,7 +360,8 @@ on_each! {
     }
 
     async fn r_4_an_operator_drains_the_instance_of_another_process(server) {
-        let (client, operator) = (server.client().await, server.client().await);
+        let client = server.client().await;
+        let operator = server.client().await;
         let mut registration = client.registry("prod").register(Instance::new("gw", "h:1").id("one").zone("a")).open().await.unwrap();
         let key = "services/prod/gw/one";
         let before = client.get(key).await.unwrap().kvs[0].clone();

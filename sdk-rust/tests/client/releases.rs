@@ -34,7 +34,8 @@ on_each! {
 
     async fn cf_14_a_change_from_outside_of_any_size_is_recorded(server) {
         let client = server.client().await;
-        let (config, large) = (client.config("c"), "x".repeat(600_000));
+        let config = client.config("c");
+        let large = "x".repeat(600_000);
         for path in ["a", "b", "c"] {
             client.put(format!("config/c/items/{path}"), &large).await.unwrap();
         }
@@ -138,7 +139,8 @@ on_each! {
         eventually("all reports", async || (config.readers().await.unwrap().len() == 1000).then_some(())).await;
         let start = Instant::now();
         assert_eq!(confirmed(config.publish().set("rps", "1")).await, 1000);
-        let (time, count) = (start.elapsed(), confirmed(config.publish().set("rps", "2").percent(10)).await);
+        let time = start.elapsed();
+        let count = confirmed(config.publish().set("rps", "2").percent(10)).await;
         eprintln!("1,000 readers confirmed in {time:?}; a rollout to 10 % reached {count}");
         let values: Vec<_> = readers.into_iter().map(|reader| reader.current()).collect();
         assert_eq!(values.iter().filter(|tree| tree["rps"] == 2).count(), count);

@@ -55,7 +55,8 @@ impl Server {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_certificate_must_match_the_ca_and_the_name() {
     for kind in kinds() {
-        let (authority, other) = (Authority::new(), Authority::new());
+        let authority = Authority::new();
+        let other = Authority::new();
         let server = Server::start(kind, &authority, &["127.0.0.1"], false);
         server.answers(Tls::from_pem(authority.pem.clone())).await;
         server.refuses(Tls::from_pem(other.pem.clone())).await;
@@ -70,7 +71,8 @@ async fn a_server_certificate_must_match_the_ca_and_the_name() {
 #[tokio::test(flavor = "multi_thread")]
 async fn client_cert_auth_accepts_only_certificates_of_the_trusted_ca() {
     for kind in kinds() {
-        let (authority, other) = (Authority::new(), Authority::new());
+        let authority = Authority::new();
+        let other = Authority::new();
         let server = Server::start(kind, &authority, &["127.0.0.1"], true);
         let trust = || Tls::from_pem(authority.pem.clone());
         let (certificate, key) = authority.sign(&["client"]);
@@ -122,7 +124,8 @@ async fn c_7_a_client_logs_in_although_its_certificate_names_a_user() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_reloads_its_tls_files_to_reach_a_server_with_a_new_ca() {
     for kind in kinds() {
-        let (old, new) = (Authority::new(), Authority::new());
+        let old = Authority::new();
+        let new = Authority::new();
         let folder = tempfile::tempdir().unwrap();
         let place = |name: &str| folder.path().join(name);
         let replace = |authority: &Authority| {

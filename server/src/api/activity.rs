@@ -37,10 +37,12 @@ impl pb::activity_server::Activity for Activity {
                 "measurement must not exceed a minute duration_ms={duration_ms}"
             )));
         }
-        let (budgets, limit) = (self.node.budgets(), limit.min(ROWS_MAX) as usize);
+        let budgets = self.node.budgets();
+        let limit = limit.min(ROWS_MAX) as usize;
         let busy = || Status::resource_exhausted("too many measurements are running, retry later");
         let measurement = budgets.prefixes.measure().ok_or_else(busy)?;
-        let (mut before, mut prefixes) = (HashMap::new(), Vec::new());
+        let mut before = HashMap::new();
+        let mut prefixes = Vec::new();
         if duration_ms > 0 {
             before.extend(budgets.connections.busiest(usize::MAX));
             tokio::time::sleep(Duration::from_millis(duration_ms.into())).await;

@@ -50,7 +50,8 @@ impl Auth {
 
     /// Proposes one change at a time, so that each is checked against the result of those before it.
     async fn propose_within_memory(&self, caller: &Caller, command: Command) -> Result<Reply, CallError> {
-        let (node, caller) = (self.node.clone(), caller.clone());
+        let node = self.node.clone();
+        let caller = caller.clone();
         despite_cancellation(async move {
             let alone =
                 tokio::time::timeout(node.settings().request_timeout, node.budgets().auth_change.lock());
@@ -70,7 +71,8 @@ impl Auth {
 
     /// Hashes a new password into its wire and storage format: a base64-encoded bcrypt string.
     async fn hash(&self, method: &str, caller: &Caller, password: String) -> Result<String, Status> {
-        let (authenticator, password) = (self.node.authenticator(), Secret::new(password));
+        let authenticator = self.node.authenticator();
+        let password = Secret::new(password);
         // Check the permission first: unauthorized clients must not occupy the hashing threads, which logins need.
         self.node.read_index().await.map_err(status)?;
         authenticator.check_early(method, caller, &Call::Administer).map_err(status)?;

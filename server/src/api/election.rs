@@ -60,7 +60,8 @@ fn no_leader_key() -> Status {
 #[tonic::async_trait]
 impl election_server::Election for Election {
     async fn campaign(&self, request: Request<CampaignRequest>) -> Answer<CampaignResponse> {
-        let (recipe, request) = (self.recipe.of(&request), request.into_inner());
+        let recipe = self.recipe.of(&request);
+        let request = request.into_inner();
         let lease = recipe.lease(request.lease).await?;
         let prefix = queue_prefix(&request.name);
         let key = queue_key(&prefix, lease);
@@ -115,7 +116,8 @@ impl election_server::Election for Election {
             prefix: queue_prefix(&request.into_inner().name),
             following: None,
         };
-        let (node, check) = (self.recipe.node(), Recipe::read_check(&observer.prefix));
+        let node = self.recipe.node();
+        let check = Recipe::read_check(&observer.prefix);
         let keys = KeyRange::from_wire(observer.prefix.clone(), prefix_end(&observer.prefix));
         let leaders: Self::ObserveStream = Box::pin(unfold(observer, |mut observer| async move {
             observer.next().await.map(|response| (Ok(response), observer))
@@ -200,7 +202,8 @@ impl Observer {
         loop {
             let frame = stream.next().await.filter(|frame| !frame.canceled)?;
             if let Some((event, _)) = frame.events().find(|(event, _)| event.kind == EventKind::Put) {
-                let (key, revision) = (event.kv.key.clone(), event.kv.mod_revision);
+                let key = event.kv.key.clone();
+                let revision = event.kv.mod_revision;
                 let response = LeaderResponse {
                     header: self.recipe.node().header(revision),
                     kv: Some(codec::event::key_value_to_wire(event.kv.clone())),

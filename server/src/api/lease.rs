@@ -121,10 +121,12 @@ impl lease_server::Lease for Lease {
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Answer<Self::LeaseKeepAliveStream> {
-        let (node, caller) = (self.node.clone(), caller_of(&request));
+        let node = self.node.clone();
+        let caller = caller_of(&request);
         let mut bound = BoundLeases::requested_by(&request, &node);
         let responses = respond_in_order(&self.node, request.into_inner(), move |request| {
-            let (node, caller) = (node.clone(), caller.clone());
+            let node = node.clone();
+            let caller = caller.clone();
             async move { keep_alive(&node, &caller, request).await }
         });
         Ok(Response::new(Box::pin(responses.map_ok(move |(response, renewal)| {

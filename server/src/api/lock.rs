@@ -24,7 +24,8 @@ impl Lock {
 #[tonic::async_trait]
 impl lock_server::Lock for Lock {
     async fn lock(&self, request: Request<LockRequest>) -> Answer<LockResponse> {
-        let (recipe, request) = (self.recipe.of(&request), request.into_inner());
+        let recipe = self.recipe.of(&request);
+        let request = request.into_inner();
         let lease = recipe.lease(request.lease).await?;
         let prefix = queue_prefix(&request.name);
         let key = queue_key(&prefix, lease);

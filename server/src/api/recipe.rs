@@ -85,7 +85,8 @@ impl Recipe {
         then: Vec<Op>,
         otherwise: Vec<Op>,
     ) -> Result<(pb::TxnResponse, Option<QueueEntry>), Status> {
-        let (recipe, key) = (self.clone(), key.clone());
+        let recipe = self.clone();
+        let key = key.clone();
         let join = async move {
             let joined = recipe.if_created_at(&key, 0, then, otherwise).await?;
             let entry = joined.succeeded.then(|| QueueEntry::new(recipe, key));

@@ -129,7 +129,8 @@ impl Parts {
         }
         let length = usize::try_from(left).map_or(BLOB_BYTES, |left| left.min(BLOB_BYTES));
         // The file was written just before, so it is mostly in the page cache.
-        let (copy, offset) = (Arc::clone(&self.copy), self.offset);
+        let copy = Arc::clone(&self.copy);
+        let offset = self.offset;
         let blob =
             in_background(WorkLength::Short, move || copy.read(offset, length)).await.ok_or_else(|| {
                 Status::aborted(

@@ -139,7 +139,8 @@ impl Decision {
 
     /// Describes a command before it is proposed.
     pub fn of_command(command: &Command) -> Self {
-        let (method, body) = (format!("{:?}", command.kind), command.body.clone());
+        let method = format!("{:?}", command.kind);
+        let body = command.body.clone();
         let described = match command.kind {
             Kind::Put => codec::kv::decode_put(body).ok().map(|put| Self::of_call(&method, &Call::Put(&put))),
             Kind::DeleteRange => codec::kv::decode_delete_range(body)

@@ -22,7 +22,8 @@ pub fn preferably_when_idle<T: Send + 'static>(
     if LATE.lock().as_ref().is_some_and(|thread| !thread.is_finished()) {
         return work();
     }
-    let ((sender, result), attempt) = (mpsc::channel(), work.clone());
+    let (sender, result) = mpsc::channel();
+    let attempt = work.clone();
     // If no thread can be started, the sender is dropped, which ends the wait below.
     let thread = std::thread::Builder::new().name("password".into()).spawn(move || {
         crate::os::set_thread_idle();

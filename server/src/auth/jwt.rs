@@ -153,7 +153,8 @@ impl Jwt {
     /// A file cannot be read, or its key does not fit the algorithm. Later errors are logged, and the last valid
     /// `priv-key` and `pub-key` stay in use.
     pub fn load(options: JwtOptions) -> Result<Self, AuthTokenError> {
-        let (algorithm, ttl) = (options.algorithm, options.ttl);
+        let algorithm = options.algorithm;
+        let ttl = options.ttl;
         let mut own = Keys::read_own(&options)?;
         let (keys, outcome) = own.with_more(&options);
         outcome?;
@@ -280,7 +281,8 @@ impl Keys {
 
     /// Adds the usable keys of the directory, even after an error: no other file may delay the removal of a stolen key.
     fn with_more(&self, options: &JwtOptions) -> (Self, Result<(), AuthTokenError>) {
-        let (mut verifiers, mut outcome) = (self.verifiers.clone(), Ok(()));
+        let mut verifiers = self.verifiers.clone();
+        let mut outcome = Ok(());
         if let Some(folder) = &options.more_keys {
             let entries = fs::read_dir(folder).and_then(Iterator::collect::<Result<Vec<_>, _>>);
             let entries = entries.inspect_err(|error| outcome = Err(refused(folder, error.to_string())));
@@ -548,7 +550,8 @@ mod tests {
         let issue =
             |path| Jwt::load(options(Algorithm::Hs256, Some(path))).unwrap().sign("ann", 1, None).unwrap();
         let new = folder.write("new", "second secret");
-        let (by_old, by_new) = (issue(own.clone()), issue(new.clone()));
+        let by_old = issue(own.clone());
+        let by_new = issue(new.clone());
         let more_keys = Some(folder.0.path().join("keys"));
         let jwt = Jwt::load(JwtOptions { more_keys, ..options(Algorithm::Hs256, Some(own)) }).unwrap();
         assert!(jwt.verify(&by_old).is_some() && jwt.verify(&by_new).is_none());

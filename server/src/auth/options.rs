@@ -73,8 +73,11 @@ pub(super) fn parse(value: &str) -> Result<TokenOptions, AuthTokenError> {
         "jwt" => {}
         _ => return Err(invalid("expected simple, or jwt with options".into())),
     }
-    let (mut algorithm, mut ttl) = (None, None);
-    let (mut public_key, mut private_key, mut more_keys) = (None, None, None);
+    let mut algorithm = None;
+    let mut ttl = None;
+    let mut public_key = None;
+    let mut private_key = None;
+    let mut more_keys = None;
     for option in rest.split(',').filter(|option| !option.is_empty()) {
         let (name, text) =
             option.split_once('=').ok_or_else(|| invalid(format!("{option:?} is not NAME=VALUE")))?;

@@ -108,7 +108,8 @@ impl Passwords {
     ) -> Result<(), Error> {
         let source = (address, Some(user.to_owned()));
         let fingerprint = hash.map(|hash| self.fingerprint(user, password, hash));
-        let (of_user, of_address) = (self.failures.of(&source), self.failures.of(&all_users_of(address)));
+        let of_user = self.failures.of(&source);
+        let of_address = self.failures.of(&all_users_of(address));
         if let Some(fingerprint) = fingerprint {
             let may_look_up = of_user.lookups < self.failures_max * KNOWN_FACTOR;
             if may_look_up && self.known.lock().contains(&(fingerprint, Some(address))) {
@@ -122,8 +123,10 @@ impl Passwords {
         // As in etcd, a hash that cannot be read matches no password.
         let hash = hash.map(|hash| String::from_utf8_lossy(&hash.0).into_owned());
         let hash = hash.filter(|hash| hash.parse::<bcrypt::HashParts>().is_ok());
-        let (password, cost) = (password.clone(), self.cost);
-        let (failures, known) = (Arc::clone(&self.failures), Arc::clone(&self.known));
+        let password = password.clone();
+        let cost = self.cost;
+        let failures = Arc::clone(&self.failures);
+        let known = Arc::clone(&self.known);
         let check = move || {
             let is_known = fingerprint.is_some_and(|fingerprint| known.lock().contains(&(fingerprint, None)));
             let verify = move || match &hash {

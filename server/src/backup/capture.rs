@@ -92,7 +92,8 @@ fn visit_revisions(
     last: i64,
     visit: &mut Visit<'_>,
 ) -> std::result::Result<(), EngineError> {
-    let (from, to) = (first_row_key(first), first_row_key(last.saturating_add(1)));
+    let from = first_row_key(first);
+    let to = first_row_key(last.saturating_add(1));
     view.visit_rows(Family::Rev, &mut |key, row| match key {
         _ if key < &from[..] => ScanStep::Seek(from.clone()),
         _ if key < &to[..] => visit(key, row),
@@ -124,7 +125,8 @@ pub(super) fn puts(rows: &WriteBatch) -> impl Iterator<Item = (Family, &[u8], &[
 
 /// Returns the rows in which two results of [`tables`] differ, in order.
 pub(super) fn difference(before: &WriteBatch, after: &WriteBatch) -> WriteBatch {
-    let (mut changed, mut before) = (WriteBatch::new(), puts(before).peekable());
+    let mut changed = WriteBatch::new();
+    let mut before = puts(before).peekable();
     for (family, key, value) in puts(after) {
         while let Some(gone) = before.next_if(|old| (old.0, old.1) < (family, key)) {
             changed.put(gone.0, gone.1, &[]);
@@ -153,7 +155,8 @@ impl<'a> Changes<'a> {
         before: Option<&WriteBatch>,
         after: &WriteBatch,
     ) -> Result<Self> {
-        let (meta, mut mark) = (view.meta()?, WriteBatch::new());
+        let meta = view.meta()?;
+        let mut mark = WriteBatch::new();
         if before.is_none() {
             mark.put(Family::Meta, WHOLE, &[]);
             meta.write(&mark)?;

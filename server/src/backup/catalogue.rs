@@ -99,7 +99,8 @@ impl Object {
 
 impl fmt::Display for Object {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self { revision, point, .. }, time) = (self, compact_time(self.time_ms));
+        let Self { revision, point, .. } = self;
+        let time = compact_time(self.time_ms);
         match self.start {
             None => write!(f, "full-{revision:012}-{time}-{point}"),
             Some((first, base)) => write!(f, "changes-{first:012}-{revision:012}-{time}-{base}-{point}"),
@@ -148,7 +149,9 @@ pub struct Range {
 
 impl fmt::Display for Range {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (first, last, from) = (self.first.revision, self.last.revision, time(self.first.time_ms));
+        let first = self.first.revision;
+        let last = self.last.revision;
+        let from = time(self.first.time_ms);
         match self.first == self.last {
             true => write!(f, "revision {first} ({from})"),
             false => write!(f, "revisions {first} to {last} ({from} to {})", time(self.last.time_ms)),
@@ -365,7 +368,8 @@ impl History {
 
     /// Returns the states that can be restored, oldest first.
     pub fn ranges(&self) -> Vec<Range> {
-        let (mut ranges, mut range_of) = (Vec::<Range>::new(), BTreeMap::<Point, usize>::new());
+        let mut ranges = Vec::<Range>::new();
+        let mut range_of = BTreeMap::<Point, usize>::new();
         for &object in &self.objects {
             let at = match range_of.get(&object.start.map_or(object.point, |(_, base)| base)) {
                 Some(at) => *at,

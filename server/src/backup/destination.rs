@@ -87,7 +87,8 @@ impl Destination for Directory {
     }
 
     fn put(&self, path: &str, content: &mut dyn Read, _: u64) -> io::Result<()> {
-        let (partial, path) = (self.0.join(format!("{path}{PARTIAL}")), self.0.join(path));
+        let partial = self.0.join(format!("{path}{PARTIAL}"));
+        let path = self.0.join(path);
         let folder = path.parent().unwrap_or(&self.0);
         let mut write = || {
             create_dir(folder)?;

@@ -50,7 +50,8 @@ impl Key {
 
     /// Returns the key check and the cipher of an object.
     fn derive(&self, salt: &[u8], name: &str) -> ([u8; 8], Cipher) {
-        let (secret, mut check) = (Salt::new(HKDF_SHA256, salt).extract(&self.0), [0; 32]);
+        let secret = Salt::new(HKDF_SHA256, salt).extract(&self.0);
+        let mut check = [0; 32];
         secret.expand(&[b"check"], HKDF_SHA256).and_then(|bytes| bytes.fill(&mut check)).expect("one block");
         let key = secret.expand(&[b"key", name.as_bytes()], &AES_256_GCM).expect("one block").into();
         (*check.first_chunk().expect("is longer"), Cipher { key: LessSafeKey::new(key), chunks: 0 })

@@ -253,7 +253,8 @@ impl Plan {
 }
 
 fn rewrite_rows(engine: &dyn Engine, rewrite: &mut Rewrite<'_>) -> Result<()> {
-    let (mut found, mut batch) = (WriteBatch::new(), WriteBatch::new());
+    let mut found = WriteBatch::new();
+    let mut batch = WriteBatch::new();
     for family in [Family::Sys, Family::Meta] {
         engine.scan(family, &[], None, &mut |key, value| {
             found.put(family, key, value);
@@ -299,10 +300,12 @@ impl Loader<'_> {
 
     /// Applies a change file up to the target, and advances `applied`.
     fn changes(&mut self, previous: &Object, object: &Object, applied: &mut Applied) -> Result<()> {
-        let (target, mut is_past) = (self.plan.target, false);
+        let target = self.plan.target;
+        let mut is_past = false;
         let is_included = target.includes(object);
-        let (mut batch, mut tables, mut meta_rows) =
-            (WriteBatch::new(), WriteBatch::new(), WriteBatch::new());
+        let mut batch = WriteBatch::new();
+        let mut tables = WriteBatch::new();
+        let mut meta_rows = WriteBatch::new();
         let mut scratch = Vec::new();
         self.plan.repository.read(&self.plan.history, object, &drop, &mut |family, key, row| {
             if family != Family::Rev {

@@ -134,7 +134,8 @@ impl Destination for Bucket {
     }
 
     fn put(&self, path: &str, content: &mut dyn Read, bytes: u64) -> io::Result<()> {
-        let (path, part_bytes) = (self.path(path), PART_BYTES.max(bytes.div_ceil(PARTS_MAX)));
+        let path = self.path(path);
+        let part_bytes = PART_BYTES.max(bytes.div_ceil(PARTS_MAX));
         let mut next_part = || {
             let mut part = Vec::with_capacity(part_bytes.min(bytes) as usize);
             (&mut *content).take(part_bytes).read_to_end(&mut part).map(|_| part.into())

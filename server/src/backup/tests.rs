@@ -50,7 +50,8 @@ fn a_chain_skips_the_files_of_a_deposed_leader_and_refuses_a_gap() {
 
 #[test]
 fn retention_keeps_every_moment_of_a_day_and_thins_older_backups() {
-    let (keep, mut all) = ("24h,7d,4w".parse().unwrap(), history(&[object(None, 0)]));
+    let keep = "24h,7d,4w".parse().unwrap();
+    let mut all = history(&[object(None, 0)]);
     let mut advance = |from, to| {
         all.objects.extend([object(Some(from), to), object(None, to)]);
         let expired = all.expired(&keep, &object(None, to));

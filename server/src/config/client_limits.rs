@@ -135,7 +135,8 @@ impl ClientLimits {
             }
         }
         if (1..64 << 20).contains(&self.memory_bytes) {
-            let (min, bytes) = (64 << 20, self.memory_bytes);
+            let min = 64 << 20;
+            let bytes = self.memory_bytes;
             return refuse(format!("--max-memory-bytes must be 0 or at least {min} (set to {bytes})"));
         }
         for (flag, time) in

@@ -62,7 +62,8 @@ impl FeatureGates {
             let Some((name, value)) = part.split_once('=') else {
                 return Err(format!("missing bool value for {}", part.trim()));
             };
-            let (name, value) = (name.trim(), value.trim());
+            let name = name.trim();
+            let value = value.trim();
             let on = parse_bool(value).ok_or_else(|| {
                 format!("invalid value of {name}={value}, err: strconv.ParseBool: parsing {value:?}: invalid syntax")
             })?;

@@ -112,7 +112,8 @@ impl Config {
     }
 
     fn check_timing(&self) -> Result<(), ConfigError> {
-        let (heartbeat, election) = (self.heartbeat_ms, self.election_ms);
+        let heartbeat = self.heartbeat_ms;
+        let election = self.election_ms;
         if heartbeat == 0 {
             return refuse(format!("--heartbeat-interval must be >0 (set to {heartbeat}ms)"));
         }

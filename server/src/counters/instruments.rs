@@ -354,7 +354,8 @@ mod tests {
 
     #[test]
     fn histograms_of_several_threads_add_up() {
-        let (one, other) = (Histogram::of_numbers(1, 2), Histogram::of_numbers(1, 2));
+        let one = Histogram::of_numbers(1, 2);
+        let other = Histogram::of_numbers(1, 2);
         one.add(1, 3);
         other.add(9, 2);
         let mut total = one.read();

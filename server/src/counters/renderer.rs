@@ -23,7 +23,8 @@ impl Renderer {
     /// Returns a rendering that starts after this call. Runs `render` on a blocking thread, unless one is queued.
     pub fn next(self: &Arc<Self>, render: impl FnOnce() -> String + Send + 'static) -> Rendering {
         let queue = || {
-            let (renderer, (sender, text)) = (Arc::clone(self), oneshot::channel());
+            let renderer = Arc::clone(self);
+            let (sender, text) = oneshot::channel();
             tokio::task::spawn_blocking(move || {
                 let _running = renderer.running.lock();
                 renderer.queued.lock().take();
@@ -43,7 +44,8 @@ mod tests {
     #[tokio::test]
     async fn scrapes_that_arrive_during_a_rendering_share_the_next_one() {
         let renderer = Arc::new(Renderer::default());
-        let ((start, started), (finish, finished)) = (oneshot::channel(), oneshot::channel());
+        let (start, started) = oneshot::channel();
+        let (finish, finished) = oneshot::channel();
         let running = renderer.next(move || {
             start.send(()).unwrap();
             finished.blocking_recv().unwrap()

@@ -258,8 +258,8 @@ mod tests {
     #[test]
     fn a_command_without_a_result_counts_as_failed() {
         let metrics = metrics();
-        let (one, two) =
-            (metrics.proposal(Kind::Put, Instant::now()), metrics.proposal(Kind::Put, Instant::now()));
+        let one = metrics.proposal(Kind::Put, Instant::now());
+        let two = metrics.proposal(Kind::Put, Instant::now());
         assert_eq!(metrics.proposals_pending.get(), 2);
         one.answered(false);
         assert_eq!((metrics.proposals_pending.get(), metrics.proposals_failed.get()), (1, 0));

@@ -270,7 +270,8 @@ mod tests {
     fn only_listed_origins_are_served() {
         let rules = rules(&["http://A.example/"], &["*"]);
         for method in ["POST", "OPTIONS"] {
-            let (a, b) = (request(method, "x", "http://a.example"), request(method, "x", "http://b.example"));
+            let a = request(method, "x", "http://a.example");
+            let b = request(method, "x", "http://b.example");
             assert_eq!(outcome(&rules, &a, PLAIN), (200, Some("http://a.example".into())));
             assert_eq!(outcome(&rules, &b, PLAIN), (403, None));
         }

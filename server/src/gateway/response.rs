@@ -84,7 +84,8 @@ pub fn error(status: &Status) -> Response<ResponseBody> {
 }
 
 fn error_text(status: &Status) -> String {
-    let (code, message) = (status.code() as i32, status.message());
+    let code = status.code() as i32;
+    let message = status.message();
     // Omit an empty message, as proto3 JSON does for any default value.
     match message.is_empty() {
         true => format!("{{\"code\":{code}}}"),

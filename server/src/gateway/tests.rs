@@ -71,7 +71,8 @@ async fn a_value_above_the_limit_is_refused_before_its_end() {
 }
 
 async fn text_of(response: Response<ResponseBody>) -> Result<String, String> {
-    let (mut body, mut text) = (response.into_body(), Vec::new());
+    let mut body = response.into_body();
+    let mut text = Vec::new();
     while let Some(frame) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
         text.extend(frame.map_err(|status| status.message().to_owned())?.into_data().unwrap());
     }

@@ -126,7 +126,8 @@ async fn receive(mut requests: SplitStream<Socket>, sender: mpsc::Sender<Bytes>)
 /// Sends each line of a response as one message, then closes the socket.
 async fn respond(mut responses: SplitSink<Socket, Message>, mut body: ResponseBody) {
     // The WebSocket library keeps a buffer as large as the longest line.
-    let (mut text, mut charge) = (Vec::new(), current_usage().charge(0));
+    let mut text = Vec::new();
+    let mut charge = current_usage().charge(0);
     while let Some(Ok(frame)) = std::future::poll_fn(|cx| std::pin::Pin::new(&mut body).poll_frame(cx)).await
     {
         let data = frame.into_data().unwrap_or_default();

@@ -65,7 +65,8 @@ mod tests {
     /// Returns the changes during phases of one second, each with a number of connections and of calls.
     fn changes(phases: &[(usize, u32)]) -> Vec<bool> {
         let mut now = Instant::now();
-        let (mut load, mut changes) = (Load::new(now), Vec::new());
+        let mut load = Load::new(now);
+        let mut changes = Vec::new();
         for &(connections, calls) in phases {
             for call in 0..calls {
                 now += Duration::from_secs(1) / calls;

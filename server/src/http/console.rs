@@ -36,7 +36,8 @@ pub async fn respond(
     router: &Router,
     request: Request<Incoming>,
 ) -> Response<ResponseBody> {
-    let ((head, body), usage) = (request.into_parts(), router.usage());
+    let (head, body) = request.into_parts();
+    let usage = router.usage();
     // Values arrive in Base64.
     let bytes_max = router.node().settings().config.max_request_bytes.saturating_mul(2).max(64 << 10);
     let mut charge = usage.charge(0);

@@ -150,7 +150,8 @@ impl Wake for WakeForwarder {
 /// Wraps `future` so that it is polled only after it has requested a wake-up. A connection's task also waits for rare
 /// events, such as a stop. Polling those futures for each request would take a lock and touch cold memory.
 pub fn when_woken<F: Future>(future: F) -> impl Future<Output = F::Output> + Unpin {
-    let (mut future, mut last) = (Box::pin(future), None::<Arc<WakeForwarder>>);
+    let mut future = Box::pin(future);
+    let mut last = None::<Arc<WakeForwarder>>;
     poll_fn(move |cx| {
         let relay = match &last {
             Some(relay) if relay.task.will_wake(cx.waker()) => relay,
@@ -183,7 +184,8 @@ mod tests {
             ConnectionTable::new(ClientLimits { memory_bytes: 1, connections: 2, ..ClientLimits::default() });
         let monitor = MemoryMonitor::new(Arc::clone(&table), || {});
         for (charged_bytes, runs) in [(1000, false), (0, true)] {
-            let (connection, (sender, ran)) = (table.admit(None, 0).unwrap(), oneshot::channel());
+            let connection = table.admit(None, 0).unwrap();
+            let (sender, ran) = oneshot::channel();
             let _charge = connection.usage.charge(charged_bytes);
             Supervisor::new(&connection.usage, &monitor).execute(async { sender.send(()).unwrap() });
             assert_eq!(ran.await.is_ok(), runs);
@@ -240,7 +242,8 @@ mod tests {
 
     #[test]
     fn a_future_is_polled_only_after_its_wake_up_or_in_another_task() {
-        let ((sender, receiver), polls) = (oneshot::channel(), Cell::new(0));
+        let (sender, receiver) = oneshot::channel();
+        let polls = Cell::new(0);
         let mut receiver = pin!(receiver);
         let mut future = pin!(when_woken(poll_fn(|cx| {
             polls.set(polls.get() + 1);

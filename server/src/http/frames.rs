@@ -185,7 +185,8 @@ impl Frames {
     /// Counts a ping against the flood limit. gRPC clients ping after each response to measure bandwidth, so a ping
     /// counts as too early only if the server has sent nothing but ping replies since the previous one.
     fn count_ping(&mut self) -> Result<(), Limit> {
-        let (now, sent) = (Instant::now(), self.usage.sent_bytes.load(Relaxed));
+        let now = Instant::now();
+        let sent = self.usage.sent_bytes.load(Relaxed);
         let Streak { count, since, counter } = self.pings;
         let is_early = now - since < self.limits.ping_interval && sent - counter <= count * PING_REPLY_BYTES;
         self.pings = match is_early {
@@ -198,7 +199,8 @@ impl Frames {
     /// Counts a stream reset against the limit. Some clients reset each stream after its response, so every answered
     /// call allows one more reset.
     fn count_reset(&mut self) -> Result<(), Limit> {
-        let (now, answered) = (Instant::now(), self.usage.answered.load(Relaxed));
+        let now = Instant::now();
+        let answered = self.usage.answered.load(Relaxed);
         if now - self.resets.since >= RESETS_WITHIN {
             self.resets = Streak { count: 0, since: now, counter: answered };
         }

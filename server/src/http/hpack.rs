@@ -171,7 +171,8 @@ fn next_32_bits(coded: &[u8], at: usize) -> u32 {
 
 /// Decodes the symbol at the start of `bits`. Returns its code length and the decoded byte.
 fn huffman_symbol(bits: u32) -> Option<(usize, u8)> {
-    let (mut first, mut first_length) = (0, 0);
+    let mut first = 0;
+    let mut first_length = 0;
     for (length, symbols) in HUFFMAN {
         first <<= length - first_length;
         let offset = ((bits >> (32 - length)) - first) as usize;
@@ -193,7 +194,8 @@ pub(super) mod tests {
     pub fn huffman(text: &[u8]) -> Vec<u8> {
         let mut bits = String::new();
         for byte in text {
-            let (mut code, mut code_length) = (0, 0);
+            let mut code = 0;
+            let mut code_length = 0;
             'search: for (length, symbols) in HUFFMAN {
                 code <<= length - code_length;
                 code_length = length;

@@ -270,7 +270,8 @@ impl<B> Unpacked<B> {
             1 => {
                 // gzip ends with the size of its content (RFC 1952, section 2.3.1).
                 let declared = framed.last_chunk().map_or(0, |size| u32::from_le_bytes(*size) as usize);
-                let (bytes, limit) = (declared.min(self.limit), self.limit);
+                let bytes = declared.min(self.limit);
+                let limit = self.limit;
                 let work = move || unpack(&framed[PREFIX_BYTES..], bytes, limit);
                 if bytes < HEAVY_BYTES.min(length * INFLATION_MAX) {
                     return work().map(Some);

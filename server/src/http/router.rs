@@ -161,7 +161,9 @@ impl hyper::service::Service<Request<Incoming>> for Router {
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         super::coalescing::count_call(Arc::as_ptr(&self.client).addr());
         let services = Arc::clone(&self.services);
-        let (serves, is_grpc, method) = (self.serves, is_grpc(&request), Method::at(request.uri().path()));
+        let serves = self.serves;
+        let is_grpc = is_grpc(&request);
+        let method = Method::at(request.uri().path());
         let mut call = RequestContext::open(Arc::clone(&self.client), services.node.metrics());
         if let Some(method) = method {
             call.begin(method);
@@ -188,7 +190,8 @@ impl hyper::service::Service<Request<Incoming>> for Router {
         // One future for each protocol, because a future takes the memory of its largest branch.
         if is_grpc {
             return boxed_call(call, move || async move {
-                let (limit, idle_timeout) = (services.receive_bytes_max, services.node.limits().idle_timeout);
+                let limit = services.receive_bytes_max;
+                let idle_timeout = services.node.limits().idle_timeout;
                 let request = Box::new(RequestBody::of(
                     unbox(request),
                     method,
@@ -204,7 +207,8 @@ impl hyper::service::Service<Request<Incoming>> for Router {
             && serves != Serves::Metrics
             && is_for_console(&request)
         {
-            let (handler, router) = (Arc::clone(handler), self.clone());
+            let handler = Arc::clone(handler);
+            let router = self.clone();
             return boxed_call(call, move || async move {
                 let response = console::respond(&*handler, &router, unbox(request)).await;
                 Ok(SentBody::wrap(response, RequestContext::take(), false))
@@ -350,7 +354,8 @@ impl Services {
         method: Option<Method>,
         request: &mut Request<RequestBody>,
     ) -> Result<Caller, CallError> {
-        let (authenticator, is_gateway) = (self.node.authenticator(), request.body().is_from_gateway());
+        let authenticator = self.node.authenticator();
+        let is_gateway = request.body().is_from_gateway();
         let caller = authenticator.caller(|| self.node.read_index(), request.headers(), is_gateway).await;
         if let Ok(Caller::User(identity)) = &caller {
             RequestContext::with(|call| {
@@ -397,7 +402,8 @@ impl Services {
                 })
             }
             Method::RangeStream => {
-                let (call, range) = (OngoingCall::current(), decode(encoded)?.message);
+                let call = OngoingCall::current();
+                let range = decode(encoded)?.message;
                 let messages = Box::pin(self.kv.range_stream(caller, range)).await?;
                 Ok(ResponseBody::Messages(frame_messages(call, messages)))
             }
@@ -426,7 +432,8 @@ impl Services {
         method: Option<Method>,
         request: Request<RequestBody>,
     ) -> Response<ResponseBody> {
-        let (needs_leader, uri) = (api::requires_leader(request.headers()), request.uri().clone());
+        let needs_leader = api::requires_leader(request.headers());
+        let uri = request.uri().clone();
         let (service_name, method_name) = split_path(uri.path());
         let Ok(response) = match service {
             ServiceName::Kv if method == Some(Method::Compact) => Ok(self.compact(request).await),

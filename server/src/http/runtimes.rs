@@ -161,7 +161,8 @@ async fn accept_all(
 ) {
     const SECOND: Duration = Duration::from_secs(1);
     let mut stopping = node.stopping();
-    let (mut second_start, mut count) = (Instant::now(), 0);
+    let mut second_start = Instant::now();
+    let mut count = 0;
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -183,7 +184,8 @@ async fn accept_all(
             (second_start, count) = (Instant::now(), 0);
         }
         let extra = if service.serves == Serves::Metrics { METRICS_CONNECTIONS } else { 0 };
-        let (table, login_required) = (&node.budgets().connections, node.authenticator().is_enabled());
+        let table = &node.budgets().connections;
+        let login_required = node.authenticator().is_enabled();
         if let Some(admitted) = table.admit_or_evict(accepted.peer(), extra, login_required).await {
             count += 1;
             deal((accepted, admitted, Arc::clone(service)), lanes);

@@ -41,7 +41,8 @@ impl SentBody {
         if has_grpc_path && response.body().is_end_stream() {
             call.end(final_code(response.headers()));
         }
-        let (report, messages) = (response.extensions_mut().remove(), has_grpc_path.then(Messages::default));
+        let report = response.extensions_mut().remove();
+        let messages = has_grpc_path.then(Messages::default);
         let purpose = match response.body() {
             ResponseBody::Plain(text) if text.len() < 1 << 20 => Purpose::Response,
             // Permits bound these. In the total of unread bytes, one of them would throttle all other clients.
@@ -139,7 +140,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_call_is_counted_once_with_its_status_or_as_cancelled() {
-        let (metrics, client) = (Arc::new(RuntimeMetrics::new(true)), Client::new(None));
+        let metrics = Arc::new(RuntimeMetrics::new(true));
+        let client = Client::new(None);
         let begin = || {
             let mut call = RequestContext::open(Arc::clone(&client), &metrics);
             call.begin(Method::Put);

@@ -74,7 +74,9 @@ async fn handshake_and_serve(socket: Socket, usage: Arc<Usage>, service: Arc<Ser
 /// Serves until the client disconnects, an error occurs, or the server stops and the last call is answered.
 /// Errors are caused by the client and logged at debug level.
 async fn serve(stream: Stream, router: Router, mut stopping: watch::Receiver<bool>) {
-    let (config, limits, usage) = (&router.node().settings().config, *router.node().limits(), router.usage());
+    let config = &router.node().settings().config;
+    let limits = *router.node().limits();
+    let usage = router.usage();
     let mut builder = auto::Builder::new(Supervisor::new(usage, &router.node().budgets().memory));
     builder
         .http2()

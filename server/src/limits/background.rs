@@ -231,9 +231,11 @@ mod tests {
     fn short_work_overtakes_a_flood_whose_responses_are_not_read() {
         let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
         runtime.block_on(async {
-            let (gate, count) = (Arc::new(parking_lot::Mutex::new(())), Arc::new(AtomicUsize::new(0)));
+            let gate = Arc::new(parking_lot::Mutex::new(()));
+            let count = Arc::new(AtomicUsize::new(0));
             let start = |host: u8| {
-                let (gate, count) = (Arc::clone(&gate), Arc::clone(&count));
+                let gate = Arc::clone(&gate);
+                let count = Arc::clone(&count);
                 let work = in_background(WorkLength::Short, move || {
                     drop(gate.lock());
                     count.fetch_add(1, Relaxed)

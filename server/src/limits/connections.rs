@@ -154,7 +154,8 @@ impl ConnectionTable {
             state.per_address.insert(peer.ip(), of_address + 1);
         }
         state.last_number += 1;
-        let (number, usage) = (state.last_number, Usage::new(peer));
+        let number = state.last_number;
+        let usage = Usage::new(peer);
         state.open.insert(
             number,
             Row { usage: Arc::clone(&usage), opened: Instant::now(), seen: (0, Instant::now()) },

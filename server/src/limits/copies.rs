@@ -112,7 +112,8 @@ mod tests {
     #[tokio::test]
     async fn an_unread_copy_makes_room_for_a_waiting_call() {
         let permits = Arc::new(Semaphore::new(1));
-        let (idle_max, check_interval) = (Duration::from_secs(30), Duration::from_millis(1));
+        let idle_max = Duration::from_secs(30);
+        let check_interval = Duration::from_millis(1);
         let mut copies = Copies { permits, open: Mutex::default(), idle_max, check_interval };
         let copy = copies.finished(file(), copies.permit().await);
         assert_eq!(copy.read(1, 2).expect("is open").expect("reads"), b"ow");

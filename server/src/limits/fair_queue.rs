@@ -138,7 +138,8 @@ impl FairQueue {
         let matching =
             self.prefixes.iter().enumerate().filter(|(_, prefix)| key.starts_with(prefix.as_bytes()));
         let configured = matching.max_by_key(|(_, prefix)| prefix.len());
-        let (counts, bytes) = (configured.map_or(self.prefixes.len(), |(at, _)| at), bytes + WRITE_BYTES);
+        let counts = configured.map_or(self.prefixes.len(), |(at, _)| at);
+        let bytes = bytes + WRITE_BYTES;
         let state = &mut *self.state.lock();
         if !state.shares.take(&owner, state.pending_count, self.pending_max) {
             return None;
@@ -150,7 +151,8 @@ impl FairQueue {
             None
         } else {
             let prefix = configured.map_or_else(|| default_prefix(key), |(_, prefix)| prefix.as_bytes());
-            let (flow, (start, started)) = ((connection, self.hasher.hash_one(prefix)), oneshot::channel());
+            let flow = (connection, self.hasher.hash_one(prefix));
+            let (start, started) = oneshot::channel();
             let write = Queued { bytes, counts, since: Instant::now(), _start: start };
             Some((flow, state.push(&owner, flow, write), started))
         };
@@ -362,7 +364,8 @@ mod tests {
             let queue = FairQueue::new(1, usize::MAX, Vec::new());
             let enter = |(user, connection, prefix, bytes)| write(&queue, user, connection, &[prefix, b'/'], bytes);
             let mut flood: Vec<_> = flood.into_iter().map(enter).collect();
-            let (last, count) = (enter((0, 0, 0, 0)), flood.len());
+            let last = enter((0, 0, 0, 0));
+            let count = flood.len();
             while !has_started(&last) {
                 flood.remove(flood.iter().position(has_started).expect("one write is in flight"));
             }
@@ -371,7 +374,8 @@ mod tests {
 
         #[test]
         fn cancellations_leak_nothing(steps in prop::collection::vec((0..3u64, 0..3u8, 0..4000usize), 0..200)) {
-            let (queue, mut permits) = (FairQueue::new(5000, usize::MAX, Vec::new()), Vec::new());
+            let queue = FairQueue::new(5000, usize::MAX, Vec::new());
+            let mut permits = Vec::new();
             for (connection, prefix, number) in steps {
                 permits.push(write(&queue, number % 3, connection, &[prefix, b'/'], number));
                 if number % 2 == 0 {

@@ -47,11 +47,13 @@ impl MemoryMonitor {
 
     /// Checks the memory if that is due, or blocks until a running check ends. Returns when the next one is due.
     pub fn check(&self) -> Instant {
-        let (mut last, start) = (self.last.lock(), Instant::now());
+        let mut last = self.last.lock();
+        let start = Instant::now();
         if start < last.next {
             return last.next;
         }
-        let (limit, mut resident) = (self.table.limits.memory_bytes, resident_bytes());
+        let limit = self.table.limits.memory_bytes;
+        let mut resident = resident_bytes();
         if resident > limit {
             // Release freed memory to the OS first, so that no connection is closed needlessly.
             (self.release_memory)();

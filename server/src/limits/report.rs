@@ -41,7 +41,8 @@ pub struct RequestReport {
 impl Drop for RequestReport {
     fn drop(&mut self) {
         let now = Instant::now();
-        let (took, stages) = (now - self.started, Stages { send: now - self.answered, ..self.stages });
+        let took = now - self.started;
+        let stages = Stages { send: now - self.answered, ..self.stages };
         let peer = self.charge.usage().peer;
         if let Some(span) = self.span.take() {
             span.end(self.code, peer, &stages, took);

@@ -53,8 +53,11 @@ mod tests {
         let user = |name: &str| Owner::User(name.into());
         for seed in 0..200 {
             let mut random = StdRng::seed_from_u64(seed);
-            let (capacity, owners) = (random.random_range(100..1000), [1, 2, 3, 200][seed as usize % 4]);
-            let (mut shares, mut held, mut peak) = (Shares::new(), Vec::new(), 0);
+            let capacity = random.random_range(100..1000);
+            let owners = [1, 2, 3, 200][seed as usize % 4];
+            let mut shares = Shares::new();
+            let mut held = Vec::new();
+            let mut peak = 0;
             for _ in 0..4 * capacity {
                 let owner = user(&random.random_range(0..owners).to_string());
                 if !held.is_empty() && random.random_bool(0.2) {

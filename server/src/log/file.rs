@@ -55,7 +55,8 @@ impl RotatedFile {
     pub fn open_with(path: &Path, rotation: LogRotation, on_expiry: OnExpiry) -> io::Result<Self> {
         let current = Mutex::new(ActiveFile::open(path)?);
         let (rotated, wake) = sync_channel(1);
-        let (dir, rules) = (path.to_owned(), rotation.clone());
+        let dir = path.to_owned();
+        let rules = rotation.clone();
         std::thread::Builder::new().name("log-files".into()).spawn(move || {
             for () in wake {
                 // Ignore errors: the cleanup runs again after the next rotation.

@@ -29,7 +29,8 @@ impl Certificates {
     /// The first file or setting that cannot be used.
     pub fn load(settings: &Settings) -> Result<Self, StartError> {
         warn_about_urls(settings);
-        let (options, protocol) = (&settings.config.peer_tls, &settings.config.tls_protocol);
+        let options = &settings.config.peer_tls;
+        let protocol = &settings.config.tls_protocol;
         let peers = PeerTls::new(options, protocol).map_err(|source| failed("peers", source))?;
         let mut certificates = Self { peers, client_acceptor: None, peer_acceptor: None };
         certificates.add_acceptors(settings, None)?;
@@ -54,7 +55,8 @@ impl Certificates {
 
     /// Creates the missing acceptors. If `folder` is `None`, skips those that need a self-signed certificate.
     fn add_acceptors(&mut self, settings: &Settings, folder: Option<&Path>) -> Result<(), StartError> {
-        let (config, protocol) = (&settings.config, &settings.config.tls_protocol);
+        let config = &settings.config;
+        let protocol = &settings.config.tls_protocol;
         let with_certificate = |options: &TlsOptions, name: &str, hosts: &[String]| match folder {
             Some(folder) => options.with_self_signed(&folder.join(name), hosts, protocol).map(Some),
             None => Ok(options.has_certificate().then(|| options.clone())),

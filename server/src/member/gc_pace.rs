@@ -100,7 +100,9 @@ mod tests {
             capacity in 3 * ROW_BYTES_MIN..ROW_BYTES_MAX,
             slowdown in 3..100u32,
         ) {
-            let (mut pace, mut delayed, mut read) = (GcPace::default(), 0, 0);
+            let mut pace = GcPace::default();
+            let mut delayed = 0;
+            let mut read = 0;
             for _ in 0..1000 {
                 let is_over = pace.row_bytes > capacity;
                 delayed += usize::from(is_over);

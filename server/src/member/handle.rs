@@ -90,20 +90,23 @@ impl NodeHandle {
     /// Creates the handle of one runtime: `reply_queue` delivers its replies, `wake_queue` wakes its watch streams.
     pub(super) fn new(shared: Arc<Shared>, reply_queue: Arc<ReplyQueue>, wake_queue: Arc<WakeQueue>) -> Self {
         let metrics = shared.metrics.add_runtime();
-        let (replies, inbox) = (Arc::clone(&reply_queue), Arc::clone(&shared.inbox));
+        let replies = Arc::clone(&reply_queue);
+        let inbox = Arc::clone(&shared.inbox);
         let reads = Arc::new(ReadBatcher::new(replies, inbox, Arc::clone(&metrics)));
         Self { shared, reply_queue, wake_queue, reads, requested: Arc::default(), metrics }
     }
 
     /// Spawns the tasks that serve this handle. Call it once, on the handle's runtime.
     pub fn spawn_tasks(&self) {
-        let (fatal, timeout) = (self.fatal_handler(), self.settings().request_timeout);
+        let fatal = self.fatal_handler();
+        let timeout = self.settings().request_timeout;
         spawn_task("replies", fatal, Arc::clone(&self.reply_queue).deliver());
         spawn_task("timeouts", fatal, Arc::clone(&self.reply_queue).expire(timeout));
         spawn_task("reads", fatal, Arc::clone(&self.reads).work());
         // This task runs after the tasks that are already runnable, so their requests share one wake-up, one log entry
         // and one sync.
-        let (requested, inbox) = (Arc::clone(&self.requested), Arc::clone(&self.shared.inbox));
+        let requested = Arc::clone(&self.requested);
+        let inbox = Arc::clone(&self.shared.inbox);
         spawn_task("core-wakes", fatal, async move {
             loop {
                 requested.notified().await;
@@ -333,7 +336,8 @@ impl NodeHandle {
         }
         // The command takes effect even if its call is cancelled, so it must keep its turn and its room in quotas,
         // and be audited.
-        let (node, caller) = (self.clone(), caller.clone());
+        let node = self.clone();
+        let caller = caller.clone();
         despite_cancellation(async move {
             let _turn = turn;
             let result = node.replicate(&caller, command, arrived).await;

@@ -60,7 +60,8 @@ impl ReadBatcher {
             let batcher = Arc::clone(&self);
             let mut request = Box::pin(async move {
                 let start = Instant::now();
-                let (replies, inbox) = (&batcher.reply_queue, &batcher.inbox);
+                let replies = &batcher.reply_queue;
+                let inbox = &batcher.inbox;
                 let result =
                     submit(replies, inbox, Instant::now(), || inbox.wake(), |slot| Input::ReadIndex { slot })
                         .await;
@@ -88,7 +89,8 @@ mod tests {
 
     impl Fixture {
         fn new() -> Self {
-            let (reply_queue, inbox) = (Arc::new(ReplyQueue::new(0)), Arc::new(Inbox::default()));
+            let reply_queue = Arc::new(ReplyQueue::new(0));
+            let inbox = Arc::new(Inbox::default());
             let metrics = Arc::new(RuntimeMetrics::new(false));
             let batcher = Arc::new(ReadBatcher::new(Arc::clone(&reply_queue), Arc::clone(&inbox), metrics));
             tokio::spawn(Arc::clone(&reply_queue).deliver());

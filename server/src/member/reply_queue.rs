@@ -285,7 +285,8 @@ mod tests {
     #[tokio::test]
     async fn replies_reach_their_requests_in_any_order() {
         let queue = Arc::new(ReplyQueue::new(3));
-        let (one, two) = (queue.wait(), queue.wait());
+        let one = queue.wait();
+        let two = queue.wait();
         assert_eq!(runtime_of(one.slot()), 3);
         queue.push(&mut vec![(two.slot(), done(2)), (one.slot(), Err(Error::NoSpace))]);
         with_delivery(&queue, async {
@@ -307,7 +308,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_old_request_times_out() {
-        let (queue, since) = (ReplyQueue::new(0), Instant::now());
+        let queue = ReplyQueue::new(0);
+        let since = Instant::now();
         let wait = queue.wait_since(since);
         queue.expire_older(since + Duration::from_secs(7), Duration::from_secs(7));
         assert_eq!(wait.await, Err(WaitEnd::Expired));

@@ -49,7 +49,8 @@ pub fn make_snapshot(
         return None;
     }
     let wanted = Arc::new(());
-    let (is_wanted, own_context) = (Arc::downgrade(&wanted), context.clone());
+    let is_wanted = Arc::downgrade(&wanted);
+    let own_context = context.clone();
     let work = move || {
         lower_thread_priority();
         let writer = |file| CopyWriter::new(file, is_wanted.clone(), engine.usage().live_bytes);

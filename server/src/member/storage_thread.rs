@@ -460,7 +460,8 @@ impl StorageThread {
     /// machine hold the rows, up to `UNSTORED_BYTES_MAX`; beyond that, new commands wait. Returns `false` if the
     /// server stops before the rows are written.
     fn write_rows(&self, batch: &WriteBatch) -> Result<bool, EngineError> {
-        let (mut was_refused, start) = (false, Instant::now());
+        let mut was_refused = false;
+        let start = Instant::now();
         loop {
             match self.engine.write(batch) {
                 Err(error) if engine::is_no_space(&error) => {

@@ -54,7 +54,8 @@ pub fn spawn_thread(
     work: impl FnOnce() + Send + 'static,
     after: impl FnOnce() + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
-    let (fatal_handler, thread_name) = (fatal_handler.clone(), name.to_owned());
+    let fatal_handler = fatal_handler.clone();
+    let thread_name = name.to_owned();
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
         if catch_unwind(AssertUnwindSafe(work)).is_err() {
             fatal_handler.fail(&thread_name, &"thread panicked");

@@ -277,7 +277,8 @@ pub fn start_member(
     };
     // In a clean shutdown the watch hub thread exits first, and the core thread must keep running.
     let close_inbox_on_failure = {
-        let (close_inbox, fatal_handler) = (close_inbox(), fatal_handler.clone());
+        let close_inbox = close_inbox();
+        let fatal_handler = fatal_handler.clone();
         move || {
             if fatal_handler.failure().is_some() {
                 close_inbox();
@@ -289,7 +290,8 @@ pub fn start_member(
         move || reply_queues.iter().for_each(|reply_queue| reply_queue.stop())
     };
     let may_sync = !shared.settings.config.unsafe_no_fsync;
-    let (wal_inbox, wal_fatal_handler) = (Arc::clone(&inbox), fatal_handler.clone());
+    let wal_inbox = Arc::clone(&inbox);
+    let wal_fatal_handler = fatal_handler.clone();
     let wal_work = move || run_wal(wal, &wal_queue, &wal_inbox, &wal_fatal_handler, may_sync, &metrics.log);
     let hub_fatal_handler = fatal_handler.clone();
     let storage_work = move || storage_work.run(&storage_context);

@@ -41,7 +41,9 @@ pub fn run(
     }
     let mut batches = Vec::new();
     while let Ok(first) = jobs.recv() {
-        let (mut sync, mut number, mut purge) = (false, None, None);
+        let mut sync = false;
+        let mut number = None;
+        let mut purge = None;
         for job in std::iter::once(first).chain(jobs.try_iter()) {
             match job {
                 WalJob::Write(write) => {

@@ -148,7 +148,8 @@ fn the_dashboard_shows_only_metrics_that_exist() {
 
 #[test]
 fn every_alert_uses_existing_metrics_and_links_to_its_runbook_section() {
-    let (alerts, runbook) = (read("deploy/alerts.yaml"), runbook());
+    let alerts = read("deploy/alerts.yaml");
+    let runbook = runbook();
     let mut names = Vec::new();
     for alert in alerts.split("- alert: ").skip(1) {
         let name = alert.lines().next().expect("has a name");

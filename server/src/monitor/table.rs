@@ -388,7 +388,8 @@ metrics! {
 
 /// Returns the enabled kinds of backups, with their interval in seconds and their last success in milliseconds.
 fn backup_kinds(view: &View<'_>) -> impl Iterator<Item = (&'static str, f64, u64)> {
-    let (settings, metrics) = (&view.node.settings().config.backups, &view.metrics.backups);
+    let settings = &view.node.settings().config.backups;
+    let metrics = &view.metrics.backups;
     let all = [
         ("changes", settings.changes_interval.as_secs_f64(), metrics.current_ms.get()),
         ("full", settings.interval.as_secs_f64(), metrics.full_ms.get()),

@@ -96,7 +96,8 @@ impl<'a> View<'a> {
 
     /// Returns the ids of the other members.
     pub fn others(&self) -> impl Iterator<Item = MemberId> + use<> {
-        let (own, members) = (self.node.member_id(), self.status.members());
+        let own = self.node.member_id();
+        let members = self.status.members();
         let ids: Vec<MemberId> = members.iter().map(|member| member.id).filter(|id| *id != own).collect();
         ids.into_iter()
     }

@@ -37,7 +37,8 @@ pub fn convert(data_dir: &Path, kind: EngineKind) -> Result<EngineKind, StorageE
     let former = store.engine().kind();
     if former != kind {
         store.maintain(|dir, source| {
-            let (old, new) = (dir.db_dir(), dir.temp_path("convert"));
+            let old = dir.db_dir();
+            let new = dir.temp_path("convert");
             let copied = engine::copy(
                 &*source.view(),
                 &*engine::open(&new, Some(kind), EngineOptions::for_machine(0))?,

@@ -152,7 +152,8 @@ fn create(
         engine: config.storage_engine.unwrap_or_default(),
         wal_dir: config.wal_dir.as_deref(),
     };
-    let (found, mut revision) = (MemoryEngine::new(), 0);
+    let found = MemoryEngine::new();
+    let mut revision = 0;
     let rewrite: &mut Rewrite<'_> = &mut |row, batch| match row {
         RestoreRow::Row { family, key, value } if family == Family::Meta || is_auth_row(key) => {
             let mut copy = WriteBatch::new();
@@ -203,7 +204,8 @@ fn import(
     rewrite: &mut Rewrite<'_>,
     follow: impl FnOnce(&mut Import<'_>) -> Result<(), String>,
 ) -> Result<Vec<String>, RestoreError> {
-    let (mut warnings, mut followed) = (Vec::new(), Ok(()));
+    let mut warnings = Vec::new();
+    let mut followed = Ok(());
     let created = store::create(
         target,
         CreateOptions { identity, origin: Origin::Backup, wal_dir },

@@ -85,7 +85,8 @@ impl Source {
             return Self::of_archive(file);
         }
         let size = file.metadata().map_err(unreadable)?.len();
-        let (has_digest, mut stored) = (size % 512 == DIGEST_BYTES, [0; 32]);
+        let has_digest = size % 512 == DIGEST_BYTES;
+        let mut stored = [0; 32];
         let bytes = if has_digest { size - DIGEST_BYTES } else { size };
         let sha256 = etcd::digest(&file, bytes).map_err(unreadable)?;
         if has_digest

@@ -61,7 +61,8 @@ pub fn abstract_address(name: &[u8]) -> io::Result<SocketAddr> {
 /// megabytes for a client that stops reading, outside the server's own limits. Bytes in flight are not limited.
 pub fn limit_unsent_bytes(listener: &TcpListener) {
     let bytes: libc::c_int = 256 << 10;
-    let (value, size) = ((&raw const bytes).cast(), size_of_val(&bytes) as libc::socklen_t);
+    let value = (&raw const bytes).cast();
+    let size = size_of_val(&bytes) as libc::socklen_t;
     // SAFETY: the socket is open, and `value` points to `size` bytes. If the call fails, the default stays.
     unsafe {
         libc::setsockopt(listener.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, value, size)
@@ -85,7 +86,8 @@ pub fn usage_from_procfs() -> ProcessUsage {
 
 fn usage_below(proc: &Path) -> ProcessUsage {
     let text = |path: &str| fs::read_to_string(proc.join(path)).unwrap_or_default();
-    let (memory, network) = (text("self/status"), text("self/net/netstat"));
+    let memory = text("self/status");
+    let network = text("self/net/netstat");
     ProcessUsage {
         // Subtract the descriptor that is used to list this directory.
         open_files: fs::read_dir(proc.join("self/fd"))
@@ -123,7 +125,8 @@ fn started_at(own: &str, machine: &str) -> Option<f64> {
 /// values.
 fn octets(netstat: &str, name: &str) -> Option<u64> {
     let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("IpExt:"));
-    let (names, numbers) = (lines.next()?, lines.next()?);
+    let names = lines.next()?;
+    let numbers = lines.next()?;
     let position = names.split_whitespace().position(|known| known == name)?;
     numbers.split_whitespace().nth(position)?.parse().ok()
 }

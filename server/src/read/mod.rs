@@ -50,7 +50,8 @@ fn is_past(node: &NodeHandle, request: &RangeRequest) -> bool {
 
 /// Waits until there is memory for the keys that a range lists. Returns how long the range takes.
 async fn admit(node: &NodeHandle, request: &RangeRequest) -> WorkLength {
-    let (is_past, in_key_order) = (is_past(node, request), request.is_in_key_order());
+    let is_past = is_past(node, request);
+    let in_key_order = request.is_in_key_order();
     let key_count = node.reader().records_examined(request);
     let listed_count = match usize::try_from(request.limit) {
         _ if request.count_only || (in_key_order && !is_past) => 0,
@@ -70,7 +71,8 @@ async fn admit(node: &NodeHandle, request: &RangeRequest) -> WorkLength {
 
 /// Returns the memory that `listing` takes beside the index. A list of a past revision has its own copies of the keys.
 fn listing_bytes(request: &RangeRequest, listing: &Listing) -> usize {
-    let (has_copies, mut bytes) = ((1..listing.revision).contains(&request.revision), 0);
+    let has_copies = (1..listing.revision).contains(&request.revision);
+    let mut bytes = 0;
     if has_copies || !request.is_in_key_order() {
         listing.each_record(&mut |_, [key_bytes, _]| {
             bytes += if has_copies { RESPONSE_KEY_BYTES + key_bytes } else { RESPONSE_KEY_BYTES / 2 };

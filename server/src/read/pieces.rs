@@ -34,7 +34,8 @@ pub struct SizedListing {
 impl SizedListing {
     /// Measures the records of a listing.
     pub fn new(request: &RangeRequest, listing: Listing) -> Self {
-        let (mut records_bytes, mut record_count) = (0, 0);
+        let mut records_bytes = 0;
+        let mut record_count = 0;
         listing.each_record(&mut |kv, bytes| {
             records_bytes += codec::kv::record_wire_bytes(kv, bytes);
             record_count += 1;
@@ -60,7 +61,8 @@ impl SizedListing {
     /// # Errors
     /// `RESOURCE_EXHAUSTED` if the response is longer than a gRPC message can be.
     pub fn into_pieces(self, node: &NodeHandle) -> Result<Pieces, Status> {
-        let (listing, records_bytes) = (DropInBackground::new(self.listing), self.records_bytes);
+        let listing = DropInBackground::new(self.listing);
+        let records_bytes = self.records_bytes;
         let head = pb::RangeResponse {
             header: node.header(listing.revision),
             more: listing.more,
@@ -68,7 +70,8 @@ impl SizedListing {
             kvs: Vec::new(),
         };
         let first = frame_head(&head, head.encoded_len() + records_bytes)?;
-        let (call, charge) = (OngoingCall::current(), current_usage().charge(self.memory_bytes));
+        let call = OngoingCall::current();
+        let charge = current_usage().charge(self.memory_bytes);
         let rest = Remainder { node: node.clone(), call, listing, charge, records_bytes };
         Ok(Box::pin(iter([Ok(first)]).chain(try_unfold(rest, Remainder::next))))
     }
@@ -88,7 +91,9 @@ pub async fn frame_lease_keys(mut response: pb::LeaseTimeToLiveResponse) -> Resu
     acquire_permit().await;
     let mut keys = std::mem::take(&mut response.keys).into_iter();
     let rest = std::iter::from_fn(move || {
-        let (_charge, mut piece, mut bytes) = (&charge, pb::LeaseTimeToLiveResponse::default(), 0);
+        let _charge = &charge;
+        let mut piece = pb::LeaseTimeToLiveResponse::default();
+        let mut bytes = 0;
         while bytes < PIECE_BYTES
             && let Some(key) = keys.next()
         {

@@ -69,7 +69,8 @@ mod tests {
     #[tokio::test]
     async fn ready_gets_share_batches_of_a_bounded_size() {
         for (gets, expected) in [(1, &[][..]), (3, &[3]), (BATCH_KEYS_MAX + 5, &[BATCH_KEYS_MAX, 5])] {
-            let (key, sizes) = (Bytes::new(), RefCell::new(Vec::new()));
+            let key = Bytes::new();
+            let sizes = RefCell::new(Vec::new());
             join_all((0..gets).map(|_| in_batch(&key, |keys| sizes.borrow_mut().push(keys.len())))).await;
             assert_eq!(sizes.into_inner(), expected);
         }

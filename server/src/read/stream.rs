@@ -77,7 +77,9 @@ fn listed(node: NodeHandle, listing: Listing, held: Held) -> ResponseStream<pb::
         match kvs {
             Err(failure) => Some((Err(status(node.failed(failure))), None)),
             Ok(kvs) if listing.is_finished() => {
-                let (revision, count, more) = (listing.revision, listing.count, listing.more);
+                let revision = listing.revision;
+                let count = listing.count;
+                let more = listing.more;
                 Some((Ok(last_part(&node, RangeResponse { revision, kvs, more, count })), None))
             }
             Ok(kvs) => Some((Ok(part(&node, kvs)), Some((node, listing, held)))),
@@ -96,7 +98,8 @@ fn split(node: NodeHandle, response: RangeResponse, held: Held) -> ResponseStrea
         if is_finished {
             return None;
         }
-        let (mut kvs, mut bytes) = (Vec::new(), 0);
+        let mut kvs = Vec::new();
+        let mut bytes = 0;
         while let Some(kv) = left.next_if(|_| bytes < bytes_max) {
             bytes += kv.key.len() + kv.value.len();
             kvs.push(kv);

@@ -116,7 +116,9 @@ fn check_majority_is_lost(
     // A follower reports a lost leader for up to two election timeouts.
     let deadline = Instant::now() + 3 * Duration::from_millis(config.election_ms);
     loop {
-        let (mut running, mut names, mut has_leader) = (vec![me.member_id], Vec::new(), false);
+        let mut running = vec![me.member_id];
+        let mut names = Vec::new();
+        let mut has_leader = false;
         for (member, response) in owners.iter().zip(peer::fetch_all(tls, &urls).map_err(StartError::Thread)?)
         {
             match response {

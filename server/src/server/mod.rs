@@ -130,7 +130,9 @@ impl Server {
         runtimes.spawn(upkeep::compact_near_quota(node.clone()));
         runtimes.spawn(upkeep::watch_the_disk(node.clone()));
         runtimes.spawn(upkeep::check_for_corruption(node.clone(), hash_messages));
-        let (addresses, metrics_addresses, runtimes) = (Vec::new(), Vec::new(), Some(runtimes));
+        let addresses = Vec::new();
+        let metrics_addresses = Vec::new();
+        let runtimes = Some(runtimes);
         Ok(Self { addresses, metrics_addresses, node, stopping, runtimes, threads, last_backup: None })
     }
 
@@ -210,7 +212,9 @@ impl Server {
     fn accept(&mut self, listeners: Vec<Listener>, tls: Option<&Acceptor>) -> Result<(), StartError> {
         let runtimes = self.runtimes.as_ref().expect("not stopped yet");
         for listener in listeners {
-            let (urls, serves, place) = (listener.urls.clone(), listener.serves, listener.place());
+            let urls = listener.urls.clone();
+            let serves = listener.serves;
+            let place = listener.place();
             if matches!(serves, Serves::Everything | Serves::Grpc) {
                 self.addresses.extend(listener.address());
             } else if serves == Serves::Metrics {

@@ -114,7 +114,8 @@ pub fn open(
         direct_io: !config.unsafe_no_fsync,
     };
     let checked = CheckedStore::read(dir, options)?;
-    let (identity, applied) = (checked.dir().identity(), checked.applied().clone());
+    let identity = checked.dir().identity();
+    let applied = checked.applied().clone();
     let tls = &certificates.peers;
     if applied.conf_state.voters.is_empty() && beginner.is_none() {
         beginner = Some(NewMember::admitted(resume_join(settings, identity, tls)?, settings)?);

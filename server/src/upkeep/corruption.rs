@@ -72,7 +72,9 @@ async fn respond(node: &NodeHandle, leader: MemberId, HashMessage { check, step 
 
 /// Runs one check. `name` is its name in the log, as in etcd.
 async fn compare(node: &NodeHandle, messages: &mut Receiver<(MemberId, HashMessage)>, name: &str) {
-    let (me, members, check) = (node.member_id(), node.status().members(), rand::random());
+    let me = node.member_id();
+    let members = node.status().members();
+    let check = rand::random();
     if node.status().leader() != Some(me) || members.len() < 2 {
         return;
     }
@@ -104,14 +106,16 @@ async fn collect(
     check: u64,
     messages: &mut Receiver<(MemberId, HashMessage)>,
 ) -> Option<BTreeMap<MemberId, u32>> {
-    let (start, revision) = (Instant::now(), node.reader().revision());
+    let start = Instant::now();
+    let revision = node.reader().revision();
     let is_compacted = || node.reader().compact_revision() >= revision;
     let was_compacted = is_compacted();
     for member in members.iter().filter(|member| member.id != node.member_id()) {
         HashMessage { check, step: Step::Request { revision } }.send(node.peers(), member.id);
     }
     let own = hash_kv(node, revision).await.ok()?;
-    let (mut hashes, mut missing) = (BTreeMap::from([(node.member_id(), own.hash)]), members.len() - 1);
+    let mut hashes = BTreeMap::from([(node.member_id(), own.hash)]);
+    let mut missing = members.len() - 1;
     // Other members may have slower disks.
     let deadline = Instant::now() + 3 * start.elapsed() + node.settings().request_timeout;
     while missing > 0

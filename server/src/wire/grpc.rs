@@ -227,7 +227,8 @@ impl Messages {
 
     /// Returns the number of messages that start in this frame, and the frame's size excluding length prefixes.
     pub fn read(&mut self, mut data: &[u8]) -> (u64, u64) {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         while !data.is_empty() {
             if self.missing > 0 {
                 let content = self.missing.min(data.len());

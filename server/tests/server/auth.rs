@@ -80,7 +80,8 @@ async fn change_password(auth: &mut AuthClient<Channel>, root: &str, name: &str,
 #[tokio::test]
 async fn authentication_needs_a_root_and_only_root_disables_it() {
     let server = TestServer::start_with(cheap_hashes);
-    let (mut auth, mut kv) = (server.auth().await, server.kv().await);
+    let mut auth = server.auth().await;
+    let mut kv = server.kv().await;
     let enabled = auth.auth_enable(pb::AuthEnableRequest {}).await;
     assert_status(enabled, Code::FailedPrecondition, "etcdserver: root user does not exist");
     let root = pb::AuthUserAddRequest { name: "root".into(), password: "root".into(), ..Default::default() };
@@ -133,7 +134,8 @@ async fn a_password_change_invalidates_tokens_and_users_survive_a_restart() {
     assert_status(kv.put(by(&token, put_request("k/a", "3"))).await, Code::Unauthenticated, BAD_TOKEN);
 
     server.restart().await;
-    let (mut auth, mut kv) = (server.auth().await, server.kv().await);
+    let mut auth = server.auth().await;
+    let mut kv = server.kv().await;
     assert_status(kv.put(put_request("k/a", "3")).await, Code::InvalidArgument, NO_USER);
     let root = log_in(&mut auth, "root", "root").await.unwrap();
     kv.put(by(&root, put_request("k/a", "3"))).await.unwrap();
@@ -203,7 +205,8 @@ async fn a_certificate_authenticates_the_user_in_its_common_name() {
         secure_channel(server.addr(), &connector(&options(&authority, &issued))).await.unwrap()
     };
     let channel = connect("ann").await;
-    let (mut auth, mut kv) = (AuthClient::new(channel.clone()), KvClient::new(channel));
+    let mut auth = AuthClient::new(channel.clone());
+    let mut kv = KvClient::new(channel);
     let no_password = Some(UserAddOptions { no_password: true });
     auth.user_add(pb::AuthUserAddRequest { name: "ann".into(), options: no_password, ..Default::default() })
         .await
@@ -299,7 +302,9 @@ async fn passwords_and_tokens_are_never_written_to_disk() {
 #[tokio::test]
 async fn waiters_and_observers_lose_access_without_a_further_event() {
     let server = TestServer::start_with(cheap_hashes);
-    let (mut auth, mut election, mut kv) = (server.auth().await, server.election().await, server.kv().await);
+    let mut auth = server.auth().await;
+    let mut election = server.election().await;
+    let mut kv = server.kv().await;
     add_user(&mut auth, "ann", &[(Access::Readwrite, "q/")]).await;
     let campaign = CampaignRequest { name: bytes("q"), ..Default::default() };
     election.campaign(campaign.clone()).await.unwrap();
@@ -324,7 +329,8 @@ async fn waiters_and_observers_lose_access_without_a_further_event() {
 #[tokio::test]
 async fn a_write_without_a_login_does_not_enter_the_log() {
     let server = TestServer::start_with(cheap_hashes);
-    let (mut auth, mut maintenance) = (server.auth().await, server.maintenance().await);
+    let mut auth = server.auth().await;
+    let mut maintenance = server.maintenance().await;
     enable(&mut auth).await;
     let root = log_in(&mut auth, "root", "root").await.unwrap();
     let mut index =

@@ -98,7 +98,8 @@ async fn profile(address: &str, name: &str) -> String {
         .write_all(format!("GET /debug/pprof/{name} HTTP/1.0\r\nHost: a\r\n\r\n").as_bytes())
         .await
         .unwrap();
-    let (mut response, mut profile) = (Vec::new(), Vec::new());
+    let mut response = Vec::new();
+    let mut profile = Vec::new();
     stream.read_to_end(&mut response).await.unwrap();
     let body = memchr::memmem::find(&response, b"\r\n\r\n").unwrap() + 4;
     flate2::read::GzDecoder::new(&response[body..]).read_to_end(&mut profile).unwrap();
@@ -112,7 +113,8 @@ async fn profiles_name_functions_and_parts_of_the_server() {
 
     let dir = tempfile::tempdir().unwrap();
     let mut process = Process::start(dir.path(), None);
-    let (mut kv, address) = (process.kv().await, process.address().unwrap());
+    let mut kv = process.kv().await;
+    let address = process.address().unwrap();
     let load = tokio::spawn(async move { while kv.put(put_request("a", "1")).await.is_ok() {} });
     let mut attempts = 0..30;
     while !profile(&address, "profile?seconds=1").await.contains("folkmoot_server::") {

@@ -190,7 +190,8 @@ async fn the_documented_steps_restore_writes(engine: EngineKind) {
     let mut server = TestServer::start_with(|config| {
         (config.data_dir, config.storage_engine) = (disk.path().join("member"), Some(engine));
     });
-    let (mut kv, mut maintenance) = (server.kv().await, server.maintenance().await);
+    let mut kv = server.kv().await;
+    let mut maintenance = server.maintenance().await;
     let mut value = vec![0; 60_000];
     StdRng::seed_from_u64(1).fill(&mut value[..]);
     let request = |key: &str| pb::PutRequest { value: value.clone().into(), ..put_request(key, "") };

@@ -163,7 +163,8 @@ fn txn_of(ops: impl IntoIterator<Item = Op>) -> pb::TxnRequest {
 async fn responses_with_many_keys_are_built_a_few_at_a_time() {
     let dir = tempfile::tempdir().unwrap();
     let mut process = Process::start_with(dir.path(), &[(MEMORY_BYTES_MAX, LIMIT_BYTES.to_string())]);
-    let (mut kv, address) = (process.kv().await, process.address().unwrap());
+    let mut kv = process.kv().await;
+    let address = process.address().unwrap();
     let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
     let mut lease = LeaseClient::new(channel);
     lease.lease_grant(pb::LeaseGrantRequest { id: 1, ttl: 3600 }).await.unwrap();
@@ -197,7 +198,8 @@ async fn responses_with_many_keys_are_built_a_few_at_a_time() {
 async fn the_long_keys_of_a_lease_are_sent_in_pieces() {
     let dir = tempfile::tempdir().unwrap();
     let mut process = Process::start_with(dir.path(), &[(MEMORY_BYTES_MAX, (4 * LIMIT_BYTES).to_string())]);
-    let (mut kv, address) = (process.kv().await, process.address().unwrap());
+    let mut kv = process.kv().await;
+    let address = process.address().unwrap();
     let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
     let mut lease = LeaseClient::new(channel).max_decoding_message_size(usize::MAX);
     lease.lease_grant(pb::LeaseGrantRequest { id: 1, ttl: 3600 }).await.unwrap();
@@ -206,7 +208,8 @@ async fn the_long_keys_of_a_lease_are_sent_in_pieces() {
         kv.put(pb::PutRequest { lease: 1, ..put_request(key, "") }).await.unwrap();
     }
     let request = pb::LeaseTimeToLiveRequest { id: 1, keys: true };
-    let (path, encoded) = ("/etcdserverpb.Lease/LeaseTimeToLive", request.encode_to_vec());
+    let path = "/etcdserverpb.Lease/LeaseTimeToLive";
+    let encoded = request.encode_to_vec();
     let _unread =
         join_all((0..CONNECTIONS).map(|_| call_without_reading(&address, path, &encoded, CALLS))).await;
     let mut response = lease.lease_time_to_live(request).await.unwrap().into_inner();
@@ -223,7 +226,8 @@ async fn a_member_whose_keys_fill_the_memory_refuses_only_new_keys() {
     let dir = tempfile::tempdir().unwrap();
     let mut process = Process::start_with(dir.path(), &[(MEMORY_BYTES_MAX, LIMIT_BYTES.to_string())]);
     let mut kv = process.kv().await;
-    let (put, mut count) = (|number| put_request(&format!("k{number}{}", "x".repeat(16_000)), ""), 0);
+    let put = |number| put_request(&format!("k{number}{}", "x".repeat(16_000)), "");
+    let mut count = 0;
     let refusal = loop {
         assert!(count * 16_000 < LIMIT_BYTES, "no key was refused");
         match kv.put(put(count)).await {
@@ -247,10 +251,12 @@ async fn a_member_whose_keys_fill_the_memory_refuses_only_new_keys() {
 async fn every_write_of_a_key_that_is_too_long_for_the_memory_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let mut process = Process::start_with(dir.path(), &[(MEMORY_BYTES_MAX, (1 << 30).to_string())]);
-    let (mut kv, address) = (process.kv().await, process.address().unwrap());
+    let mut kv = process.kv().await;
+    let address = process.address().unwrap();
     let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
     LeaseClient::new(channel.clone()).lease_grant(pb::LeaseGrantRequest { id: 1, ttl: 3600 }).await.unwrap();
-    let (longest, long) = ("x".repeat(64 << 10), "x".repeat((64 << 10) + 1));
+    let longest = "x".repeat(64 << 10);
+    let long = "x".repeat((64 << 10) + 1);
     let otherwise = txn_of([Op::RequestPut(put_request(&long, ""))]).success;
     let nested = txn_of([Op::RequestTxn(pb::TxnRequest { failure: otherwise, ..Default::default() })]);
     let lock = LockRequest { name: bytes(&long), lease: 1 };
@@ -284,7 +290,8 @@ enum Growth {
 impl Growth {
     /// Makes the change with this number, which takes about a megabyte.
     async fn step(self, mut auth: AuthClient<Channel>, number: usize) -> Result<(), Status> {
-        let (name, long) = (number.to_string(), "x".repeat(VALUE_BYTES));
+        let name = number.to_string();
+        let long = "x".repeat(VALUE_BYTES);
         let grant = |role: &str| pb::AuthUserGrantRoleRequest { user: name.clone(), role: role.into() };
         match self {
             Self::RoleNames => drop(auth.role_add(pb::AuthRoleAddRequest { name: name + &long }).await?),
@@ -323,7 +330,8 @@ async fn users_and_roles_cannot_fill_the_memory() {
             with_long_request_timeout(config);
             config.limits.memory_bytes = 1 << 30;
         });
-        let (mut auth, long) = (server.auth().await, "x".repeat(VALUE_BYTES));
+        let mut auth = server.auth().await;
+        let long = "x".repeat(VALUE_BYTES);
         for name in (0..STEPS).map(|number| number.to_string()).chain(["shared".into(), long.clone()]) {
             auth.role_add(pb::AuthRoleAddRequest { name }).await.unwrap();
         }
@@ -347,7 +355,8 @@ async fn members_and_alarms_cannot_fill_the_memory() {
     let observer = pb::MemberAddRequest { peer_urls, is_observer: true, is_learner: true };
     let refusal = server.cluster().await.member_add(observer).await.unwrap_err();
     assert_eq!(refusal.code(), tonic::Code::InvalidArgument);
-    let (mut maintenance, mut ids) = (server.maintenance().await, 1..2 * CLUSTER_ROWS_MAX as u64);
+    let mut maintenance = server.maintenance().await;
+    let mut ids = 1..2 * CLUSTER_ROWS_MAX as u64;
     let alarm =
         |action, member_id| pb::AlarmRequest { action, member_id, alarm: pb::AlarmType::Nospace.into() };
     let refusal = loop {

@@ -62,7 +62,8 @@ async fn a_large_range_comes_whole_and_in_order() {
     assert_eq!((response.count, response.kvs.len(), response.more), (1000, 10, true));
 
     let mut parts = kv.range_stream(all).await.unwrap().into_inner();
-    let (mut keys, mut last) = (Vec::new(), None);
+    let mut keys = Vec::new();
+    let mut last = None;
     while let Some(part) = parts.message().await.unwrap() {
         let part = part.range_response.unwrap();
         assert!(last.is_none(), "only the last part carries a header");
@@ -83,7 +84,8 @@ async fn a_range_stream_obeys_its_limit() {
     let all = pb::RangeRequest { key: bytes("k"), range_end: bytes("l"), ..Default::default() };
     let limited = pb::RangeRequest { limit: 25, ..all };
     let mut parts = kv.range_stream(limited).await.unwrap().into_inner();
-    let (mut count, mut last) = (0, None);
+    let mut count = 0;
+    let mut last = None;
     while let Some(part) = parts.message().await.unwrap() {
         let part = part.range_response.unwrap();
         count += part.kvs.len();
@@ -110,7 +112,9 @@ async fn a_range_stream_that_is_sorted_or_filtered_has_each_key_once_and_in_orde
         (newest, (50..100).collect()),
     ] {
         let mut parts = kv.range_stream(request.clone()).await.unwrap().into_inner();
-        let (mut got, mut count, mut last) = (Vec::new(), 0, None);
+        let mut got = Vec::new();
+        let mut count = 0;
+        let mut last = None;
         while let Some(part) = parts.message().await.unwrap() {
             let part = part.range_response.unwrap();
             assert!(last.is_none(), "only the last part carries a header");

@@ -14,7 +14,8 @@ fn grant(id: i64, ttl: i64) -> pb::LeaseGrantRequest {
 #[tokio::test]
 async fn a_lease_is_granted_queried_and_revoked_with_its_keys() {
     let server = TestServer::start();
-    let (mut lease, mut kv) = (server.lease().await, server.kv().await);
+    let mut lease = server.lease().await;
+    let mut kv = server.kv().await;
     let granted = lease.lease_grant(grant(0, 60)).await.unwrap().into_inner();
     assert!(granted.id > 0 && granted.ttl == 60 && granted.error.is_empty());
     assert_eq!(granted.header.unwrap().revision, 1);
@@ -61,7 +62,9 @@ async fn keepalives_are_answered_in_order_and_unknown_leases_get_ttl_zero() {
 #[tokio::test]
 async fn a_lease_that_is_not_kept_alive_expires_and_deletes_its_keys() {
     let server = TestServer::start_with(with_short_leases);
-    let (mut lease, mut kv, mut watcher) = (server.lease().await, server.kv().await, server.watcher().await);
+    let mut lease = server.lease().await;
+    let mut kv = server.kv().await;
+    let mut watcher = server.watcher().await;
     let granted = lease.lease_grant(grant(9, 3)).await.unwrap().into_inner();
     let put = kv.put(pb::PutRequest { lease: granted.id, ..put_request("a", "1") }).await.unwrap();
     // The lease may expire before the watch is created.
@@ -76,7 +79,8 @@ async fn a_lease_that_is_not_kept_alive_expires_and_deletes_its_keys() {
 #[tokio::test]
 async fn lease_limits_match_etcd() {
     let server = TestServer::start_with(with_short_leases);
-    let (mut lease, mut kv) = (server.lease().await, server.kv().await);
+    let mut lease = server.lease().await;
+    let mut kv = server.kv().await;
     assert_status(
         lease.lease_grant(grant(1, 9_000_000_001)).await,
         Code::OutOfRange,
@@ -113,12 +117,14 @@ async fn the_minimum_ttl_depends_on_the_election_timeout() {
 async fn leases_survive_a_restart() {
     let mut server = TestServer::start();
     {
-        let (mut lease, mut kv) = (server.lease().await, server.kv().await);
+        let mut lease = server.lease().await;
+        let mut kv = server.kv().await;
         lease.lease_grant(grant(42, 600)).await.unwrap();
         kv.put(pb::PutRequest { lease: 42, ..put_request("a", "1") }).await.unwrap();
     }
     server.restart().await;
-    let (mut lease, mut kv) = (server.lease().await, server.kv().await);
+    let mut lease = server.lease().await;
+    let mut kv = server.kv().await;
     let look = pb::LeaseTimeToLiveRequest { id: 42, keys: true };
     let info = lease.lease_time_to_live(look).await.unwrap().into_inner();
     assert_eq!((info.granted_ttl, info.keys), (600, vec![bytes("a")]));

@@ -244,7 +244,8 @@ async fn connections_are_limited_by_address_and_by_rate() {
 #[tokio::test]
 async fn watches_are_limited_and_cancelling_frees_a_slot() {
     let server = with_limits(|limits| (limits.watches, limits.watches_per_connection) = (3, 2));
-    let (mut one, mut other) = (server.watcher().await, server.watcher().await);
+    let mut one = server.watcher().await;
+    let mut other = server.watcher().await;
     let invalid = pb::WatchCreateRequest { range_end: bytes("a"), ..watch_key("b") };
     assert!(one.create(invalid).await.canceled);
     for _ in 0..2 {
@@ -264,7 +265,8 @@ async fn watches_are_limited_and_cancelling_frees_a_slot() {
 #[tokio::test]
 async fn leases_users_and_roles_are_limited() {
     let server = with_limits(|limits| (limits.leases, limits.users, limits.roles) = (1, 1, 1));
-    let (mut lease, mut auth) = (server.lease().await, server.auth().await);
+    let mut lease = server.lease().await;
+    let mut auth = server.auth().await;
     let grant = |id| pb::LeaseGrantRequest { id, ttl: 3600 };
     lease.lease_grant(grant(1)).await.unwrap();
     assert_status(lease.lease_grant(grant(2)).await, Code::ResourceExhausted, &exceeds("--max-leases=1"));

@@ -141,7 +141,8 @@ async fn a_stop_under_load_loses_nothing_that_was_acknowledged() {
     drop(kv);
     stop.send_replace(true);
     server.stop().await;
-    let (mut acknowledged, mut refused) = (BTreeMap::new(), Vec::new());
+    let mut acknowledged = BTreeMap::new();
+    let mut refused = Vec::new();
     while let Some(ended) = clients.join_next().await {
         let (written, unwritten) = ended.unwrap();
         acknowledged.extend(written);
@@ -229,7 +230,8 @@ async fn long_reads_end_with_their_connection_and_make_no_other_client_wait() {
     let greedy = server.kv().await;
     let mut reads = tokio::task::JoinSet::new();
     for _ in 0..READS {
-        let (mut kv, all) = (greedy.clone(), all.clone());
+        let mut kv = greedy.clone();
+        let all = all.clone();
         reads.spawn(async move { kv.range(all).await.map(|_| ()) });
     }
     // Wait for the first read to finish; by then the others are running or queued.

@@ -56,7 +56,8 @@ async fn without_a_root_user_authentication_stays_disabled() {
 #[tokio::test]
 async fn alarms_are_raised_listed_and_cleared_and_the_space_alarm_stops_puts() {
     let server = TestServer::start();
-    let (mut maintenance, mut kv) = (server.maintenance().await, server.kv().await);
+    let mut maintenance = server.maintenance().await;
+    let mut kv = server.kv().await;
     let alarm = |action, member_id, alarm| pb::AlarmRequest { action, member_id, alarm };
     let raised = maintenance.alarm(alarm(1, 5, 1)).await.unwrap().into_inner();
     assert_eq!(raised.alarms, [pb::AlarmMember { member_id: 5, alarm: 1 }]);
@@ -98,7 +99,8 @@ async fn a_store_over_quota_refuses_puts_before_other_checks_and_raises_the_alar
 
 #[tokio::test]
 async fn hashes_depend_on_the_content_alone() {
-    let (one, two) = (TestServer::start(), TestServer::start());
+    let one = TestServer::start();
+    let two = TestServer::start();
     let mut hashes = Vec::new();
     for server in [&one, &two] {
         let mut kv = server.kv().await;

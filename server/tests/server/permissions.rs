@@ -70,7 +70,8 @@ fn table() -> Vec<(&'static str, Bytes, Outcomes)> {
     let create = RequestUnion::CreateRequest(watch_key("k/a"));
     let time = |id, keys| pb::LeaseTimeToLiveRequest { id, keys };
     let leader = |rev| {
-        let (name, key) = (bytes("q/election"), bytes("q/election/9"));
+        let name = bytes("q/election");
+        let key = bytes("q/election/9");
         Some(election::LeaderKey { name, key, rev, lease: 9 })
     };
     let campaign = election::CampaignRequest { name: bytes("q/election"), lease: 9, value: bytes("v") };
@@ -79,7 +80,8 @@ fn table() -> Vec<(&'static str, Bytes, Outcomes)> {
     let url = || vec!["http://127.0.0.1:1".to_owned()];
     let name = || "new".to_owned();
     let perm = Permission { perm_type: Access::Read.into(), key: bytes("a"), range_end: Bytes::new() };
-    let (key, beyond) = (bytes("k/a"), bytes("l"));
+    let key = bytes("k/a");
+    let beyond = bytes("l");
     let all_options = pb::RangeRequest {
         key: key.clone(),
         range_end: bytes("k0"),
@@ -354,7 +356,9 @@ async fn outcome(channel: &Channel, path: &str, message: &Bytes, token: Option<&
 #[tokio::test]
 async fn each_call_admits_only_the_callers_listed_in_the_table() {
     let server = TestServer::start_with(cheap_hashes);
-    let (mut auth, mut kv, mut leases) = (server.auth().await, server.kv().await, server.lease().await);
+    let mut auth = server.auth().await;
+    let mut kv = server.kv().await;
+    let mut leases = server.lease().await;
     for (lease, key) in [(6, "r/foreign"), (7, "k/leased"), (8, "k/revoked"), (9, "q/leased")] {
         leases.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: lease }).await.unwrap();
         kv.put(pb::PutRequest { lease, ..put_request(key, "1") }).await.unwrap();
@@ -369,7 +373,8 @@ async fn each_call_admits_only_the_callers_listed_in_the_table() {
         callers.push((name, Some(auth.authenticate(login).await.unwrap().into_inner().token)));
     }
 
-    let (channel, table) = (server.channel().await, table());
+    let channel = server.channel().await;
+    let table = table();
     let mut wrong = Vec::new();
     for (path, message, outcomes) in &table {
         for ((caller, token), expected) in callers.iter().zip(outcomes) {
@@ -426,7 +431,8 @@ fn add_set_fields(value: &Value, names: &mut BTreeSet<String>) {
 
 #[test]
 fn each_method_and_each_field_of_its_request_has_a_row() {
-    let (table, mut declared) = (table(), BTreeSet::new());
+    let table = table();
+    let mut declared = BTreeSet::new();
     let mut covered: BTreeSet<String> = FIELDS_WITHOUT_ROW.iter().map(ToString::to_string).collect();
     for service in DescriptorPool::decode(folkmoot_proto::DESCRIPTOR_SET).unwrap().services() {
         for method in service.methods() {

@@ -196,7 +196,8 @@ async fn write_until_gone(
     let (acknowledge, mut acknowledged) = tokio::sync::mpsc::unbounded_channel();
     for client in 0..4 {
         let mut kv = process.kv().await;
-        let (acknowledge, value) = (acknowledge.clone(), value.to_owned());
+        let acknowledge = acknowledge.clone();
+        let value = value.to_owned();
         clients.spawn(async move {
             for number in 0.. {
                 let key = format!("{round}/{client}/{number}");
@@ -211,7 +212,8 @@ async fn write_until_gone(
         });
     }
     drop(acknowledge);
-    let (mut all, mut killed) = (BTreeMap::new(), false);
+    let mut all = BTreeMap::new();
+    let mut killed = false;
     while let Some((key, revision)) = acknowledged.recv().await {
         all.insert(key, revision);
         if !killed && until(all.len()) {

@@ -34,7 +34,9 @@ async fn no_call_grows_a_prefix_beyond_its_quota() {
         with_long_request_timeout(config);
         config.prefix_quotas = Quota::parse_list(&format!("{KEYS},{BYTES}")).unwrap();
     });
-    let (mut kv, mut election, large) = (server.kv().await, server.election().await, "x".repeat(100));
+    let mut kv = server.kv().await;
+    let mut election = server.election().await;
+    let large = "x".repeat(100);
     server.lease().await.lease_grant(pb::LeaseGrantRequest { id: 1, ttl: 3600 }).await.unwrap();
     let campaign = |name| CampaignRequest { name: bytes(name), lease: 1, value: bytes("v") };
     let leader = election.campaign(campaign("t/a/e")).await.unwrap().into_inner().leader;

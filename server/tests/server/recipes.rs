@@ -16,7 +16,8 @@ async fn lease(server: &TestServer, id: i64) -> i64 {
 #[tokio::test]
 async fn a_lock_has_one_holder_and_passes_to_the_next_waiter() {
     let server = TestServer::start();
-    let (one, two) = (lease(&server, 0x11).await, lease(&server, 0x22).await);
+    let one = lease(&server, 0x11).await;
+    let two = lease(&server, 0x22).await;
     let mut lock = server.lock().await;
     let request = |lease| LockRequest { name: bytes("l"), lease };
     let held = lock.lock(request(one)).await.unwrap().into_inner();
@@ -42,7 +43,8 @@ async fn a_lock_has_one_holder_and_passes_to_the_next_waiter() {
 #[tokio::test]
 async fn a_cancelled_lock_waiter_leaves_the_queue() {
     let server = TestServer::start();
-    let (one, two) = (lease(&server, 1).await, lease(&server, 2).await);
+    let one = lease(&server, 1).await;
+    let two = lease(&server, 2).await;
     let mut lock = server.lock().await;
     lock.lock(LockRequest { name: bytes("l"), lease: one }).await.unwrap();
     let mut other = server.lock().await;
@@ -60,7 +62,8 @@ async fn a_cancelled_lock_waiter_leaves_the_queue() {
 #[tokio::test]
 async fn lock_and_election_errors_have_the_code_unknown() {
     let server = TestServer::start();
-    let (mut lock, mut election) = (server.lock().await, server.election().await);
+    let mut lock = server.lock().await;
+    let mut election = server.election().await;
     assert_status(
         lock.lock(LockRequest { name: bytes("l"), lease: 77 }).await,
         Code::Unknown,
@@ -96,7 +99,8 @@ async fn a_lock_without_a_lease_gets_a_60_second_lease() {
 #[tokio::test]
 async fn leadership_is_won_proclaimed_observed_and_resigned() {
     let server = TestServer::start();
-    let (one, two) = (lease(&server, 1).await, lease(&server, 2).await);
+    let one = lease(&server, 1).await;
+    let two = lease(&server, 2).await;
     let mut election = server.election().await;
     let campaign = |lease, value: &str| CampaignRequest { name: bytes("e"), lease, value: bytes(value) };
     let observe = LeaderRequest { name: bytes("e") };

@@ -241,7 +241,8 @@ async fn silent_connections_harm_no_client() {
 
 #[test]
 fn a_port_in_use_is_named_in_the_error() {
-    let (first, folder) = (TestServer::start(), tempfile::tempdir().unwrap());
+    let first = TestServer::start();
+    let folder = tempfile::tempdir().unwrap();
     let url = format!("http://{}", first.addr());
     let config = Config { listen_metrics_urls: vec![url.clone()], ..Config::alone_in(folder.path()) };
     let error = Server::start(config).err().expect("is refused").to_string();

@@ -8,7 +8,8 @@ use pb::watch_request::RequestUnion;
 #[tokio::test]
 async fn a_watcher_receives_puts_and_deletes_of_its_key() {
     let server = TestServer::start();
-    let (mut kv, mut watcher) = (server.kv().await, server.watcher().await);
+    let mut kv = server.kv().await;
+    let mut watcher = server.watcher().await;
     let created = watcher.create(pb::WatchCreateRequest { prev_kv: true, ..watch_key("a") }).await;
     assert!(created.created && !created.canceled && created.events.is_empty());
     assert_eq!((created.watch_id, created.header.unwrap().revision), (0, 1));
@@ -36,7 +37,8 @@ async fn a_watcher_receives_puts_and_deletes_of_its_key() {
 #[tokio::test]
 async fn history_is_replayed_from_the_start_revision() {
     let server = TestServer::start();
-    let (mut kv, mut watcher) = (server.kv().await, server.watcher().await);
+    let mut kv = server.kv().await;
+    let mut watcher = server.watcher().await;
     for number in 0..20 {
         put(&mut kv, &format!("a{number}"), "1").await;
     }
@@ -60,7 +62,8 @@ async fn history_is_replayed_from_the_start_revision() {
 #[tokio::test]
 async fn a_txn_is_one_response_with_all_its_events_in_order() {
     let server = TestServer::start();
-    let (mut kv, mut watcher) = (server.kv().await, server.watcher().await);
+    let mut kv = server.kv().await;
+    let mut watcher = server.watcher().await;
     watcher.create(pb::WatchCreateRequest { range_end: bytes("z"), ..watch_key("a") }).await;
     let puts = ["c", "a", "b"].map(|key| pb::RequestOp {
         request: Some(pb::request_op::Request::RequestPut(common::put_request(key, "1"))),
@@ -74,7 +77,8 @@ async fn a_txn_is_one_response_with_all_its_events_in_order() {
 #[tokio::test]
 async fn a_cancelled_watcher_gets_a_confirmation_and_no_more_events() {
     let server = TestServer::start();
-    let (mut kv, mut watcher) = (server.kv().await, server.watcher().await);
+    let mut kv = server.kv().await;
+    let mut watcher = server.watcher().await;
     let first = watcher.create(watch_key("a")).await.watch_id;
     let second = watcher.create(watch_key("a")).await.watch_id;
     assert_eq!((first, second), (0, 1));
@@ -91,7 +95,8 @@ async fn a_cancelled_watcher_gets_a_confirmation_and_no_more_events() {
 #[tokio::test]
 async fn progress_is_sent_on_request_and_only_while_there_are_watchers() {
     let server = TestServer::start();
-    let (mut kv, mut watcher) = (server.kv().await, server.watcher().await);
+    let mut kv = server.kv().await;
+    let mut watcher = server.watcher().await;
     let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
     // No response: there is no watcher yet.
     watcher.ask(progress.clone()).await;
@@ -107,7 +112,8 @@ async fn progress_is_sent_on_request_and_only_while_there_are_watchers() {
 #[tokio::test]
 async fn a_watcher_of_compacted_history_is_cancelled_with_the_compact_revision() {
     let server = TestServer::start();
-    let (mut kv, mut watcher) = (server.kv().await, server.watcher().await);
+    let mut kv = server.kv().await;
+    let mut watcher = server.watcher().await;
     for value in ["1", "2", "3"] {
         put(&mut kv, "a", value).await;
     }
@@ -122,7 +128,8 @@ async fn a_watcher_of_compacted_history_is_cancelled_with_the_compact_revision()
 #[tokio::test]
 async fn the_stream_stays_open_after_the_client_half_closes() {
     let server = TestServer::start();
-    let (mut kv, mut watcher) = (server.kv().await, server.watcher().await);
+    let mut kv = server.kv().await;
+    let mut watcher = server.watcher().await;
     watcher.create(watch_key("a")).await;
     let common::Watcher { requests, mut responses } = watcher;
     drop(requests);
@@ -156,7 +163,8 @@ async fn rejected_watchers_carry_etcds_reasons_and_the_stream_stays_open() {
 #[tokio::test]
 async fn a_slow_reader_misses_nothing() {
     let server = TestServer::start();
-    let (mut kv, mut watcher) = (server.kv().await, server.watcher().await);
+    let mut kv = server.kv().await;
+    let mut watcher = server.watcher().await;
     watcher.create(watch_key("a")).await;
     let value = "x".repeat(100_000);
     for _ in 0..100 {
@@ -181,7 +189,8 @@ async fn a_large_revision_is_fragmented_only_on_request() {
     let txn = pb::TxnRequest { success: puts.to_vec(), ..Default::default() };
     kv.txn(txn.clone()).await.unwrap();
     let range = pb::WatchCreateRequest { range_end: bytes("c"), prev_kv: true, ..watch_key("a") };
-    let (mut whole, mut pieces) = (server.watcher().await, server.watcher().await);
+    let mut whole = server.watcher().await;
+    let mut pieces = server.watcher().await;
     whole.create(range.clone()).await;
     pieces.create(pb::WatchCreateRequest { fragment: true, ..range }).await;
     kv.txn(txn).await.unwrap();

@@ -359,7 +359,8 @@ impl Bench<'_> {
 
     /// Measures memory and restart on a new member with many keys.
     async fn many_keys(&mut self, side: Side) {
-        let (memory, restart) = (self.plan.wants(Group::Memory), self.plan.wants(Group::Restart));
+        let memory = self.plan.wants(Group::Memory);
+        let restart = self.plan.wants(Group::Restart);
         if !memory && !restart {
             return;
         }

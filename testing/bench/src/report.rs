@@ -198,7 +198,8 @@ impl Report {
             .iter()
             .filter(significant)
             .map(|thread| {
-                let (cpu, wait) = (self.us_per_op(thread.cpu), self.us_per_op(thread.wait));
+                let cpu = self.us_per_op(thread.cpu);
+                let wait = self.us_per_op(thread.wait);
                 format!("{} {cpu:.1} us ({wait:.1})", thread.name)
             })
             .collect();

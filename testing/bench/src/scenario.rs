@@ -165,7 +165,9 @@ fn cpu_line(elapsed: Duration, server: &ServerUse) -> String {
 
 fn latency_line(latency: &Latency) -> String {
     let millis = |micros: f64| format!("{:.3} ms", micros / 1000.0);
-    let (p50, p99, max) = (millis(latency.p50_us), millis(latency.p99_us), millis(latency.max_us));
+    let p50 = millis(latency.p50_us);
+    let p99 = millis(latency.p99_us);
+    let max = millis(latency.max_us);
     format!("p50 {p50}, p99 {p99}, max {max}")
 }
 

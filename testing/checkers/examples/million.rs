@@ -25,7 +25,9 @@ const CLIENTS: u64 = 64;
 fn history(operations: usize) -> History {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let mut keys = Keys::default();
-    let (mut history, mut truth, mut revision) = (History::default(), Vec::new(), 1);
+    let mut history = History::default();
+    let mut truth = Vec::new();
+    let mut revision = 1;
     for number in 0..operations {
         let key: Bytes = format!("key/{:05}", rng.random_range(0..KEYS)).into();
         let value: Bytes = format!("value {number}").into();

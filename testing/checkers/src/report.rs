@@ -269,7 +269,8 @@ mod tests {
 
     #[test]
     fn merged_reports_count_violations_beyond_the_cap() {
-        let (mut a, mut b) = (Report::new(2), Report::new(2));
+        let mut a = Report::new(2);
+        let mut b = Report::new(2);
         for report in [&mut a, &mut b] {
             for _ in 0..5 {
                 report.add(Rule::LostWrite, || "lost".into());

@@ -192,7 +192,8 @@ impl WatchChecker<'_> {
             return;
         }
         if revision <= session.last_event {
-            let (last, again) = (session.last_event, session.delivered.binary_search(&revision).is_ok());
+            let last = session.last_event;
+            let again = session.delivered.binary_search(&revision).is_ok();
             // This is the rest of a revision that was split across messages. `WatchTorn` was already reported for the
             // first part.
             if again && last == revision && !self.repeats(event) {
@@ -268,7 +269,8 @@ impl WatchChecker<'_> {
         } else {
             (Rule::WatchOrder, "it delivered the events of a revision in another order")
         };
-        let (context, timeline) = (self.context, self.timeline);
+        let context = self.context;
+        let timeline = self.timeline;
         let wanted: Vec<Event> = wanted.into_iter().cloned().collect();
         self.violation(rule, || {
             format!(
@@ -387,7 +389,8 @@ impl WatchChecker<'_> {
     /// Reports a violation if the watch skipped an event in the revisions `from..=to`.
     fn gap(&mut self, from: Revision, to: Revision, at: Nanos, rule: Rule, did: &str, what: &str) {
         if let Some(missing) = self.first_wanted(from, to) {
-            let (context, timeline) = (self.context, self.timeline);
+            let context = self.context;
+            let timeline = self.timeline;
             self.violation(rule, || {
                 format!("by {} it {did} {what}, but left out {}", At(at), timeline.describe(missing, context))
             });
@@ -413,7 +416,8 @@ impl WatchChecker<'_> {
     }
 
     fn violation(&mut self, rule: Rule, text: impl FnOnce() -> String) {
-        let (context, number) = (self.context, self.number);
+        let context = self.context;
+        let number = self.number;
         self.report.add(rule, || format!("{}: {}", context.describe_watch(number), text()));
     }
 }

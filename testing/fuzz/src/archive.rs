@@ -17,11 +17,13 @@ pub fn snapshot_archive(data: &[u8]) {
     assert_eq!(verified.is_ok(), rows.is_some(), "{verified:?}");
     let (Ok(forged), Some(rows)) = (verified, rows) else { return };
 
-    let (engine, mut archive) = (MemoryEngine::new(), Vec::new());
+    let engine = MemoryEngine::new();
+    let mut archive = Vec::new();
     engine.write(&rows).unwrap();
     let written = write_archive(&engine, &mut archive, &forged.header).unwrap();
     assert_eq!(written.family_rows, forged.family_rows);
-    let (cut, has_digest) = (input.below(archive.len()), input.flag());
+    let cut = input.below(archive.len());
+    let has_digest = input.flag();
     if has_digest {
         archive.extend(written.sha256);
     }
@@ -47,14 +49,17 @@ fn forge(input: &mut Input<'_>) -> (Vec<u8>, Option<WriteBatch>) {
     let seed = crc32c(&archive);
     archive.extend(seed.to_le_bytes());
 
-    let (mut rows, mut keys) = (WriteBatch::new(), Vec::new());
+    let mut rows = WriteBatch::new();
+    let mut keys = Vec::new();
     let mut is_whole = true;
     let blocks = usize::from(input.byte() % 8);
     for number in 0..blocks {
-        let (family, count) = (Family::ALL[input.below(Family::ALL.len())], usize::from(input.byte() % 4));
+        let family = Family::ALL[input.below(Family::ALL.len())];
+        let count = usize::from(input.byte() % 4);
         let mut payload = Vec::new();
         for _ in 0..count {
-            let (key, value) = (input.key(), input.value());
+            let key = input.key();
+            let value = input.value();
             payload.extend([&key, &value].map(|part| (part.len() as u32).to_le_bytes()).concat());
             payload.extend([&key[..], &value].concat());
             rows.put(family, &key, &value);

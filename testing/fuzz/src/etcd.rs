@@ -26,7 +26,9 @@ fn round_trip(file: &[u8], change: impl FnOnce(&mut Import<'_>)) -> Option<Vec<u
     let engine = Arc::new(MemoryEngine::new());
     let mut import = Import::read(Cursor::new(file), Some(&*engine)).ok()?;
     change(&mut import);
-    let (revision, compacted, key_count) = (import.revision(), import.compact_revision, import.key_count());
+    let revision = import.revision();
+    let compacted = import.compact_revision;
+    let key_count = import.key_count();
     let finished = import.finish(&mut |row, batch| {
         if let RestoreRow::Row { family, key, value } = row {
             batch.put(family, key, value);
@@ -42,13 +44,15 @@ fn round_trip(file: &[u8], change: impl FnOnce(&mut Import<'_>)) -> Option<Vec<u
 /// Checks that a database survives a round trip, and that a damaged one is refused or gives a store that opens.
 pub fn etcd_files(data: &[u8]) {
     LogTail::default().add_segment(Bytes::copy_from_slice(data), 0);
-    let (mut input, empty) = (Input(data), MemoryEngine::new());
+    let mut input = Input(data);
+    let empty = MemoryEngine::new();
     bootstrap(&empty, &Bootstrap { cluster_id: ClusterId(1), members: Vec::new() }).unwrap();
     let file = round_trip(&exported(&empty), |import| {
         for revision in 2..input.below(12) as i64 {
             // Large values give the tree a branch.
             let value = if input.flag() { vec![0; 17_000].into() } else { input.value() };
-            let (key, lease) = ([b"k", &input.key()[..]].concat().into(), input.number(3));
+            let key = [b"k", &input.key()[..]].concat().into();
+            let lease = input.number(3);
             let kv =
                 KeyValue { key, value, lease, create_revision: revision, mod_revision: revision, version: 1 };
             import.add(revision, 0, &kv, input.flag()).unwrap();

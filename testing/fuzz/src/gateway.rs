@@ -34,7 +34,8 @@ static POOL: LazyLock<DescriptorPool> =
 /// accepted, and the result must follow the proto3 JSON mapping.
 pub fn gateway_json(data: &[u8]) {
     let mut input = Input(data);
-    let ((path, name), piece_bytes) = (CALLS[usize::from(input.byte()) % CALLS.len()], input.piece_bytes());
+    let (path, name) = CALLS[usize::from(input.byte()) % CALLS.len()];
+    let piece_bytes = input.piece_bytes();
     let messages = convert(path, input.0, usize::MAX);
     assert_eq!(convert(path, input.0, piece_bytes), messages);
 

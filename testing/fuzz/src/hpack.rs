@@ -20,11 +20,14 @@ const HEADERS: u8 = 1;
 /// values may change, and their length must stay the same. The first request must end up with a valid value.
 pub fn hpack_shim(data: &[u8]) {
     let mut input = Input(data);
-    let (piece_bytes, read_bytes) = (input.piece_bytes(), input.piece_bytes());
+    let piece_bytes = input.piece_bytes();
+    let read_bytes = input.piece_bytes();
     let preface_bytes = if input.rarely() { input.below(PREFACE.len()) } else { PREFACE.len() };
     let mut sent = PREFACE[..preface_bytes].to_vec();
     for _ in 0..input.byte() % 8 {
-        let (kind, flags, payload) = (input.byte() % 10, input.byte(), input.bytes());
+        let kind = input.byte() % 10;
+        let flags = input.byte();
+        let payload = input.bytes();
         sent.extend([0, 0, payload.len() as u8, kind, flags, 0, 0, 0, 1]);
         sent.extend(payload);
     }
@@ -48,7 +51,8 @@ pub fn hpack_shim(data: &[u8]) {
 }
 
 fn compare_fields(requests: &[(&[u8], &[u8])]) {
-    let (mut client, mut server) = (Decoder::new(), Decoder::new());
+    let mut client = Decoder::new();
+    let mut server = Decoder::new();
     client.set_max_allowed_table_size(4096);
     let is_valid = |value: &[u8]| value.is_empty() || Authority::try_from(value).is_ok();
     for (number, (sent, received)) in requests.iter().enumerate() {
@@ -75,7 +79,8 @@ fn next_frame<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
 
 /// Returns the payload of a HEADERS frame without padding and priority (RFC 9113, section 6.2).
 fn field_block(frame: &[u8]) -> Option<&[u8]> {
-    let (flags, mut payload) = (frame[4], &frame[HEADER_BYTES..]);
+    let flags = frame[4];
+    let mut payload = &frame[HEADER_BYTES..];
     let padding = if flags & 0x8 == 0 { 0 } else { *payload.split_off_first()? };
     let priority = if flags & 0x20 == 0 { 0 } else { 5 };
     payload.get(priority..payload.len().checked_sub(padding.into())?)
@@ -84,7 +89,8 @@ fn field_block(frame: &[u8]) -> Option<&[u8]> {
 /// Returns the bytes that a reader receives through the shim.
 fn pass(bytes: &[u8], piece_bytes: usize, read_bytes: usize) -> Vec<u8> {
     let mut shim = AnyAuthority::new(Pieces { bytes, piece_bytes });
-    let (mut space, mut received) = (vec![0; read_bytes], Vec::new());
+    let mut space = vec![0; read_bytes];
+    let mut received = Vec::new();
     loop {
         let mut buffer = ReadBuf::new(&mut space);
         let read = Pin::new(&mut shim).poll_read(&mut Context::from_waker(Waker::noop()), &mut buffer);

@@ -97,7 +97,8 @@ pub fn log_recovery(data: &[u8]) {
 fn extend(log: &mut Recovered, input: &mut Input<'_>) -> Vec<u8> {
     let mut batch = BatchBuilder::new();
     for _ in 0..=input.byte() % 4 {
-        let (last, HardState { term, commit, .. }) = (log.last().index.0, log.hard_state);
+        let last = log.last().index.0;
+        let HardState { term, commit, .. } = log.hard_state;
         let not_below_commit = last - u64::from(input.byte()) % (last - commit.0 + 1);
         match input.byte() % 8 {
             0..6 => {
@@ -125,7 +126,9 @@ fn extend(log: &mut Recovered, input: &mut Input<'_>) -> Vec<u8> {
 }
 
 fn header(sequence: u64, first_frame: u64, log: &Recovered) -> SegmentHeader {
-    let (hard_state, last, segment_bytes) = (log.hard_state, log.last(), SECTOR_BYTES as u64);
+    let hard_state = log.hard_state;
+    let last = log.last();
+    let segment_bytes = SECTOR_BYTES as u64;
     SegmentHeader { identity: IDENTITY, sequence, nonce: 7, segment_bytes, first_frame, hard_state, last }
 }
 

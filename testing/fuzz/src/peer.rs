@@ -17,11 +17,14 @@ const PAYLOAD_BYTES_MAX: usize = 6000;
 /// bytes. A frame that was modified, or encoded for the opposite direction, must never be delivered.
 pub fn peer_frame(data: &[u8]) {
     let mut input = Input(data);
-    let (piece_bytes, mut fault) = (input.piece_bytes(), Input(input.bytes()));
+    let piece_bytes = input.piece_bytes();
+    let mut fault = Input(input.bytes());
     let (salt, other_salt) = Salt::of_handshake(1, 2);
     // Extract the salt, which seeds all checksums: it equals the checksum of an empty payload.
     let seed = u32::from_le_bytes(Encoder::new(salt).header(Kind::Ping, &[])[16..20].try_into().unwrap());
-    let (mut encoder, mut wire, mut ends) = (Encoder::new(salt), Vec::new(), Vec::new());
+    let mut encoder = Encoder::new(salt);
+    let mut wire = Vec::new();
+    let mut ends = Vec::new();
     let mut is_valid = true;
     for _ in 0..=input.byte() % 8 {
         let payload = input.bytes().repeat(if input.rarely() { 32 } else { 1 });
@@ -41,7 +44,8 @@ pub fn peer_frame(data: &[u8]) {
     assert_eq!(decode_frames(salt, &wire, piece_bytes), whole);
     let (frames, error) = whole;
     assert!(!is_valid || frames.len() == ends.len(), "valid frame rejected: {error:?}");
-    let (mut encoder, mut rest) = (Encoder::new(salt), &wire[..]);
+    let mut encoder = Encoder::new(salt);
+    let mut rest = &wire[..];
     for Frame { kind, payload } in &frames {
         assert!(payload.len() <= PAYLOAD_BYTES_MAX);
         let encoded = [&encoder.header(*kind, payload)[..], payload].concat();
@@ -58,7 +62,8 @@ pub fn peer_frame(data: &[u8]) {
 
 fn decode_frames(salt: Salt, wire: &[u8], piece_bytes: usize) -> (Vec<Frame>, Option<FrameError>) {
     let mut decoder = Decoder::new(salt, PAYLOAD_BYTES_MAX);
-    let (mut buffer, mut frames) = (BytesMut::new(), Vec::new());
+    let mut buffer = BytesMut::new();
+    let mut frames = Vec::new();
     for piece in wire.chunks(piece_bytes) {
         buffer.extend_from_slice(piece);
         while let Some(frame) = decoder.decode(&mut buffer).transpose() {
@@ -76,7 +81,8 @@ fn decode_frames(salt: Salt, wire: &[u8], piece_bytes: usize) -> (Vec<Frame>, Op
 /// rejected. Each body that decodes survives a round trip.
 pub fn peer_handshake(data: &[u8]) {
     let mut input = Input(data);
-    let (piece_bytes, mut fault) = (input.piece_bytes(), Input(input.bytes()));
+    let piece_bytes = input.piece_bytes();
+    let mut fault = Input(input.bytes());
     let versions_and_kind: [u8; 4] = std::array::from_fn(|_| input.byte());
     let body = input.0;
     let mut wire = [*b"FKMP", versions_and_kind, (body.len() as u32).to_le_bytes()].concat();

@@ -32,7 +32,8 @@ static VERIFIERS: LazyLock<[(Algorithm, Jwt, String); 3]> = LazyLock::new(|| {
         // The key stays in use after its file is deleted.
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, key).unwrap();
-        let (private_key, ttl) = (Some(file.path().into()), Duration::from_secs(1 << 30));
+        let private_key = Some(file.path().into());
+        let ttl = Duration::from_secs(1 << 30);
         let jwt =
             Jwt::load(JwtOptions { algorithm, private_key, public_key: None, more_keys: None, ttl }).unwrap();
         let token = jwt.sign("ann", 1, None).unwrap();

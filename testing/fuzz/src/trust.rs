@@ -36,7 +36,8 @@ pub fn certificate_chain(data: &[u8]) {
         let trust = Trust::new(trusted.clone(), &default_provider());
         trust.is_some_and(|trust| trust.verify(&presented, &revoked).is_ok())
     };
-    let (found, expected) = (is_trusted(&links[0].der), model(&links));
+    let found = is_trusted(&links[0].der);
+    let expected = model(&links);
     // An arbitrary extension can only add a reason to refuse.
     assert!(found == expected || (expected && links.iter().any(|link| link.has_arbitrary_extension)));
 
@@ -81,7 +82,8 @@ struct Link {
 
 impl Link {
     fn new(depth: u8, input: &mut Input<'_>) -> Self {
-        let (mut params, change) = (params(depth), input.byte() % 24);
+        let mut params = params(depth);
+        let change = input.byte() % 24;
         let mut extend = |id: u64, content: &[u8], is_critical| {
             let mut extension = CustomExtension::from_oid_content(&[2, 5, 29, id], content.to_vec());
             extension.set_criticality(is_critical);

@@ -18,7 +18,8 @@ use crate::member::{Member, STEPS_MAX};
 pub fn txn(data: &[u8]) {
     let mut input = Input(data);
     // `reference` applies the same commands as `member`, but never writes its rows to the engine and never restarts.
-    let (mut member, mut reference) = (Member::new(), Member::new());
+    let mut member = Member::new();
+    let mut reference = Member::new();
     for member in [&mut member, &mut reference] {
         member.apply(&codec::lease::grant(1, 10)).unwrap();
     }
@@ -97,7 +98,8 @@ fn compare(input: &mut Input<'_>) -> pb::Compare {
         4 => Some(TargetUnion::Lease(input.number(3))),
         _ => None,
     };
-    let (result, target) = (input.number(4) as i32, input.number(5) as i32);
+    let result = input.number(4) as i32;
+    let target = input.number(5) as i32;
     pb::Compare { result, target, key: input.key(), range_end: input.range_end(), target_union }
 }
 
@@ -113,8 +115,12 @@ fn operation(input: &mut Input<'_>, depth: usize) -> pb::RequestOp {
 }
 
 pub fn put(input: &mut Input<'_>) -> pb::PutRequest {
-    let (key, value, lease) = (input.key(), input.value(), input.number(3));
-    let (prev_kv, ignore_value, ignore_lease) = (input.flag(), input.rarely(), input.rarely());
+    let key = input.key();
+    let value = input.value();
+    let lease = input.number(3);
+    let prev_kv = input.flag();
+    let ignore_value = input.rarely();
+    let ignore_lease = input.rarely();
     pb::PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease }
 }
 

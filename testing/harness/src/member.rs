@@ -347,7 +347,8 @@ mod tests {
             let command = member.settings.command();
             command.get_args().map(|word| word.to_string_lossy().into_owned()).collect()
         };
-        let (etcd, folkmoot) = (words(Kind::Etcd), words(Kind::Folkmoot));
+        let etcd = words(Kind::Etcd);
+        let folkmoot = words(Kind::Folkmoot);
         assert_eq!(folkmoot[0], "serve");
         assert_eq!(folkmoot[1..], etcd);
         assert!(etcd.join(" ").contains("--initial-cluster m1=http://127.0.0.1:2"), "{etcd:?}");

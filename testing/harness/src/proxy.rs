@@ -163,7 +163,8 @@ impl Proxy {
 
     /// Returns a future that completes once the listener has been opened or closed to match `Faults::refuse`.
     pub fn settled(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (mut open, state) = (self.open.clone(), self.state.subscribe());
+        let mut open = self.open.clone();
+        let state = self.state.subscribe();
         async move {
             // Fails only if the proxy was dropped.
             let _ = open.wait_for(|open| *open != state.borrow().faults.refuse).await;
@@ -343,7 +344,8 @@ impl Route {
             let mut frames = Frames { skip: PREFACE_BYTES, head: Vec::new() };
             let mut buffer = vec![0; CHUNK_BYTES];
             while let Ok(size @ 1..) = from.read(&mut buffer).await {
-                let (chunk, faults) = (buffer[..size].to_vec(), self.state.borrow().faults);
+                let chunk = buffer[..size].to_vec();
+                let faults = self.state.borrow().faults;
                 let is_held = faults.holds(direction);
                 let mut held_end = usize::MAX;
                 if direction == Direction::ToStore {
@@ -539,7 +541,8 @@ mod tests {
         let frame =
             |kind: u8, length: u8| [vec![0, 0, length, kind, 0, 0, 0, 0, 1], vec![7; length.into()]].concat();
         let bytes = [vec![0; PREFACE_BYTES], frame(4, 6), frame(1, 3), frame(0, 5), frame(0, 0)].concat();
-        let (counts, mut frames) = (Counts::default(), Frames { skip: PREFACE_BYTES, head: Vec::new() });
+        let counts = Counts::default();
+        let mut frames = Frames { skip: PREFACE_BYTES, head: Vec::new() };
         bytes.chunks(7).for_each(|part| frames.count(part, &counts));
         assert_eq!(counts.requests.load(SeqCst), 1);
     }

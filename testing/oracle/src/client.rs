@@ -162,7 +162,8 @@ impl Client {
     /// Merges the parts of a streamed range. Only the last part should have a header and a count. The counts of all
     /// parts are summed anyway, so that a stray count in an earlier part fails the comparison.
     async fn range_stream(&mut self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Failure> {
-        let (call, token) = (rpc(KV, "RangeStream", ""), self.token());
+        let call = rpc(KV, "RangeStream", "");
+        let token = self.token();
         let mut parts = self.transport.stream(call, request, token.as_deref()).await?;
         let mut whole = pb::RangeResponse::default();
         while let Some(part) = parts.next().await.transpose()? {
@@ -192,7 +193,8 @@ impl Client {
     }
 
     async fn keep_alive(&mut self, request: pb::LeaseKeepAliveRequest) -> Reply {
-        let (call, token) = (rpc(LEASE, "LeaseKeepAlive", "/v3/lease/keepalive"), self.token());
+        let call = rpc(LEASE, "LeaseKeepAlive", "/v3/lease/keepalive");
+        let token = self.token();
         let mut responses = match self.transport.stream(call, request, token.as_deref()).await {
             Ok(responses) => responses,
             Err(failure) => return failure.into(),
@@ -220,7 +222,8 @@ impl Client {
 
     /// Requests a snapshot, but reads only its first message.
     async fn snapshot(&mut self) -> Reply {
-        let (call, token) = (rpc(MAINTENANCE, "Snapshot", "/v3/maintenance/snapshot"), self.token());
+        let call = rpc(MAINTENANCE, "Snapshot", "/v3/maintenance/snapshot");
+        let token = self.token();
         let opened = self.transport.stream(call, pb::SnapshotRequest {}, token.as_deref()).await;
         let first: Option<Result<pb::SnapshotResponse, Failure>> = match opened {
             Ok(mut messages) => messages.next().await,

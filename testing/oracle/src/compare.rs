@@ -26,7 +26,8 @@ pub enum Verdict {
 
 /// Compares the answers of two servers to the same request.
 pub fn compare_replies(request: &Request, context: &Context, left: &Reply, right: &Reply) -> Verdict {
-    let (mut left, mut right) = (canonical(request, left), canonical(request, right));
+    let mut left = canonical(request, left);
+    let mut right = canonical(request, right);
     if is_broken(&left) || is_broken(&right) {
         return Verdict::Different;
     }

@@ -249,7 +249,8 @@ async fn start(config: &DiffConfig) -> Result<(Pair, Vec<Member>, TempDir), Stri
         }
     };
     let (left, right) = tokio::join!(side(&config.left, "left"), side(&config.right, "right"));
-    let ((left_url, left), (right_url, right)) = (left?, right?);
+    let (left_url, left) = left?;
+    let (right_url, right) = right?;
     let gateway = config.profile.uses_gateway();
     let pair = Pair {
         left: Client::connect(&left_url, gateway).await?,
@@ -268,8 +269,10 @@ fn format_exchanges(exchanges: &[Exchange]) -> String {
             let _ = writeln!(text, "  both:  {}", text::reply(&exchange.left).replace('\n', "\n         "));
             continue;
         }
-        let (left, right) = (text::reply(&exchange.left), text::reply(&exchange.right));
-        let (left, right): (Vec<&str>, Vec<&str>) = (left.lines().collect(), right.lines().collect());
+        let left = text::reply(&exchange.left);
+        let right = text::reply(&exchange.right);
+        let left: Vec<&str> = left.lines().collect();
+        let right: Vec<&str> = right.lines().collect();
         // Watcher logs can be long, so print only the number of leading lines that match.
         let alike = left.iter().zip(&right).take_while(|(l, r)| l == r).count();
         if alike > 0 {

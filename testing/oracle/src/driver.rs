@@ -188,7 +188,8 @@ impl Driver<'_> {
     async fn become_root(&mut self) -> Result<Caller, Difference> {
         let caller = self.caller;
         if self.auth_enabled {
-            let (name, password) = (ROOT.into(), PASSWORD.into());
+            let name = ROOT.into();
+            let password = PASSWORD.into();
             self.admin(AdminRequest::Authenticate(pb::AuthenticateRequest { name, password })).await?;
             self.call_as(Caller::User(ROOT));
         }
@@ -368,7 +369,8 @@ impl Driver<'_> {
             }
         }
         tokio::join!(self.pair.left.reach(&targets), self.pair.right.reach(&targets));
-        let (left, right) = (self.pair.left.take_watched(), self.pair.right.take_watched());
+        let left = self.pair.left.take_watched();
+        let right = self.pair.right.take_watched();
         let pair = &self.pair;
         self.watchers.retain(|(stream, watch_id), _| !pair.left.canceled(*stream, *watch_id));
         self.watchers.values_mut().for_each(|watcher| watcher.behind = false);

@@ -57,7 +57,8 @@ impl Gateway {
         }
         let request = self.request(rpc, encode(input, request)?, token)?;
         let response = connection.send_request(request).await.map_err(unavailable)?;
-        let (status, json) = (response.status(), is_json(&response));
+        let status = response.status();
+        let json = is_json(&response);
         let body = response.into_body().collect().await.map_err(unavailable)?.to_bytes();
         self.idle = Some(connection);
         let value = parse(&body, json)?;
@@ -78,7 +79,8 @@ impl Gateway {
         let [input, output] = descriptors(rpc)?;
         let request = self.request(rpc, encode(input, request)?, token)?;
         let response = self.dial().await?.send_request(request).await.map_err(unavailable)?;
-        let (status, json) = (response.status(), is_json(&response));
+        let status = response.status();
+        let json = is_json(&response);
         let lines = Lines { body: response.into_body(), buffer: Vec::new() };
         let responses = stream::unfold(lines, move |mut lines| {
             let output = output.clone();

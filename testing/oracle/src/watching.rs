@@ -58,7 +58,8 @@ impl WatchLog {
         } else if response.canceled {
             seen.cancels += 1;
             seen.canceled = true;
-            let (compact_revision, reason) = (response.compact_revision, response.cancel_reason);
+            let compact_revision = response.compact_revision;
+            let reason = response.cancel_reason;
             self.push(id, WatchItem::Canceled { revision, compact_revision, reason });
         } else if response.events.is_empty() {
             self.progress.push(WatchItem::Progress { revision });

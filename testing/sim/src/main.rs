@@ -168,7 +168,8 @@ fn main() -> ExitCode {
 }
 
 fn run_one(seed: u64, args: &RunArgs) -> bool {
-    let (profile, overrides) = (args.seed.profile, args.seed.overrides());
+    let profile = args.seed.profile;
+    let overrides = args.seed.overrides();
     let verdict = run_seed(seed, profile, &overrides, args.trace);
     if args.trace {
         verdict.lines.lock().iter().for_each(|line| print(line));

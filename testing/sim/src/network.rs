@@ -148,7 +148,10 @@ impl Network {
         }
         let (low, high) = self.latency;
         let mut latency = self.random.spread(low, high);
-        let (mut loss, mut twice, mut replay, mut reorder) = (0.0f64, 0.0f64, 0, false);
+        let mut loss = 0.0f64;
+        let mut twice = 0.0f64;
+        let mut replay = 0;
+        let mut reorder = false;
         for fault in self.faults.values() {
             match fault {
                 NetFault::Loss(p) => loss = loss.max(*p),

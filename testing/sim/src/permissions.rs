@@ -225,10 +225,8 @@ impl Model {
         for (name, user) in self.users.iter().filter(|_| self.enabled) {
             let caller = Caller::User(Identity { name: name.as_str().into(), revision: self.revision });
             for key in KEYS.map(|key| Bytes::from_static(key.as_bytes())) {
-                let (read, put) = (
-                    RangeRequest { key: key.clone(), ..RangeRequest::default() },
-                    PutRequest { key: key.clone(), ..PutRequest::default() },
-                );
+                let read = RangeRequest { key: key.clone(), ..RangeRequest::default() };
+                let put = PutRequest { key: key.clone(), ..PutRequest::default() };
                 for (call, writes) in [(Call::Range(&read), false), (Call::Put(&put), true)] {
                     let expected = user.roles.contains("root") || self.permits(user, &key, writes);
                     if auth.check(&caller, &call).is_ok() != expected {

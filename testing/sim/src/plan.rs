@@ -238,7 +238,8 @@ impl Plan {
         };
         let fast = random.one_in(2);
         let enabled = draw_enabled(&mut random, profile);
-        let (small, large) = (random.one_in(2), Random::new(seed, "large", 0).one_in(2));
+        let small = random.one_in(2);
+        let large = Random::new(seed, "large", 0).one_in(2);
         let evidence = matches!(profile, Profile::Failover | Profile::Evidence);
         let mut plan = Self {
             seed,

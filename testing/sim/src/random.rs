@@ -56,7 +56,8 @@ impl Random {
 
     /// Returns a log-uniformly distributed time between two bounds: each order of magnitude is equally likely.
     pub fn spread(&mut self, low: Nanos, high: Nanos) -> Nanos {
-        let (low, high) = ((low.max(1) as f64).ln(), (high.max(1) as f64).ln());
+        let low = (low.max(1) as f64).ln();
+        let high = (high.max(1) as f64).ln();
         (low + (high - low).max(0.0) * self.0.random::<f64>()).exp() as Nanos
     }
 

@@ -45,7 +45,8 @@ impl Sharing {
         self.decisions.sort_by_key(|decision| decision.revision);
         let events = truth.iter().flat_map(|change| &change.events);
         let mut events = events.filter(|event| self.requests.contains_key(&event.kv.key)).peekable();
-        let (mut queue, mut holders) = (Vec::new(), Vec::new());
+        let mut queue = Vec::new();
+        let mut holders = Vec::new();
         for Decision { key, revision, has_entered } in &self.decisions {
             while let Some(event) = events.next_if(|event| event.revision() <= *revision) {
                 if event.kind == EventKind::Put {
@@ -63,7 +64,8 @@ impl Sharing {
                 let requests = keys.iter().map(|other| self.requests[*other]);
                 requests.filter(|(lock, _)| *lock == self.requests[key].0).map(|(_, mode)| mode).collect()
             };
-            let (holding, queued) = (modes(&holders), modes(&queue[..=position]));
+            let holding = modes(&holders);
+            let queued = modes(&queue[..=position]);
             let rule = match (has_entered, may_hold_together(&queued)) {
                 _ if !may_hold_together(&holding) => "TooManyHolders",
                 (true, false) => "Overtaking",

@@ -211,7 +211,8 @@ fn refused(history: &mut History, rng: &mut ChaCha8Rng) -> Option<()> {
 
 fn against_time(history: &mut History, rng: &mut ChaCha8Rng) -> Option<()> {
     let writes = writes(history);
-    let (a, b) = (pick(writes.clone(), rng)?, pick(writes, rng)?);
+    let a = pick(writes.clone(), rng)?;
+    let b = pick(writes, rng)?;
     let revision = |number: usize| history.operations[number].reply().map(|reply| reply.revision);
     let (older, newer) = if revision(a) < revision(b) { (a, b) } else { (b, a) };
     let after = history.operations[newer].completed?;
@@ -249,7 +250,8 @@ fn event_left_out(history: &mut History, rng: &mut ChaCha8Rng) -> Option<()> {
 
 fn event_repeated(history: &mut History, rng: &mut ChaCha8Rng) -> Option<()> {
     let events = pick(messages(history, 0), rng)?;
-    let (from, to) = (rng.random_range(0..events.len()), rng.random_range(0..=events.len()));
+    let from = rng.random_range(0..events.len());
+    let to = rng.random_range(0..=events.len());
     let event = events[from].clone();
     events.insert(to, event);
     Some(())

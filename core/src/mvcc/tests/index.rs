@@ -82,7 +82,8 @@ fn many(from: u16, count: u16) -> impl Iterator<Item = Vec<u8>> {
 
 fn assert_same_range(tree: &Tree, model: &Model, from: &[u8], to: &[u8]) {
     assert_eq!(tree.get(from).map(|live| live.version), model.get(from).copied());
-    let (from, to) = (Bytes::copy_from_slice(from), Bytes::copy_from_slice(to));
+    let from = Bytes::copy_from_slice(from);
+    let to = Bytes::copy_from_slice(to);
     // Must not panic, whether or not the keys exist.
     tree.prefetch([&from[..], &to[..]].into_iter());
     for range in [

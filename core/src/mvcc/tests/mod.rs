@@ -241,7 +241,8 @@ impl StoreFixture {
         self.store_all();
         let (_, revision, compact_revision) = self.position();
         let rebuilt = Store::open(self.engine.clone(), revision, compact_revision, self.options).unwrap();
-        let (ours, theirs) = (self.store.shared.state.read(), rebuilt.shared.state.read());
+        let ours = self.store.shared.state.read();
+        let theirs = rebuilt.shared.state.read();
         ours.tree.check();
         theirs.tree.check();
         ours.values.check(&ours.tree);

@@ -146,7 +146,8 @@ fn interrupted() -> (Arc<Interrupted>, Arc<Mutex<Store>>, Reader) {
 
 impl Interrupted {
     fn before_next_get(self: &Arc<Self>, store: &Arc<Mutex<Store>>, value: &'static str) {
-        let (engine, store) = (self.clone(), store.clone());
+        let engine = self.clone();
+        let store = store.clone();
         *self.hook.lock() = Some(Box::new(move || overwrite(&engine, &store, "a", value)));
     }
 }

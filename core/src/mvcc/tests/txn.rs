@@ -127,7 +127,8 @@ fn the_lease_is_looked_up_before_the_key() {
 fn an_absent_key_compares_as_zero_and_fails_every_value_compare() {
     let mut fixture = StoreFixture::new(0);
     fixture.put("a", "1");
-    let (equal, unequal) = (compare_result::EQUAL, compare_result::NOT_EQUAL);
+    let equal = compare_result::EQUAL;
+    let unequal = compare_result::NOT_EQUAL;
     for target in
         [compare_target::VERSION, compare_target::CREATE, compare_target::MOD, compare_target::LEASE]
     {
@@ -262,7 +263,8 @@ fn every_change_of_a_txn_has_its_own_sub_revision() {
     let events = events.unwrap();
     let actual: Vec<_> =
         events.events.iter().map(|event| (event.kind, event.sub, event.kv.key.clone())).collect();
-    let (put, deleted) = (EventKind::Put, EventKind::Delete);
+    let put = EventKind::Put;
+    let deleted = EventKind::Delete;
     assert_eq!(actual, [(put, 0, b("a")), (put, 1, b("b")), (deleted, 2, b("a")), (deleted, 3, b("b"))]);
     assert_eq!(fixture.store.key_count(), 0);
     fixture.assert_rebuilds();

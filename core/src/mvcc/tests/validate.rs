@@ -139,7 +139,8 @@ fn nested_puts_conflict_with_the_outer_branch_and_with_each_other() {
 
 #[test]
 fn nested_deletions_conflict_only_with_later_nested_puts() {
-    let (put_a, delete_a) = (|| inner(vec![puts("a")], vec![]), || inner(vec![deletes("a", "")], vec![]));
+    let put_a = || inner(vec![puts("a")], vec![]);
+    let delete_a = || inner(vec![deletes("a", "")], vec![]);
     assert_eq!(check(vec![delete_a(), put_a()]), Err(Error::DuplicateKey));
     assert_eq!(check(vec![put_a(), delete_a()]), Ok(()), "etcd ignores earlier nested puts");
 }

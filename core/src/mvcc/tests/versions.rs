@@ -46,7 +46,8 @@ proptest! {
     fn versions_and_times_do_not_depend_on_storage_or_garbage_collection(
         steps in prop::collection::vec((0..8, "[ab]", 1..5usize, 0..9i64), 1..60),
     ) {
-        let (mut fixture, mut all) = (StoreFixture::new(0), Vec::new());
+        let mut fixture = StoreFixture::new(0);
+        let mut all = Vec::new();
         let reader = fixture.store.reader();
         for (kind, key, count, back) in steps {
             let revision = reader.revision() + 1;
@@ -63,7 +64,8 @@ proptest! {
                 let value = (kind < 3).then(|| b(&revision.to_string()));
                 all.push((key.clone(), KeyVersion { revision, value, lease: None, stamp }));
             }
-            let (compacted, newest) = (reader.compact_revision(), (reader.revision() - back).max(1));
+            let compacted = reader.compact_revision();
+            let newest = (reader.revision() - back).max(1);
             let mut kept: Vec<_> = all.iter().rev().filter(|one| one.0 == key).map(|one| one.1.clone()).collect();
             kept.truncate(kept.iter().filter(|one| one.revision > compacted).count() + 1);
             kept.retain(|one| one.revision <= newest && (one.value.is_some() || one.revision >= compacted));

@@ -69,7 +69,8 @@ impl Namespace {
             }
         };
         let resolve_new = async {
-            let (mut view, mut seen) = (self.view.subscribe(), 0);
+            let mut view = self.view.subscribe();
+            let mut seen = 0;
             while view.changed().await.is_ok() {
                 let since = std::mem::replace(&mut seen, view.borrow().index);
                 self.resolve(|entry| entry.index > since && entry.ip.is_none()).await;

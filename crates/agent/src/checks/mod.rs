@@ -252,7 +252,8 @@ mod tests {
 
     #[test]
     fn a_flapping_instance_needs_ever_more_successes_until_it_has_been_stable() {
-        let (mut damper, start) = (Damper::new(Schedule::default(), Health::Starting), Instant::now());
+        let mut damper = Damper::new(Schedule::default(), Health::Starting);
+        let start = Instant::now();
         let mut results_until = |health, now| {
             (1..100).find(|_| {
                 damper.on_result(health, now);

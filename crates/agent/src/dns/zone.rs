@@ -89,7 +89,8 @@ impl Zone {
         response: &mut Response,
         admits: &mut dyn FnMut(&Service) -> bool,
     ) -> ResponseCode {
-        let (name, kind) = (query.name.to_lowercase(), query.query_type);
+        let name = query.name.to_lowercase();
+        let kind = query.query_type;
         let mut labels: Vec<&str> =
             name.iter().map(|label| str::from_utf8(label).unwrap_or_default()).collect();
         let is_ours = self.domain.rsplit('.').all(|label| labels.pop() == Some(label));
@@ -392,7 +393,8 @@ mod tests {
                 all.iter().filter(|one| one.health == health && one.weight > 0 && one.port > 0).map(Instance::addr).collect()
             };
             let usable = if with(Health::Up).is_empty() { with(Health::Degraded) } else { with(Health::Up) };
-            let (zone, mut query) = (Zone::new("f", catalog(all)), query("a.service.f.", RecordType::SRV));
+            let zone = Zone::new("f", catalog(all));
+            let mut query = query("a.service.f.", RecordType::SRV);
             query.edns.insert(Edns::new()).set_max_payload(size);
             let (whole, _) = exchange(&zone, &query, Transport::Tcp);
             let (part, bytes) = exchange(&zone, &query, Transport::Udp);

@@ -132,7 +132,8 @@ fn is_read_only(path: &[&str]) -> bool {
 
 /// Adds the headers of a blocking query.
 fn indexed(mut response: Response, index: u64, namespace: &Namespace) -> Response {
-    let (view, headers) = (namespace.view.borrow(), response.headers_mut());
+    let view = namespace.view.borrow();
+    let headers = response.headers_mut();
     headers.insert("x-consul-index", index.into());
     headers.insert("x-consul-lastcontact", (view.age().as_millis() as u64).into());
     headers.insert(
@@ -159,7 +160,8 @@ fn unknown(path: &[&str]) -> Error {
 }
 
 async fn read_body(mut body: Incoming, charge: &mut Charge) -> Result<Vec<u8>> {
-    let (mut bytes, mut length) = (Vec::new(), 0);
+    let mut bytes = Vec::new();
+    let mut length = 0;
     // A large body is read to its end, because the client would otherwise get a reset instead of the error.
     let read = async {
         while let Some(frame) = body.frame().await {
@@ -433,7 +435,8 @@ impl Api {
         scopes: &Scopes,
         owner: Owner,
     ) -> Result<()> {
-        let (local, authorize) = (&self.local, &|service: &str| scopes.register(service));
+        let local = &self.local;
+        let authorize = &|service: &str| scopes.register(service);
         let note = params.get("note").unwrap_or_default();
         match path.splitn(3, '/').collect::<Vec<_>>()[..] {
             ["service", "register"] => {

@@ -23,10 +23,12 @@ impl LocalServices {
     }
 
     fn queue_write(self: &Arc<Self>, id: &str) -> Write {
-        let (this, id) = (self.clone(), id.to_owned());
+        let this = self.clone();
+        let id = id.to_owned();
         self.unsaved.lock().insert(id.clone());
         let task = tokio::spawn(async move {
-            let (reader, name) = (this.clone(), id.clone());
+            let reader = this.clone();
+            let name = id.clone();
             let content = move || {
                 reader.unsaved.lock().remove(&name);
                 reader.queued_writes.lock().remove(&name);
@@ -59,7 +61,8 @@ impl LocalServices {
                 Local { definition: Arc::new(definition), statuses, in_maintenance, maintenance_reason }
             },
         );
-        let (saved, files) = (saved.collect(), self.read_files()?);
+        let saved = saved.collect();
+        let files = self.read_files()?;
         self.merge(&mut self.table.lock(), saved, files)
     }
 

@@ -292,7 +292,8 @@ impl LocalServices {
         new: Option<Local>,
     ) -> impl Future<Output = Result<()>> + use<> {
         let instance = |local: &Local| local.instance(&self.node, &self.address);
-        let (before, after) = (table.get(id).map(instance), new.as_ref().map(instance));
+        let before = table.get(id).map(instance);
+        let after = new.as_ref().map(instance);
         table.set(id, new, |check, definition, status| self.start_check(check, definition, status));
         let key = after
             .as_ref()
@@ -303,7 +304,8 @@ impl LocalServices {
             gone.zip(self.group.as_ref()).map(|(gone, group)| group.remove(&gone.service, &gone.id));
         let put = after.zip(self.group.as_ref()).map(|(instance, group)| group.put(instance));
         let saved = self.save(id);
-        let (this, id) = (self.clone(), id.to_owned());
+        let this = self.clone();
+        let id = id.to_owned();
         async move {
             let visible = async {
                 if let Some(removed) = removed {
@@ -396,7 +398,8 @@ impl LocalServices {
                     let mut table = self.table.lock();
                     is_current(&mut table).then_some(())?;
                     let (local, at, run) = table.check(&check.id).ok()?;
-                    let (deadline, status) = (run.last_heartbeat + *ttl, local.statuses[at]);
+                    let deadline = run.last_heartbeat + *ttl;
+                    let status = local.statuses[at];
                     if Instant::now() >= deadline || status == Health::Down {
                         let status = if status == Health::Starting { status } else { Health::Down };
                         let report = Report { status, has_failed: true, output: Some("TTL expired") };

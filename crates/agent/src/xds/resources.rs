@@ -128,7 +128,9 @@ mod tests {
             let service = catalog(all.clone()).default_namespace().view.borrow().service("a").cloned();
             let decoded = ClusterLoadAssignment::decode(assignment("A", service.as_deref()).value).unwrap();
             prop_assert_eq!(decoded.cluster_name, "A");
-            let (mut seen, mut healthy, mut total) = (BTreeSet::new(), BTreeSet::new(), 0);
+            let mut seen = BTreeSet::new();
+            let mut healthy = BTreeSet::new();
+            let mut total = 0;
             for locality in &decoded.endpoints {
                 prop_assert!(locality.load_balancing_weight.value > 0 && decoded.endpoints[0].priority == 0);
                 total += u64::from(locality.load_balancing_weight.value);

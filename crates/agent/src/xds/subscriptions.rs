@@ -84,7 +84,8 @@ impl Subscriptions {
     }
 
     fn respond(&mut self, at: usize) -> Option<DiscoveryResponse> {
-        let (kind, subscription) = (TYPES[at], &mut self.by_type[at]);
+        let kind = TYPES[at];
+        let subscription = &mut self.by_type[at];
         if !subscription.is_waiting || !std::mem::take(&mut subscription.may_differ) {
             return None;
         }
@@ -182,7 +183,8 @@ mod tests {
 
         fn request(&mut self, kind: &str, nonce: &str, names: &str) -> Vec<usize> {
             let resource_names = names.split_whitespace().map(String::from).collect();
-            let (type_url, response_nonce) = (kind.into(), nonce.into());
+            let type_url = kind.into();
+            let response_nonce = nonce.into();
             self.on_request(DiscoveryRequest {
                 resource_names,
                 type_url,

@@ -109,7 +109,8 @@ pub fn run() -> Result<()> {
     // SAFETY: ignoring a signal installs no handler.
     unsafe { libc::signal(libc::SIGTERM, libc::SIG_IGN) };
     let input = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let (mut reader, mut release) = (BufReader::new(&input), String::new());
+    let mut reader = BufReader::new(&input);
+    let mut release = String::new();
     reader.read_line(&mut release)?;
     let mut next = || {
         let mut number = [0; 4];

@@ -85,7 +85,8 @@ async fn status(context: &Context) -> Result<()> {
         None => context.connect.lazy()?.messages(),
     };
     let response = context.connect.unless_unreachable(store.auth_status(AuthStatusRequest {})).await?;
-    let (enabled, revision) = (response.enabled, response.auth_revision);
+    let enabled = response.enabled;
+    let revision = response.auth_revision;
     context.printer.print_response(
         || plain::lines([format!("Authentication Status: {enabled}"), format!("AuthRevision: {revision}")]),
         || fields::header(response.header).value("Enabled", enabled).value("AuthRevision", revision),

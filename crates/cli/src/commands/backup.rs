@@ -201,8 +201,9 @@ async fn now(context: &Context) -> Result<()> {
     let progress = Progress::new(|| "Saving and verifying a full backup".into());
     let saved = client.messages().back_up(&endpoint).await?;
     drop(progress);
-    let (name, bytes, revision) =
-        (saved.name, saved.size_bytes, saved.header.map_or(0, |header| header.revision));
+    let name = saved.name;
+    let bytes = saved.size_bytes;
+    let revision = saved.header.map_or(0, |header| header.revision);
     context.printer.print(
         || plain::lines([format!("Backup of revision {revision} saved as {name}, {}", plain::size(bytes))]),
         || json!({ "name": name, "revision": revision, "bytes": bytes }),
@@ -252,13 +253,15 @@ fn verify(repository: &Repository) -> Result<(usize, u64)> {
     if histories.is_empty() {
         return Err(repository.no_backups().into());
     }
-    let (total, read) = (objects().map(|(_, object)| object.bytes).sum(), Arc::new(AtomicU64::new(0)));
+    let total = objects().map(|(_, object)| object.bytes).sum();
+    let read = Arc::new(AtomicU64::new(0));
     let shown = Arc::clone(&read);
     let _progress = Progress::new(move || {
         format!("Verifying: {} of {}", plain::size(shown.load(Relaxed)), plain::size(total))
     });
     let count = |bytes| _ = read.fetch_add(bytes, Relaxed);
-    let (mut problems, mut current) = (Vec::new(), histories.clone());
+    let mut problems = Vec::new();
+    let mut current = histories.clone();
     let has = |all: &[History], object: &Object| all.iter().any(|history| history.objects.contains(object));
     for (history, object) in objects() {
         // The leader may delete old objects meanwhile.

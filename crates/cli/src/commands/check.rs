@@ -136,8 +136,10 @@ impl PerfArgs {
     async fn write(&self, store: &Client, rate: u32, clients: usize) -> Measurements {
         let value = [b'v'; VALUE_BYTES];
         let begun = Instant::now();
-        let (next, errors) = (Cell::new(0_u32), Cell::new(0_u32));
-        let (took, last_error) = (RefCell::new(Vec::new()), RefCell::new(None));
+        let next = Cell::new(0_u32);
+        let errors = Cell::new(0_u32);
+        let took = RefCell::new(Vec::new());
+        let last_error = RefCell::new(None);
         let client = async || {
             loop {
                 let number = next.get();
@@ -198,7 +200,9 @@ impl Measurements {
 
     /// Returns, for each criterion, whether it is met and the measured value.
     fn criteria(&self) -> Vec<(bool, String)> {
-        let (throughput, slowest, deviation) = (self.throughput(), self.slowest(), self.deviation());
+        let throughput = self.throughput();
+        let slowest = self.slowest();
+        let deviation = self.deviation();
         let mut criteria = vec![
             (
                 throughput >= SHARE_MIN * f64::from(self.wanted),

@@ -260,7 +260,8 @@ fn health_fields(health: &Health) -> Fields {
 }
 
 fn health_line(health: &Health) -> String {
-    let (endpoint, took) = (&health.endpoint, health.took);
+    let endpoint = &health.endpoint;
+    let took = health.took;
     match &health.error {
         None => format!("{endpoint} is healthy: successfully committed proposal: took = {took:?}"),
         Some(error) => format!("{endpoint} is unhealthy: failed to commit proposal: {error}"),

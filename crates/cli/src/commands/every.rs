@@ -149,7 +149,8 @@ impl EveryArgs {
         claim: &Claim,
         stop: impl Future<Output = ()>,
     ) -> Result<()> {
-        let (tick, token) = (claim.info(), claim.token());
+        let tick = claim.info();
+        let token = claim.token();
         let variables = [
             ("FOLKMOOT_TICK", rfc_3339(tick.time_ms)),
             ("FOLKMOOT_ATTEMPT", tick.attempt.to_string()),

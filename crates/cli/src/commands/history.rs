@@ -120,7 +120,8 @@ impl HistoryArgs {
 
 impl UndoArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        let (store, key) = (context.store().await?, self.key.as_bytes());
+        let store = context.store().await?;
+        let key = self.key.as_bytes();
         let to = match self.at {
             Some(time) => Some(revision_at(&store, &Keys::one(key), time).await?),
             None => self.to,

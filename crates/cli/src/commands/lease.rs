@@ -151,7 +151,8 @@ async fn keep_alive(context: &Context, id: i64, once: bool) -> Result<()> {
 /// to its full TTL.
 async fn renew(context: &Context, id: i64, once: bool) -> Result<()> {
     let store = context.store().await?;
-    let (mut is_kept, mut is_reachable) = (false, true);
+    let mut is_kept = false;
+    let mut is_reachable = true;
     loop {
         let response = match store.messages().lease_keep_alive(id).await {
             Ok(response) => response,

@@ -48,7 +48,8 @@ pub struct VersionArgs {}
 
 impl VersionArgs {
     pub fn run(self, printer: Printer) -> Result<()> {
-        let (version, api) = (env!("CARGO_PKG_VERSION"), api_version());
+        let version = env!("CARGO_PKG_VERSION");
+        let api = api_version();
         let title = match program::name().as_str() {
             // When invoked as an etcd tool, print an etcd version, because scripts check it.
             name @ ("etcdctl" | "etcdutl") => format!("{name} version: {ETCD_VERSION}"),

@@ -92,7 +92,8 @@ impl DefragArgs {
             return defragment_offline(context, data_dir);
         }
         let mut done: Vec<Value> = Vec::new();
-        let (mut lines, mut failed) = (Vec::new(), Vec::new());
+        let mut lines = Vec::new();
+        let mut failed = Vec::new();
         for endpoint in endpoints(context, self.cluster).await? {
             let begun = Instant::now();
             let outcome = match context.member(&endpoint).await {
@@ -122,7 +123,8 @@ impl DefragArgs {
 fn defragment_offline(context: &Context, data_dir: &Path) -> Result<()> {
     let begun = Instant::now();
     folkmoot_server::defragment(data_dir).map_err(|error| Failure::new(error.to_string()))?;
-    let (dir, took) = (data_dir.display().to_string(), begun.elapsed());
+    let dir = data_dir.display().to_string();
+    let took = begun.elapsed();
     context.printer.confirm(
         || plain::lines([format!("Finished defragmenting directory {dir}. took {took:?}")]),
         || value!({ "dataDir": dir, "took": format!("{took:?}") }),
@@ -147,7 +149,8 @@ pub struct ConvertArgs {
 
 impl ConvertArgs {
     pub(super) fn run(self, context: &Context) -> Result<()> {
-        let (dir, to) = (self.data_dir.display().to_string(), self.storage_engine);
+        let dir = self.data_dir.display().to_string();
+        let to = self.storage_engine;
         let progress = crate::progress::Progress::of_path("Converting", &self.data_dir);
         let from =
             folkmoot_server::convert(&self.data_dir, to).map_err(|error| Failure::new(error.to_string()))?;

@@ -192,7 +192,8 @@ fn how_to_start(
         let name = if member.id == added.id { name } else { &member.name };
         member.peer_urls.iter().map(move |url| format!("{name}={url}"))
     });
-    let (all, urls) = (all.collect::<Vec<_>>().join(","), added.peer_urls.join(","));
+    let all = all.collect::<Vec<_>>().join(",");
+    let urls = added.peer_urls.join(",");
     let change = if added.is_learner { "added as learner to" } else { "added to" };
     let mut lines = vec![change_line(added.id, change, header)];
     let advice = [

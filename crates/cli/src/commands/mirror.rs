@@ -154,7 +154,8 @@ impl MakeMirrorArgs {
         writing: &Mutex<()>,
         reached: &mut i64,
     ) -> Result<()> {
-        let (source, destination) = (context.store().await?, destination.store().await?);
+        let source = context.store().await?;
+        let destination = destination.store().await?;
         let there = match (&self.dest_prefix, self.no_dest_prefix) {
             (Some(prefix), _) => prefix,
             (None, true) => "",
@@ -167,7 +168,8 @@ impl MakeMirrorArgs {
                 "source and destination are the same store, and their prefixes overlap",
             ));
         }
-        let (source, destination) = (source.namespace(&self.prefix), destination.namespace(there));
+        let source = source.namespace(&self.prefix);
+        let destination = destination.namespace(there);
         if self.rev == 0 {
             let (copied, revision) = self.copy(&source, &destination).await?;
             *reached = revision;

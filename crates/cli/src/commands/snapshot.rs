@@ -164,8 +164,10 @@ fn status(context: &Context, path: &Path) -> Result<()> {
     reject_url(path)?;
     let summary = Source::open(path, &std::env::temp_dir())
         .map_err(|error| Failure::new(format!("{error}; file={}", path.display())))?;
-    let (revision, keys, hash, version) =
-        (summary.revision, summary.key_count, summary.hash, &*summary.version);
+    let revision = summary.revision;
+    let keys = summary.key_count;
+    let hash = summary.hash;
+    let version = &*summary.version;
     summary.warnings.iter().for_each(|warning| note(&format!("Warning: {warning}")));
     let checked = if summary.has_digest { "valid" } else { "valid, without a checksum" };
     let fields = || {
@@ -273,7 +275,8 @@ impl TargetArgs {
 }
 
 fn restore(context: &Context, args: RestoreArgs) -> Result<()> {
-    let (config, changes) = (args.target.config(), args.target.changes(RECOVERY_REVISION_BUMP)?);
+    let config = args.target.config();
+    let changes = args.target.changes(RECOVERY_REVISION_BUMP)?;
     let progress = Progress::of_path("Restoring", &config.data_dir);
     let source = super::backup::without_file_scheme(&args.file);
     let restored = match args.point.restore(source, &config, changes, args.target.bump_revision.is_some())? {
@@ -416,7 +419,8 @@ async fn write_parts(
 ) -> Result<Saved> {
     let mut file = BufWriter::new(create_private(path)?);
     let mut check = Trailer::default();
-    let (mut size_bytes, mut version) = (0, String::new());
+    let mut size_bytes = 0;
+    let mut version = String::new();
     while let Some(part) = parts.try_next().await? {
         check.add(&part.blob);
         size_bytes += part.blob.len() as u64;

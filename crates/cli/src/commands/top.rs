@@ -35,8 +35,8 @@ pub struct TopArgs {
 
 impl TopArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        let (endpoints, duration) =
-            (endpoints(context, self.cluster).await?, self.duration.max(Duration::from_millis(1)));
+        let endpoints = endpoints(context, self.cluster).await?;
+        let duration = self.duration.max(Duration::from_millis(1));
         let measure = async |endpoint: &String| {
             Ok::<_, Failure>(context.member(endpoint).await?.top(endpoint, duration).await?)
         };
@@ -63,7 +63,8 @@ impl TopArgs {
 fn tables(measured: &[(String, Activity)], seconds: f64) -> Vec<u8> {
     let rate = |count: i64| format!("{:.1}", count as f64 / seconds);
     let size = |bytes: i64| plain::size((bytes as f64 / seconds) as u64);
-    let (mut clients, mut prefixes) = (Vec::new(), Vec::new());
+    let mut clients = Vec::new();
+    let mut prefixes = Vec::new();
     for (endpoint, activity) in measured {
         clients.extend(activity.clients.iter().map(|one| {
             [

@@ -224,7 +224,8 @@ fn no_resolver(error: impl Display) -> Failure {
 /// Looks up the SRV records of the TLS and the plaintext peer service.
 async fn look_up(settings: &Settings, discovery: &Discovery) -> Result<Members> {
     let resolver = resolver()?;
-    let (own, mut problems) = (own_addresses(settings).await, Vec::new());
+    let own = own_addresses(settings).await;
+    let mut problems = Vec::new();
     let mut members = Members { cluster: Vec::new(), own_urls: Vec::new() };
     let suffix =
         if discovery.srv_name.is_empty() { String::new() } else { format!("-{}", discovery.srv_name) };

@@ -28,7 +28,8 @@ pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Request> {
         word.into_string().map_err(|word| Failure::usage(format!("not UTF-8: {}", word.to_string_lossy())))
     });
     let mut words = words.collect::<Result<Vec<_>>>()?.into_iter();
-    let (mut flags, mut version) = (Vec::new(), false);
+    let mut flags = Vec::new();
+    let mut version = false;
     while let Some(word) = words.next() {
         if word == "--" {
             // Anything after `--` is a positional argument, and the server accepts none.

@@ -226,7 +226,8 @@ fn greeting(url: &str, config: &Config, program: &Path) -> String {
         "localhost:2379" | "127.0.0.1:2379" => String::new(),
         _ => format!("--endpoints {address} {}", certificate_options(address, config)),
     };
-    let (data_dir, program) = (std::path::absolute(&config.data_dir), program.display());
+    let data_dir = std::path::absolute(&config.data_dir);
+    let program = program.display();
     let data_dir = data_dir.as_deref().map_or("?".into(), Path::to_string_lossy);
     let has_console =
         config.console.is_some() && url.starts_with("http") && config.listen_client_http_urls.is_empty();

@@ -186,7 +186,8 @@ fn the_command_run_under_a_lock_gets_an_increasing_fencing_token() {
         assert!(key.starts_with("l/"), "{key}");
         revision.parse::<i64>().expect("is a number")
     };
-    let (first, second) = (read(token()), read(token()));
+    let first = read(token());
+    let second = read(token());
     assert!(first < second);
     assert_eq!(server.run(["lock", "l", "sh", "-c", "exit 7"]).status.code(), Some(7));
     assert!(failure(&server.run(["lock", "l", "/no/such/command"]), 1).contains("/no/such/command"));
@@ -232,7 +233,8 @@ fn an_observer_prints_each_leader() {
     let mut seen = observer.lines();
     let mut leader = server.spawn(["elect", "e", "host-a"]);
     let mut says = leader.lines();
-    let (key, value) = (says.next(), says.next());
+    let key = says.next();
+    let value = says.next();
     assert!(key.starts_with("e/"), "{key}");
     assert_eq!(value, "host-a");
     assert_eq!([seen.next(), seen.next()], [key, value]);
@@ -273,7 +275,8 @@ fn member_commands_can_print_a_table() {
 
 #[test]
 fn a_mirror_copies_existing_keys_and_then_follows_changes() {
-    let (source, destination) = (Server::start(), Server::start());
+    let source = Server::start();
+    let destination = Server::start();
     // More keys than one read returns or one transaction holds.
     for hundred in 0..3 {
         let puts: String = (0..100).map(|number| format!("put c/{hundred}{number:02} old\n")).collect();
@@ -355,8 +358,10 @@ fn a_snapshot_replaces_only_regular_files() {
 #[test]
 fn a_restored_member_continues_at_the_revision_of_the_snapshot() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let (file, data) = (folder.path().join("backup.db"), folder.path().join("data"));
-    let (file, data) = (file.to_str().expect("is text"), data.to_str().expect("is text"));
+    let file = folder.path().join("backup.db");
+    let data = folder.path().join("data");
+    let file = file.to_str().expect("is text");
+    let data = data.to_str().expect("is text");
     let old = Server::start();
     old.text(["put", "a", "1"]);
     old.text(["put", "a", "2"]);
@@ -404,7 +409,8 @@ fn a_damaged_snapshot_is_not_restored() {
     let server = Server::start();
     server.text(["put", "a", "1"]);
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let (file, data) = (folder.path().join("backup.db"), folder.path().join("data"));
+    let file = folder.path().join("backup.db");
+    let data = folder.path().join("data");
     let name = file.to_str().expect("is text");
     server.text(["snapshot", "save", name]);
     let mut bytes = fs::read(&file).expect("was written");

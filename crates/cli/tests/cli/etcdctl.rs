@@ -133,8 +133,10 @@ fn a_snapshot_has_the_status_and_the_flags_of_etcdctl() {
     let server = Server::start();
     server.text(["put", "a", "1"]);
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let (file, data) = (folder.path().join("backup.db"), folder.path().join("data"));
-    let (file, data) = (file.to_str().expect("is text"), data.to_str().expect("is text"));
+    let file = folder.path().join("backup.db");
+    let data = folder.path().join("data");
+    let file = file.to_str().expect("is text");
+    let data = data.to_str().expect("is text");
     server.text(["snapshot", "save", file]);
     let status = server.json(["snapshot", "status", file]);
     assert_eq!((&status["revision"], status["hash"].is_u64()), (&2.into(), true), "{status}");

@@ -15,7 +15,8 @@ fn a_healthy_member_needs_no_attention() {
     assert!(shown.contains("All 301 keys"), "{shown}");
 
     let document = server.json(["inspect"]);
-    let (member, keys) = (&document["members"][0], &document["keys"]);
+    let member = &document["members"][0];
+    let keys = &document["keys"];
     assert_eq!((&member["role"], &member["keys"]), (&"leader".into(), &301.into()), "{document}");
     assert!(member["hash"]["hash"].is_u64(), "{document}");
     assert_eq!((&keys["total"], &keys["read"]), (&301.into(), &301.into()), "{document}");

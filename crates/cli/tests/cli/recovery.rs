@@ -93,7 +93,8 @@ impl Site {
         self.json(at, &["del", &gone]);
         self.keys.remove(&gone);
         for _ in 0..2 {
-            let (key, value) = (format!("k{}", self.draw(8)), self.draws.to_string());
+            let key = format!("k{}", self.draw(8));
+            let value = self.draws.to_string();
             let revision =
                 self.json(at, &["put", &key, &value])["header"]["revision"].as_i64().expect("is set");
             assert!(revision > self.revision, "{revision} after {}; seed={}", self.revision, self.seed);
@@ -140,14 +141,16 @@ impl Site {
 
     fn restore_an_older_backup(&mut self, at: usize) {
         self.write(at);
-        let (file, keys) = (self.save(at), self.keys.clone());
+        let file = self.save(at);
+        let keys = self.keys.clone();
         self.write(at);
         self.keys = keys;
         self.restore_all(file);
     }
 
     fn restore_from_a_killed_member(&mut self, at: usize) {
-        let (file, mut save) = (self.new_path(), folkmoot(["snapshot", "save", "--data-dir"]));
+        let file = self.new_path();
+        let mut save = folkmoot(["snapshot", "save", "--data-dir"]);
         save.arg(&self.members[at].settings.data_dir).arg(&file);
         failure(&run(&mut save, ""), 1);
         assert!(!file.exists(), "the member still runs");
@@ -209,7 +212,8 @@ impl Site {
             let member = self.members.iter_mut().find(|member| listed["name"] == member.settings.name);
             let settings = &mut member.expect("is listed").settings;
             settings.peer.set_port(Port::reserve().expect("there is a free port").keep());
-            let (id, url) = (format!("{:x}", listed["ID"].as_u64().expect("is set")), settings.peer_url());
+            let id = format!("{:x}", listed["ID"].as_u64().expect("is set"));
+            let url = settings.peer_url();
             self.json(at, &["member", "update", &id, "--peer-urls", &url]);
         }
         self.kill_all();
@@ -237,7 +241,8 @@ fn sequences_of_recoveries_lose_no_write_and_repeat_no_revision() {
     ]
     .repeat(2);
     while !steps.is_empty() {
-        let (step, at) = (steps.remove(site.draw(steps.len())), site.draw(3));
+        let step = steps.remove(site.draw(steps.len()));
+        let at = site.draw(3);
         step(&mut site, at);
         site.check();
     }

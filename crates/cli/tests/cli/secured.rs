@@ -55,7 +55,9 @@ impl Secured {
 fn commands_use_tls_and_present_a_client_certificate() {
     for kind in STORES {
         let store = Secured::start(kind);
-        let (ca, cert, key) = (store.file("ca.pem"), store.file("client.pem"), store.file("client.key"));
+        let ca = store.file("ca.pem");
+        let cert = store.file("client.pem");
+        let key = store.file("client.key");
         let known = ["--cacert", &ca, "--cert", &cert, "--key", &key];
         eventually("the store", || store.run("endpoint health", &known).status.success());
         assert_eq!(text(&store.run("put a 1", &known)), "OK\n");
@@ -119,7 +121,8 @@ fn proxies_forward_to_a_reachable_member_without_granting_an_identity() {
     };
     let start =
         |name, address| format!("{name} start --listen-addr {address} --endpoints={down},{}", store.url);
-    let (named, verify) = ("--cert client.pem --key client.key", "--cacert ca.pem");
+    let named = "--cert client.pem --key client.key";
+    let verify = "--cacert ca.pem";
     let _gateway = spawn(&mut command(&start("gateway", &gateway)));
     let start = format!("{} {verify}", start("grpc-proxy", &proxy));
     assert!(

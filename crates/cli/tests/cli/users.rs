@@ -125,7 +125,8 @@ const WITH_AUTHENTICATION: &[&str] = &[
 #[test]
 fn user_and_role_output_matches_etcdctl() {
     for kind in STORES {
-        let (store, other) = (Server::start_as(kind), Server::start_as(kind));
+        let store = Server::start_as(kind);
+        let other = Server::start_as(kind);
         for line in USERS_AND_ROLES.iter().chain(WITH_AUTHENTICATION) {
             let ours = run(&mut store.command(words(line)), "");
             let theirs = run(&mut etcdctl(other.endpoint(), words(line)), "");

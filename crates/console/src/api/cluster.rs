@@ -36,7 +36,8 @@ impl Reached {
 
 async fn reach(caller: &Caller, endpoint: &str) -> Result<Reached> {
     let client = caller.client(&[endpoint.to_owned()])?;
-    let (endpoint, messages) = (client.endpoints()?.pop().unwrap_or_default(), client.messages());
+    let endpoint = client.endpoints()?.pop().unwrap_or_default();
+    let messages = client.messages();
     let probe = async {
         tokio::time::sleep(PROBE_AFTER).await;
         folkmoot_client::dial(&endpoint, caller.tls(&endpoint), CONNECT_TIMEOUT).await

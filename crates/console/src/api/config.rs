@@ -27,7 +27,8 @@ pub struct List {
 }
 
 pub async fn list(caller: &Caller, List { readable }: List) -> Result<Value> {
-    let (store, mut names) = (caller.store()?, Vec::new());
+    let store = caller.store()?;
+    let mut names = Vec::new();
     let scan = Scan::new(&store, readable.within(PREFIX.as_bytes()), false);
     let (children, next) = scan.children(PREFIX.len(), NAMESPACES_MAX).await?;
     for child in &children {
@@ -76,7 +77,8 @@ pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) ->
             "text": hidden.unwrap_or_else(|| String::from_utf8_lossy(value).into_owned()),
         })
     }));
-    let (schema, readers) = (config.schema().await?, config.readers().await?);
+    let schema = config.schema().await?;
+    let readers = config.readers().await?;
     let schema = schema.map(|text| if !reveal && may_hold_secret(&text) { "***".into() } else { text });
     Ok(json!({
         "items": items, "revision": revision, "schema": schema, "releases": releases, "rollout": rollout,

@@ -79,15 +79,19 @@ pub async fn search(caller: &Caller, selection: Selection) -> Result<Value> {
     if selection.text.len() > TEXT_BYTES_MAX {
         return Err(Error::invalid(format!("search text exceeds {TEXT_BYTES_MAX} bytes")));
     }
-    let (store, text) = (caller.store()?, Key::from(selection.text.clone()).0.to_ascii_lowercase());
-    let (finder, mut lower) = (Finder::new(&text), Vec::new());
+    let store = caller.store()?;
+    let text = Key::from(selection.text.clone()).0.to_ascii_lowercase();
+    let finder = Finder::new(&text);
+    let mut lower = Vec::new();
     let mut find = |bytes: &[u8]| {
         bytes.clone_into(&mut lower);
         lower.make_ascii_lowercase();
         finder.find(&lower)
     };
-    let (mut scan, start) = (selection.scan(&store, true), Instant::now());
-    let (mut matches, mut bytes) = (Vec::new(), 0);
+    let mut scan = selection.scan(&store, true);
+    let start = Instant::now();
+    let mut matches = Vec::new();
+    let mut bytes = 0;
     let next = 'scan: loop {
         let Some(page) = scan.next().await? else { break None };
         for (index, KeyValue { key, value, .. }) in page.iter().enumerate() {
@@ -137,7 +141,9 @@ async fn version_at(store: &Client, key: &[u8], revision: i64) -> Result<Option<
 
 /// Returns versions of a key, newest first, and whether the list ends at a limit, a compaction or the first version.
 pub async fn history(caller: &Caller, History { key, mut until, reveal }: History) -> Result<Value> {
-    let (store, mut versions, mut bytes) = (caller.store()?, Vec::new(), 0);
+    let store = caller.store()?;
+    let mut versions = Vec::new();
+    let mut bytes = 0;
     let end = loop {
         let Some(version) = version_at(&store, &key.0, until).await? else {
             let before = store.get(Get::new(&key.0[..]).count_only().at_revision(until.max(1))).await;
@@ -183,7 +189,8 @@ enum Change {
 
 /// Changes a key, unless another client has changed it since the user saw it.
 pub async fn write(caller: &Caller, Write { key: Key(key), based_on, change }: Write) -> Result<()> {
-    let (store, key) = (caller.store()?, &key[..]);
+    let store = caller.store()?;
+    let key = &key[..];
     let op: Op = match change {
         Change::Put(value) => {
             let put = Put::new(

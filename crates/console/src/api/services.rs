@@ -108,7 +108,8 @@ pub struct List {
 }
 
 pub async fn list(caller: &Caller, List { readable }: List) -> Result<Rows<Service>> {
-    let (store, mut bytes) = (caller.store()?, 0);
+    let store = caller.store()?;
+    let mut bytes = 0;
     let add = |services: &mut Vec<Service>,
                Instance { namespace, service: name, health, version, zone, .. }| {
         // The keys of a service are adjacent.
@@ -143,8 +144,8 @@ pub struct Instances {
 
 /// Keeps each instance as a text, which takes much less memory than its lists and maps.
 pub async fn instances(caller: &Caller, Instances { namespace, service }: Instances) -> Result<Rows<String>> {
-    let (store, ranges) =
-        (caller.store()?, Readable(None).within(format!("services/{namespace}/{service}/").as_bytes()));
+    let store = caller.store()?;
+    let ranges = Readable(None).within(format!("services/{namespace}/{service}/").as_bytes());
     let add =
         |all: &mut Vec<_>, instance| serde_json::to_string(&instance).map(|text| all.push(text)).is_ok();
     collect(Scan::new(&store, ranges, true), INSTANCES_BYTES_MAX, add).await

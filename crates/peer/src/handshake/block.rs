@@ -164,7 +164,8 @@ impl Block {
         if bytes > body_bytes_max {
             return Err(BlockError::TooLarge { bytes, bytes_max: body_bytes_max });
         }
-        let (kind, crc) = (header[6], u32_at(PREFIX_BYTES));
+        let kind = header[6];
+        let crc = u32_at(PREFIX_BYTES);
         let checked = crc32c::crc32c(&header[..PREFIX_BYTES]);
         if buffer.len() < HEADER_BYTES + bytes {
             return Ok(None);

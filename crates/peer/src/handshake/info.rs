@@ -168,7 +168,8 @@ fn member(body: &mut Reader<'_>) -> Result<MemberInfo, Malformed> {
         let count = body.count(MemberInfo::URLS_MAX, 4, "urls")?;
         (0..count).map(|_| body.text(MemberInfo::TEXT_BYTES_MAX, "url")).collect::<Result<_, _>>()
     };
-    let (peer_urls, client_urls) = (urls(body)?, urls(body)?);
+    let peer_urls = urls(body)?;
+    let client_urls = urls(body)?;
     let learner = body.flag("learner")?;
     let disk_id = optional(body, "disk id")?;
     Ok(MemberInfo { id, name, peer_urls, client_urls, learner, disk_id })

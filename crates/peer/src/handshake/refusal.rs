@@ -158,7 +158,8 @@ impl Refusal {
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
         let mut bytes = Reader::new(bytes);
         let code = bytes.u8("refusal")?;
-        let (a, b) = (bytes.u64("refusal")?, bytes.u64("refusal")?);
+        let a = bytes.u64("refusal")?;
+        let b = bytes.u64("refusal")?;
         let text = bytes.text(TEXT_BYTES_MAX, "refusal text")?;
         bytes.end()?;
         let version = |number: u64| u16::try_from(number).map_err(|_| Malformed("version"));

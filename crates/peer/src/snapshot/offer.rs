@@ -60,7 +60,8 @@ impl Offer {
 
     fn read(payload: &Bytes, files_max: usize) -> Result<Self, Malformed> {
         let mut reader = Reader::new(payload);
-        let (transfer, id) = (reader.u64("transfer")?, reader.u64("id")?);
+        let transfer = reader.u64("transfer")?;
+        let id = reader.u64("id")?;
         let message = payload.slice_ref(reader.bytes(payload.len(), "message")?);
         let count = reader.count(files_max, FILE_BYTES_MIN, "files")?;
         let mut files = Vec::with_capacity(count);
@@ -251,7 +252,8 @@ mod tests {
     #[test]
     fn an_answer_that_does_not_fit_the_offer_is_malformed() {
         let files = [entry("a"), entry("b")];
-        let (none, all) = (FileProgress::default(), FileProgress { bytes: 1, verified: true });
+        let none = FileProgress::default();
+        let all = FileProgress { bytes: 1, verified: true };
         assert_eq!(decode_resume(&encode_resume(&[none, all]), &files), Ok(vec![none, all]));
         assert!(decode_resume(&encode_resume(&[none]), &files).is_err());
         assert!(decode_resume(&encode_resume(&[none; 3]), &files).is_err());

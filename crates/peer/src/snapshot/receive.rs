@@ -128,7 +128,9 @@ fn write(
         Ok(Some(dir)) => {
             discard_idle(shared, offered.from);
             let offer = &offered.offer;
-            let (from, id, bytes) = (offered.from, offer.id, offer.bytes().unwrap_or(u64::MAX));
+            let from = offered.from;
+            let id = offer.id;
+            let bytes = offer.bytes().unwrap_or(u64::MAX);
             tracing::info!(%from, id, bytes, dir = %dir.display(), "received a snapshot");
             // Emit the event from this thread, which cannot be aborted, so that an accepted snapshot always reaches the
             // callback.

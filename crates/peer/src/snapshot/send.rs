@@ -53,7 +53,8 @@ impl Report {
 
 impl Drop for Report {
     fn drop(&mut self) {
-        let (to, id) = (self.to, self.id);
+        let to = self.to;
+        let id = self.id;
         let outcome = std::mem::replace(&mut self.outcome, Ok(()));
         match &outcome {
             Ok(()) => tracing::info!(%to, id, "sent database snapshot"),
@@ -76,7 +77,8 @@ pub(crate) fn send(shared: &Arc<Shared>, to: MemberId, snapshot: SnapshotToSend)
         let mut state = shared.state.lock();
         let peer = state.peers.get(&to).cloned();
         peer.map(|peer| {
-            let (serial, (cancel, cancelled)) = (state.next_serial(), oneshot::channel());
+            let serial = state.next_serial();
+            let (cancel, cancelled) = oneshot::channel();
             if let Some(older) = state.outgoing.insert(to, Outgoing { serial, cancel }) {
                 older.cancel(SnapshotError::Superseded);
             }
@@ -205,8 +207,10 @@ impl Transfer<'_> {
 
     fn read_ahead(&self, have: Vec<FileProgress>) -> mpsc::Receiver<Piece> {
         let (sender, pieces) = mpsc::channel(PIECES_AHEAD);
-        let (dir, files) = (self.dir.clone(), Arc::clone(&self.files));
-        let (offer, hashes) = (self.offer.clone(), Arc::clone(&self.hashes));
+        let dir = self.dir.clone();
+        let files = Arc::clone(&self.files);
+        let offer = self.offer.clone();
+        let hashes = Arc::clone(&self.hashes);
         self.shared.tasks.spawn_blocking(move || source::read(&dir, &files, &have, &offer, &hashes, &sender));
         pieces
     }

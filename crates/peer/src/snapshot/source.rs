@@ -79,7 +79,8 @@ fn read_all(
         let path = dir.join(&file.name);
         let failed = |error: io::Error| Some(unreadable(&path, &error));
         let mut reader = File::open(&path).map_err(failed)?;
-        let (mut hash, mut offset) = (Xxh3::new(), 0);
+        let mut hash = Xxh3::new();
+        let mut offset = 0;
         while offset < file.bytes {
             // Bytes that the receiver already has are read only for the checksum.
             let until = if offset < have.bytes { have.bytes } else { file.bytes };

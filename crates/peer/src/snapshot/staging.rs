@@ -316,7 +316,9 @@ fn open_at(path: &Path, dir: &Path, offset: u64) -> io::Result<File> {
 }
 
 fn hash_file(path: &Path) -> io::Result<u128> {
-    let (mut file, mut hash, mut buffer) = (File::open(path)?, Xxh3::new(), vec![0; CHUNK_BYTES]);
+    let mut file = File::open(path)?;
+    let mut hash = Xxh3::new();
+    let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         match file.read(&mut buffer)? {
             0 => return Ok(hash.digest128()),

@@ -19,7 +19,9 @@ fn numbered(number: u32, bytes: usize) -> Bytes {
 
 #[tokio::test]
 async fn messages_arrive_in_order_and_once() {
-    let (mut a, mut b, mut c) = (Member::start(1), Member::start(2), Member::start(3));
+    let mut a = Member::start(1);
+    let mut b = Member::start(2);
+    let mut c = Member::start(3);
     connect_all(&mut [&mut a, &mut b, &mut c]).await;
     let size = |number: u32| match number % 100 {
         0 => 300_000,
@@ -46,7 +48,8 @@ async fn messages_arrive_in_order_and_once() {
 #[tokio::test]
 async fn a_stopped_peer_is_reported_down_also_if_its_port_still_accepts() {
     for accepts in [false, true] {
-        let (mut a, b) = (Member::start(1), Member::start(2));
+        let mut a = Member::start(1);
+        let b = Member::start(2);
         let proxy = Proxy::to(b.address).await;
         b.knows(&[a.as_peer()]);
         a.knows(&[if accepts { proxy.peer(&b) } else { b.as_peer() }]);
@@ -70,7 +73,8 @@ async fn a_peer_that_restarts_without_refusing_a_connection_is_reported_down() {
 
 #[tokio::test]
 async fn a_running_peer_is_not_reported_down_when_its_connection_breaks() {
-    let (mut a, b) = (Member::start(1), Member::start(2));
+    let mut a = Member::start(1);
+    let b = Member::start(2);
     let proxy = Proxy::to(b.address).await;
     // Without a connection from the peer, only the probe shows that it runs.
     b.knows(&[PeerMember { urls: vec![], ..a.as_peer() }]);
@@ -89,7 +93,8 @@ async fn a_running_peer_is_not_reported_down_when_its_connection_breaks() {
 
 #[tokio::test]
 async fn a_peer_that_restarts_is_connected_again() {
-    let (mut a, mut b) = (Member::start(1), Member::start(2));
+    let mut a = Member::start(1);
+    let mut b = Member::start(2);
     connect_all(&mut [&mut a, &mut b]).await;
     b.handle.shutdown().await;
     a.disconnected(b.id).await;
@@ -126,7 +131,8 @@ async fn an_inbound_connection_from_a_peer_ends_the_dial_backoff() {
 
 #[tokio::test]
 async fn the_urls_of_a_peer_are_tried_in_turn() {
-    let (mut a, b) = (Member::start(1), Member::start(2));
+    let mut a = Member::start(1);
+    let b = Member::start(2);
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let urls = vec!["nonsense".to_owned(), format!("http://{closed}"), b.url()];
     b.knows(&[a.as_peer()]);
@@ -149,7 +155,8 @@ async fn a_peer_without_a_usable_url_is_reported_with_the_reason() {
 
 #[tokio::test]
 async fn changed_urls_are_used() {
-    let (mut a, b) = (Member::start(1), Member::start(2));
+    let mut a = Member::start(1);
+    let b = Member::start(2);
     b.knows(&[a.as_peer()]);
     a.knows(&[PeerMember { urls: vec!["http://127.0.0.1:1".to_owned()], ..b.as_peer() }]);
     while a.handle.problem(b.id).is_none() {
@@ -165,7 +172,8 @@ async fn a_silent_peer_is_noticed_within_the_read_timeout() {
         setup.config.ping_interval = Duration::from_millis(50);
         setup.config.read_timeout = Duration::from_millis(300);
     };
-    let (mut a, b) = (Setup::new(1).change(quick).start(), Setup::new(2).change(quick).start());
+    let mut a = Setup::new(1).change(quick).start();
+    let b = Setup::new(2).change(quick).start();
     let proxy = Proxy::to(b.address).await;
     b.knows(&[PeerMember { urls: vec![], ..a.as_peer() }]);
     a.knows(&[proxy.peer(&b)]);
@@ -182,7 +190,8 @@ async fn an_idle_connection_stays_open() {
         setup.config.ping_interval = Duration::from_millis(20);
         setup.config.read_timeout = Duration::from_secs(2);
     };
-    let (mut a, mut b) = (Setup::new(1).change(quick).start(), Setup::new(2).change(quick).start());
+    let mut a = Setup::new(1).change(quick).start();
+    let mut b = Setup::new(2).change(quick).start();
     connect_all(&mut [&mut a, &mut b]).await;
     // An idle connection must outlive several read timeouts, so this test has to wait for real time to pass.
     let nothing = tokio::time::timeout(Duration::from_secs(5), a.events.recv()).await;
@@ -191,7 +200,8 @@ async fn an_idle_connection_stays_open() {
 
 #[tokio::test]
 async fn round_trips_to_a_connected_peer_are_measured() {
-    let (mut a, mut b) = (Member::start(1), Member::start(2));
+    let mut a = Member::start(1);
+    let mut b = Member::start(2);
     connect_all(&mut [&mut a, &mut b]).await;
     let measured = async {
         loop {
@@ -224,7 +234,8 @@ async fn a_full_queue_drops_messages_and_throttles_unreachable_events() {
     let mut b = Setup::new(2).change(stuck).start();
     let mut c = Member::start(3);
     connect_all(&mut [&mut a, &mut b, &mut c]).await;
-    let (start, mut reports) = (Instant::now(), 0_u32);
+    let start = Instant::now();
+    let mut reports = 0_u32;
     let mut number = 0;
     while reports < 3 {
         // These messages add up to far more than the socket buffers can hold.
@@ -243,8 +254,8 @@ async fn a_full_queue_drops_messages_and_throttles_unreachable_events() {
 
 #[tokio::test]
 async fn pauses_slow_a_sender_down_and_lose_nothing() {
-    let (mut a, mut b) =
-        (Member::start(1), Setup::new(2).change(|setup| setup.flow = || Flow::Pause).start());
+    let mut a = Member::start(1);
+    let mut b = Setup::new(2).change(|setup| setup.flow = || Flow::Pause).start();
     connect_all(&mut [&mut a, &mut b]).await;
     for number in 0..200 {
         a.handle.send(b.id, numbered(number, 10));
@@ -256,7 +267,8 @@ async fn pauses_slow_a_sender_down_and_lose_nothing() {
 
 #[tokio::test]
 async fn oversized_messages_and_messages_to_unknown_peers_are_dropped_and_reported() {
-    let (mut a, mut b) = (Member::start(1), Member::start(2));
+    let mut a = Member::start(1);
+    let mut b = Member::start(2);
     connect_all(&mut [&mut a, &mut b]).await;
     a.handle.send(MemberId(99), Bytes::new());
     assert_eq!(a.next().await, Event::Unreachable { peer: MemberId(99) });
@@ -280,7 +292,8 @@ async fn a_frame_above_the_receivers_limit_closes_the_connection() {
 #[tokio::test]
 async fn corrupt_bytes_close_the_connection_and_are_never_delivered() {
     let eager = |setup: &mut Setup| setup.config.backoff_max = setup.config.backoff_min;
-    let (mut a, mut b) = (Setup::new(1).change(eager).start(), Member::start(2));
+    let mut a = Setup::new(1).change(eager).start();
+    let mut b = Member::start(2);
     let proxy = Proxy::to(b.address).await;
     b.knows(&[PeerMember { urls: vec![], ..a.as_peer() }]);
     a.knows(&[proxy.peer(&b)]);
@@ -300,7 +313,9 @@ async fn corrupt_bytes_close_the_connection_and_are_never_delivered() {
 
 #[tokio::test]
 async fn a_removed_member_is_notified_and_disconnected() {
-    let (mut a, mut b, mut c) = (Member::start(1), Member::start(2), Member::start(3));
+    let mut a = Member::start(1);
+    let mut b = Member::start(2);
+    let mut c = Member::start(3);
     connect_all(&mut [&mut a, &mut b, &mut c]).await;
     for member in [&a, &c] {
         member.handle.set_members(vec![a.as_peer(), c.as_peer()], &[b.id]);
@@ -319,7 +334,8 @@ async fn a_removed_member_is_notified_and_disconnected() {
 
 #[tokio::test]
 async fn queued_messages_still_reach_a_removed_member() {
-    let (mut a, mut b) = (Member::start(1), Member::start(2));
+    let mut a = Member::start(1);
+    let mut b = Member::start(2);
     connect_all(&mut [&mut a, &mut b]).await;
     for number in 0..100 {
         a.handle.send(b.id, numbered(number, 100_000));
@@ -333,7 +349,8 @@ async fn queued_messages_still_reach_a_removed_member() {
 
 #[tokio::test]
 async fn a_peer_with_an_unexpected_disk_id_is_disconnected() {
-    let (mut a, mut b) = (Member::start(1), Member::start(2));
+    let mut a = Member::start(1);
+    let mut b = Member::start(2);
     b.knows(&[PeerMember { disk_id: None, ..a.as_peer() }]);
     a.knows(&[PeerMember { disk_id: None, ..b.as_peer() }]);
     a.connected(b.id).await;
@@ -349,7 +366,8 @@ async fn a_peer_with_an_unexpected_disk_id_is_disconnected() {
 
 #[tokio::test]
 async fn shutdown_ends_everything_within_a_second() {
-    let (mut a, mut b) = (Member::start(1), Member::start(2));
+    let mut a = Member::start(1);
+    let mut b = Member::start(2);
     connect_all(&mut [&mut a, &mut b]).await;
     a.knows(&[b.as_peer(), PeerMember { id: MemberId(9), urls: vec![a.url()], disk_id: None }]);
     let start = Instant::now();

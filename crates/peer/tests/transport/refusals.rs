@@ -38,7 +38,8 @@ async fn a_member_of_another_cluster_is_refused() {
 
 #[tokio::test]
 async fn a_connection_meant_for_another_member_is_refused() {
-    let (acceptor, mut dialler) = (Member::start(5), Member::start(2));
+    let acceptor = Member::start(5);
+    let mut dialler = Member::start(2);
     acceptor.knows(&[dialler.as_peer()]);
     dialler.knows(&[PeerMember { id: MemberId(1), urls: vec![acceptor.url()], disk_id: None }]);
     let expected = Refusal::NotForMe { acceptor: MemberId(5), wanted: MemberId(1) };
@@ -47,7 +48,8 @@ async fn a_connection_meant_for_another_member_is_refused() {
 
 #[tokio::test]
 async fn an_unknown_peer_is_refused_until_it_is_added() {
-    let (acceptor, mut dialler) = (Member::start(1), Member::start(2));
+    let acceptor = Member::start(1);
+    let mut dialler = Member::start(2);
     let refusal = refused(&mut dialler, &acceptor, &[]).await;
     assert_eq!(refusal, Refusal::UnknownMember { member: MemberId(2) });
     acceptor.knows(&[dialler.as_peer()]);
@@ -57,7 +59,8 @@ async fn an_unknown_peer_is_refused_until_it_is_added() {
 
 #[tokio::test]
 async fn a_member_removed_while_offline_is_notified() {
-    let (acceptor, mut dialler) = (Member::start(1), Member::start(2));
+    let acceptor = Member::start(1);
+    let mut dialler = Member::start(2);
     acceptor.handle.set_members(vec![dialler.as_peer()], &[dialler.id]);
     dialler.knows(&[acceptor.as_peer()]);
     assert_eq!(dialler.next().await, Event::Removed { by: acceptor.id });
@@ -65,12 +68,14 @@ async fn a_member_removed_while_offline_is_notified() {
 
 #[tokio::test]
 async fn a_member_with_another_disk_is_refused_by_both_sides() {
-    let (acceptor, mut dialler) = (Member::start(1), Member::start(2));
+    let acceptor = Member::start(1);
+    let mut dialler = Member::start(2);
     let old_disk = PeerMember { disk_id: Some(9), ..dialler.as_peer() };
     let refusal = refused(&mut dialler, &acceptor, &[old_disk]).await;
     assert_eq!(refusal, Refusal::DiskReplaced { expected: 9, found: 102 });
 
-    let (acceptor, mut dialler) = (Member::start(1), Member::start(2));
+    let acceptor = Member::start(1);
+    let mut dialler = Member::start(2);
     acceptor.knows(&[PeerMember { urls: vec![], ..dialler.as_peer() }]);
     dialler.knows(&[PeerMember { disk_id: Some(9), ..acceptor.as_peer() }]);
     let refusal = dialler
@@ -129,7 +134,8 @@ async fn a_connection_that_sends_no_handshake_is_closed() {
         setup.config.handshakes_max = 1;
         setup.config.handshake_timeout = Duration::from_millis(50);
     };
-    let (acceptor, mut dialler) = (Setup::new(1).change(quick).start(), Member::start(2));
+    let acceptor = Setup::new(1).change(quick).start();
+    let mut dialler = Member::start(2);
     let mut silent = TcpStream::connect(acceptor.address).unwrap();
     silent.write_all(b"FKMP").unwrap();
     acceptor.knows(&[dialler.as_peer()]);
@@ -209,7 +215,8 @@ async fn a_probe_returns_the_members_identity_or_the_dial_error() {
 
 #[tokio::test]
 async fn garbage_never_stops_the_listener() {
-    let (mut a, mut b) = (Member::start(1), Member::start(2));
+    let mut a = Member::start(1);
+    let mut b = Member::start(2);
     connect_all(&mut [&mut a, &mut b]).await;
     let address = a.address;
     let vandal = tokio::task::spawn_blocking(move || {

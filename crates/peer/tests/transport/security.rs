@@ -56,7 +56,8 @@ async fn members_with_certificates_exchange_messages() {
     assert_eq!(b.message().await.1, b"small");
     assert_eq!(b.message().await.1, large);
 
-    let (tls, anonymous) = (&options(&authority, &authority.issue("m3", &[])), PeerTls::default());
+    let tls = &options(&authority, &authority.issue("m3", &[]));
+    let anonymous = PeerTls::default();
     let tls = PeerTls::new(tls, &TlsProtocol::default()).unwrap();
     assert_eq!(probe(&tls, &a.url(), TIMEOUT).await.unwrap().member, a.id);
     assert_eq!(fetch_cluster(&tls, &[a.url()], TIMEOUT).await.unwrap().members[0].peer_urls, [a.url()]);
@@ -86,7 +87,8 @@ async fn the_certificate_of_another_member_is_refused_by_name() {
 async fn certificate_names_are_checked_by_the_acceptors_rules() {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::create(folder.path(), "ca");
-    let (own, shared) = (authority.issue("m1", &[HOST]), authority.issue("all", &["member.test"]));
+    let own = authority.issue("m1", &[HOST]);
+    let shared = authority.issue("all", &["member.test"]);
     let mut of_dialler = options(&authority, &own);
     (of_dialler.client_cert_file, of_dialler.client_key_file) = (Some(shared.certificate), Some(shared.key));
     let names = |name: &str| vec![name.to_owned()];
@@ -115,8 +117,8 @@ async fn certificate_names_are_checked_by_the_acceptors_rules() {
 #[tokio::test]
 async fn a_member_with_an_untrusted_ca_connects_in_neither_direction() {
     let folder = tempfile::tempdir().unwrap();
-    let (authority, foreign) =
-        (Authority::create(folder.path(), "ca"), Authority::create(folder.path(), "foreign"));
+    let authority = Authority::create(folder.path(), "ca");
+    let foreign = Authority::create(folder.path(), "foreign");
     let a = Setup::new(1).tls(&options(&authority, &authority.issue("m1", &[HOST]))).start();
     // Member 2 trusts the other member's CA, but its own certificate is from a different CA.
     let b = Setup::new(2).tls(&options(&authority, &foreign.issue("m2", &[HOST]))).start();
@@ -139,7 +141,8 @@ async fn members_change_from_http_to_https_one_by_one() {
         let setup = Setup::new(id).tls(&options(&authority, &authority.issue(name, &[HOST])));
         setup.change(|setup| setup.acceptor = setup.acceptor.clone().or_plain()).start()
     };
-    let (mut a, mut b) = (both(1, "m1"), both(2, "m2"));
+    let mut a = both(1, "m1");
+    let mut b = both(2, "m2");
     let plain =
         |member: &Member| PeerMember { urls: vec![format!("http://{}", member.address)], ..member.as_peer() };
     a.knows(&[plain(&b)]);

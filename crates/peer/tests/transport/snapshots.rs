@@ -75,7 +75,8 @@ async fn sent(member: &mut Member) -> (u64, Result<(), SnapshotError>) {
 
 /// Starts two members, with a proxy from the first to the second.
 async fn pair(change: impl FnOnce(&mut Setup)) -> (Member, Member, Proxy) {
-    let (mut a, b) = (Member::start(1), Setup::new(2).change(change).start());
+    let mut a = Member::start(1);
+    let b = Setup::new(2).change(change).start();
     let proxy = Proxy::to(b.address).await;
     b.knows(&[a.as_peer()]);
     a.knows(&[proxy.peer(&b)]);
@@ -90,7 +91,8 @@ fn left_over(member: &Member) -> Vec<String> {
 
 #[tokio::test]
 async fn a_snapshot_arrives_intact_without_blocking_messages() {
-    let (mut a, mut b) = (Member::start(1), Member::start(2));
+    let mut a = Member::start(1);
+    let mut b = Member::start(2);
     connect_all(&mut [&mut a, &mut b]).await;
     let dir = directory(&LARGE);
     a.handle.send_snapshot(b.id, order(7, &dir));
@@ -278,7 +280,8 @@ async fn a_read_error_on_the_sender_is_reported() {
 #[tokio::test]
 async fn a_newer_snapshot_replaces_the_snapshot_in_flight() {
     let (mut a, mut b, _proxy) = pair(|_| {}).await;
-    let (first, second) = (directory(&[("a", 4 * MIB)]), directory(&[("a", 1000), ("b", 10)]));
+    let first = directory(&[("a", 4 * MIB)]);
+    let second = directory(&[("a", 1000), ("b", 10)]);
     let slow = SnapshotToSend { rate_bytes_per_second: Some(MIB as u64), ..order(1, &first) };
     a.handle.send_snapshot(b.id, slow);
     while left_over(&b).is_empty() {
@@ -295,8 +298,10 @@ async fn a_newer_snapshot_replaces_the_snapshot_in_flight() {
 
 #[tokio::test]
 async fn two_snapshots_are_sent_at_the_same_time_and_a_third_waits() {
-    let (mut a, mut b, mut c, mut d) =
-        (Member::start(1), Member::start(2), Member::start(3), Member::start(4));
+    let mut a = Member::start(1);
+    let mut b = Member::start(2);
+    let mut c = Member::start(3);
+    let mut d = Member::start(4);
     connect_all(&mut [&mut a, &mut b, &mut c, &mut d]).await;
     let dir = directory(&[("a", 2 * MIB)]);
     let slow = |id| SnapshotToSend { rate_bytes_per_second: Some(MIB as u64), ..order(id, &dir) };
@@ -381,7 +386,9 @@ async fn only_members_may_send_a_snapshot() {
 
 #[tokio::test]
 async fn a_new_transfer_removes_another_senders_partial_snapshot() {
-    let (mut a, mut b, mut c) = (Member::start(1), Member::start(2), Member::start(3));
+    let mut a = Member::start(1);
+    let mut b = Member::start(2);
+    let mut c = Member::start(3);
     connect_all(&mut [&mut a, &mut b, &mut c]).await;
     let dir = directory(&[("a", 4 * MIB)]);
     let slow = SnapshotToSend { rate_bytes_per_second: Some(MIB as u64), ..order(1, &dir) };

@@ -109,7 +109,8 @@ pub trait RowSource {
 
     /// Returns a copy of the family `meta`.
     fn meta(&self) -> Result<MemoryEngine, EngineError> {
-        let (meta, mut rows) = (MemoryEngine::new(), WriteBatch::new());
+        let meta = MemoryEngine::new();
+        let mut rows = WriteBatch::new();
         self.visit_rows(Family::Meta, &mut |key, value| {
             rows.put(Family::Meta, key, value);
             ScanStep::Next

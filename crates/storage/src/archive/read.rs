@@ -223,7 +223,8 @@ impl<R: Read> ArchiveReader<R> {
             digest if digest == sha256 => true,
             _ => return Err(damaged("SHA-256 digest does not match", bytes)),
         };
-        let (header, family_rows) = (self.header, self.family_rows);
+        let header = self.header;
+        let family_rows = self.family_rows;
         Ok(ArchiveSummary { header, bytes, family_rows, sha256, has_digest })
     }
 

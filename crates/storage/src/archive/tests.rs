@@ -201,7 +201,8 @@ fn a_restore_never_touches_a_directory_in_use() {
 fn a_restore_into_a_mount_point_keeps_its_owner() {
     let Some(disk) = folkmoot_harness::SmallDisk::mount(64 << 20) else { return };
     let dir = tempfile::tempdir().expect("temp dir");
-    let (file, logs) = (dir.path().join("backup"), dir.path().join("logs"));
+    let file = dir.path().join("backup");
+    let logs = dir.path().join("logs");
     fs::write(&file, small_archive()).expect("write");
     std::os::unix::fs::chown(disk.path(), Some(1234), Some(567)).expect("chown");
     restore(

@@ -100,7 +100,8 @@ impl<W: Write> Writer<'_, W> {
                 .filter(|length| *length < BLOCK_BYTES_MAX / 4)
                 .ok_or_else(|| io::Error::other("row is too large for an archive"))
         };
-        let (key_bytes, value_bytes) = (length(key)?, length(value)?);
+        let key_bytes = length(key)?;
+        let value_bytes = length(value)?;
         self.block.extend_from_slice(&key_bytes.to_le_bytes());
         self.block.extend_from_slice(&value_bytes.to_le_bytes());
         self.block.extend_from_slice(key);

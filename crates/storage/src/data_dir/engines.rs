@@ -159,7 +159,8 @@ pub(super) fn install(
     files::sync_dir(dir)?;
     files::sync_parent(staged)?;
     before(Step::WritePointer)?;
-    let (pointer, temp) = (dir.join(POINTER), dir.join(POINTER_TEMP));
+    let pointer = dir.join(POINTER);
+    let temp = dir.join(POINTER_TEMP);
     files::write(&temp, &text::encode(TITLE, &[("directory", number.to_string())]))?;
     before(Step::ReplacePointer)?;
     fs::rename(&temp, &pointer).context("rename a file", &pointer)?;

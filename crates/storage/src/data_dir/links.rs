@@ -18,7 +18,8 @@ const CLAIM: &str = "linked-from";
 /// `SharedFolder` if another link is recorded, and still leads there.
 pub(super) fn claim(link: &Path) -> Result<(), StorageError> {
     let dir = fs::canonicalize(files::parent(link)).context("find the directory", link)?;
-    let (own, claim) = (dir.join(link.file_name().unwrap_or_default()), link.join(CLAIM));
+    let own = dir.join(link.file_name().unwrap_or_default());
+    let claim = link.join(CLAIM);
     let recorded = fs::read(&claim).unwrap_or_default();
     let recorded = Path::new(OsStr::from_bytes(&recorded));
     if recorded == own {

@@ -80,7 +80,8 @@ fn foreign_directories_are_refused_and_untouched() {
         "meta",
         "LOCK",
     ] {
-        let (dir, is_etcd) = (tempfile::tempdir().expect("temp dir"), name == "member/snap/db");
+        let dir = tempfile::tempdir().expect("temp dir");
+        let is_etcd = name == "member/snap/db";
         fs::write(dir.path().join("notes.txt"), b"precious").expect("write");
         let path = dir.path().join(name);
         fs::create_dir_all(path.parent().expect("above")).expect("dir");
@@ -180,7 +181,8 @@ fn a_running_member_excludes_others_that_bypass_its_lock_file() {
 fn temp_paths_differ_and_are_emptied_at_start() {
     let dir = tempfile::tempdir().expect("temp dir");
     let data = start(dir.path()).expect("create");
-    let (one, two) = (data.temp_path("snapshot"), data.temp_path("snapshot"));
+    let one = data.temp_path("snapshot");
+    let two = data.temp_path("snapshot");
     assert_ne!(one, two);
     fs::create_dir(&one).expect("dir");
     fs::write(one.join("part"), b"").expect("write");

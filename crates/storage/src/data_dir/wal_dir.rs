@@ -22,7 +22,8 @@ pub fn check(
     member: MemberId,
 ) -> Result<(), StorageError> {
     let Some(wal_dir) = wal_dir else { return Ok(()) };
-    let (found, expected) = (resolve(entry)?, resolve(&wal_dir.join(member.to_string()))?);
+    let found = resolve(entry)?;
+    let expected = resolve(&wal_dir.join(member.to_string()))?;
     if found == expected || (!entry.is_symlink() && expected.starts_with(resolve(root)?)) {
         return Ok(());
     }
@@ -40,7 +41,8 @@ pub fn choose(
     member: MemberId,
 ) -> Result<Option<PathBuf>, StorageError> {
     let Some(wal_dir) = wal_dir else { return Ok(None) };
-    let (root, dir) = (resolve(root)?, resolve(&wal_dir.join(member.to_string()))?);
+    let root = resolve(root)?;
+    let dir = resolve(&wal_dir.join(member.to_string()))?;
     let device = |path: &Path| path.ancestors().find_map(|dir| Some(fs::metadata(dir).ok()?.dev()));
     if dir.starts_with(root.join(MEMBER)) || (dir.starts_with(&root) && device(&dir) == device(&root)) {
         return Ok(None);
@@ -85,7 +87,8 @@ mod tests {
     #[test]
     fn a_log_on_another_disk_is_found_with_and_without_the_option() {
         let dir = tempfile::tempdir().expect("temp dir");
-        let (data, wal) = (dir.path().join("data"), dir.path().join("wal"));
+        let data = dir.path().join("data");
+        let wal = dir.path().join("wal");
         // The system creates this at the root of a volume.
         fs::create_dir_all(wal.join("lost+found")).expect("dir");
         let opened = open(&data, Some(&wal)).expect("create");
@@ -114,7 +117,8 @@ mod tests {
     #[test]
     fn changing_wal_dir_is_refused_until_the_log_is_moved() {
         let dir = tempfile::tempdir().expect("temp dir");
-        let (data, wal) = (dir.path().join("data"), dir.path().join("wal"));
+        let data = dir.path().join("data");
+        let wal = dir.path().join("wal");
         write(&open(&data, None).expect("create"));
         let error = open(&data, Some(&wal)).expect_err("the log is in the data directory");
         assert!(
@@ -149,7 +153,8 @@ mod tests {
     #[test]
     fn a_volume_that_is_not_mounted_is_reported() {
         let dir = tempfile::tempdir().expect("temp dir");
-        let (data, wal) = (dir.path().join("data"), dir.path().join("wal"));
+        let data = dir.path().join("data");
+        let wal = dir.path().join("wal");
         let fill = |engine: &dyn crate::Database| {
             crate::snapshot::tests::write_entry(engine, 0);
             Ok(())

@@ -106,7 +106,8 @@ fn commit(
     txn.set_durability(durability).map_err(failed)?;
     let tables = Family::ALL.into_iter().map(|family| txn.open_table(table(family)));
     let mut tables = tables.collect::<Result<Vec<_>, _>>().map_err(failed)?;
-    let (mut growth, mut stored) = ([0; Family::ALL.len()], Vec::new());
+    let mut growth = [0; Family::ALL.len()];
+    let mut stored = Vec::new();
     for change in batch.iter() {
         let (RowChange::Put(family, ..) | RowChange::Delete(family, _)) = change;
         let growth = &mut growth[family as usize];
@@ -183,8 +184,10 @@ impl Commit {
 impl BtreeEngine {
     /// Opens and verifies the database in the directory `path`, or creates one.
     pub fn open(path: &Path, options: EngineOptions) -> Result<Self, StorageError> {
-        let (file, new) = (path.join(EngineKind::Btree.file_name()), path.join(NEW_FILE));
-        let (cache_bytes, unusable) = (options.block_cache_bytes, |error| write_error(path, error));
+        let file = path.join(EngineKind::Btree.file_name());
+        let new = path.join(NEW_FILE);
+        let cache_bytes = options.block_cache_bytes;
+        let unusable = |error| write_error(path, error);
         files::remove(&new)?;
         if !file.exists() {
             drop(create(&new, cache_bytes, None).map_err(unusable)?);
@@ -209,7 +212,8 @@ impl BtreeEngine {
         cache_bytes: usize,
         open: impl FnOnce(&redb::Builder) -> Result<redb::Database, redb::DatabaseError>,
     ) -> Result<Self, StorageError> {
-        let (file, unusable) = (path.join(EngineKind::Btree.file_name()), |error| write_error(path, error));
+        let file = path.join(EngineKind::Btree.file_name());
+        let unusable = |error| write_error(path, error);
         let db = open(redb::Builder::new().set_cache_size(cache_bytes).set_check_integrity_on_open(true));
         let db = db.map_err(|error| match error.into() {
             redb::Error::Corrupted(reason) => StorageError::EngineDamaged { path: file, reason },
@@ -321,7 +325,8 @@ impl Engine for BtreeEngine {
 
     fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
         // Flush early once the unflushed pages and this batch need half of the free disk space, while the pages fit.
-        let (mut space, bytes) = (self.disk_space()?, self.bytes_for(batch));
+        let mut space = self.disk_space()?;
+        let bytes = self.bytes_for(batch);
         if self.dirty_bytes.load(Relaxed) > 0
             && ((space.free_bytes / 2).saturating_sub(bytes)..space.free_bytes).contains(&self.flush_bytes())
         {
@@ -369,7 +374,8 @@ impl Database for BtreeEngine {
     /// Copies the rows into a new file, because redb's own compaction cannot run while there are readers. Writes are
     /// blocked during the copy. Without space for it, the file is compacted in place, which blocks reads, too.
     fn compact_all(&self) -> Result<(), StorageError> {
-        let (new, unusable) = (self.path.join(NEW_FILE), |error| write_error(&self.path, error));
+        let new = self.path.join(NEW_FILE);
+        let unusable = |error| write_error(&self.path, error);
         let mut writing = self.writing.lock();
         let free_bytes = self.disk_space().map_err(unusable)?.free_bytes;
         if free_bytes < SPARE_BYTES + 2 * self.usage().live_bytes {

@@ -146,7 +146,8 @@ pub(crate) fn make_writable(
     engine: Arc<dyn Database>,
     options: EngineOptions,
 ) -> Result<Arc<dyn Database>, StorageError> {
-    let (kind, path) = (engine.kind(), engine.path().to_owned());
+    let kind = engine.kind();
+    let path = engine.path().to_owned();
     // This engine has only one mode, and would load all rows again.
     if kind == EngineKind::Memory {
         return Ok(engine);

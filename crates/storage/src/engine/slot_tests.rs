@@ -74,11 +74,15 @@ proptest! {
         };
         let slot = EngineSlot::new(engine(0, 1));
         let rows: Vec<usize> = std::iter::once(1).chain(changes.iter().map(|change| change.rows())).collect();
-        let (done, scans) = (AtomicBool::new(false), [const { AtomicUsize::new(0) }; READERS]);
+        let done = AtomicBool::new(false);
+        let scans = [const { AtomicUsize::new(0) }; READERS];
         let mut replaced = Vec::new();
         std::thread::scope(|scope| {
             let readers: Vec<_> = (0..READERS).map(|reader| {
-                let (slot, rows, done, scans) = (&slot, &rows, &done, &scans);
+                let slot = &slot;
+                let rows = &rows;
+                let done = &done;
+                let scans = &scans;
                 scope.spawn(move || {
                     let mut newest = 0;
                     while !done.load(Ordering::Acquire) {

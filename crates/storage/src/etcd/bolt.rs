@@ -154,7 +154,8 @@ impl<R: Read + Seek> Reader<R> {
     ) -> Result<(), StorageError> {
         let outside = || damaged("element lies outside its place", id);
         let mut header = page.get(8..UNIT).ok_or_else(outside)?;
-        let (kind, count) = (header.get_u16_le(), usize::from(header.get_u16_le()));
+        let kind = header.get_u16_le();
+        let count = usize::from(header.get_u16_le());
         if !matches!(kind, BRANCH | LEAF) || depth > DEPTH_MAX || (count == 0 && kind == BRANCH) {
             return Err(damaged("page is not a part of a tree", id));
         }
@@ -222,8 +223,8 @@ impl<W: Write> Writer<W> {
         bytes.put_slice(key);
         bytes.put_slice(value);
         // bbolt panics when it rebalances a branch with one child.
-        let (count, (least, bytes_max)) =
-            (lengths.len(), if height == 0 { (1, LEAF_BYTES) } else { (2, PAGE_BYTES) });
+        let count = lengths.len();
+        let (least, bytes_max) = if height == 0 { (1, LEAF_BYTES) } else { (2, PAGE_BYTES) };
         if count >= 2 * least && UNIT * (1 + count) + bytes.len() > bytes_max {
             self.pass_up(height, count - least)
         } else {
@@ -240,11 +241,14 @@ impl<W: Write> Writer<W> {
 
     /// Writes the first `count` elements of a level, and returns their page.
     fn write_node(&mut self, height: usize, count: usize) -> io::Result<u64> {
-        let (Level { lengths, bytes }, id) = (&mut self.levels[height], self.page_count);
-        let (mut page, mut rest) = (vec![0; UNIT * (1 + count)], &bytes[..]);
+        let Level { lengths, bytes } = &mut self.levels[height];
+        let id = self.page_count;
+        let mut page = vec![0; UNIT * (1 + count)];
+        let mut rest = &bytes[..];
         page.reserve(bytes.len() + PAGE_BYTES);
         for (at, (key_bytes, value_bytes)) in (UNIT..).step_by(UNIT).zip(lengths.drain(..count)) {
-            let (offset, length) = ((page.len() - at) as u32, key_bytes as u32);
+            let offset = (page.len() - at) as u32;
+            let length = key_bytes as u32;
             page.put(bytes::Buf::take(&mut rest, key_bytes + if height == 0 { value_bytes } else { 0 }));
             let element = match height {
                 0 => [self.is_root.into(), offset, length, value_bytes as u32],
@@ -283,7 +287,8 @@ impl<W: Write> Writer<W> {
         for (name, root) in std::mem::take(&mut self.buckets) {
             self.put(name.as_bytes(), &u128::from(root).to_le_bytes())?;
         }
-        let (root, mut pages) = (self.end_tree()?, vec![0; 2 * PAGE_BYTES]);
+        let root = self.end_tree()?;
+        let mut pages = vec![0; 2 * PAGE_BYTES];
         for (id, page) in (0..).zip(pages.chunks_mut(PAGE_BYTES)) {
             let mut meta = [MAGIC, VERSION, PAGE_BYTES as u32, 0].map(u32::to_le_bytes).concat();
             meta.extend([root, 0, u64::MAX, self.page_count, id].map(u64::to_le_bytes).as_flattened());
@@ -316,7 +321,9 @@ mod tests {
         #[test]
         fn rows_return_unchanged_from_trees_whose_branches_have_two_children(sizes in vec((1..3000_usize, 0..40_000_usize), 0..80)) {
             let rows = Vec::from_iter((0..).zip(sizes).map(|(byte, (key, value))| (vec![byte; key], vec![byte; value])));
-            let (mut file, mut bucket, mut found) = (Vec::new(), Vec::new(), Vec::new());
+            let mut file = Vec::new();
+            let mut bucket = Vec::new();
+            let mut found = Vec::new();
             let mut writer = Writer::new(&mut file)?;
             rows.iter().try_for_each(|(key, value)| writer.put(key, value))?;
             writer.end_bucket("rows")?;

@@ -16,8 +16,10 @@ use crate::archive::RowSource;
 /// Writes keys, history, leases, users and roles to `out`. Returns the bytes with which the caller must then overwrite
 /// the start of the file. The file names no version, so etcd 3.4 to 3.7 all start on it.
 pub fn export(rows: &dyn RowSource, out: impl Write) -> io::Result<Vec<u8>> {
-    let (applied, mut writer) = (rows.applied().map_err(io::Error::other)?, Writer::new(out)?);
-    let (mut buffer, mut last_revision) = (Vec::new(), 0);
+    let applied = rows.applied().map_err(io::Error::other)?;
+    let mut writer = Writer::new(out)?;
+    let mut buffer = Vec::new();
+    let mut last_revision = 0;
     for_each(rows, Family::Rev, |key, row| {
         let (revision, key, value) = to_etcd(key, row, &mut buffer).map_err(io::Error::other)?;
         // Later rows belong to a log entry that is only partly written.
@@ -67,7 +69,8 @@ pub fn export(rows: &dyn RowSource, out: impl Write) -> io::Result<Vec<u8>> {
 }
 
 fn read_auth(rows: &dyn RowSource) -> io::Result<EtcdAuth> {
-    let (engine, mut batch) = (MemoryEngine::new(), WriteBatch::new());
+    let engine = MemoryEngine::new();
+    let mut batch = WriteBatch::new();
     for_each(rows, Family::Sys, |key, row| {
         batch.put(Family::Sys, key, row);
         Ok(())

@@ -64,8 +64,8 @@ impl<'a> Import<'a> {
     /// # Errors
     /// `Etcd` if the file is damaged or too new. Any bytes give an error or a store that a member can open.
     pub fn read(file: impl Read + Seek, engine: Option<&'a dyn Engine>) -> Result<Self, StorageError> {
-        let (mut import, mut reader) =
-            (Self { engine, compact_revision: -1, ..Self::default() }, Reader::open(file)?);
+        let mut import = Self { engine, compact_revision: -1, ..Self::default() };
+        let mut reader = Reader::open(file)?;
         if reader.has_one_meta {
             import
                 .warnings
@@ -243,7 +243,8 @@ impl<'a> Import<'a> {
     }
 
     fn applied(&self, leases_and_users: &WriteBatch) -> Applied {
-        let (revision, compact_revision) = (self.revision(), self.compact_revision);
+        let revision = self.revision();
+        let compact_revision = self.compact_revision;
         // Members that keep etcd's cluster id accept each other. This hash reveals it if they imported different states.
         let numbers = [revision, compact_revision, self.key_count().cast_signed()].map(i64::to_le_bytes);
         let hash =

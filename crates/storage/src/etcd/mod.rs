@@ -47,7 +47,8 @@ pub struct Lease {
 
 /// Returns the SHA-256 of the first `bytes` of a file.
 pub fn digest(file: &File, bytes: u64) -> std::io::Result<[u8; 32]> {
-    let (mut digest, mut buffer) = (Sha256::new(), vec![0; 256 << 10]);
+    let mut digest = Sha256::new();
+    let mut buffer = vec![0; 256 << 10];
     for offset in (0..bytes).step_by(buffer.len()) {
         buffer.truncate((bytes - offset) as usize);
         file.read_exact_at(&mut buffer, offset)?;

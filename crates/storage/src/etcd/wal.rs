@@ -79,7 +79,8 @@ pub struct LogTail {
 /// The log is missing or damaged.
 pub fn read_log(dir: &Path, applied: u64) -> Result<LogTail, StorageError> {
     let paths = dir.read_dir().and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-    let (paths, mut tail): (BTreeSet<_>, _) = (paths.context("read etcd's log", dir)?, LogTail::default());
+    let paths: BTreeSet<_> = paths.context("read etcd's log", dir)?;
+    let mut tail = LogTail::default();
     for path in paths.iter().filter(|path| path.extension().is_some_and(|end| end == "wal")) {
         let segment = std::fs::read(path).context("read etcd's log", path)?;
         tail.add_segment(segment.into(), applied)
@@ -96,7 +97,8 @@ impl LogTail {
     /// Adds the next segment. Returns `None` if it is damaged.
     pub fn add_segment(&mut self, mut bytes: Bytes, applied: u64) -> Option<()> {
         while let Ok(frame @ 1..) = bytes.try_get_u64_le() {
-            let (length, padding) = ((frame << 8 >> 8) as usize, (frame >> 56 & 7) as usize);
+            let length = (frame << 8 >> 8) as usize;
+            let padding = (frame >> 56 & 7) as usize;
             let Record { kind, crc, data } =
                 Record::decode(&bytes.get(..length + padding)?[..length]).ok()?;
             bytes.advance(length + padding);
@@ -125,7 +127,8 @@ impl LogTail {
 
 /// Checks the field numbers of an `InternalRaftRequest`. Other entries lack its header, the field 100.
 fn is_write(mut request: &[u8]) -> bool {
-    let (mut has_header, mut has_write) = (false, false);
+    let mut has_header = false;
+    let mut has_write = false;
     while let Ok((tag, wire_type)) = decode_key(&mut request)
         && skip_field(wire_type, tag, &mut request, DecodeContext::default()).is_ok()
     {

@@ -42,7 +42,8 @@ fn memory_bytes_below(root: &Path) -> Option<u64> {
     let groups = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
     let limits = groups.lines().filter_map(|line| {
         let mut fields = line.splitn(3, ':').skip(1);
-        let (controllers, group) = (fields.next()?, fields.next()?);
+        let controllers = fields.next()?;
+        let group = fields.next()?;
         match controllers {
             "" => smallest_limit(&root.join("sys/fs/cgroup"), group, "memory.max"),
             "memory" => smallest_limit(&root.join("sys/fs/cgroup/memory"), group, "memory.limit_in_bytes"),

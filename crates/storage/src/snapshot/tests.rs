@@ -297,7 +297,8 @@ fn an_empty_directory_is_refused_as_a_snapshot_and_stays_empty() {
 #[test]
 fn a_snapshot_leaves_out_the_rows_of_a_partly_written_entry() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (engine, copy) = (open(&dir.path().join("db")), dir.path().join("copy"));
+    let engine = open(&dir.path().join("db"));
+    let copy = dir.path().join("copy");
     let mut batch = WriteBatch::new();
     applied(1).write(&mut batch);
     batch.put(Family::Meta, b"early", &10i64.to_le_bytes());

@@ -193,7 +193,9 @@ impl<D: Disk> Wal<D> {
                 make_tail_durable::<D>(&file, &tail, &newest).context("write a log segment", &path)?;
                 // A crash may have happened between a rename and its sync.
                 disk.sync_dir().context("sync the log's directory", &dir)?;
-                let (bytes, offset, salt) = (tail.segment_bytes, tail.offset, tail.salt);
+                let bytes = tail.segment_bytes;
+                let offset = tail.offset;
+                let salt = tail.salt;
                 let end = usize::try_from(offset).expect("the segment is in memory");
                 let partial_page = partial_page(&newest[..end]).to_vec();
                 let nonce = nonces[&tail.sequence];
@@ -336,7 +338,8 @@ impl<D: Disk> Wal<D> {
             }
         }
         let current = &mut self.current;
-        let (start, end) = (current.offset - current.partial_page.len() as u64, current.offset + frame);
+        let start = current.offset - current.partial_page.len() as u64;
+        let end = current.offset + frame;
         let length = |end: u64| usize::try_from(end - start).expect("a frame fits into memory");
         let page_end = end.next_multiple_of(PAGE_BYTES as u64).min(current.bytes);
         self.buffer.fill(length(page_end), |bytes| {

@@ -44,7 +44,8 @@ impl<D: Disk> ReadLog<D> {
         let mut recovery =
             Recovery::new(identity).starting_with(first_sequence).discard_through(options.discard_through);
         let log_error = |source| StorageError::Log { dir: dir.clone(), source };
-        let (mut newest, mut nonces) = (Vec::new(), BTreeMap::new());
+        let mut newest = Vec::new();
+        let mut nonces = BTreeMap::new();
         for (number, Segment { name, .. }) in segments.range(first_sequence..) {
             // Keep only one segment at a time in memory.
             drop(std::mem::take(&mut newest));

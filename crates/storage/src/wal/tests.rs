@@ -417,7 +417,9 @@ fn a_disk_that_only_pretends_to_sync_directories_is_noticed() {
 
 #[test]
 fn bit_rot_is_harmless_or_refused_or_drops_only_the_unproven_tail() {
-    let (mut refused, mut harmless, mut cut) = (0, 0, 0);
+    let mut refused = 0;
+    let mut harmless = 0;
+    let mut cut = 0;
     for seed in 0..SEEDS {
         let disk = live(seed, |_| {}, &mut Coverage::default()).expect("no rot yet");
         let (wal, whole) = Wal::open_on(disk.clone(), identity(), SMALL).expect("open");
@@ -436,7 +438,8 @@ fn bit_rot_is_harmless_or_refused_or_drops_only_the_unproven_tail() {
                 } else {
                     assert_eq!(*newest, *name, "seed={seed}");
                     // Frames that were never synced may be lost as well.
-                    let (found, whole) = (found.tail.expect("one"), whole.tail.expect("one"));
+                    let found = found.tail.expect("one");
+                    let whole = whole.tail.expect("one");
                     assert!(found.offset >= whole.unproven_from, "seed={seed}");
                     cut += 1;
                 }

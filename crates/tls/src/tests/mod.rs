@@ -29,8 +29,8 @@ impl TestPki {
     fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::create(folder.path(), "ca");
-        let (server, client) =
-            (authority.issue("server", &[HOST]), authority.issue("alice", &["client.test"]));
+        let server = authority.issue("server", &[HOST]);
+        let client = authority.issue("alice", &["client.test"]);
         Self { folder, authority, server, client }
     }
 
@@ -45,7 +45,8 @@ impl TestPki {
 }
 
 fn identity(issued: &Issued) -> TlsOptions {
-    let (cert_file, key_file) = (Some(issued.certificate.clone()), Some(issued.key.clone()));
+    let cert_file = Some(issued.certificate.clone());
+    let key_file = Some(issued.key.clone());
     TlsOptions { cert_file, key_file, ..TlsOptions::default() }
 }
 
@@ -100,7 +101,8 @@ async fn echoes(server: &mut Stream, client: &mut Stream) {
 async fn client_and_server_see_each_others_verified_certificate() {
     let pki = TestPki::new();
     let (server, client) = shake(&acceptor(&pki.server()), &connector(&pki.client())).await;
-    let (mut server, mut client) = (server.unwrap(), client.unwrap());
+    let mut server = server.unwrap();
+    let mut client = client.unwrap();
     assert!(server.is_encrypted() && client.is_encrypted());
     let alice = server.certificate().expect("is there");
     assert_eq!((alice.common_name(), alice.subject()), ("alice", "CN=alice"));
@@ -232,9 +234,11 @@ async fn a_client_has_a_limited_time_for_the_handshake() {
 #[tokio::test]
 async fn a_replaced_certificate_applies_to_new_connections_only() {
     let pki = TestPki::new();
-    let (acceptor, connector) = (acceptor(&pki.server()), connector(&pki.client()));
+    let acceptor = acceptor(&pki.server());
+    let connector = connector(&pki.client());
     let (server, client) = shake(&acceptor, &connector).await;
-    let (mut server, mut client) = (server.unwrap(), client.unwrap());
+    let mut server = server.unwrap();
+    let mut client = client.unwrap();
     // While the new certificate and key do not match, the old pair stays in use.
     fs::write(&pki.server.key, fs::read(&pki.client.key).unwrap()).unwrap();
     let (_, same) = shake(&acceptor, &connector).await;
@@ -262,7 +266,9 @@ async fn a_connection_ends_when_a_certificate_of_its_chain_is_revoked() {
     let acceptor = acceptor(&options);
     let (alice_here, alice) = shake(&acceptor, &connector(&pki.client())).await;
     let (bob_here, _bob) = shake(&acceptor, &bob).await;
-    let (mut alice_here, mut alice, mut bob_here) = (alice_here.unwrap(), alice.unwrap(), bob_here.unwrap());
+    let mut alice_here = alice_here.unwrap();
+    let mut alice = alice.unwrap();
+    let mut bob_here = bob_here.unwrap();
     pki.authority.revoke_authority(&department);
     let error = bob_here.read_u8().await.expect_err("ends");
     assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
@@ -315,7 +321,8 @@ async fn a_self_signed_certificate_is_reused_while_it_is_valid() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path().join("tls/client");
     let options = self_signed(&dir, &[HOST], 1).unwrap();
-    let (certificate, key) = (options.cert_file.clone().unwrap(), options.key_file.clone().unwrap());
+    let certificate = options.cert_file.clone().unwrap();
+    let key = options.key_file.clone().unwrap();
     assert_eq!(fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
     let days = (acceptor(&options).state().certificate.unwrap().time_seconds - now as i64) / (24 * 3600);

@@ -68,7 +68,8 @@ impl Custom {
     }
 
     fn issue(&self, name: &str, change: Change) -> Self {
-        let (mut params, key) = (Self::params(name, vec![HOST.into()]), KeyPair::generate().unwrap());
+        let mut params = Self::params(name, vec![HOST.into()]);
+        let key = KeyPair::generate().unwrap();
         change(&mut params);
         Self { pem: params.signed_by(&key, &self.issuer()).unwrap().pem(), params, key }
     }
@@ -100,7 +101,8 @@ impl TestPki {
 
     /// Returns options that present `custom`, and trust this PKI's authority.
     fn presenting(&self, custom: &Custom) -> TlsOptions {
-        let (cert_file, key_file) = (self.file(&custom.pem), self.file(&custom.key.serialize_pem()));
+        let cert_file = self.file(&custom.pem);
+        let key_file = self.file(&custom.key.serialize_pem());
         TlsOptions { cert_file, key_file, ..self.client() }
     }
 
@@ -142,7 +144,8 @@ async fn a_certificate_in_the_ca_file_is_accepted_while_it_is_valid_for_its_purp
     let for_any: Change = |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any];
     let elsewhere: Change =
         |params| params.subject_alt_names = vec![SanType::DnsName("elsewhere.test".try_into().unwrap())];
-    let (usage, critical) = (Err("extended key usage"), Err("unknown critical extension"));
+    let usage = Err("extended key usage");
+    let critical = Err("unknown critical extension");
     for (change, as_client, as_server) in [
         (UNCHANGED, Ok(()), Ok(())),
         (for_any, Ok(()), Ok(())),
@@ -164,7 +167,8 @@ async fn a_certificate_in_the_ca_file_is_accepted_while_it_is_valid_for_its_purp
 
 #[tokio::test]
 async fn only_an_authority_in_the_ca_file_can_sign_for_others() {
-    let (pki, refused) = (TestPki::new(), Err("not signed by"));
+    let pki = TestPki::new();
+    let refused = Err("not signed by");
     let cases: [(Change, _); 4] = [
         (UNCHANGED, Ok(())),
         (|params| params.is_ca = IsCa::ExplicitNoCa, refused),
@@ -237,7 +241,8 @@ async fn check_rustls_client(options: &TlsOptions, pem: &str, key: &KeyPair, exp
             .dangerous()
             .with_custom_certificate_verifier(Verifier::accepting_any(&protocol.provider))
             .with_client_cert_resolver(unchecked_identity(&protocol, pem, key));
-        let (acceptor, (ours, theirs)) = (acceptor(options), UnixStream::pair().unwrap());
+        let acceptor = acceptor(options);
+        let (ours, theirs) = UnixStream::pair().unwrap();
         let connect = TlsConnector::from(Arc::new(config)).connect(HOST.try_into().unwrap(), theirs);
         let (accepted, _) = tokio::join!(acceptor.accept(ours), connect);
         check_outcome(accepted.map_err(|error| error.to_string()), expected, version);
@@ -254,7 +259,8 @@ async fn check_both_sides(options: &TlsOptions, pem: &str, key: &KeyPair, expect
             .unwrap()
             .with_no_client_auth()
             .with_cert_resolver(unchecked_identity(&protocol, pem, key));
-        let (connector, (ours, theirs)) = (connector(options), UnixStream::pair().unwrap());
+        let connector = connector(options);
+        let (ours, theirs) = UnixStream::pair().unwrap();
         let accept = TlsAcceptor::from(Arc::new(config)).accept(theirs);
         let (connected, _) = tokio::join!(connector.connect(ours, HOST), accept);
         check_outcome(connected.map_err(|error| explain(&error)), expected, version);
@@ -265,7 +271,8 @@ async fn check_both_sides(options: &TlsOptions, pem: &str, key: &KeyPair, expect
 async fn a_certificate_is_refused_without_its_private_key() {
     let pki = TestPki::new();
     let authority = Custom::self_signed(UNCHANGED);
-    let (options, other_key) = (pki.trusting(&authority.pem), KeyPair::generate().unwrap());
+    let options = pki.trusting(&authority.pem);
+    let other_key = KeyPair::generate().unwrap();
     let wrong = Err("signature of the other side or of its authority is wrong");
     check_both_sides(&options, &authority.pem, &authority.key, Ok(())).await;
     check_both_sides(&options, &authority.pem, &other_key, wrong).await;
@@ -387,7 +394,9 @@ async fn a_revocation_applies_wherever_the_certificates_of_the_chain_are() {
             let crl_file = pki.authority.revoke(&[]);
             let options =
                 TlsOptions { crl_file: Some(crl_file.clone()), ..pki.trusting(&pems[..=in_file].concat()) };
-            let (server, client, other) = (acceptor(&options), connector(&options), pki.presenting(&leaf));
+            let server = acceptor(&options);
+            let client = connector(&options);
+            let other = pki.presenting(&leaf);
             let (accepted, _client) = shake(&server, &connector(&other)).await;
             let (_server, connected) = shake(&acceptor(&other), &client).await;
             // An unusable key must not delay the revocation.
@@ -420,7 +429,8 @@ async fn a_list_applies_however_it_spells_its_issuer() {
 
 #[tokio::test]
 async fn every_list_of_a_file_in_der_applies() {
-    let (pki, root) = (TestPki::new(), Custom::self_signed(|params| params.serial_number = Some(1.into())));
+    let pki = TestPki::new();
+    let root = Custom::self_signed(|params| params.serial_number = Some(1.into()));
     let lists = [6, 7]
         .map(|serial| revocation_list([serial.into()]).signed_by(&root.issuer()).unwrap().der().to_vec());
     let options = TlsOptions { crl_file: pki.file(""), ..pki.trusting(&root.pem) };

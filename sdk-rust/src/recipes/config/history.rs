@@ -120,7 +120,8 @@ pub(super) struct Snapshot {
 impl Snapshot {
     /// Returns the items of a release. Release 0 is the empty namespace.
     pub fn manifest(&self, number: i64) -> Result<Manifest<'_>> {
-        let (oldest, newest) = (self.head.oldest, self.ledger.last());
+        let oldest = self.head.oldest;
+        let newest = self.ledger.last();
         if number < oldest || self.ledger.0.get(&number).map_or(number != 0, |record| record.is_partial) {
             let text = "release does not exist or is no longer kept";
             let text =
@@ -242,7 +243,8 @@ impl Config {
             None if !is_abort && previous >= snapshot.head.oldest => snapshot.ledger.stable(previous),
             before => snapshot.manifest(before.unwrap_or(previous))?,
         };
-        let (old, new) = (self.values(&snapshot, old).await?, self.values(&snapshot, new).await?);
+        let old = self.values(&snapshot, old).await?;
+        let new = self.values(&snapshot, new).await?;
         Ok(snapshot.describe(&old, &new, None, show_secrets))
     }
 
@@ -320,7 +322,8 @@ impl Config {
             .rfind(|number| !ledger.0.contains_key(number))
             .map_or(0, |gap| gap + 1)
             .max(head.oldest.min(last));
-        let (revision, items) = (response.header.revision, items_of(&self.namespace, item_kvs));
+        let revision = response.header.revision;
+        let items = items_of(&self.namespace, item_kvs);
         let outside = ledger.unrecorded(&items);
         if !outside.is_empty() {
             ledger.0.insert(last + 1, self.outside_record(&outside, revision).await);
@@ -344,7 +347,8 @@ impl Config {
     }
 
     async fn outside_record(&self, changes: &Changes, revision: i64) -> Record {
-        let (mut authors, mut time_ms) = (BTreeSet::new(), None);
+        let mut authors = BTreeSet::new();
+        let mut time_ms = None;
         for path in changes.keys().take(OUTSIDE_LOOKUPS_MAX) {
             // etcd stores neither time nor author.
             let Ok(versions) =
@@ -370,7 +374,8 @@ impl Config {
 
     /// Reads the values of a release, as far as they differ from the current ones.
     pub(super) async fn values(&self, snapshot: &Snapshot, manifest: Manifest<'_>) -> Result<Items> {
-        let (mut items, mut stored) = (Items::new(), BTreeMap::new());
+        let mut items = Items::new();
+        let mut stored = BTreeMap::new();
         let bytes_max = self.client.view_bytes_max()? / 2;
         let mut bytes = 0;
 

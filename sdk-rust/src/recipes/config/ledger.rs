@@ -139,7 +139,8 @@ impl Ledger {
         let state = self.stable(oldest);
         let needed: BTreeSet<_> = state.values().map(|(_, number)| number).collect();
         // Items that a remaining record sets, and that would return without the record that removes them.
-        let (mut removed_later, mut expired) = (BTreeSet::new(), Vec::new());
+        let mut removed_later = BTreeSet::new();
+        let mut expired = Vec::new();
         for (number, record) in self.0.range(..oldest) {
             let removes =
                 record.changes.iter().any(|(path, digest)| digest.is_none() && removed_later.contains(path));
@@ -247,7 +248,9 @@ mod tests {
             steps in vec((btree_map("[a-e]", proptest::option::of("[xy]?"), 0..4), 0..5, 0..3usize), 1..80),
             keep in 1..6i64,
         ) {
-            let (mut ledger, mut items, mut states) = (Ledger::default(), Items::new(), vec![Items::new()]);
+            let mut ledger = Ledger::default();
+            let mut items = Items::new();
+            let mut states = vec![Items::new()];
             let mut values = BTreeMap::new();
             for (number, (changes, kind, deletions)) in (1..).zip(steps) {
                 let changes: Changes = changes.into_iter().map(|(path, text)| (path, text.map(Bytes::from))).collect();

@@ -213,7 +213,8 @@ fn find_unescaped(text: &str, wanted: &str) -> Option<usize> {
 }
 
 fn unescape(text: &str) -> Option<String> {
-    let (mut units, mut rest) = (Vec::new(), text.chars());
+    let mut units = Vec::new();
+    let mut rest = text.chars();
     while let Some(next) = rest.next() {
         let plain = match (next == '\\').then(|| rest.next()).flatten() {
             Some('u') => {

@@ -184,9 +184,11 @@ impl Config {
 
     /// Stores the changes from outside, so that a rollback can return to them. Returns false as [`Self::append`] does.
     async fn record_outside(&self, snapshot: &mut Snapshot) -> Result<bool> {
-        let (first, mut changes) = (snapshot.ledger.last(), std::mem::take(&mut snapshot.outside));
+        let first = snapshot.ledger.last();
+        let mut changes = std::mem::take(&mut snapshot.outside);
         for number in first.. {
-            let (mut part, mut bytes) = (Changes::new(), 0);
+            let mut part = Changes::new();
+            let mut bytes = 0;
             while let Some(next) = changes.first_entry() {
                 bytes += size_bytes(next.key(), next.get());
                 if bytes > OUTSIDE_BYTES_MAX && !part.is_empty() {
@@ -363,7 +365,8 @@ impl Publish {
 
     async fn run(&self) -> Result<(i64, Option<Release>)> {
         self.check_arguments()?;
-        let (config, mut backoff) = (&self.config, Backoff::default());
+        let config = &self.config;
+        let mut backoff = Backoff::default();
         for _ in 0..ATTEMPTS_MAX {
             let mut snapshot = config.snapshot().await?;
             let Some(plan) = self.plan(&snapshot).await? else { return Ok((snapshot.revision, None)) };
@@ -466,8 +469,8 @@ impl Publish {
     }
 
     fn check_changes(&self, changes: &Changes) -> Result<()> {
-        let (count, bytes) =
-            (changes.len(), changes.iter().map(|(path, value)| size_bytes(path, value)).sum::<usize>());
+        let count = changes.len();
+        let bytes = changes.iter().map(|(path, value)| size_bytes(path, value)).sum::<usize>();
         if count > ITEMS_MAX || bytes > CHANGE_BYTES_MAX {
             let largest = changes
                 .iter()
@@ -497,7 +500,8 @@ impl Publish {
         if self.options.based_on.is_some_and(|revision| snapshot.changed_revision > revision) {
             return Err(conflict());
         }
-        let (ledger, has_rollout) = (&snapshot.ledger, snapshot.head.rollout.is_some());
+        let ledger = &snapshot.ledger;
+        let has_rollout = snapshot.head.rollout.is_some();
         let end = |kind, items| Ok(Some(Plan { kind, restored: None, items, rollout: None }));
         let to = match self.action {
             Action::Change => return self.plan_change(snapshot),
@@ -535,7 +539,8 @@ impl Publish {
     }
 
     fn plan_change(&self, snapshot: &Snapshot) -> Result<Option<Plan>> {
-        let (rollout, running) = (self.rollout(), &snapshot.head.rollout);
+        let rollout = self.rollout();
+        let running = &snapshot.head.rollout;
         let base = match (self.options.replace, &rollout) {
             (true, _) => Items::new(),
             (false, Some(_)) => ledger::changed(snapshot.items.clone(), &snapshot.staged),
@@ -595,8 +600,9 @@ impl Publish {
             Some(number) => number.to_string(),
             None => self.rollout().as_ref().map(Rollout::describe).unwrap_or_default(),
         };
-        let (config, number, changes) =
-            (&self.config, snapshot.ledger.last() + 1, ledger::difference(&snapshot.items, &items));
+        let config = &self.config;
+        let number = snapshot.ledger.last() + 1;
+        let changes = ledger::difference(&snapshot.items, &items);
         let keep = self.options.keep.or(snapshot.head.keep);
         let oldest = oldest_kept_release(&snapshot.head, number, keep);
         let mut head = Head { release: number, oldest, keep, rollout };

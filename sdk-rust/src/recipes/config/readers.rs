@@ -95,7 +95,8 @@ impl Config {
 
     /// Returns the stored reports that count, with their status.
     pub(super) async fn reports(&self) -> Result<Vec<(KeyValue, ReaderStatus)>> {
-        let (prefix, revision) = (self.own_key(READERS)?, self.last_put().await?);
+        let prefix = self.own_key(READERS)?;
+        let revision = self.last_put().await?;
         let reports = Arc::new(Reports(prefix.len()));
         let table = selection::get(&self.client, &Keys::prefix(prefix), Some(reports), 0).await?;
         let kvs: Vec<_> = table.values().cloned().collect();

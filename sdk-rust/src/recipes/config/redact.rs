@@ -55,7 +55,8 @@ pub fn redact<'a>(message: &str, trees: impl IntoIterator<Item = &'a Value>) -> 
         }
         at += run.len() + 1;
     }
-    let (mut redacted, mut start) = (String::new(), 0);
+    let mut redacted = String::new();
+    let mut start = 0;
     for end in (1..=bytes.len()).filter(|end| !splits_word(*end)) {
         if !hidden[start..end].contains(&true) {
             redacted += &message[start..end];

@@ -157,7 +157,8 @@ fn check_tree(
         if start.elapsed() > TIME_MAX {
             return Err(too_slow());
         }
-        let (mut faults, mut mistyped) = (BTreeSet::new(), Vec::new());
+        let mut faults = BTreeSet::new();
+        let mut mistyped = Vec::new();
         validator.iter_errors(&tree).for_each(|error| collect(&error, &secrets, &mut faults, &mut mistyped));
         if faults.is_empty() {
             return Ok(());

@@ -254,7 +254,8 @@ mod tests {
         fn cf_16_a_secret_is_hidden_below_any_keyword_in_any_item(
             levels in proptest::collection::vec(0..9, 0..6), folders in 0..4, cut in 0..2usize,
         ) {
-            let (mut schema, mut value) = (json!({ "$ref": "#/$defs/a%20b" }), json!("hunter2"));
+            let mut schema = json!({ "$ref": "#/$defs/a%20b" });
+            let mut value = json!("hunter2");
             for level in levels {
                 (schema, value) = match level {
                     0 => (json!({ "properties": { "a/~": schema } }), json!({ "a/~": value })),
@@ -270,7 +271,8 @@ mod tests {
             }
             let schema = json!({ "$defs": { "a b": { "writeOnly": true } }, "properties": { "a": schema } });
             let secrets = Secrets::new([&Bytes::from(schema.to_string())], BTreeSet::new());
-            let (mut path, mut value) = (String::new(), json!({ "a": value }));
+            let mut path = String::new();
+            let mut value = json!({ "a": value });
             for _ in 0..folders {
                 if let Some(inner) = value.get("a").cloned() {
                     (path, value) = (path + "a/", inner);

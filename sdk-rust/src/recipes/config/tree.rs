@@ -479,7 +479,8 @@ mod tests {
 
     #[test]
     fn an_integer_is_exact_or_refused_in_every_format() {
-        let (most, least) = (u64::MAX.to_string(), i64::MIN.to_string());
+        let most = u64::MAX.to_string();
+        let least = i64::MIN.to_string();
         let huge = "123456789012345678901234567890";
         for (path, before, after) in [
             ("a.json", "{\"s\":\"\\\\\\\"9\",\n\"id\":", "}"),

@@ -380,7 +380,8 @@ mod tests {
     }
 
     fn record(schedule: &str, tick_ms: i64) -> Record {
-        let (runner, state) = (String::new(), RunState::Succeeded);
+        let runner = String::new();
+        let state = RunState::Succeeded;
         let run = JobRun { tick_ms, attempt: 1, runner, state, error: None, started_ms: 0, ended_ms: None };
         Record { schedule: schedule.to_owned(), number: 0, done_ms: None, run }
     }

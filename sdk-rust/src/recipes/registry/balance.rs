@@ -238,7 +238,8 @@ impl Picker {
                 _ => {
                     let first = rng.random_range(0..candidates.len());
                     let second = (first + rng.random_range(1..candidates.len())) % candidates.len();
-                    let (first, second) = (candidates[first], candidates[second]);
+                    let first = candidates[first];
+                    let second = candidates[second];
                     let less = self.hosts[second].load(now) < self.hosts[first].load(now);
                     Some(if less { second } else { first })
                 }

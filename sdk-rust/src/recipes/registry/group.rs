@@ -192,7 +192,9 @@ struct GroupTask {
 
 impl GroupTask {
     async fn run(mut self, mut changes: mpsc::UnboundedReceiver<Change>) {
-        let (mut backoff, mut retry_at, mut reported) = (Backoff::within_ttl(self.ttl), None, None);
+        let mut backoff = Backoff::within_ttl(self.ttl);
+        let mut retry_at = None;
+        let mut reported = None;
         let mut received = Vec::new();
         loop {
             let lost = async {
@@ -297,7 +299,8 @@ impl GroupTask {
     async fn write(&mut self) -> Result<()> {
         let session = self.connect().await;
         let count = if session.is_ok() { WRITES_MAX } else { usize::MAX };
-        let (session, leases) = (&session, &self.leases);
+        let session = &session;
+        let leases = &self.leases;
         let writes = std::iter::from_fn(|| self.dirty.pop_first()).take(count).map(|key| {
             let mut entry = self.entries.remove(&key).unwrap_or_default();
             async move {

@@ -87,7 +87,8 @@ impl Subscription {
                 subscription.known.insert(kv.key.clone(), Box::new(instance));
             }
         }
-        let (instances, revision) = (subscription.instances(), subscription.view.revision());
+        let instances = subscription.instances();
+        let revision = subscription.view.revision();
         subscription.ready.push_back(ServiceEvent::Snapshot { instances, revision });
         subscription
     }
@@ -127,7 +128,9 @@ impl Subscription {
                 ViewEvent::Fresh => return Ok(ServiceEvent::Fresh),
                 ViewEvent::Reset => continue,
             };
-            let (mut added, mut updated, mut removed) = (Vec::new(), Vec::new(), Vec::new());
+            let mut added = Vec::new();
+            let mut updated = Vec::new();
+            let mut removed = Vec::new();
             for kv in &change.put {
                 let Some(instance) = self.read(kv) else {
                     // The filter no longer accepts the instance.
@@ -146,7 +149,8 @@ impl Subscription {
             if added.is_empty() && updated.is_empty() && removed.is_empty() {
                 continue;
             }
-            let (revision, resync) = (change.revision, change.resync);
+            let revision = change.revision;
+            let resync = change.resync;
             return Ok(ServiceEvent::Delta { added, updated, removed, revision, resync });
         }
     }
@@ -338,7 +342,8 @@ mod tests {
             let following = SubscriptionTask { shared: shared.clone(), task: task.abort_handle() };
             Balancer { shared, _following: Arc::new(following) }
         };
-        let (own, foreign) = (balancer(runtime::pid()), balancer(0));
+        let own = balancer(runtime::pid());
+        let foreign = balancer(0);
         assert_eq!(own.pick().unwrap().addr(), "h:1");
         assert_eq!(foreign.pick().unwrap_err().kind(), ErrorKind::Forked);
         assert!(foreign.instances().is_empty());

@@ -97,7 +97,8 @@ impl Dns {
 
     fn respond(&self, query: &[u8]) -> Vec<u8> {
         const HEADER: usize = 12;
-        let (mut labels, mut at) = (Vec::new(), HEADER);
+        let mut labels = Vec::new();
+        let mut at = HEADER;
         while query[at] != 0 {
             let label = &query[at + 1..][..query[at].into()];
             labels.push(String::from_utf8_lossy(label).to_lowercase());
@@ -173,7 +174,8 @@ impl Member {
         let listener = TcpListener::bind((IpAddr::from([127, 0, 0, last]), port)).await?;
         let port = listener.local_addr()?.port();
         let authorities = Arc::<Mutex<Vec<String>>>::default();
-        let (mut tasks, log) = (JoinSet::new(), authorities.clone());
+        let mut tasks = JoinSet::new();
+        let log = authorities.clone();
         tasks.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((tcp, _)) = listener.accept().await {
@@ -228,7 +230,8 @@ async fn look_up_again(client: &Client) {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn c_1_endpoints_follow_the_a_records_of_a_host() {
-    let (dns, members) = (Dns::start().await, members(3).await);
+    let dns = Dns::start().await;
+    let members = members(3).await;
     let members: Vec<_> = members.iter().collect();
     let port = members[0].port;
     dns.set_addresses("store.test", &[1, 2]);
@@ -259,7 +262,8 @@ async fn c_1_endpoints_follow_the_a_records_of_a_host() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn c_1_a_member_failure_triggers_a_new_dns_lookup() {
-    let (dns, mut members) = (Dns::start().await, members(2).await);
+    let dns = Dns::start().await;
+    let mut members = members(2).await;
     dns.set_addresses("store.test", &[1]);
     let endpoint = format!("dns:///store.test:{}", members[0].port);
     let client = connect(&dns, &[&endpoint]).await.unwrap();
@@ -312,7 +316,8 @@ async fn c_1_connect_fails_with_the_endpoint_if_its_name_does_not_resolve() {
 
 #[tokio::test]
 async fn c_1_a_lazy_client_connects_once_its_name_resolves() {
-    let (dns, member) = (Dns::start().await, Member::start().await);
+    let dns = Dns::start().await;
+    let member = Member::start().await;
     let builder = Client::builder().endpoints(["dns+srv://store.test"]).name_server(dns.address);
     let client = builder.request_timeout(HANG_TIMEOUT).connect_lazy().unwrap();
     assert_eq!(client.endpoints().unwrap(), ["dns+srv://store.test"]);
@@ -328,7 +333,8 @@ async fn c_1_names_and_urls_may_be_mixed() {
     let [one, two, three] = members.each_ref().map(|member| member.port);
     dns.set_addresses("store.test", &[1]);
     dns.set("_etcd-client._tcp.store.test", vec![Record::Srv(0, "localhost", two)]);
-    let (host, plain) = (format!("dns:///store.test:{one}"), format!("127.0.0.1:{three}"));
+    let host = format!("dns:///store.test:{one}");
+    let plain = format!("127.0.0.1:{three}");
     let client = connect(&dns, &[&host, "dns+srv://store.test", &plain]).await.unwrap();
     assert_eq!(call(&client, 6, &members.iter().collect::<Vec<_>>()).await, [2, 2, 2]);
     // An unresolvable name is not an error as long as there is another endpoint.
@@ -363,7 +369,8 @@ async fn c_1_a_certificate_must_match_the_configured_name() {
         let accepting = acceptor.accept(tcp);
         async { accepting.await.ok() }
     };
-    let (dns, member) = (Dns::start().await, Member::with(1, 0, accept).await.unwrap());
+    let dns = Dns::start().await;
+    let member = Member::with(1, 0, accept).await.unwrap();
     let port = member.port;
     for name in ["store.test", "other.test"] {
         dns.set_addresses(name, &[1]);

@@ -137,7 +137,8 @@ async fn concurrent_calls_get_their_own_responses() {
 #[tokio::test]
 async fn a_message_above_the_flow_control_window_and_a_small_one_both_complete() {
     let channel = member(echo).await;
-    let (large, small) = (request(vec![7; 9 << 20]), request("small"));
+    let large = request(vec![7; 9 << 20]);
+    let small = request("small");
     let (first, second) = tokio::join!(echo_put(&channel, &large), echo_put(&channel, &small));
     assert_eq!((first.unwrap(), second.unwrap()), (large, small));
 }
@@ -229,10 +230,13 @@ async fn a_call_to_an_unreachable_member_counts_as_not_sent() {
 
 #[tokio::test]
 async fn a_lost_connection_fails_its_calls_and_the_next_call_reconnects() {
-    let (lose, calls) = (Arc::new(Notify::new()), Arc::new(AtomicUsize::new(0)));
-    let (lost, counted) = (lose.clone(), calls.clone());
+    let lose = Arc::new(Notify::new());
+    let calls = Arc::new(AtomicUsize::new(0));
+    let lost = lose.clone();
+    let counted = calls.clone();
     let channel = behind(move |socket| {
-        let (lost, counted) = (lost.clone(), counted.clone());
+        let lost = lost.clone();
+        let counted = counted.clone();
         async move {
             let mut connection = h2::server::handshake(socket).await.unwrap();
             let mut open = Vec::new();
@@ -268,17 +272,22 @@ async fn a_lost_connection_fails_its_calls_and_the_next_call_reconnects() {
 #[tokio::test]
 async fn queued_calls_are_sent_on_the_next_connection_after_a_connection_loss() {
     const AT_ONCE: usize = 5;
-    let (lose, connections, open) =
-        (Arc::new(Notify::new()), Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
-    let (lost, counted, opened) = (lose.clone(), connections.clone(), open.clone());
+    let lose = Arc::new(Notify::new());
+    let connections = Arc::new(AtomicUsize::new(0));
+    let open = Arc::new(AtomicUsize::new(0));
+    let lost = lose.clone();
+    let counted = connections.clone();
+    let opened = open.clone();
     let channel = behind(move |socket| {
-        let (lost, opened) = (lost.clone(), opened.clone());
+        let lost = lost.clone();
+        let opened = opened.clone();
         let is_first = counted.fetch_add(1, Ordering::SeqCst) == 0;
         async move {
             let mut builder = h2::server::Builder::new();
             let mut connection =
                 builder.max_concurrent_streams(AT_ONCE as u32).handshake(socket).await.unwrap();
-            let (mut is_known, mut open) = (false, Vec::new());
+            let mut is_known = false;
+            let mut open = Vec::new();
             loop {
                 let respond = tokio::select! {
                     Some(Ok((_, respond))) = connection.accept() => respond,
@@ -374,10 +383,13 @@ async fn a_call_to_a_non_http2_server_fails() {
 
 #[tokio::test]
 async fn a_dropped_call_resets_its_stream() {
-    let (permits, was_reset) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let (on_request, on_reset) = (permits.clone(), was_reset.clone());
+    let permits = Arc::new(Notify::new());
+    let was_reset = Arc::new(Notify::new());
+    let on_request = permits.clone();
+    let on_reset = was_reset.clone();
     let channel = member(move |(_, mut respond)| {
-        let (on_request, on_reset) = (on_request.clone(), on_reset.clone());
+        let on_request = on_request.clone();
+        let on_reset = on_reset.clone();
         async move {
             on_request.notify_one();
             let reason = poll_fn(|cx| respond.poll_reset(cx)).await.unwrap();

@@ -142,7 +142,9 @@ impl Schedule {
 
     /// Runs until the server stops.
     pub async fn run(mut self, node: NodeHandle) {
-        let (mut due, mut term, mut auth_revision) = (Instant::now(), 0, 0);
+        let mut due = Instant::now();
+        let mut term = 0;
+        let mut auth_revision = 0;
         // The revision up to which change files exist, while this member writes them without a failure.
         let mut saved = None;
         loop {
@@ -241,7 +243,8 @@ impl Schedule {
                 false => Some(Duration::ZERO),
             },
         };
-        let ((captured_sender, captured), (result_sender, result)) = (oneshot::channel(), oneshot::channel());
+        let (captured_sender, captured) = oneshot::channel();
+        let (result_sender, result) = oneshot::channel();
         spawn(move || round.run(engine, cursor, listing, captured_sender, result_sender))?;
         let Captured { mut cursor, marks, cluster, changes, time_ms, full } =
             captured.await.map_err(panicked)??;
@@ -260,7 +263,8 @@ impl Schedule {
         if full.is_some() {
             self.upload = Some(Upload { result, requests: std::mem::take(requests), began: Instant::now() });
         }
-        let (repository, metrics) = (Arc::clone(&self.repository), &node.counters().backups);
+        let repository = Arc::clone(&self.repository);
+        let metrics = &node.counters().backups;
         metrics.full_ms.set(cursor.full_ms.unsigned_abs());
         let cursor = on_thread(move || {
             repository.mark(&mut cursor.history, &marks, cluster)?;
@@ -433,7 +437,8 @@ impl Round {
         let mut changes = None;
         match cursor.last {
             Some(last) if last.point.index < point.index => {
-                let (first, tables) = (last.revision + 1, capture::tables(view)?);
+                let first = last.revision + 1;
+                let tables = capture::tables(view)?;
                 let rows = Changes::new(view, first, cursor.tables.as_ref(), &tables)?;
                 changes = Some(self.spool(&rows, Object { start: Some((first, last.point)), ..now })?);
                 (cursor.last, cursor.tables) = (Some(now), Some(tables));
@@ -468,8 +473,8 @@ impl Round {
     fn prune(&self, name: &str, verified: &Object) -> Result<()> {
         let history =
             self.repository.list()?.into_iter().find(|history| history.name == name).unwrap_or_default();
-        let (destination, expired) =
-            (&self.repository.destination, history.expired(&self.settings.keep, verified));
+        let destination = &self.repository.destination;
+        let expired = history.expired(&self.settings.keep, verified);
         let deleted = expired.iter().try_for_each(|object| destination.delete(&history.path(object)));
         deleted
             .and_then(|()| destination.delete_abandoned(name))

@@ -264,7 +264,8 @@ fn find_own_id(
     cluster: &InitialCluster,
     own_name: &str,
 ) -> Result<(ClusterInfo, MemberId), JoinError> {
-    let (mut mismatch, mut tried) = (None, Vec::new());
+    let mut mismatch = None;
+    let mut tried = Vec::new();
     for response in responses {
         match response {
             Ok(info) => match own_id(&info, cluster, own_name) {

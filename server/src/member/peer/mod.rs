@@ -110,7 +110,8 @@ impl PeersThread {
     /// Closes all connections and ends the thread.
     pub fn stop(&mut self) {
         let Some(thread) = self.thread.take() else { return };
-        let (handle, stop) = (self.handle.clone(), self.stop.clone());
+        let handle = self.handle.clone();
+        let stop = self.stop.clone();
         self.runtime.spawn(async move {
             handle.shutdown().await;
             stop.send_replace(true);
@@ -166,7 +167,8 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
         runtime.handle().clone(),
         move |event| events.take(event),
         {
-            let (published, disks) = (Arc::clone(&published), Arc::clone(&disks));
+            let published = Arc::clone(&published);
+            let disks = Arc::clone(&disks);
             move || {
                 // Loading the token fails while a snapshot is being installed. Report an empty token in that case.
                 let token = load_cluster_token(engine.as_ref()).ok();

@@ -140,7 +140,8 @@ impl SnapshotTable {
             copy.sending += 1;
             copy.dir.clone()
         };
-        let (table, thread_fatal_handler) = (Arc::clone(self), fatal_handler.clone());
+        let table = Arc::clone(self);
+        let thread_fatal_handler = fatal_handler.clone();
         let work = move || match snapshot::verify(&dir) {
             Err(error) => {
                 tracing::warn!(%error, "cannot verify a snapshot that its receiver rejected");

@@ -177,7 +177,8 @@ mod tests {
 
     #[test]
     fn queued_frames_are_charged_to_their_connection() {
-        let (usage, frame) = (Usage::new(None), WatchFrame::default());
+        let usage = Usage::new(None);
+        let frame = WatchFrame::default();
         let queue = Arc::new(FrameQueue::new(Arc::default(), &usage));
         queue.put(vec![frame.clone(); 3]);
         assert!(queue.poll(&mut Context::from_waker(Waker::noop())).is_ready());

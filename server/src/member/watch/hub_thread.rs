@@ -239,7 +239,8 @@ impl HubThread {
             frame_queue.end();
         }
         // Also end the streams whose `Open` is still queued: they are not in `frame_queues`.
-        let (mut inputs, mut stored) = (Vec::new(), 0);
+        let mut inputs = Vec::new();
+        let mut stored = 0;
         self.handle.stop();
         self.handle.take(Instant::now(), &mut inputs, &mut stored);
         for input in inputs {

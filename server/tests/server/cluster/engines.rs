@@ -29,7 +29,8 @@ async fn each_engine_sends_a_snapshot_to_each_engine() {
         });
         cluster.put(0, "a", "1").await;
         for receiver in [EngineKind::Btree, EngineKind::RocksDb, EngineKind::Memory] {
-            let (at, port) = (cluster.nodes.len(), free_port());
+            let at = cluster.nodes.len();
+            let port = free_port();
             cluster.add(0, &peer_url(port), true).await.unwrap();
             let config = Config { storage_engine: Some(receiver), ..cluster.joiner(port) };
             cluster.nodes.push(Node { config, server: None });
@@ -47,7 +48,8 @@ async fn a_cluster_changes_its_engines_member_by_member_under_load() {
     let mut cluster = Cluster::start_with(3, |at, config| config.storage_engine = Some(EngineKind::ALL[at]));
     let mut acknowledged = Vec::new();
     for at in 0..3 {
-        let (mut kv, done) = (cluster.kv((at + 1) % 3).await, Arc::new(AtomicBool::new(false)));
+        let mut kv = cluster.kv((at + 1) % 3).await;
+        let done = Arc::new(AtomicBool::new(false));
         let is_done = Arc::clone(&done);
         let writer = tokio::spawn(async move {
             let mut keys = Vec::new();
@@ -58,7 +60,8 @@ async fn a_cluster_changes_its_engines_member_by_member_under_load() {
             keys
         });
         cluster.stop(at).await;
-        let (config, new) = (&mut cluster.nodes[at].config, EngineKind::ALL[(at + 1) % 3]);
+        let config = &mut cluster.nodes[at].config;
+        let new = EngineKind::ALL[(at + 1) % 3];
         config.storage_engine = Some(new);
         let refused = Server::start(config.clone()).map(drop).unwrap_err().to_string();
         assert!(refused.contains("folkmoot convert"), "{refused}");

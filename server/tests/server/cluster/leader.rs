@@ -33,7 +33,8 @@ async fn writes_continue_after_leader_loss_and_the_old_leader_rejoins_as_followe
 async fn a_stopping_leader_transfers_leadership_without_an_election_timeout() {
     // Only the first member campaigns on its own within the time that the test waits.
     let mut cluster = Cluster::start_with(3, |at, config| config.election_ms *= if at == 0 { 1 } else { 20 });
-    let (leader, other) = (cluster.leader().await, 1);
+    let leader = cluster.leader().await;
+    let other = 1;
     assert_eq!(leader, 0);
     let term = cluster.status(leader).await.raft_term;
     cluster.put(leader, "a", "1").await;

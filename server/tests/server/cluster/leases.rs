@@ -34,7 +34,8 @@ async fn keep(cluster: &Cluster, at: usize, id: i64) -> i64 {
 async fn a_lease_is_granted_queried_renewed_and_revoked_through_any_member() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader().await;
-    let (one, two) = ((leader + 1) % 3, (leader + 2) % 3);
+    let one = (leader + 1) % 3;
+    let two = (leader + 2) % 3;
     assert_eq!(grant(&cluster, one, 7, 60).await, 60);
     put_with_lease(&cluster, two, "a", 7).await;
     put_with_lease(&cluster, leader, "b", 7).await;
@@ -67,7 +68,8 @@ async fn a_lease_is_granted_queried_renewed_and_revoked_through_any_member() {
 async fn a_lease_survives_leader_loss_and_expires_under_the_new_leader() {
     let mut cluster = Cluster::start_with_fast_elections(3);
     let leader = cluster.leader().await;
-    let (one, two) = ((leader + 1) % 3, (leader + 2) % 3);
+    let one = (leader + 1) % 3;
+    let two = (leader + 2) % 3;
     let kept = 5;
     grant(&cluster, one, kept, 3).await;
     put_with_lease(&cluster, one, "kept", kept).await;

@@ -124,7 +124,8 @@ async fn updating_peer_urls_changes_nothing_else_and_peers_use_them() {
     let find = |members: &[folkmoot_proto::etcdserverpb::Member]| {
         members.iter().find(|member| member.id == id).cloned().expect("is listed")
     };
-    let (old, new) = (find(&before), find(&response.members));
+    let old = find(&before);
+    let new = find(&response.members);
     assert_eq!(new.peer_urls, [peer_url(port)]);
     assert_eq!((&new.name, &new.client_urls, new.is_learner), (&old.name, &old.client_urls, old.is_learner));
 
@@ -200,7 +201,8 @@ async fn membership_changes_require_a_stably_connected_majority() {
     // While one of three members is down, additions are rejected and only the member that is down can be removed.
     let leader = cluster.leader().await;
     let lost = (leader + 1) % 3;
-    let (lost_id, healthy_id) = (cluster.id(lost), cluster.id((leader + 2) % 3));
+    let lost_id = cluster.id(lost);
+    let healthy_id = cluster.id((leader + 2) % 3);
     cluster.lose(lost).await;
     let own_url = cluster.nodes[leader].config.initial_advertise_peer_urls[0].clone();
     eventually("detection of the failure", async || {

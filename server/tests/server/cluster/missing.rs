@@ -37,7 +37,8 @@ async fn a_member_keeps_its_data_when_emptied_members_create_the_cluster_again()
     let mut cluster = Cluster { nodes, dir };
     // Member 1 never runs in the first cluster, so member 2 has no disk id for it.
     cluster.start_again(&[0, 2]);
-    let (database, first_rows) = (cluster.dir.path().join("m2/member/db"), cluster.dir.path().join("copy"));
+    let database = cluster.dir.path().join("m2/member/db");
+    let first_rows = cluster.dir.path().join("copy");
     copy(&database, &first_rows);
     cluster.put(2, "a", "1").await;
     cluster.lose(0).await;
@@ -64,7 +65,8 @@ async fn a_member_joins_again_after_its_member_folder_was_removed() {
     let mut cluster = Cluster::start(3);
     cluster.put(0, "a", "1").await;
     let at = cluster.follower().await;
-    let (old, other) = (cluster.id(at), (at + 1) % 3);
+    let old = cluster.id(at);
+    let other = (at + 1) % 3;
     cluster.stop(at).await;
     cluster.remove(other, old).await.unwrap();
     cluster.add(other, &cluster.nodes[at].config.initial_advertise_peer_urls[0], false).await.unwrap();

@@ -7,7 +7,8 @@ use super::support::{Cluster, Node, eventually, free_port, peer_url};
 use crate::common::{Watcher, watch_key};
 
 async fn add_observer(cluster: &mut Cluster) -> usize {
-    let (at, port) = (cluster.nodes.len(), free_port());
+    let at = cluster.nodes.len();
+    let port = free_port();
     let request =
         pb::MemberAddRequest { peer_urls: vec![peer_url(port)], is_learner: false, is_observer: true };
     cluster.cluster(0).await.member_add(request).await.unwrap();
@@ -20,7 +21,8 @@ async fn add_observer(cluster: &mut Cluster) -> usize {
 async fn observers_serve_reads_writes_watches_and_keepalives() {
     for voters in [1, 3] {
         let mut cluster = Cluster::start(voters);
-        let (one, two) = (add_observer(&mut cluster).await, add_observer(&mut cluster).await);
+        let one = add_observer(&mut cluster).await;
+        let two = add_observer(&mut cluster).await;
         let mut watcher = Watcher::open(cluster.channel(two).await).await;
         watcher.create(watch_key("a")).await;
         for (round, (writer, reader)) in [(0, one), (one, 0), (one, two)].repeat(10).into_iter().enumerate() {
@@ -43,7 +45,8 @@ async fn observers_serve_reads_writes_watches_and_keepalives() {
 #[tokio::test]
 async fn observers_neither_vote_nor_lead() {
     let mut cluster = Cluster::start(1);
-    let (one, two) = (add_observer(&mut cluster).await, add_observer(&mut cluster).await);
+    let one = add_observer(&mut cluster).await;
+    let two = add_observer(&mut cluster).await;
     let refused = cluster.promote(two, cluster.id(one)).await.unwrap_err();
     assert!(refused.message().contains("an observer cannot vote"), "{refused}");
     let refused = cluster.move_leader(0, cluster.id(one)).await.unwrap_err();

@@ -43,8 +43,9 @@ async fn http_get(cluster: &Cluster, at: usize, path: &str) -> String {
 #[tokio::test]
 async fn without_a_quorum_only_requests_that_need_it_time_out() {
     let (mut cluster, left) = lonely().await;
-    let (mut kv, mut again, mut lease) =
-        (cluster.kv(left).await, cluster.kv(left).await, cluster.lease(left).await);
+    let mut kv = cluster.kv(left).await;
+    let mut again = cluster.kv(left).await;
+    let mut lease = cluster.lease(left).await;
     let range = pb::RangeRequest { key: bytes("a"), ..Default::default() };
     let keep = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: 5 }]);
     // Add a learner rather than a voter. The request may still commit later, and a new voter would then be needed for a

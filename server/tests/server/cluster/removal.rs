@@ -41,7 +41,8 @@ async fn a_removed_follower_detects_its_removal_and_the_cluster_continues() {
 /// Removes member `at` by sending the request to member `through`. Then stops it and checks that the others keep
 /// working.
 async fn remove_and_go_on(cluster: &mut Cluster, at: usize, through: usize) {
-    let (id, other) = (cluster.id(at), (at + 1) % 3);
+    let id = cluster.id(at);
+    let other = (at + 1) % 3;
     let response = cluster.remove(through, id).await.unwrap();
     assert_eq!(response.members.len(), 2);
     assert_eq!(response.header.expect("a header").member_id, cluster.id(through));
@@ -77,7 +78,8 @@ async fn a_follower_acknowledges_a_request_to_remove_itself() {
 async fn a_member_removed_while_offline_is_notified_by_its_peers() {
     let mut cluster = Cluster::start(3);
     let gone = cluster.follower().await;
-    let (id, other) = (cluster.id(gone), (gone + 1) % 3);
+    let id = cluster.id(gone);
+    let other = (gone + 1) % 3;
     cluster.lose(gone).await;
     cluster.remove(other, id).await.unwrap();
     cluster.start_again(&[gone]);
@@ -108,7 +110,8 @@ async fn a_cluster_shrinks_to_one_member_but_not_to_none() {
 async fn a_member_is_replaced_by_a_new_one_at_the_same_address() {
     let mut cluster = Cluster::start(3);
     let gone = cluster.follower().await;
-    let (id, other) = (cluster.id(gone), (gone + 1) % 3);
+    let id = cluster.id(gone);
+    let other = (gone + 1) % 3;
     cluster.put(other, "a", "1").await;
     let url = cluster.nodes[gone].config.initial_advertise_peer_urls[0].clone();
     cluster.lose(gone).await;

@@ -34,7 +34,8 @@ struct Writer {
 
 impl Writer {
     fn start(members: Vec<SocketAddr>, client: &Connector) -> Self {
-        let (stop, client) = (Arc::new(AtomicBool::new(false)), client.clone());
+        let stop = Arc::new(AtomicBool::new(false));
+        let client = client.clone();
         let stopped = Arc::clone(&stop);
         let task = tokio::spawn(async move {
             let mut count = 0;

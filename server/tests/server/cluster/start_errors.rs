@@ -27,10 +27,12 @@ fn assert_says(text: &str, parts: &[&str]) {
 #[tokio::test]
 async fn an_invalid_initial_cluster_is_refused_before_anything_is_written() {
     let dir = tempfile::tempdir().unwrap();
-    let (port, other) = (free_port(), free_port());
+    let port = free_port();
+    let other = free_port();
     let own = config_of("a", dir.path().join("a"), port);
     let with = |initial_cluster: String| refusal(Config { initial_cluster, ..own.clone() });
-    let (url, elsewhere) = (peer_url(port), peer_url(other));
+    let url = peer_url(port);
+    let elsewhere = peer_url(other);
     assert_says(
         &with(format!("b={url},c={elsewhere}")),
         &["couldn't find local name \"a\" in the initial cluster configuration"],
@@ -124,7 +126,8 @@ async fn bootstrapping_into_a_reconfigured_cluster_is_refused_with_instructions(
         cluster.stop(lost).await;
         let config = anew(&cluster.nodes[lost].config);
         fs::remove_dir_all(&config.data_dir).unwrap();
-        let (name, url) = (&config.name, &config.initial_advertise_peer_urls[0]);
+        let name = &config.name;
+        let url = &config.initial_advertise_peer_urls[0];
         let add = format!("folkmoot member remove {id:x}, folkmoot member add {name} --peer-urls {url}");
         let text = refusal(config.clone());
         assert_says(&text, &[&format!("member {id:x} has already been bootstrapped"), &add]);

@@ -36,7 +36,8 @@ async fn revisions(watcher: &mut Watcher, last: i64) -> Vec<i64> {
 async fn a_watch_on_a_follower_misses_nothing_while_leaders_come_and_go() {
     let mut cluster = Cluster::start_with_fast_elections(3);
     let leader = cluster.leader().await;
-    let (watched, writer) = ((leader + 1) % 3, (leader + 2) % 3);
+    let watched = (leader + 1) % 3;
+    let writer = (leader + 2) % 3;
     let mut watcher = watch_all(&cluster, watched, 0).await;
     for number in 0..20 {
         cluster.put(writer, &format!("k{number}"), "1").await;

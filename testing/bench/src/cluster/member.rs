@@ -178,7 +178,8 @@ impl Member {
     }
 
     fn slow(&self, what: &str, after: Duration) -> ServerError {
-        let (kind, log) = (self.process.settings.program.kind, self.process.log_tail());
+        let kind = self.process.settings.program.kind;
+        let log = self.process.log_tail();
         let kind = kind.name();
         ServerError(format!("{kind} did not {what} in time, after={after:?}; last log lines:\n{log}"))
     }
@@ -209,7 +210,8 @@ mod tests {
     #[test]
     fn dropping_a_server_removes_its_directory() {
         let work_dir = tempfile::tempdir().unwrap();
-        let (path, flags) = ("/bin/ls".into(), Vec::new());
+        let path = "/bin/ls".into();
+        let flags = Vec::new();
         let program = Program { side: Side::Etcd, path, work_dir: work_dir.path().to_owned(), flags };
         let server = Member::new("m1", &program).unwrap();
         assert_eq!(work_dir.path().read_dir().unwrap().count(), 1);

@@ -59,7 +59,8 @@ impl Cluster {
                 member.call("/etcdserverpb.Auth/Authenticate", &request).await?;
             Ok::<_, ServerError>(Access { token: Some(response.token), ..member.access.clone() })
         };
-        let (root, writer) = (log_in("root").await?, log_in(WRITER).await?);
+        let root = log_in("root").await?;
+        let writer = log_in(WRITER).await?;
         for member in &mut self.members {
             member.access = root.clone();
         }

@@ -64,7 +64,8 @@ impl Comparison {
 
     /// Returns the text of `performance.md`.
     pub fn page(&self) -> String {
-        let (environment, plan) = (&self.environment, &self.plan);
+        let environment = &self.environment;
+        let plan = &self.plan;
         let quick = if plan.quick { "**A quick run: it tests the setup, not the speed.**\n\n" } else { "" };
         let values = [
             ("{quick}", quick.to_owned()),

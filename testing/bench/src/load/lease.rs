@@ -68,7 +68,8 @@ impl Load {
             match channel.stream(&self.keepalive).await {
                 Ok((outgoing, incoming)) => {
                     let state = Arc::new(Stream::new(leases, self.in_flight));
-                    let (starts, recorder) = (starts.clone(), recorder.clone());
+                    let starts = starts.clone();
+                    let recorder = recorder.clone();
                     streams.spawn(async move {
                         state.run(outgoing, incoming, starts, recorder, deadline).await;
                     });

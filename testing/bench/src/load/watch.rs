@@ -75,7 +75,8 @@ impl Load {
         let arrivals = Arc::new(Arrivals::default());
         let mut receivers = JoinSet::new();
         for (outgoing, incoming) in std::mem::take(&mut self.streams) {
-            let (recorder, arrivals) = (recorder.clone(), Arc::clone(&arrivals));
+            let recorder = recorder.clone();
+            let arrivals = Arc::clone(&arrivals);
             let watchers = self.watchers;
             receivers.spawn(async move {
                 // Keeps the request side of the stream open.

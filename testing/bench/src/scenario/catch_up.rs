@@ -146,7 +146,8 @@ async fn measure(args: &CatchUpArgs, key_count: u64, cluster: &mut Cluster) -> R
     };
     let (during, admitted) = run_until(&spec, admitting).await?;
     let (new_member, serves_after) = admitted?;
-    let (before, during) = (require_success(before)?, require_success(during)?);
+    let before = require_success(before)?;
+    let during = require_success(during)?;
     still_leads(cluster, leader).await?;
     let new_member = &cluster.members()[new_member.index];
     Ok(Results {

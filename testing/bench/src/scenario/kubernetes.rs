@@ -113,7 +113,8 @@ impl Resource {
         for endpoint in endpoints {
             channels.push(UnaryChannel::connect(endpoint, "/etcdserverpb.KV/Txn", &Access::default()).await?);
         }
-        let (prefix, revisions) = (format!("/registry/{name}/"), (0..count).map(|_| Mutex::new(0)).collect());
+        let prefix = format!("/registry/{name}/");
+        let revisions = (0..count).map(|_| Mutex::new(0)).collect();
         let resource = Arc::new(Self { prefix, value_bytes, channels, revisions, newest: AtomicI64::new(0) });
         let mut writers = JoinSet::new();
         for (first, resource) in (0..).zip(vec![Arc::clone(&resource); 256]) {
@@ -147,7 +148,8 @@ impl Resource {
     }
 
     async fn delete(&self, number: u64) -> Result<(), CallError> {
-        let (key, mut revision) = (self.key(number), self.revisions[number as usize].lock().await);
+        let key = self.key(number);
+        let mut revision = self.revisions[number as usize].lock().await;
         let mut txn = guarded_put(&key, std::mem::take(&mut revision), &Bytes::new(), 0);
         let delete = pb::DeleteRangeRequest { key, ..Default::default() };
         txn.success[0].request = Some(pb::request_op::Request::RequestDeleteRange(delete));
@@ -223,7 +225,8 @@ impl Writers {
     async fn update_all_every(self: &Arc<Self>, resource: &Arc<Resource>, seconds: f64) {
         let count = resource.revisions.len() as u64;
         let update = |number, due| {
-            let (writers, resource) = (Arc::clone(self), Arc::clone(resource));
+            let writers = Arc::clone(self);
+            let resource = Arc::clone(resource);
             async move { writers.record(due, resource.update(number % count)).await }
         };
         self.schedule(at_rate(count as f64 / seconds), update).await;
@@ -231,7 +234,8 @@ impl Writers {
 
     /// Grants a new lease for events every second, and compacts once.
     async fn maintain(&self, member: &Member) -> Result<(), Error> {
-        let (seconds, mut revision) = ((self.window.until - self.window.from).as_secs(), 0);
+        let seconds = (self.window.until - self.window.from).as_secs();
+        let mut revision = 0;
         for second in 0..seconds {
             sleep_until((self.window.from + Duration::from_secs(second)).into()).await;
             let grant = pb::LeaseGrantRequest { ttl: EVENT_TTL_SECONDS, id: 0 };

@@ -79,7 +79,8 @@ impl ScenarioResults for Results {
             )
         };
         let memory = |bytes| format!("{:.0} MiB, {} bytes per key", mib(bytes), bytes / self.keys);
-        let ([best, .., worst], median) = (&self.rounds, &self.rounds[ROUNDS / 2]);
+        let [best, .., worst] = &self.rounds;
+        let median = &self.rounds[ROUNDS / 2];
         let [best, ratio, worst] = [best, median, worst].map(Round::cpu_ratio);
         let mut lines = vec![
             (
@@ -170,7 +171,8 @@ async fn fill(
 async fn compare_gets(args: &LargeArgs, large: &Cluster) -> Result<[Round; ROUNDS], Error> {
     let mut small = large.with_same_settings()?;
     small.start().await?;
-    let (small, large) = (&small.members()[0], &large.members()[0]);
+    let small = &small.members()[0];
+    let large = &large.members()[0];
     fill(small, 0..SMALL_KEYS, args.value_bytes).await?;
     let mut rounds = Vec::new();
     for _ in 0..=ROUNDS {
@@ -202,7 +204,8 @@ fn disk_reads(member: &Member) -> f64 {
 /// page cache, because some systems evict file pages that were idle for seconds.
 async fn gets(member: &Member, keys: u64) -> Result<Gets, Error> {
     read_files(&member.process.settings.data_dir);
-    let (meter, until) = (Meter::start(member.pid().as_slice())?, Instant::now() + GETS_FOR);
+    let meter = Meter::start(member.pid().as_slice())?;
+    let until = Instant::now() + GETS_FOR;
     let read_before = disk_reads(member);
     let mut readers = JoinSet::new();
     for _ in 0..8 {
@@ -239,8 +242,8 @@ async fn gets(member: &Member, keys: u64) -> Result<Gets, Error> {
 async fn compact(args: &LargeArgs, member: &Member) -> Result<Report, Error> {
     fill(member, (0..args.keys).step_by(4), args.value_bytes).await?;
     let revision = member.status().await?.header.map_or(0, |header| header.revision);
-    let (mut channel, method) =
-        (Channel::connect(&member.endpoint()).await?, Method::new("/etcdserverpb.KV/Compact"));
+    let mut channel = Channel::connect(&member.endpoint()).await?;
+    let method = Method::new("/etcdserverpb.KV/Compact");
     let compaction = channel.unary(&method, frame(&pb::CompactionRequest { revision, physical: true }));
     let puts =
         Spec { endpoints: vec![member.endpoint()], rate: Some(1000.0), preload: false, ..Spec::default() };

@@ -211,7 +211,8 @@ async fn grant_all(
     let requests =
         (0..args.leases).map(move |number| frame(&pb::LeaseGrantRequest { ttl, id: ids.id(number) }));
     let on_response = {
-        let (keepers, recorder) = (keepers.to_vec(), recorder.clone());
+        let keepers = keepers.to_vec();
+        let recorder = recorder.clone();
         move |start, response| {
             let now = Instant::now();
             recorder.lock().completed(start, now);

@@ -82,9 +82,11 @@ impl Cluster {
         let network = Network::open(config.carrier, config.member_count, config.seed).await?;
         let token = root.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
         let settings = |node: NodeIndex| {
-            let (name, addresses) = (format!("m{}", node + 1), network.addresses(node));
+            let name = format!("m{}", node + 1);
+            let addresses = network.addresses(node);
             let data_dir = root.path().join(&name).join(&name);
-            let (client, peer) = (addresses.client, addresses.peer_listen);
+            let client = addresses.client;
+            let peer = addresses.peer_listen;
             Settings {
                 log: root.path().join(format!("{name}.log")),
                 peer_proxy: Some(addresses.peer_advertise),

@@ -39,7 +39,8 @@ impl Fences {
         let largest = state.largest.entry(resource.clone()).or_default();
         let accepted = token >= *largest;
         *largest = token.max(*largest);
-        let (client, at) = (session.client, session.clock.now());
+        let client = session.client;
+        let at = session.clock.now();
         state.uses.push(h::FenceUse { resource: resource.clone(), client, token, at, accepted });
     }
 

@@ -357,6 +357,7 @@ fn short_request(
         true => h::KeyRange::One(key(session.rng.random_range(0..KEY_COUNT))),
         false => shared.range.clone(),
     };
-    let (no_put, no_delete) = (session.rng.random_ratio(1, 5), session.rng.random_ratio(1, 5));
+    let no_put = session.rng.random_ratio(1, 5);
+    let no_delete = session.rng.random_ratio(1, 5);
     h::WatchRequest { range, start_revision, no_put, no_delete: no_delete && !no_put, ..shared.clone() }
 }

@@ -303,7 +303,8 @@ impl Nemesis {
         let result = wire::move_leader(self.cluster.client_address(leader), id, MOVE_TIMEOUT).await;
         let has_moved = result.is_ok();
         let outcome = result.map_or_else(|status| status.message().to_owned(), |()| "done".into());
-        let (from, to) = (self.cluster.name(leader), self.cluster.name(to));
+        let from = self.cluster.name(leader);
+        let to = self.cluster.name(to);
         self.timeline.note(&format!("MoveLeader: {from} to {to}: {outcome}"));
         has_moved
     }
@@ -333,7 +334,8 @@ impl Nemesis {
     }
 
     async fn compact_once(&self, compactor: &mut Compactor, rng: &mut ChaCha8Rng) {
-        let (oldest, newest) = (compactor.newest + 1, (compactor.observed)());
+        let oldest = compactor.newest + 1;
+        let newest = (compactor.observed)();
         if oldest > newest {
             return;
         }

@@ -42,7 +42,8 @@ pub enum EnterError {
 pub fn enter() -> Result<Isolated, EnterError> {
     open_tun().and_then(|_| run_ip(&["-V"])).map_err(EnterError::NotPermitted)?;
     let mut flags = UnshareFlags::NEWNET | UnshareFlags::NEWNS;
-    let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
+    let uid = rustix::process::geteuid();
+    let gid = rustix::process::getegid();
     if !uid.is_root() {
         flags |= UnshareFlags::NEWUSER;
     }

@@ -75,7 +75,9 @@ impl Network {
         links: Arc<Links>,
         seed: u64,
     ) -> Result<Network, String> {
-        let (mut hosts, mut devices, mut addresses) = (Vec::new(), Vec::new(), Vec::new());
+        let mut hosts = Vec::new();
+        let mut devices = Vec::new();
+        let mut addresses = Vec::new();
         for node in 0..member_count {
             let address = switch::address(node);
             let enter = move || {
@@ -100,7 +102,9 @@ impl Network {
     async fn with_proxies(member_count: usize, links: Arc<Links>, seed: u64) -> Result<Network, String> {
         let problem = |e: io::Error| format!("cannot open ports on loopback: {e}");
         let processes = Arc::new(Processes::default());
-        let (mut ports, mut proxies, mut addresses) = (Vec::new(), Vec::new(), Vec::new());
+        let mut ports = Vec::new();
+        let mut proxies = Vec::new();
+        let mut addresses = Vec::new();
         for node in 0..member_count {
             let mut reserve = || {
                 let port = Port::reserve().map_err(problem)?;
@@ -108,7 +112,8 @@ impl Network {
                 ports.push(port);
                 Ok::<_, String>(address)
             };
-            let (client, peer_listen) = (reserve()?, reserve()?);
+            let client = reserve()?;
+            let peer_listen = reserve()?;
             let seed = seed.wrapping_add(node as u64);
             let proxy = Proxy::open(node, peer_listen, processes.clone(), links.clone(), seed);
             let proxy = proxy.await.map_err(problem)?;

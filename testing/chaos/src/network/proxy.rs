@@ -63,10 +63,13 @@ fn socket_between(from: SocketAddr, to: SocketAddr) -> Option<String> {
         SocketAddr::V4(at) => Some(format!("{:08X}:{:04X}", u32::from_ne_bytes(at.ip().octets()), at.port())),
         SocketAddr::V6(_) => None,
     };
-    let (local, remote) = (text(from)?, text(to)?);
+    let local = text(from)?;
+    let remote = text(to)?;
     let fields = |line: &str| {
         let mut words = line.split_ascii_whitespace();
-        let (_, a, b) = (words.next()?, words.next()?, words.next()?);
+        let _ = words.next()?;
+        let a = words.next()?;
+        let b = words.next()?;
         (a == local && b == remote).then(|| words.nth(6).map(str::to_owned))?
     };
     table.lines().find_map(fields)
@@ -107,7 +110,8 @@ impl Proxy {
                 };
                 while connections.try_join_next().is_some() {}
                 seed = seed.wrapping_add(1);
-                let (processes, links) = (processes.clone(), links.clone());
+                let processes = processes.clone();
+                let links = links.clone();
                 connections.spawn(async move {
                     let from = socket_between(dialler, address).and_then(|inode| processes.owner_of(&inode));
                     if let Some(from) = from {
@@ -214,7 +218,8 @@ mod tests {
                 });
             }
         });
-        let (processes, links) = (Arc::new(Processes::default()), Links::new(3));
+        let processes = Arc::new(Processes::default());
+        let links = Links::new(3);
         processes.note(0, std::process::id());
         let proxy = Proxy::open(1, target, processes, links.clone(), 1).await.expect("a proxy");
         (proxy, links)

@@ -219,7 +219,8 @@ mod tests {
 
     /// Returns sockets that stand in for the tunnel devices of three nodes.
     fn nodes(links: &Arc<Links>) -> (Switch, Vec<UnixDatagram>) {
-        let (mut devices, mut nodes) = (Vec::new(), Vec::new());
+        let mut devices = Vec::new();
+        let mut nodes = Vec::new();
         for _ in 0..3 {
             let (device, node) = UnixDatagram::pair().expect("a pair of sockets");
             device.set_nonblocking(true).expect("a socket");
@@ -275,7 +276,8 @@ mod tests {
     fn slow_packets_arrive_in_the_order_they_were_sent() {
         let links = Links::new(3);
         let (_switch, nodes) = nodes(&links);
-        let (base, jitter) = (Duration::from_millis(20), Duration::from_millis(20));
+        let base = Duration::from_millis(20);
+        let jitter = Duration::from_millis(20);
         let slow = links.impose(between(&[0], &[1]), LinkFault::Delay { base, jitter });
         let began = std::time::Instant::now();
         for content in 0..20 {

@@ -142,8 +142,10 @@ fn stale_read(history: &mut h::History, rng: &mut ChaCha8Rng, content_only: bool
         before.filter_map(|other| Some(other.reply()?.revision)).max().unwrap_or(0)
     };
     for _ in 0..1000 {
-        let (older, newer) = (pick(&reads, rng)?, pick(&reads, rng)?);
-        let (old, new) = (&history.operations[older], &history.operations[newer]);
+        let older = pick(&reads, rng)?;
+        let newer = pick(&reads, rng)?;
+        let old = &history.operations[older];
+        let new = &history.operations[newer];
         let (Some(old_reply), Some(new_reply)) = (old.reply(), new.reply()) else { continue };
         if old.request != new.request
             || old_reply.body == new_reply.body

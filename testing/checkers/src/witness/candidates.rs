@@ -111,7 +111,8 @@ pub fn same_changes(a: &[Event], b: &[Event]) -> bool {
 
 /// Returns the keys that an operation may put, and the ranges that it may delete.
 pub fn writes(request: &Request) -> (Vec<Bytes>, Vec<KeyRange>) {
-    let (mut puts, mut deletes) = (Vec::new(), Vec::new());
+    let mut puts = Vec::new();
+    let mut deletes = Vec::new();
     match request {
         Request::Put(put) => puts.push(put.key.clone()),
         Request::Delete(delete) => deletes.push(delete.range.clone()),

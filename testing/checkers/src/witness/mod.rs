@@ -346,7 +346,8 @@ impl<'a> Replay<'a> {
                     }
                 }
                 None => {
-                    let (context, timeline) = (self.context, &self.timeline);
+                    let context = self.context;
+                    let timeline = &self.timeline;
                     self.report.add(Rule::UnexplainedChange, || {
                         format!(
                             "{} is explained only by operations with unknown outcome that also have to explain other \

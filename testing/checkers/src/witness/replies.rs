@@ -178,7 +178,8 @@ pub fn report_difference(
     expected: &ReplyBody,
     revision: Revision,
 ) {
-    let (context, timeline) = (replay.context, &replay.timeline);
+    let context = replay.context;
+    let timeline = &replay.timeline;
     replay.report.add(Rule::WrongReply, || {
         let actual = operation.reply().map(|reply| &reply.body);
         let key = first_difference(expected, actual)
@@ -200,7 +201,8 @@ pub fn report_difference(
 }
 
 fn first_difference(expected: &ReplyBody, actual: Option<&ReplyBody>) -> Option<Bytes> {
-    let (expected, actual) = (kvs_of(expected), kvs_of(actual?));
+    let expected = kvs_of(expected);
+    let actual = kvs_of(actual?);
     let differing = expected.iter().find(|kv| !actual.contains(kv));
     differing.or_else(|| actual.iter().find(|kv| !expected.contains(kv))).map(|kv| kv.key.clone())
 }

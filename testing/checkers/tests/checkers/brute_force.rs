@@ -72,7 +72,8 @@ impl Search<'_> {
 
 fn perturb(history: &mut History, rng: &mut ChaCha8Rng) {
     let count = history.operations.len();
-    let (a, b) = (rng.random_range(0..count), rng.random_range(0..count));
+    let a = rng.random_range(0..count);
+    let b = rng.random_range(0..count);
     let other = history.operations[b].clone();
     let operation = &mut history.operations[a];
     match rng.random_range(0..7) {
@@ -112,7 +113,9 @@ fn perturb(history: &mut History, rng: &mut ChaCha8Rng) {
 
 #[test]
 fn the_witness_agrees_with_a_search_over_all_orders() {
-    let (mut legal, mut illegal, mut missed) = (0, 0, 0);
+    let mut legal = 0;
+    let mut illegal = 0;
+    let mut missed = 0;
     for seed in 0..12_000 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let bug = [None, Some(Bug::StaleRead), Some(Bug::LostWrite), None][seed as usize % 4];

@@ -120,7 +120,8 @@ fn both() -> (TxnRequest, Operation) {
 #[test]
 fn a_torn_transaction_is_reported() {
     let (txn, answered) = both();
-    let (a, b) = (put_event(kv("a", "1", 2, 2, 1)), put_event(kv("b", "1", 2, 2, 1)));
+    let a = put_event(kv("a", "1", 2, 2, 1));
+    let b = put_event(kv("b", "1", 2, 2, 1));
     let with = |operation: &Operation, events: Vec<Event>| History {
         truth: Some(vec![change(2, events)]),
         ..history(vec![operation.clone()])

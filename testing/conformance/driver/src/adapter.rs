@@ -72,7 +72,8 @@ impl Adapter {
             }
             waiting.lock().take();
         });
-        let (child, input) = (tokio::sync::Mutex::new(child), tokio::sync::Mutex::new(input));
+        let child = tokio::sync::Mutex::new(child);
+        let input = tokio::sync::Mutex::new(input);
         Ok(Self { child, pid, input, pending, next: AtomicU64::new(1) })
     }
 

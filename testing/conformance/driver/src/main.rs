@@ -140,7 +140,8 @@ async fn run(flags: &Flags) -> Result<bool, String> {
         .map(|scenario| {
             let selected = selected(scenario);
             let tested = selected.map_or_else(|| flags.adapter.clone(), |language| vec![language.clone()]);
-            let (testd, languages) = (&testd, ActorLanguages { tested, foreign: foreign.clone() });
+            let testd = &testd;
+            let languages = ActorLanguages { tested, foreign: foreign.clone() };
             async move {
                 let begun = Instant::now();
                 let result = invert_if_expected_to_fail(

@@ -203,7 +203,8 @@ impl ScenarioRun {
                 self.cancels.run(&self.actor(actor)?.adapter, &self.resolve(&json!(args))?).await
             }
             Step::Op { actor, op, args, r#async: true, expectation, .. } => {
-                let (args, save) = (self.resolve(args)?, expectation.save.clone());
+                let args = self.resolve(args)?;
+                let save = expectation.save.clone();
                 let name = save.clone().ok_or("an async step requires save")?;
                 let (id, answered) = self.actor(actor)?.adapter.begin(op, &args, save.as_deref()).await?;
                 let op = op.clone();
@@ -266,7 +267,8 @@ impl ScenarioRun {
                     return self.check_outcome(expectation, done);
                 }
                 let name = expectation.save.clone().ok_or("an async step requires save")?;
-                let (testd, path) = (self.testd.clone(), format!("/worlds/{}/{ctl}", self.world));
+                let testd = self.testd.clone();
+                let path = format!("/worlds/{}/{ctl}", self.world);
                 let task = tokio::spawn(async move { testd.request("POST", &path, &args).await.map(Ok) });
                 self.background.lock().insert(name, BackgroundStep { task, cancel: None });
                 Ok(())

@@ -58,7 +58,8 @@ enum Verb {
 /// which must match.
 fn surfaces(flags: &Flags, language: Language) -> Result<Vec<(&'static str, Surface)>, String> {
     let root = &flags.root;
-    let (rust, python) = (root.join("sdk-rust"), root.join("sdk-python/python/folkmoot"));
+    let rust = root.join("sdk-rust");
+    let python = root.join("sdk-python/python/folkmoot");
     let node = root.join("sdk-node");
     Ok(match language {
         Language::Rust if rust.exists() => vec![("rust", surface::rust::surface(&rust)?)],

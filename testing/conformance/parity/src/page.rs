@@ -134,7 +134,8 @@ pub fn page(
     page.push_str("\n## Errors\n\n| code | meaning | retryable | maybe applied |\n|---|---|---|---|\n");
     for error in &manifest.errors {
         let word = |yes: bool| if yes { "yes" } else { "no" };
-        let (again, maybe) = (word(error.retryable), word(error.maybe_applied));
+        let again = word(error.retryable);
+        let maybe = word(error.maybe_applied);
         let _ = writeln!(page, "| `{}` | {} | {again} | {maybe} |", error.code, error.about);
     }
     let columns: BTreeSet<_> = reports.iter().map(|report| (report.actors(), report.store.clone())).collect();

@@ -74,7 +74,8 @@ pub fn compare(reports: &[Report], there: &BTreeMap<&str, bool>, unplayed: &[Str
         let Some(first) = on_it.next() else { continue };
         for other in on_it {
             for id in first.with("passed").symmetric_difference(&other.with("passed")) {
-                let (one, two) = (first.actors(), other.actors());
+                let one = first.actors();
+                let two = other.actors();
                 wrong.push(format!("{store}: passed with only one of {one} and {two}: {id}"));
             }
         }

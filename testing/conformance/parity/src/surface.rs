@@ -43,7 +43,8 @@ impl Surface {
     /// Adds the members of all ancestors to each type.
     fn inherit(&mut self) {
         for name in self.parents.keys().cloned().collect::<Vec<_>>() {
-            let (mut next, mut seen) = (vec![name.clone()], BTreeSet::new());
+            let mut next = vec![name.clone()];
+            let mut seen = BTreeSet::new();
             while let Some(of) = next.pop() {
                 if !seen.insert(of.clone()) {
                     continue;

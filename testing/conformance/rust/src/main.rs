@@ -41,7 +41,9 @@ async fn main() {
             }
             continue;
         }
-        let (actor, answers, running) = (actor.clone(), answers.clone(), calls.clone());
+        let actor = actor.clone();
+        let answers = answers.clone();
+        let running = calls.clone();
         let id = line["id"].as_u64().unwrap_or_default();
         let mut calls = calls.lock();
         let task = tokio::spawn(async move {

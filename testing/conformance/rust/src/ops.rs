@@ -102,7 +102,8 @@ impl<'a> Args<'a> {
         self.0[name].as_f64().map(Duration::from_secs_f64)
     }
     fn acquire(self) -> AcquireOptions {
-        let (ttl, timeout) = (self.duration("ttl"), self.duration("timeout"));
+        let ttl = self.duration("ttl");
+        let timeout = self.duration("timeout");
         AcquireOptions { value: self.text("value").to_owned().into(), ttl, timeout }
     }
     fn receive(self) -> ReceiveOptions {
@@ -115,7 +116,8 @@ impl<'a> Args<'a> {
     }
     fn filter(self) -> reg::Filter {
         let a = Args(&self.0["filter"]);
-        let (version, zone) = (a.or_default("version"), a.or_default("zone"));
+        let version = a.or_default("version");
+        let zone = a.or_default("zone");
         reg::Filter { version, zone, tags: a.or_default("tags"), attrs: a.or_default("attrs") }
     }
     fn keys(self) -> Keys {
@@ -166,8 +168,8 @@ pub async fn run(actor: &Actor, op: &str, args: &Value, save: &Value) -> OpResul
         return Ok(result);
     }
     let client = actor.client()?;
-    let (registry, config) =
-        (client.registry(a.text("namespace")).matching(a.filter()), client.config(a.text("namespace")));
+    let registry = client.registry(a.text("namespace")).matching(a.filter());
+    let config = client.config(a.text("namespace"));
     Ok(match op {
         "kv.put" => {
             let put = match a.text("lease") {
@@ -332,7 +334,8 @@ pub async fn run(actor: &Actor, op: &str, args: &Value, save: &Value) -> OpResul
 
 /// Executes an operation on a job, a group, a transaction, a view, a barrier or a queue.
 async fn recipe(actor: &Actor, client: &Client, op: &str, a: Args<'_>) -> OpResult {
-    let (name, count): (_, u32) = (a.text("name"), a.or_default("count"));
+    let name = a.text("name");
+    let count: u32 = a.or_default("count");
     Ok(match op {
         "client.every" => {
             let missed = match a.text("missed") {
@@ -340,7 +343,9 @@ async fn recipe(actor: &Actor, client: &Client, op: &str, a: Args<'_>) -> OpResu
                 "skip" => MissedTicks::Skip,
                 _ => MissedTicks::Latest,
             };
-            let (time_zone, repeat, ttl) = (a.or_default("time_zone"), a.flag("repeat"), a.duration("ttl"));
+            let time_zone = a.or_default("time_zone");
+            let repeat = a.flag("repeat");
+            let ttl = a.duration("ttl");
             let options = JobOptions {
                 time_zone,
                 missed,
@@ -467,7 +472,8 @@ async fn hello(actor: &Actor, a: Args<'_>) -> OpResult {
 /// Executes an operation that opens a resource; returns `None` for any other operation.
 async fn open(actor: &Actor, op: &str, a: Args<'_>) -> OpResult<Option<Resource>> {
     let mutex = || {
-        let (mutex, owner) = (actor.session()?.mutex(a.text("name")), a.text("owner"));
+        let mutex = actor.session()?.mutex(a.text("name"));
+        let owner = a.text("owner");
         Ok::<_, Failure>(if owner.is_empty() { mutex } else { mutex.owner(owner) })
     };
     let registry = || {
@@ -478,7 +484,9 @@ async fn open(actor: &Actor, op: &str, a: Args<'_>) -> OpResult<Option<Resource>
     Ok(Some(match op {
         "mutex.lock" => Resource::Lock(mutex()?.lock_delay(a.seconds("lock_delay", 0.0)).lock().await?),
         "client.lock" => {
-            let (client, name, options) = (actor.client()?, a.text("name"), a.acquire());
+            let client = actor.client()?;
+            let name = a.text("name");
+            let options = a.acquire();
             Resource::Lock(match a.text("mode") {
                 "try" => client.try_lock_with(name, options).await?,
                 "read" => client.read_lock_with(name, options).await?,

@@ -32,7 +32,8 @@ impl Settings {
 }
 
 pub fn error(error: &Error) -> Value {
-    let (retryable, maybe) = (error.is_retryable(), error.maybe_applied());
+    let retryable = error.is_retryable();
+    let maybe = error.maybe_applied();
     json!({ "code": error.code(), "retryable": retryable, "maybe_applied": maybe, "text": error.to_string() })
 }
 
@@ -50,7 +51,8 @@ pub fn kv(kv: &KeyValue) -> Value {
 pub fn batch(batch: &WatchBatch) -> Value {
     let event = |event: &folkmoot_client::Event| {
         let kind = if event.kind == EventKind::Put { "put" } else { "delete" };
-        let (key, value) = (text(&event.kv.key), text(&event.kv.value));
+        let key = text(&event.kv.key);
+        let value = text(&event.kv.value);
         json!({ "event": kind, "key": key, "value": value, "prev": event.prev.as_ref().map(kv) })
     };
     json!({ "revision": batch.revision, "events": batch.events.iter().map(event).collect::<Vec<_>>() })

@@ -81,7 +81,8 @@ async fn create(State(control): State<Arc<Control>>, body: String) -> Result<Jso
         None => control.kind.clone(),
     };
     let world = World::start(kind, options).await?;
-    let (addresses, tls) = (world.addresses().to_vec(), world.client_files().cloned());
+    let addresses = world.addresses().to_vec();
+    let tls = world.client_files().cloned();
     let name = format!("w{}", control.next.fetch_add(1, Ordering::Relaxed));
     control.worlds.lock().insert(name.clone(), Arc::new(world));
     Ok(Json(json!({ "world": name, "members": addresses.len(), "addresses": addresses, "tls": tls })))

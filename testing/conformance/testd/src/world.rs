@@ -54,7 +54,8 @@ impl World {
         // logs and retry once.
         let mut retries = u32::from(options.tls && kind.is_etcd());
         let (store, admin) = loop {
-            let (kind, options) = (kind.clone(), options.clone());
+            let kind = kind.clone();
+            let options = options.clone();
             let started = tokio::task::spawn_blocking(move || Store::start(kind, options)).await;
             let store = started.unwrap_or_else(|error| Err(Refusal::failed(error.to_string())))?;
             let admin = Admin::new(store.admin_addresses());
@@ -62,7 +63,8 @@ impl World {
             tracing::warn!("a new store has no leader; last log lines:\n{}", store.log_tails());
             retries = retries.checked_sub(1).ok_or(error)?;
         };
-        let (addresses, client_files) = (store.addresses(), store.client_files());
+        let addresses = store.addresses();
+        let client_files = store.client_files();
         Ok(Self {
             store: Arc::new(tokio::sync::Mutex::new(store)),
             admin: Mutex::new(admin),

@@ -125,7 +125,8 @@ pub async fn run(
         let acked = acked.clone();
         async move {
             let Ok(channel) = client::connect(url).await else { return Vec::new() };
-            let (kv, lease) = (KvClient::new(channel.clone()), LeaseClient::new(channel));
+            let kv = KvClient::new(channel.clone());
+            let lease = LeaseClient::new(channel);
             let mut session =
                 ClientRound { writer, kv, lease, round, acked, compactable, records: Vec::new() };
             while session.step().await {}
@@ -262,11 +263,14 @@ impl ClientRound<'_> {
 
     /// Sends a request. Returns the header, and whether the answer reports a change to the keys.
     async fn send(&self, action: &Action) -> Result<(Option<pb::ResponseHeader>, bool), tonic::Status> {
-        let (mut kv, mut lease) = (self.kv.clone(), self.lease.clone());
+        let mut kv = self.kv.clone();
+        let mut lease = self.lease.clone();
         Ok(match action {
             Action::Write(changes) => match &changes[..] {
                 [Change::Put { key, value, lease }] => {
-                    let (key, value, lease) = (key.clone(), value.clone(), *lease);
+                    let key = key.clone();
+                    let value = value.clone();
+                    let lease = *lease;
                     let put = pb::PutRequest { key, value, lease, ..Default::default() };
                     (kv.put(put).await?.into_inner().header, true)
                 }

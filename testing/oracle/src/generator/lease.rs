@@ -58,7 +58,8 @@ impl Generator {
     /// lease id into the key as a signed hexadecimal number.
     fn claim(&mut self) -> (Bytes, i64, Bytes) {
         let index = self.rng.random_range(0..NAMES.len());
-        let (name, lease) = (NAMES[index], self.holders[index]);
+        let name = NAMES[index];
+        let lease = self.holders[index];
         let sign = if lease < 0 { "-" } else { "" };
         let key = format!("{name}/{sign}{:x}", lease.unsigned_abs());
         (Bytes::from_static(name.as_bytes()), lease, key.into())

@@ -28,7 +28,8 @@ impl Generator {
             }
         }
         for user in USERS {
-            let (name, password) = ((*user).into(), PASSWORD.into());
+            let name = (*user).into();
+            let password = PASSWORD.into();
             self.admin(AdminRequest::UserAdd(pb::AuthUserAddRequest {
                 name,
                 password,
@@ -112,12 +113,14 @@ impl Generator {
     }
 
     fn login(&mut self, name: &str, password: &str) {
-        let (name, password) = (name.into(), password.into());
+        let name = name.into();
+        let password = password.into();
         self.admin(AdminRequest::Authenticate(pb::AuthenticateRequest { name, password }));
     }
 
     fn grant_role(&mut self, user: &str, role: &str) {
-        let (user, role) = (user.into(), role.into());
+        let user = user.into();
+        let role = role.into();
         self.admin(AdminRequest::UserGrantRole(pb::AuthUserGrantRoleRequest { user, role }));
     }
 
@@ -171,7 +174,8 @@ impl Generator {
             }
             4..6 => AdminRequest::UserDelete(pb::AuthUserDeleteRequest { name: name() }),
             6..10 => {
-                let (name, password) = (name(), self.password(user));
+                let name = name();
+                let password = self.password(user);
                 let request = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
                 AdminRequest::UserChangePassword(request)
             }

@@ -107,7 +107,8 @@ impl LockClient {
     /// Applies the SDK's rule to the keys ahead of this client, oldest first.
     fn is_admitted(&self, ahead: &[&KeyValue]) -> bool {
         let limit = |key: &[u8]| limit_of(&key[self.prefix().len()..]);
-        let (own, limits) = (limit(&self.key()), ahead.iter().map(|kv| limit(&kv.key)));
+        let own = limit(&self.key());
+        let limits = ahead.iter().map(|kv| limit(&kv.key));
         match (*CLIENT_MUTANT.read(), self.mode) {
             (Some(IGNORED_LIMITS), Mode::Semaphore(_)) => {
                 admits(own, limits.map(|limit| if limit == 1 { 1 } else { own }))

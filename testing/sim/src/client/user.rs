@@ -171,7 +171,8 @@ fn change(random: &mut Random) -> Command {
     let user = (*random.pick(&USERS)).to_owned();
     let role = (*random.pick(&ROLES)).to_owned();
     let (key, range_end) = *random.pick(&GRANTED);
-    let (key, range_end) = (Bytes::from_static(key.as_bytes()), Bytes::from_static(range_end.as_bytes()));
+    let key = Bytes::from_static(key.as_bytes());
+    let range_end = Bytes::from_static(range_end.as_bytes());
     match random.below(40) {
         0 => add_user(&user),
         1 => codec::auth::encode(Kind::UserDelete, &pb::AuthUserDeleteRequest { name: user }),
@@ -226,7 +227,8 @@ fn request(random: &mut Random, depth: u64) -> pb::TxnRequest {
 }
 
 fn write(random: &mut Random) -> pb::request_op::Request {
-    let ((key, range_end), prev_kv) = (range(random), random.one_in(3));
+    let (key, range_end) = range(random);
+    let prev_kv = random.one_in(3);
     match random.one_in(2) {
         true => pb::request_op::Request::RequestPut(pb::PutRequest { key, prev_kv, ..Default::default() }),
         false => {

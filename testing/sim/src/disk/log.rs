@@ -100,7 +100,8 @@ impl LogWriter {
             buffer: Vec::new(),
             nonces,
         };
-        let (mut torn, mut rewritten) = (false, false);
+        let mut torn = false;
+        let mut rewritten = false;
         match (recovered.tail, writer.segments.last().map(|(_, file)| file.clone())) {
             (Some(tail), Some(file)) => {
                 let at = |offset: u64| usize::try_from(offset).expect("small files");
@@ -274,7 +275,8 @@ mod tests {
             let mut random = Random::new(seed, "test", 0);
             let mut disk = SimDisk::new();
             let mut log = open(&mut disk).writer;
-            let (mut next, mut synced) = (1, 0);
+            let mut next = 1;
+            let mut synced = 0;
             for _ in 0..60 {
                 let mut batch = BatchBuilder::new();
                 batch.push_entry(LogIndex(next), Term(1), 0, &vec![7; random.below(1500) as usize]);

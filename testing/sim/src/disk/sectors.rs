@@ -165,7 +165,8 @@ mod tests {
 
     #[test]
     fn a_power_cut_loses_a_random_subset_of_unsynced_sectors() {
-        let (mut kept, mut lost) = (0, 0);
+        let mut kept = 0;
+        let mut lost = 0;
         for seed in 0..50 {
             let mut disk = SimDisk::new();
             disk.create("a", 4 * SECTOR_BYTES).unwrap();

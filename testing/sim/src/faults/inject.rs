@@ -58,7 +58,8 @@ impl World {
                 self.network.begin(at, NetFault::Delay(more));
             }
             FaultKind::SlowLink => {
-                let (from, to) = (self.one(random), random.below(count as u64) as usize);
+                let from = self.one(random);
+                let to = random.below(count as u64) as usize;
                 let more = random.spread(20 * MS, 3 * SEC);
                 self.network.begin(at, NetFault::SlowLink(from, to, more));
             }
@@ -224,7 +225,8 @@ impl World {
                 self.schedule_step(victim, self.now + MS);
             }
             FaultKind::MoveLeader => {
-                let (asked, target) = (self.one(random), random.below(count as u64) as usize);
+                let asked = self.one(random);
+                let target = random.below(count as u64) as usize;
                 let target = self.hosts[target].id;
                 self.call_admin(ADMINISTRATOR, asked, Admin::MoveLeader(target), 5 * SEC);
             }
@@ -259,7 +261,8 @@ impl World {
         self.crash(victim, Stop::Kill);
         let old = self.first_database();
         let host = &mut self.hosts[victim];
-        let (current, id) = (std::mem::replace(&mut host.engine, old), host.id);
+        let current = std::mem::replace(&mut host.engine, old);
+        let id = host.id;
         host.has_old_database = true;
         self.note(|| format!("member {id} gets an old database"));
         self.start(victim);
@@ -374,7 +377,8 @@ impl World {
 
     /// Delivers random bytes as if they were messages from a member.
     fn deliver_garbage(&mut self, random: &mut Random) {
-        let (from, to) = (self.one(random), random.below(self.hosts.len() as u64) as usize);
+        let from = self.one(random);
+        let to = random.below(self.hosts.len() as u64) as usize;
         if from == to {
             return;
         }

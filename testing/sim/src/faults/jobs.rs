@@ -135,8 +135,10 @@ impl World {
         random.shuffle(&mut voters);
         let index = |id| self.host_index(id).expect("it is up");
         let followers: Vec<MemberId> = voters.iter().copied().filter(|id| *id != leader).collect();
-        let (dead, back) = (followers[0], followers[1]);
-        let (dead_at, back_at) = (index(dead), index(back));
+        let dead = followers[0];
+        let back = followers[1];
+        let dead_at = index(dead);
+        let back_at = index(back);
         self.restart(dead_at, Stop::Kill, random.between(10 * SEC, 20 * SEC));
         let again = self.now + random.spread(100 * MS, 8 * SEC);
         self.faults.victims.insert(at, vec![back_at]);
@@ -178,7 +180,8 @@ impl World {
     /// Destroys the machine of a member whose state is corrupt, and has an administrator replace the member.
     pub fn replace_machine(&mut self, at: HostIndex) {
         self.lose_machine(at);
-        let (lost, number) = (self.hosts[at].id, self.plan.episodes.len() + at);
+        let lost = self.hosts[at].id;
+        let number = self.plan.episodes.len() + at;
         self.hosts[at].corrupted = false;
         let random = Random::new(self.plan.seed, "replace", at as u64);
         if self.phase == Phase::Faults {

@@ -204,7 +204,8 @@ pub fn draw_episodes(
     if profile == Profile::Failover {
         // The cluster recovers from each fault before the next one.
         let episode = |(number, slot)| {
-            let (kind, at) = (*random.pick(&enabled), slot * 5 * SEC + random.below(100 * MS));
+            let kind = *random.pick(&enabled);
+            let at = slot * 5 * SEC + random.below(100 * MS);
             let shortest = if kind == FaultKind::KillLeader { MS } else { 300 * MS };
             Episode { number, kind, at, lasts: random.spread(shortest, 3 * SEC), seed: random.number() }
         };

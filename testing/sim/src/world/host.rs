@@ -317,7 +317,8 @@ impl World {
         if let Some(text) = lost {
             self.fail("durability", text);
         }
-        let (id, generation) = (self.hosts[at].id, self.hosts[at].generation);
+        let id = self.hosts[at].id;
+        let generation = self.hosts[at].generation;
         self.note(|| format!("member {id} starts, boot {generation}, applied {}", applied.index));
         self.schedule_step(at, self.now + 10 * US);
         self.plan_garbage(at);
@@ -457,7 +458,9 @@ impl World {
         host.crash_mid_outputs = None;
         host.cut_in_sync = None;
         host.paused_until = host.paused_until.min(self.now);
-        let (gone, epoch, down) = (host.gone, host.epoch, host.running.is_none());
+        let gone = host.gone;
+        let epoch = host.epoch;
+        let down = host.running.is_none();
         if down && !gone {
             self.queue.push(self.now + 10 * MS, SimEvent::Start(at, epoch));
         }

@@ -88,7 +88,8 @@ impl World {
 
     pub(super) fn watch_request_arrives(&mut self, stream: u64, input: HubInput) {
         let Some(known) = self.streams.get(&stream) else { return };
-        let (at, epoch) = (known.host, known.epoch);
+        let at = known.host;
+        let epoch = known.epoch;
         let host = &mut self.hosts[at];
         match &mut host.running {
             Some(running) if host.epoch == epoch => running.hub_inputs.push(input),
@@ -222,7 +223,8 @@ impl World {
         let latency = self.client_random.spread(low, high);
         let Some(known) = self.streams.get_mut(&stream) else { return };
         known.pumping = false;
-        let (at, epoch) = (known.host, known.epoch);
+        let at = known.host;
+        let epoch = known.epoch;
         let host = &mut self.hosts[at];
         if host.epoch != epoch {
             return self.stream_lost_soon(stream);

@@ -57,7 +57,8 @@ impl World {
         };
         let voters = voters_of(&self.members());
         let count = voters.len();
-        let (mut bad, mut knowing) = (0, 0);
+        let mut bad = 0;
+        let mut knowing = 0;
         for voter in &voters {
             let host = self.host_index(*voter).filter(|at| !self.is_vacant(*at)).map(|at| &self.hosts[at]);
             let leaves = self.faults.jobs.values().any(|job| job.removes(*voter));
@@ -145,7 +146,8 @@ impl World {
             return;
         }
         host.gone = true;
-        let (id, epoch) = (host.id, host.epoch);
+        let id = host.id;
+        let epoch = host.epoch;
         self.met(Situation::MemberRemoved);
         self.note(|| format!("member {id} was removed"));
         let pause = self.member_random.spread(MS, SEC);

@@ -184,7 +184,9 @@ impl World {
         arrivals.clear();
         self.network.send(self.now, from, to, &message, &mut arrivals);
         if let Some(kind @ 2..=4) = message.first() {
-            let (from, to, lost) = (self.hosts[from].id, self.hosts[to].id, arrivals.is_empty());
+            let from = self.hosts[from].id;
+            let to = self.hosts[to].id;
+            let lost = arrivals.is_empty();
             self.note(|| {
                 let kind = ["forward", "membership", "refused"][usize::from(*kind) - 2];
                 let texts = message.split(|byte| !byte.is_ascii_graphic()).filter(|text| text.len() > 2);

@@ -78,7 +78,8 @@ impl World {
             outcome: Outcome::Unknown,
         });
         let operation = &self.history.operations[index];
-        let (id, request) = (self.hosts[host].id, &operation.request);
+        let id = self.hosts[host].id;
+        let request = &operation.request;
         self.trace.line(self.now, || format!("call {index} of client {client} to member {id}: {request:?}"));
         self.begin_call(client, host, CallBody::Operation(index), timeout)
     }
@@ -146,7 +147,8 @@ impl World {
                     Ok(lease.map(|id| Input::LeaseRenew { slot, id, caller }))
                 }
                 Request::LeaseTimeToLive { id: lease, keys } => {
-                    let (slot, keys) = (Slot(id), *keys);
+                    let slot = Slot(id);
+                    let keys = *keys;
                     let lease = LeaseId::from_wire(*lease);
                     Ok(lease.map(|id| Input::LeaseTimeToLive { slot, id, keys, caller }))
                 }
@@ -180,7 +182,8 @@ impl World {
     /// Delivers a reply of the core to the call that waits for it.
     pub(super) fn core_replies(&mut self, at: HostIndex, slot: Slot, result: Result<node::Reply, Error>) {
         let host = &mut self.hosts[at];
-        let (leads, epoch) = (host.leads(), host.epoch);
+        let leads = host.leads();
+        let epoch = host.epoch;
         let Some(running) = &mut host.running else { return };
         if !running.waiting.remove(&slot.0) {
             return self

@@ -94,7 +94,8 @@ impl World {
             reported: false,
         };
         self.supersede(&transfer);
-        let (index, from_id) = (transfer.position.index, self.hosts[from].id);
+        let index = transfer.position.index;
+        let from_id = self.hosts[from].id;
         self.note(|| format!("member {from_id} sends a snapshot at {index} to member {to}"));
         let time = self.member_random.spread(MS, 3 * SEC);
         self.next_transfer += 1;
@@ -112,7 +113,9 @@ impl World {
         let arrives = self.member_random.one_in(4);
         let earlier = self.transfers.get_mut(&number).expect("it was just found");
         earlier.reported = true;
-        let (from, to, id) = (earlier.from, earlier.receiver, earlier.id);
+        let from = earlier.from;
+        let to = earlier.receiver;
+        let id = earlier.id;
         if !arrives {
             self.transfers.remove(&number);
         }
@@ -143,7 +146,8 @@ impl World {
                 running.staged.insert(staged, transfer.rows);
                 running.previous.snapshot = running.previous.snapshot.max(transfer.position.index);
             }
-            let (message, position) = (transfer.message, transfer.position);
+            let message = transfer.message;
+            let position = transfer.position;
             self.give(to, Input::SnapshotArrived { from: sender, message, staged, position });
         }
         // The receiver's confirmation may be lost.

@@ -74,7 +74,8 @@ impl DiffArgs {
 
     /// Prints how a file differs from an item, and returns whether they are equal. A missing item differs from every file.
     async fn compare(&self, context: &Context, path: &str, file: &str) -> Result<bool> {
-        let (store, local) = (context.store().await?, content(Path::new(file))?);
+        let store = context.store().await?;
+        let local = content(Path::new(file))?;
         let (items, revision) = store.config(&self.namespace).items().await?;
         let stored = items.iter().find(|(known, _)| known == path).map(|(_, value)| &value[..]);
         let is_same = stored == Some(&local);
@@ -126,7 +127,8 @@ fn lines(change: &ItemChange) -> Vec<String> {
 /// Returns the lines of a diff of `old` and `new`, each prefixed with its marker. If both texts end with a line feed,
 /// the empty line after it is left out.
 fn marked(old: &str, new: &str) -> impl Iterator<Item = String> {
-    let (old, new): (Vec<_>, Vec<_>) = (old.split('\n').collect(), new.split('\n').collect());
+    let old: Vec<_> = old.split('\n').collect();
+    let new: Vec<_> = new.split('\n').collect();
     let deadline = Instant::now() + DIFF_TIME_MAX;
     let ops = similar::capture_diff_slices_deadline(Algorithm::Myers, &old, &new, Some(deadline));
     let lines = ops.iter().flat_map(|op| op.iter_changes(&old, &new)).map(|change| match change.tag() {

@@ -382,7 +382,9 @@ fn schema_in(file: &Path) -> Result<String> {
 }
 
 fn add_folder(mut publish: Publish, dir: &Path) -> Result<Publish> {
-    let (mut pending, mut entries, mut bytes) = (vec![PathBuf::new()], 0, 0);
+    let mut pending = vec![PathBuf::new()];
+    let mut entries = 0;
+    let mut bytes = 0;
     while let Some(path) = pending.pop() {
         let file = dir.join(&path);
         let refuse = |why: &str| Failure::new(format!("{why}; file={}", file.display()));

@@ -201,12 +201,14 @@ impl TreeView {
     }
 
     async fn watch(&self, context: &Context) -> Result<()> {
-        let (mut config, printer) = (self.open().await?, context.printer);
+        let mut config = self.open().await?;
+        let printer = context.printer;
         loop {
             match config.next().await? {
                 ConfigEvent::Changed(change) => {
-                    let (tree, revision, paths) =
-                        (self.shown(&change.new).await?, change.revision, change.changed_paths);
+                    let tree = self.shown(&change.new).await?;
+                    let revision = change.revision;
+                    let paths = change.changed_paths;
                     let mut paths: Vec<_> = paths.iter().map(|path| shown_part(&tree, path)).collect();
                     paths.dedup();
                     printer.print(

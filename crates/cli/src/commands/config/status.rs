@@ -64,7 +64,8 @@ impl StatusCommand {
 }
 
 async fn namespaces(context: &Context, store: &Client) -> Result<()> {
-    let (mut rows, mut documents) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut documents = Vec::new();
     for name in store.configs().await? {
         let config = store.config(&name);
         // One damaged namespace must not hide the others.

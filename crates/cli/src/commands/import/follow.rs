@@ -32,7 +32,8 @@ const CONCURRENT_CALLS: usize = 64;
 
 /// Makes the store reject all writes.
 pub async fn fence(store: &Client) -> Result<()> {
-    let (action, alarm) = (AlarmAction::Activate.into(), pb::AlarmType::Corrupt.into());
+    let action = AlarmAction::Activate.into();
+    let alarm = pb::AlarmType::Corrupt.into();
     Ok(store.messages().alarm(pb::AlarmRequest { action, member_id: FENCE, alarm }).await.map(drop)?)
 }
 
@@ -54,7 +55,8 @@ pub async fn import(
     // A script may start the member although this import has failed.
     folkmoot_server::DataDir::reserve(&config.data_dir).map_err(failed)?;
     let mut follower = Follower::connect(connect).await?;
-    let (file, runtime) = (follower.download(&config).await?, tokio::runtime::Handle::current());
+    let file = follower.download(&config).await?;
+    let runtime = tokio::runtime::Handle::current();
     let work = move || {
         let progress = Progress::of_path("Importing the snapshot", &config.data_dir);
         let mut source = Source::of_file(file).map_err(failed)?;
@@ -270,9 +272,12 @@ impl Follower {
 
     /// Compares users and roles with etcd 3.4, which does not report its auth revision.
     async fn has_same_rights(&self, import: &Import<'_>) -> Result<bool> {
-        let (auth, messages, copy) = (self.etcd.auth(), self.etcd.messages(), &import.auth);
+        let auth = self.etcd.auth();
+        let messages = self.etcd.messages();
+        let copy = &import.auth;
         let login = messages.authenticate(pb::AuthenticateRequest::default()).await;
-        let (users, roles) = (auth.users().await?, auth.roles().await?);
+        let users = auth.users().await?;
+        let roles = auth.roles().await?;
         let mut is_same = copy.is_enabled
             != login.is_err_and(|error| error.message().ends_with("is not enabled"))
             && (users.len(), roles.len()) == (copy.users.len(), copy.roles.len());

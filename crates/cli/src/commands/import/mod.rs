@@ -66,7 +66,8 @@ fn failed(error: impl ToString) -> Failure {
 
 impl ImportArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        let (config, changes) = (self.target.config(), self.target.changes(0)?);
+        let config = self.target.config();
+        let changes = self.target.changes(0)?;
         if self.skip_existing && folkmoot_server::DataDir::has_data(&config.data_dir).map_err(failed)? {
             note("The data directory already has a member: nothing is imported.");
             return Ok(());

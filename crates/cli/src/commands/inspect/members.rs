@@ -68,7 +68,8 @@ impl MemberReport {
 
     /// Converts a finding of the console.
     pub fn of_state(member: Member, state: MemberState) -> Self {
-        let (is_unknown, endpoint) = (matches!(state, MemberState::Unknown(_)), member.client_urls.join(","));
+        let is_unknown = matches!(state, MemberState::Unknown(_));
+        let endpoint = member.client_urls.join(",");
         let reached = match state {
             MemberState::Up(status) => Ok(ReachableMember { endpoint, status, client: None }),
             MemberState::Down(reason) | MemberState::Unknown(reason) => Err(reason),

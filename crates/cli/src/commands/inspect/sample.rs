@@ -96,7 +96,8 @@ impl Sample {
 
 /// Returns the directory of `key`, at most two segments deep, with a trailing slash. Empty if there is none.
 fn directory(key: &[u8]) -> &[u8] {
-    let (mut end, mut names) = (0, 0);
+    let mut end = 0;
+    let mut names = 0;
     for at in (0..key.len()).filter(|at| key[*at] == b'/') {
         // A leading or repeated slash does not end a segment.
         names += usize::from(at > end);

@@ -103,7 +103,8 @@ impl Templates {
             let requests = requests.clone();
             environment.add_function(function, move |name: &str| requests.get(kind, name.to_owned()));
         }
-        let (shared, default) = (requests.clone(), namespace.to_owned());
+        let shared = requests.clone();
+        let default = namespace.to_owned();
         let registry = move |kind, namespace: Option<&str>, rest: &str| {
             shared.get(kind, format!("services/{}/{rest}", namespace.unwrap_or(&default)))
         };

@@ -77,7 +77,8 @@ pub fn check_file(path: &Path) -> Result<(), String> {
 /// Returns the environment variables that match a setting, and the names of any unrecognized `ETCD_*` or `FOLKMOOT_*`
 /// variables.
 fn read_variables(environment: Vec<(String, String)>) -> (Vec<SettingValue>, Vec<String>) {
-    let (mut variables, mut unknown) = (Vec::new(), Vec::new());
+    let mut variables = Vec::new();
+    let mut unknown = Vec::new();
     for (name, value) in environment {
         if !VARIABLE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
             continue;
@@ -102,7 +103,8 @@ fn apply(values: Vec<SettingValue>) -> Result<ResolvedConfig, String> {
         }
         chosen.insert(given.setting.flag, given);
     }
-    let (mut config, mut warnings) = (Config::default(), Vec::new());
+    let mut config = Config::default();
+    let mut warnings = Vec::new();
     for given in SETTINGS.iter().filter_map(|setting| chosen.get(setting.flag)) {
         let SettingValue { source, setting, value } = given;
         (setting.set)(&mut config, value)

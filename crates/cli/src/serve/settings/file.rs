@@ -24,7 +24,8 @@ const ALIASES: [(&str, &str); 3] = [
 /// The text is neither YAML nor JSON, a key is unknown or repeated, or a value has the wrong type. The message names
 /// the line, and the key of a wrong value.
 pub fn read(text: &str) -> Result<Vec<SettingValue>, String> {
-    let (mut found, mut wrong_value) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut wrong_value = None;
     let section = |deserializer: serde_saphyr::Deserializer<'_, '_>| {
         Section { path: "", found: &mut found, wrong_value: &mut wrong_value }.deserialize(deserializer)
     };

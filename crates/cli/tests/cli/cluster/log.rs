@@ -24,7 +24,8 @@ fn all_members_log_each_new_leader_with_the_cause() {
     let members = Members::start(3, "one");
     for step in [1, 1, 1, 2, 2, 2] {
         let at = members.leader();
-        let (old, new) = (&members.0[at], &members.0[(at + step) % 3]);
+        let old = &members.0[at];
+        let new = &members.0[(at + step) % 3];
         let id = new.id();
         run_text(&old.endpoint(), ["move-leader", &id]);
         let term = format!("at term {}\"", new.status()["raftTerm"]);
@@ -41,7 +42,8 @@ fn all_members_log_each_new_leader_with_the_cause() {
 fn all_members_log_changes_of_members_and_alarms() {
     let members = Members::start(2, "one");
     let all_log = |texts: &[&str]| members.0.iter().for_each(|member| wait_for(member, texts));
-    let (endpoint, mut joiner) = (members.0[0].endpoint(), members.joiner("m2"));
+    let endpoint = members.0[0].endpoint();
+    let mut joiner = members.joiner("m2");
     let url = joiner.process.settings.peer_url();
     run_text(&endpoint, ["member", "add", "m2", "--peer-urls", &url, "--learner"]);
     joiner.start();
@@ -62,11 +64,13 @@ fn all_members_log_changes_of_members_and_alarms() {
 fn a_removed_member_does_not_report_readiness_to_systemd() {
     let mut members = Members::start(2, "one");
     let leader = members.leader();
-    let (endpoint, gone) = (members.0[leader].endpoint(), &mut members.0[1 - leader]);
+    let endpoint = members.0[leader].endpoint();
+    let gone = &mut members.0[1 - leader];
     run_text(&endpoint, ["member", "remove", &gone.id()]);
     gone.wait();
     let settings = &gone.process.settings;
-    let (path, url) = (settings.data_dir.with_extension("notify"), settings.client_url());
+    let path = settings.data_dir.with_extension("notify");
+    let url = settings.client_url();
     let socket = UnixDatagram::bind(&path).expect("is new");
     socket.set_nonblocking(true).expect("is open");
     let line = format!(
@@ -86,7 +90,8 @@ fn a_returning_member_logs_whether_it_still_belongs_to_the_cluster() {
     for expected in [CONNECTED, REMOVED, OTHER_MEMBER, OTHER_CLUSTER, FATAL] {
         let mut members = Members::start(1, "one");
         let mut returning = members.joiner("m1");
-        let (stays, url) = (&mut members.0[0], returning.process.settings.peer_url());
+        let stays = &mut members.0[0];
+        let url = returning.process.settings.peer_url();
         let endpoint = stays.endpoint();
         run_text(&endpoint, ["member", "add", "m1", "--peer-urls", &url, "--learner"]);
         returning.start();
@@ -129,7 +134,8 @@ fn an_error_that_ends_the_process_is_logged_as_fatal_with_all_log_settings() {
     {
         for (format, fatal) in [("json", FATAL), ("console", "\tfatal\t")] {
             for (level, output) in [("info", "stderr"), ("error", "log"), ("fatal", "stderr")] {
-                let (folder, url) = (tempfile::tempdir().expect("temp dir"), "http://127.0.0.1:0");
+                let folder = tempfile::tempdir().expect("temp dir");
+                let url = "http://127.0.0.1:0";
                 let line = format!(
                     "serve --listen-client-urls={url} --advertise-client-urls={url} --listen-peer-urls={url} \
                      --log-format={format} --log-level={level} --log-outputs={output} {fault}"

@@ -101,7 +101,8 @@ fn a_lease_is_kept_alive_when_the_leader_is_lost() {
 fn the_last_of_three_members_serves_reads_and_snapshots() {
     let mut members = Members::start(3, "one");
     run_text(&members.endpoints(), ["put", "a", "1"]);
-    let (endpoints, last) = (members.endpoints(), members.0[0].endpoint());
+    let endpoints = members.endpoints();
+    let last = members.0[0].endpoint();
     eventually("the key on the last member", || {
         (run_text(&last, ["get", "a", "--consistency", "s"]) == "a\n1\n").then_some(())
     });

@@ -10,8 +10,8 @@ fn a_proxy_with_auto_sync_survives_the_replacement_of_all_members() {
     let mut members = Members::start(1, "one");
     run_text(&members.endpoints(), ["put", "a", "1"]);
     let port = Port::reserve().expect("there are free ports");
-    let (address, log) =
-        (port.address().to_string(), members.0[0].process.settings.log.with_extension("proxy"));
+    let address = port.address().to_string();
+    let log = members.0[0].process.settings.log.with_extension("proxy");
     let mut command = folkmoot(["grpc-proxy", "start", "--endpoints-auto-sync-interval", "100ms"]);
     let _proxy =
         spawn_with_log(command.args(["--listen-addr", &address, "--endpoints", &members.endpoints()]), &log);

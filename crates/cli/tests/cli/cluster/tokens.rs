@@ -108,7 +108,8 @@ fn restore(member: &mut Member, backup: &str) {
 fn revivals(is_signed: bool, end: End) -> Vec<(End, Event)> {
     use Event::{CatchUp, Crash, Join, NewCluster, Pause, Restart, Restore, Snapshot};
     let mut members = Members::prepare(1, "one");
-    let (mut observer, mut voter) = (members.joiner("m1"), members.0.remove(0));
+    let mut observer = members.joiner("m1");
+    let mut voter = members.0.remove(0);
     let [secret, backup] =
         ["key", "db"].map(|name| voter.process.settings.log.with_extension(name).display().to_string());
     std::fs::write(&secret, "secret").unwrap();
@@ -125,7 +126,8 @@ fn revivals(is_signed: bool, end: End) -> Vec<(End, Event)> {
             .extend([&kind, "--bcrypt-cost=4", "--snapshot-catchup-entries=2"].map(String::from));
     }
     start_with_users(&mut voter);
-    let (key, mut found) = (json!({ "key": "YQ==" }), Vec::new());
+    let key = json!({ "key": "YQ==" });
+    let mut found = Vec::new();
     for event in [Crash, Restart, Restore, NewCluster, Join, CatchUp, Pause, Snapshot] {
         match event {
             Restore => _ = run_text(&voter.endpoint(), ["snapshot", "save", &backup, "--user=root:x"]),

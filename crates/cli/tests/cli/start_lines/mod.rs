@@ -61,7 +61,8 @@ fn spawn_and_wait_until_ready(command: &mut Command, log: &Path) -> Process {
     let path = log.with_extension("notify");
     let socket = UnixDatagram::bind(&path).expect("is new");
     socket.set_read_timeout(Some(HANG_TIMEOUT)).expect("is not zero");
-    let (member, mut state) = (spawn_with_log(command.env("NOTIFY_SOCKET", path), log), [0; 7]);
+    let member = spawn_with_log(command.env("NOTIFY_SOCKET", path), log);
+    let mut state = [0; 7];
     let is_ready = socket.recv(&mut state).is_ok() && state == *b"READY=1";
     assert!(is_ready, "{command:?}\n{}", std::fs::read_to_string(log).unwrap_or_default());
     member
@@ -69,8 +70,10 @@ fn spawn_and_wait_until_ready(command: &mut Command, log: &Path) -> Process {
 
 #[test]
 fn no_password_token_or_value_reaches_a_log_a_metric_or_an_error() {
-    let (folder, port) = (tempfile::tempdir().expect("temp dir"), Port::reserve().expect("is free"));
-    let (log, address) = (folder.path().join("log"), port.address());
+    let folder = tempfile::tempdir().expect("temp dir");
+    let port = Port::reserve().expect("is free");
+    let log = folder.path().join("log");
+    let address = port.address();
     let flags = format!(
         "serve --listen-client-urls http://0.0.0.0:{} --advertise-client-urls http://{address} --bcrypt-cost 4 \
          --listen-peer-urls http://127.0.0.1:0 --log-level debug --metrics extensive --audit-log audit",

@@ -67,7 +67,8 @@ impl Setup {
         let url = format!("{}://{address}", if self.acceptor.accepts_tls() { "https" } else { "http" });
         let own_url = url.clone();
         let (sender, events) = unbounded_channel();
-        let (flow, me) = (self.flow, self.me);
+        let flow = self.flow;
+        let me = self.me;
         let on_event = move |event: Event| {
             let flow = if matches!(event, Event::Message { .. }) { flow() } else { Flow::Continue };
             let _ = sender.send(event);

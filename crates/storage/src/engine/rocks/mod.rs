@@ -132,7 +132,8 @@ impl RocksEngine {
     /// files. The `rev` family is written in key order, so RocksDB never merges its files: each stays the size of the
     /// buffer it was flushed from.
     fn enlarge_tables(&self) {
-        let (small, large) = (self.options.write_buffer_bytes, 4 * self.options.write_buffer_bytes);
+        let small = self.options.write_buffer_bytes;
+        let large = 4 * self.options.write_buffer_bytes;
         if self.write_buffers.get_buffer_size() < large
             && self.options.block_cache_bytes >= large
             && self.property("rocksdb.live-sst-files-size") >= 32 * small as u64

@@ -27,7 +27,8 @@ impl Evicted {
         files.sort_unstable_by(|a, b| b.end_key.cmp(&a.end_key));
         // Rebuild the set, so that the names of deleted files do not accumulate.
         let before = std::mem::take(&mut self.0);
-        let (mut newer_bytes, mut selected) = (0, Vec::new());
+        let mut newer_bytes = 0;
+        let mut selected = Vec::new();
         for LiveFile { name, size, start_key, end_key, .. } in files {
             if before.contains(&name) {
                 self.0.insert(name);

@@ -146,7 +146,8 @@ fn versions_are_found_however_their_revisions_are_spread() {
         engine.flush().expect("flush");
         for (at, key) in keys.iter().enumerate() {
             assert_eq!(engine.get(Family::Rev, key).expect("get").expect("a row"), key.repeat(50));
-            let (absent, mut next) = ([key, &[0][..]].concat(), None);
+            let absent = [key, &[0][..]].concat();
+            let mut next = None;
             assert_eq!(engine.get(Family::Rev, &absent).expect("get"), None);
             let mut visit = |key: &[u8], _: &[u8]| {
                 next = Some(key.to_vec());

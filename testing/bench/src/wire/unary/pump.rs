@@ -42,7 +42,8 @@ struct Frame {
 
 impl Pump {
     pub fn new(socket: Box<dyn Socket>, shared: Arc<Shared>) -> Self {
-        let (inbound, outbound) = (BytesMut::with_capacity(READ_BYTES), BytesMut::new());
+        let inbound = BytesMut::with_capacity(READ_BYTES);
+        let outbound = BytesMut::new();
         let headers = loona_hpack::Decoder::new();
         Self { socket, shared, inbound, outbound, headers, block: None, consumed: 0 }
     }
@@ -248,7 +249,8 @@ impl Pump {
     fn settings(&mut self, mut body: &[u8]) -> Result<(), String> {
         let mut state = self.shared.lock();
         while body.len() >= 6 {
-            let (name, value) = (body.get_u16(), body.get_u32());
+            let name = body.get_u16();
+            let value = body.get_u32();
             match name {
                 // A smaller table could evict fields that later requests refer to.
                 1 if u64::from(value) < TABLE_BYTES => {

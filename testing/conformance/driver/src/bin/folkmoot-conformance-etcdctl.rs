@@ -77,7 +77,8 @@ impl Actor {
             }
             "election.campaign" => {
                 let mut running = self.start(&["elect", text("name"), text("value")]).await?;
-                let (key, value) = (running.line().await?, running.line().await?);
+                let key = running.line().await?;
+                let value = running.line().await?;
                 (running, json!({ "key": key, "value": value }))
             }
             "election.observe" => (self.start(&["elect", "--listen", text("name")]).await?, json!({})),
@@ -86,7 +87,8 @@ impl Actor {
                 let open = open.ok_or("unknown handle")?;
                 let mut running = open.lock().await;
                 let running = running.as_mut().ok_or("it has exited")?;
-                let (key, value) = (running.line().await?, running.line().await?);
+                let key = running.line().await?;
+                let value = running.line().await?;
                 return Ok(json!({ "event": "elected", "leader": { "key": key, "value": value } }));
             }
             "mutex.unlock" | "election.resign" => return self.take(args).await?.end(Signal::INT).await,
@@ -124,7 +126,8 @@ async fn main() -> ExitCode {
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Ok(Some(line)) = lines.next_line().await {
         let line: Value = serde_json::from_str(&line).unwrap_or_default();
-        let (actor, answers) = (actor.clone(), answers.clone());
+        let actor = actor.clone();
+        let answers = answers.clone();
         calls.spawn(async move {
             let done = actor.run(line["op"].as_str().unwrap_or_default(), &line["args"], &line["save"]).await;
             let answer = match done {

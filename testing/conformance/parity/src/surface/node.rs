@@ -115,7 +115,8 @@ impl Reader<'_> {
     /// Returns the names of the parameters, including the fields of inline object types. For parameters with a
     /// named options type, such as `SessionOptions`, it also returns the name of the type.
     fn parameters(&mut self) -> Vec<String> {
-        let (begin, mut found) = (self.at, Vec::new());
+        let begin = self.at;
+        let mut found = Vec::new();
         self.skip_brackets();
         let inside = &self.tokens[begin..self.at];
         for triple in inside.windows(3) {

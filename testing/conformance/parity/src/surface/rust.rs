@@ -49,7 +49,8 @@ impl Crate {
                 Item::Mod(module) if has_attribute(&module.attrs, "cfg", "test") => {}
                 Item::Mod(module) if module.content.is_none() => {
                     let name = module.ident.to_string();
-                    let (flat, deep) = (children.join(format!("{name}.rs")), children.join(&name));
+                    let flat = children.join(format!("{name}.rs"));
+                    let deep = children.join(&name);
                     let file: PathBuf = if flat.exists() { flat } else { deep.join("mod.rs") };
                     if is_public(&module.vis) {
                         self.module(&path).public_modules.push(name.clone());
