@@ -72,7 +72,7 @@ soak: setup-test tools ### run the oldest parts of the soak for an hour (ARGS na
 
 verify: lint ffi-dev generators docs-check ### check lints, generated code, links and dependencies; changes no files
 	$(PROTO_GEN) --check
-	scripts/bindings --check $(BINDGEN) $(LIBRARY)
+	$(call swift_bindings,--check)
 	scripts/version
 	scripts/clauses
 	scripts/layers
@@ -85,7 +85,7 @@ fix: console/node_modules/.ready generators python-sync ### format, apply lint f
 	scripts/version --write
 	$(PROTO_GEN)
 	$(MAKE) ffi-dev
-	scripts/bindings $(BINDGEN) $(LIBRARY)
+	$(call swift_bindings)
 	$(CARGO) clippy --release $(ALL) --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 	$(IN_CONSOLE) npm run --silent format

@@ -24,6 +24,8 @@
     <kotlin.version>2.4.21</kotlin.version>
     <kotlin.compiler.daemon>false</kotlin.compiler.daemon>
     <output>${project.basedir}/target</output>
+    <!-- `make bindings` writes this folder. -->
+    <bindings>${project.basedir}/../target/bindings/kotlin</bindings>
   </properties>
 
   <dependencies>
@@ -95,7 +97,7 @@
             <id>main</id>
             <phase>process-resources</phase>
             <goals><goal>compile</goal></goals>
-            <configuration><sourceDirs>src/generated,src/main/kotlin,src/main/java</sourceDirs></configuration>
+            <configuration><sourceDirs>${bindings},src/main/kotlin,src/main/java</sourceDirs></configuration>
           </execution>
           <execution>
             <id>test</id>
@@ -164,7 +166,7 @@
           <sourceDirectories>
             <dir>${project.basedir}/src/main/kotlin</dir>
             <dir>${project.basedir}/src/main/java</dir>
-            <dir>${project.basedir}/src/generated</dir>
+            <dir>${bindings}</dir>
           </sourceDirectories>
           <perPackageOptions>
             <packageOptions>

@@ -7,11 +7,11 @@ JVM := $(abspath $(TARGET))/jvm
 JAVA_FLAGS := -XX:TieredStopAtLevel=1 -XX:+UseSerialGC
 # A repository of their own, so that builds for tests do not replace a jar that the user has installed.
 IN_MAVEN := MAVEN_OPTS='$(JAVA_FLAGS) -Dmaven.repo.local=$(abspath $(TARGET))/maven'
-MAVEN := $(IN_MAVEN) mvn --batch-mode --no-transfer-progress -f sdk-jvm -Doutput=$(JVM)
+MAVEN := $(IN_MAVEN) mvn --batch-mode --no-transfer-progress -f sdk-jvm -Doutput=$(JVM) -Dbindings=$(BINDINGS)/kotlin
 JAVA := java $(JAVA_FLAGS) @$(JVM)/arguments
 
 # Compiles the SDKs for Java and Kotlin with their tests, and writes the class path as arguments for `java`.
-$(JVM)/arguments: sdk-jvm/pom.xml $(shell find sdk-jvm/src fixtures/{jvm/src,member.sh})
+$(JVM)/arguments: $(BINDINGS)/kotlin sdk-jvm/pom.xml $(shell find sdk-jvm/src fixtures/{jvm/src,member.sh})
 	@scripts/setup jvm
 	rm -rf $(JVM)
 	$(MAVEN) --quiet -DskipTests package dependency:build-classpath -Dmdep.outputFile=$(JVM)/dependencies

@@ -5,8 +5,8 @@
 setup-ruby:
 	@scripts/setup ruby
 
-gem: setup-ruby ## build the gem for this machine
+gem: setup-ruby bindings ## build the gem for this machine
 	scripts/packages --profile $(PROFILE) --out $(LOCAL_PACKAGES) native gem
 
-ruby: setup-ruby tools ffi-dev ## test the Ruby SDK
+ruby: setup-ruby tools ffi-dev bindings ## test the Ruby SDK
 	$(WITH_LIBRARY) ruby -I sdk-ruby/lib sdk-ruby/test/client_test.rb $(ARGS)

@@ -55,6 +55,8 @@ jobs:
         with: { python-version: "3.13" }
       - run: rustup update stable
       - run: pip install maturin --constraint sdk-python/requirements-dev.txt
+      - if: contains(matrix.kinds, 'gem')
+        run: make bindings BINDINGS_PROFILE=client
       - run: python scripts/packages --out target/packages ${{ matrix.kinds }}
       - uses: actions/upload-artifact@v4
         with: { name: "native-${{ matrix.runner }}", path: target/packages }
