@@ -281,7 +281,6 @@ fn an_unsynced_frame_may_be_lost_while_a_later_frame_survives() {
     let mut writer = Writer::new();
     writer.append(&entries(1..3, 1), true);
     writer.append(&hard_state(1, 0, 1), false);
-    let _ = 0;
     let lazy = writer.frames[1].1;
     let lazy_end = writer.frames[1].2;
     writer.append(&entries(3..4, 1), true);
