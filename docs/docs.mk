@@ -1,6 +1,6 @@
 # Rules for the documentation site. The Makefile at the root includes this file.
 
-.PHONY: docs docs-check docs-rust docs-node docs-java docs-kotlin
+.PHONY: docs docs-check docs-rust docs-node docs-java docs-kotlin docs-parity
 
 DOCS := $(abspath $(TARGET))/docs
 DOCS_API := $(DOCS)/api
@@ -9,8 +9,8 @@ MKDOCS := NO_MKDOCS_2_WARNING=1 $(DOCS)/python/bin/mkdocs build
 
 ##@ Documentation
 
-docs: $(DOCS)/python/ready docs-rust docs-node docs-java docs-kotlin ## build the site, with the API references
-	DOCS_API=$(DOCS_API) DOCS_PYTHON_API=true $(MKDOCS) --site-dir $(SITE)
+docs: $(DOCS)/python/ready docs-rust docs-node docs-java docs-kotlin docs-parity ## build the site, with the API references
+	DOCS_API=$(DOCS_API) DOCS_PARITY=$(DOCS)/parity.md DOCS_PYTHON_API=true $(MKDOCS) --site-dir $(SITE)
 	@echo 'open $(SITE)/index.html; the search needs a server: $(PYTHON) -m http.server -d $(SITE)'
 
 docs-check: $(DOCS)/python/ready ## check the links and anchors of all Markdown files
@@ -30,6 +30,9 @@ docs-rust: | $(DOCS_API)
 	rm -rf $(TARGET)/doc $(DOCS_API)/rust
 	$(CARGO) doc --release --locked --no-deps -p folkmoot-client --features full
 	cp -R $(TARGET)/doc $(DOCS_API)/rust
+
+docs-parity: | $(DOCS_API)
+	$(CARGO) run --quiet --release --locked -p folkmoot-parity -- tables > $(DOCS)/parity.md
 
 docs/site/node_modules/.ready: docs/site/package-lock.json
 	scripts/setup node $(NODE_ENV_DIR)

@@ -89,10 +89,10 @@ conformance: actors ## run each scenario in one of the SDKs, against Folkmoot an
 cancels: actors ## cancel each call that waits 1,000 times, in every SDK
 	$(foreach language,$(LANGUAGES),$(call play,$(language),--cancels 1000 --cancel-seed $(START) cancel/) &&) true
 
-# Runs each scenario in each language on each store, and writes docs/parity.md.
-parity: actors ## run each scenario in every SDK, and write docs/parity.md
+# Runs each scenario in each language on each store.
+parity: actors ## run each scenario in every SDK, and compare the results
 	$(foreach language,$(LANGUAGES),$(call play,$(language)) &&) true
-	$(COMPARE_SDKS) --write
+	$(COMPARE_SDKS)
 
 # Compares Folkmoot with the newest etcd. A third of the seeds each have users, use the JSON gateway, or run against the
 # packaged etcd.

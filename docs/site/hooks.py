@@ -168,6 +168,8 @@ def on_files(files, config):
 
 def on_page_markdown(markdown, page, **_):
     links.page = page.file
+    if page.file.src_uri == "parity.md" and (tables := os.environ.get("DOCS_PARITY")):
+        markdown += Path(tables).read_text()
     # Removes rustdoc's attributes, as in "rust,no_run".
     return re.sub(r"^(```\w+),.*", r"\1", markdown, flags=re.MULTILINE)
 

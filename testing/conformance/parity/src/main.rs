@@ -1,5 +1,5 @@
 //! Checks each SDK's public API ("surface") against the manifest `api.toml`, and compares the SDKs' conformance reports
-//! with each other. Writes the result to `docs/parity.md`.
+//! with each other. Also prints the manifest as tables, for the site.
 
 mod manifest;
 mod page;
@@ -16,6 +16,9 @@ use clap::{Parser, Subcommand};
 use crate::manifest::{Language, Manifest};
 use crate::report::Report;
 use crate::surface::Surface;
+
+const MANIFEST: &str = "testing/conformance/api.toml";
+const SCENARIOS: &str = "testing/conformance/scenarios";
 
 #[derive(Parser)]
 #[command(version, about = "Compare the SDKs with the manifest and with each other")]
@@ -45,13 +48,12 @@ enum Verb {
         /// Reports of conformance runs.
         #[arg(long, num_args = 1..)]
         report: Vec<PathBuf>,
-        /// Accept reports in which each scenario ran in one language, and leave out the table of scenarios.
+        /// Accept reports in which each scenario ran in one language.
         #[arg(long)]
         sampled: bool,
-        /// Write docs/parity.md instead of comparing it.
-        #[arg(long)]
-        write: bool,
     },
+    /// Print the operations, errors and scenarios as tables in Markdown.
+    Tables,
 }
 
 /// Returns the public APIs of a language's SDK, or an empty list if there is no SDK. Python has two, async and sync,
@@ -107,10 +109,9 @@ fn check(
     unplayed: &[String],
     reports: &[PathBuf],
     sampled: bool,
-    write: bool,
 ) -> Result<Vec<String>, String> {
     let root = &flags.root;
-    let manifest = Manifest::load(&root.join("testing/conformance/api.toml"))?;
+    let manifest = Manifest::load(&root.join(MANIFEST))?;
     let mut wrong = Vec::new();
     let mut there = BTreeMap::new();
     for language in Language::ALL {
@@ -139,23 +140,19 @@ fn check(
         wrong.push(format!("unknown language: --absent {name}"));
     }
     let reports = reports.iter().map(|path| Report::load(path)).collect::<Result<Vec<_>, _>>()?;
-    let mut must_report = there.clone();
+    let mut must_report = there;
     must_report.retain(|name, _| !sampled || unplayed.iter().any(|one| one == name));
     wrong.extend(report::compare(&reports, &must_report, unplayed));
-    let scenarios = page::load_scenarios(&root.join("testing/conformance/scenarios"))?;
+    let scenarios = page::load_scenarios(&root.join(SCENARIOS))?;
     wrong.extend(report::complete(&reports, &scenarios));
-    let mut page = page::page(&manifest, &there, unplayed, &reports, &scenarios);
-    let place = root.join("docs/parity.md");
-    let written = std::fs::read_to_string(&place).unwrap_or_default();
-    if sampled && let (Some(new), Some(old)) = (page.find(page::SCENARIOS), written.find(page::SCENARIOS)) {
-        page.replace_range(new.., &written[old..]);
-    }
-    if write {
-        std::fs::write(&place, page).map_err(|error| format!("{error} file={}", place.display()))?;
-    } else if written != page {
-        wrong.push("docs/parity.md is out of date: run again with --write".into());
-    }
     Ok(wrong)
+}
+
+fn print_tables(flags: &Flags) -> Result<(), String> {
+    let manifest = Manifest::load(&flags.root.join(MANIFEST))?;
+    let scenarios = page::load_scenarios(&flags.root.join(SCENARIOS))?;
+    print_line(&page::tables(&manifest, &scenarios));
+    Ok(())
 }
 
 fn main() -> ExitCode {
@@ -178,9 +175,10 @@ fn main() -> ExitCode {
                 Vec::new()
             })
         }
-        Verb::Check { absent, unplayed, report, sampled, write } => {
-            check(&flags, absent, unplayed, report, *sampled, *write)
+        Verb::Check { absent, unplayed, report, sampled } => {
+            check(&flags, absent, unplayed, report, *sampled)
         }
+        Verb::Tables => print_tables(&flags).map(|()| Vec::new()),
     };
     let wrong = outcome.unwrap_or_else(|error| vec![error]);
     for one in &wrong {

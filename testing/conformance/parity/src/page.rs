@@ -1,16 +1,11 @@
-//! Generates the page `docs/parity.md`.
+//! Generates the tables that the site appends to `docs/parity.md`.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
 use crate::manifest::{Language, Manifest, Operation};
-use crate::report::Report;
-
-/// Heading of the last section, the only one that depends on the reports.
-pub const SCENARIOS: &str = "\n## Scenarios\n";
 
 /// A scenario, with the fields that the page needs.
 #[derive(Debug)]
@@ -83,93 +78,56 @@ fn signature(operation: &Operation) -> String {
     format!("({}){result}", args.join(", "))
 }
 
-/// Renders the page. The output is deterministic.
-pub fn page(
-    manifest: &Manifest,
-    there: &BTreeMap<&str, bool>,
-    unplayed: &[String],
-    reports: &[Report],
-    scenarios: &[Scenario],
-) -> String {
-    let mut page = String::from(
-        "# SDK parity\n\nWritten by `folkmoot-parity check --write` from `testing/conformance/api.toml`, the public \
-         surfaces of the\nSDKs and the reports of `make parity`. Do not edit it.\n",
-    );
-    let is_there = |language: Language| there.get(language.name()).copied().unwrap_or_default();
-    page.push_str("\n## Languages\n\n| language | SDK |\n|---|---|\n");
-    for language in Language::ALL {
-        let word = match (is_there(language), unplayed.iter().any(|one| one == language.name())) {
-            (false, _) => "**absent**",
-            (true, false) => "matches the manifest, and plays the scenarios",
-            (true, true) => "matches the manifest; **does not play the scenarios yet**",
-        };
-        let _ = writeln!(page, "| {} | {word} |", language.name());
-    }
+/// Renders the operations, the errors and the scenarios as Markdown.
+pub fn tables(manifest: &Manifest, scenarios: &[Scenario]) -> String {
+    let mut page = String::new();
+    write_operations(&mut page, manifest, scenarios);
+    write_errors(&mut page, manifest);
+    write_scenarios(&mut page, scenarios);
+    page
+}
+
+fn write_operations(page: &mut String, manifest: &Manifest, scenarios: &[Scenario]) {
     page.push_str("\n## Operations\n\nThe last column is the number of scenarios that use the operation.\n");
-    let mut group = "";
+    let languages = Language::ALL.map(Language::name).join(" | ");
+
+    let mut previous_group = "";
     for operation in &manifest.operations {
-        let (head, _) = operation.id.split_once('.').unwrap_or((&operation.id, ""));
-        if head != group {
-            group = head;
-            let _ = writeln!(
-                page,
-                "\n### {group}\n\n| operation | description | {} | scenarios |",
-                Language::ALL.map(Language::name).join(" | ")
-            );
+        let group = operation.id.split('.').next().unwrap_or_default();
+        if group != previous_group {
+            previous_group = group;
+            let _ = writeln!(page, "\n### {group}\n\n| operation | description | {languages} | scenarios |");
             let _ = writeln!(page, "|---|---|---|{}", "---|".repeat(Language::ALL.len()));
         }
-        let mut row = format!("| `{}` {} | {}", operation.id, signature(operation), operation.about);
+
+        let _ = write!(page, "| `{}` {} | {}", operation.id, signature(operation), operation.about);
         for language in Language::ALL {
             let cell = match manifest.symbol(operation, language) {
-                Err(reason) => format!("– {reason}"),
-                Ok(_) if !is_there(language) => "absent".into(),
                 Ok(names) => format!("`{}`", names.join("` `")),
+                Err(reason) => format!("– {reason}"),
             };
-            let _ = write!(row, " | {cell}");
+            let _ = write!(page, " | {cell}");
         }
-        let count = scenarios.iter().filter(|scenario| scenario.ops.contains(&operation.id)).count();
-        let count = if count == 0 { "–".into() } else { count.to_string() };
-        let _ = writeln!(page, "{row} | {count} |");
+
+        let uses = scenarios.iter().filter(|scenario| scenario.ops.contains(&operation.id)).count();
+        let uses = if uses == 0 { "–".into() } else { uses.to_string() };
+        let _ = writeln!(page, " | {uses} |");
     }
+}
+
+fn write_errors(page: &mut String, manifest: &Manifest) {
+    let word = |yes: bool| if yes { "yes" } else { "no" };
     page.push_str("\n## Errors\n\n| code | meaning | retryable | maybe applied |\n|---|---|---|---|\n");
     for error in &manifest.errors {
-        let word = |yes: bool| if yes { "yes" } else { "no" };
-        let again = word(error.retryable);
-        let maybe = word(error.maybe_applied);
-        let _ = writeln!(page, "| `{}` | {} | {again} | {maybe} |", error.code, error.about);
+        let retryable = word(error.retryable);
+        let maybe_applied = word(error.maybe_applied);
+        let _ = writeln!(page, "| `{}` | {} | {retryable} | {maybe_applied} |", error.code, error.about);
     }
-    let columns: BTreeSet<_> = reports.iter().map(|report| (report.actors(), report.store.clone())).collect();
-    let heads: Vec<_> = columns.iter().map(|(actors, store)| format!("{actors}, {store}")).collect();
-    let _ = writeln!(page, "{SCENARIOS}\n| scenario | description | clauses | {} |", heads.join(" | "));
-    let _ = writeln!(page, "|---|---|---|{}", "---|".repeat(heads.len()));
-    let mut reasons: Vec<&str> = Vec::new();
+}
+
+fn write_scenarios(page: &mut String, scenarios: &[Scenario]) {
+    page.push_str("\n## Scenarios\n\n| scenario | description | clauses |\n|---|---|---|\n");
     for scenario in scenarios {
-        let mut row = format!("| `{}` | {} | {}", scenario.id, scenario.about, scenario.clauses.join(" "));
-        for (actors, store) in &columns {
-            let of = reports.iter().find(|report| report.actors() == *actors && report.store == *store);
-            let line = of.and_then(|report| report.scenarios.iter().find(|line| line.id == scenario.id));
-            let cell =
-                match line.map(|line| (line.result.as_str(), line.reason.as_deref().unwrap_or_default())) {
-                    Some(("passed", _)) => "passed".into(),
-                    Some(("skipped", reason)) => {
-                        let number = reasons.iter().position(|one| *one == reason).unwrap_or_else(|| {
-                            reasons.push(reason);
-                            reasons.len() - 1
-                        });
-                        format!("skipped ({})", number + 1)
-                    }
-                    Some((result, _)) => format!("**{result}**"),
-                    None => "**not played**".into(),
-                };
-            let _ = write!(row, " | {cell}");
-        }
-        let _ = writeln!(page, "{row} |");
+        let _ = writeln!(page, "| `{}` | {} | {} |", scenario.id, scenario.about, scenario.clauses.join(" "));
     }
-    if !reasons.is_empty() {
-        page.push_str("\nReasons for skipped scenarios:\n\n");
-        for (number, reason) in reasons.iter().enumerate() {
-            let _ = writeln!(page, "{}. {reason}", number + 1);
-        }
-    }
-    page
 }
