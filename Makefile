@@ -55,7 +55,7 @@ PARTS ?= programs client-tools then clients \
 	then idle:sim unit oracle quick-starts virtual-time doctests crash slips certificates attacks-dose \
 	python-lint node-lint console-lint examples-lint \
 	then operations conformance python-test node-test examples-test deadlines software jvm compat recipes spring ruby \
-	then console-test discovery fixtures stories-dose tour then chaos
+	then console-test discovery testkit stories-dose tour then chaos
 # The soak also runs five members, and the scenarios and examples on etcd.
 test: export ROUNDS = 2
 test: export SIZES = 3
@@ -131,5 +131,5 @@ BINDGEN := $(TARGET)/debug/folkmoot-bindgen
 
 # A file comes after the files whose variables it uses in prerequisites.
 include sdk-rust/sdk.mk sdk-python/sdk.mk sdk-node/sdk.mk crates/ffi/ffi.mk sdk-jvm/sdk.mk sdk-ruby/sdk.mk
-include sdk-swift/sdk.mk console/console.mk examples/examples.mk scripts/packages.mk fixtures/fixtures.mk
+include sdk-swift/sdk.mk console/console.mk examples/examples.mk scripts/packages.mk testkit/testkit.mk
 include testing/testing.mk docs/docs.mk

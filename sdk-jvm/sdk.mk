@@ -11,7 +11,7 @@ MAVEN := $(IN_MAVEN) mvn --batch-mode --no-transfer-progress -f sdk-jvm -Doutput
 JAVA := java $(JAVA_FLAGS) @$(JVM)/arguments
 
 # Compiles the SDKs for Java and Kotlin with their tests, and writes the class path as arguments for `java`.
-$(JVM)/arguments: $(BINDINGS)/kotlin sdk-jvm/pom.xml $(shell find sdk-jvm/src fixtures/{jvm/src,member.sh})
+$(JVM)/arguments: $(BINDINGS)/kotlin sdk-jvm/pom.xml $(shell find sdk-jvm/src testkit/{jvm/src,member.sh})
 	@scripts/setup jvm
 	rm -rf $(JVM)
 	$(MAVEN) --quiet -DskipTests package dependency:build-classpath -Dmdep.outputFile=$(JVM)/dependencies

@@ -24,9 +24,9 @@ jobs:
       - run: gzip <target/package/folkmoot.debug >"target/server/folkmoot-$(dpkg --print-architecture).debug.gz"
       - uses: actions/upload-artifact@v4
         with: { name: "server-${{ matrix.runner }}", path: "target/server/folkmoot*" }
-      - run: scripts/packages --out target/fixture-packages --binary target/package/folkmoot server
+      - run: scripts/packages --out target/testkit-packages --binary target/package/folkmoot server
       - uses: actions/upload-artifact@v4
-        with: { name: "fixtures-${{ matrix.runner }}", path: target/fixture-packages }
+        with: { name: "testkit-${{ matrix.runner }}", path: target/testkit-packages }
 
   # Adds the chart, and one file of checksums for both architectures.
   server-packages:
@@ -75,7 +75,7 @@ jobs:
         with: { name: packages, path: "target/packages/*.*" }
 
   # The test fixtures use the memory engine, so this server needs no RocksDB.
-  fixtures-macos:
+  testkit-macos:
     strategy:
       matrix:
         runner: [macos-15, macos-15-intel]
@@ -84,19 +84,19 @@ jobs:
       - uses: actions/checkout@v5
       - run: rustup update stable
       - run: cargo build --release --locked -p folkmoot --no-default-features
-      - run: scripts/packages --out target/fixture-packages --binary target/release/folkmoot server
+      - run: scripts/packages --out target/testkit-packages --binary target/release/folkmoot server
       - uses: actions/upload-artifact@v4
-        with: { name: "fixtures-${{ matrix.runner }}", path: target/fixture-packages }
+        with: { name: "testkit-${{ matrix.runner }}", path: target/testkit-packages }
 
   # Adds the packages for all platforms, among them the jar with all servers, and tests those for this machine.
-  fixtures:
-    needs: [server, fixtures-macos]
+  testkit:
+    needs: [server, testkit-macos]
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v5
       - uses: actions/download-artifact@v5
-        with: { pattern: "fixtures-*", merge-multiple: true, path: target/fixture-packages }
+        with: { pattern: "testkit-*", merge-multiple: true, path: target/testkit-packages }
       - run: rustup update stable
-      - run: make setup-test fixture-packages BINARY=
+      - run: make setup-test testkit-packages BINARY=
       - uses: actions/upload-artifact@v4
-        with: { name: fixtures, path: "target/fixture-packages/*.*" }
+        with: { name: testkit, path: "target/testkit-packages/*.*" }

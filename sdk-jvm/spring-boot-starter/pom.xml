@@ -100,7 +100,7 @@
     <!-- The tests compile the fixture for JUnit from its sources, so they need no package of it. -->
     <testResources>
       <testResource>
-        <directory>../../fixtures</directory>
+        <directory>../../testkit</directory>
         <includes><include>member.sh</include></includes>
         <targetPath>io/folkmoot/testing</targetPath>
       </testResource>
@@ -129,7 +129,7 @@
             <configuration>
               <compileSourceRoots>
                 <root>${project.basedir}/src/test/java</root>
-                <root>${project.basedir}/../../fixtures/jvm/src</root>
+                <root>${project.basedir}/../../testkit/jvm/src</root>
               </compileSourceRoots>
             </configuration>
           </execution>
