@@ -91,8 +91,8 @@ pub use recipes::acquire::AcquireOptions;
 pub use recipes::catalog::RecipeKind;
 pub use recipes::election::{Election, Leader, LeaderEvent, Leadership, Observer, Tenure};
 pub use recipes::fence::{FencedTxn, FencingToken};
+pub use recipes::holders::LockStatus;
 pub use recipes::job::{JobOptions, JobRun, JobStatus, MissedTicks, RunState, Tick};
-pub use recipes::locks::LockStatus;
 pub use recipes::message_queue::{
     ConsumedMessage, Message, MessageState, MessageStatus, QueueStatus, ReceiveOptions,
 };
@@ -108,9 +108,9 @@ pub use watch::{WatchBatch, WatchBuilder, Watcher, WhenFull};
 #[doc(hidden)]
 pub use {
     environment::host, pages::Pages, recipes::catalog::CATALOG_PREFIX, recipes::claim::Claim,
-    recipes::claim::ClaimInfo, recipes::claims::Claims, recipes::lead::Candidate, recipes::lead::LeaderRun,
-    recipes::queue::WITHDRAWAL_MAX, recipes::shared_lock::LockMode, transport::endpoint::dial,
-    view::PrefixView, view::ViewEvent,
+    recipes::claim::ClaimInfo, recipes::claim_loop::Claims, recipes::lead::Candidate,
+    recipes::lead::LeaderRun, recipes::shared_lock::LockMode, recipes::wait_queue::WITHDRAWAL_MAX,
+    transport::endpoint::dial, view::PrefixView, view::ViewEvent,
 };
 
 #[cfg(feature = "uniffi")]

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use super::fence::FencingToken;
 use super::keys::check_name;
 use super::mutex::{Guard, owner_or_default};
-use super::queue::{self, WITHDRAWAL_MAX, WaiterOptions};
 use super::shared_lock::LockMode;
+use super::wait_queue::{self, WITHDRAWAL_MAX, WaiterOptions};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
@@ -57,7 +57,7 @@ impl Client {
     pub async fn lock_as(&self, name: &str, mode: LockMode, options: AcquireOptions) -> Result<Guard> {
         let waiter = &WaiterOptions { value: owner_or_default(options.value), ..WaiterOptions::default() };
         let attempt =
-            |session| async move { queue::acquire_as(&session, name, mode, true, waiter.clone()).await };
+            |session| async move { wait_queue::acquire_as(&session, name, mode, true, waiter.clone()).await };
         let open = self.session_with_ttl(options.ttl);
         in_private_session(open, name, options.timeout, "lock not acquired", attempt).await.map(Guard)
     }

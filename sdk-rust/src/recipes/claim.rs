@@ -11,7 +11,7 @@ use super::barrier;
 use super::fence::{FencedTxn, FencingToken};
 use super::job::Run;
 use super::message_queue::Delivery;
-use super::queue::HeldLock;
+use super::wait_queue::HeldLock;
 use super::waiter::Waiter;
 use crate::error::{Error, ErrorKind, Result};
 use crate::runtime;
@@ -58,7 +58,7 @@ pub struct Claim {
     pub(super) held: HeldLock,
     kind: Kind,
     info: ClaimInfo,
-    /// Dropping it shows [`Claims`](super::claims::Claims) that the work has ended.
+    /// Dropping it shows [`Claims`](super::claim_loop::Claims) that the work has ended.
     pub(super) working: Option<watch::Receiver<()>>,
 }
 

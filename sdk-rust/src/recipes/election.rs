@@ -26,7 +26,7 @@ use futures_util::Stream;
 
 use super::fence::{FencedTxn, FencingToken};
 use super::mutex::owner_or_default;
-use super::queue::{self, HeldLock, WaiterOptions};
+use super::wait_queue::{self, HeldLock, WaiterOptions};
 use super::waiter::Waiter;
 use super::{catalog, keys};
 use crate::backoff::Backoff;
@@ -130,7 +130,7 @@ impl Election {
     pub async fn campaign(&self, value: impl AsRef<[u8]>) -> Result<Leadership> {
         let value = owner_or_default(Bytes::copy_from_slice(value.as_ref()));
         let options = WaiterOptions { value, ..WaiterOptions::default() };
-        let lock = queue::acquire(&self.session, &self.name, options).await.map_err(not_leader)?;
+        let lock = wait_queue::acquire(&self.session, &self.name, options).await.map_err(not_leader)?;
         catalog::record_leader(lock.waiter()).await.map_err(not_leader)?;
         Ok(Leadership::new(lock))
     }

@@ -10,7 +10,7 @@ use super::acquire::{AcquireOptions, in_private_session, in_time, is_loss, log_e
 use super::catalog;
 use super::election::{Leadership, Tenure};
 use super::mutex::owner_or_default;
-use super::queue::{self, WaiterOptions};
+use super::wait_queue::{self, WaiterOptions};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::clock::BootInstant;
@@ -122,7 +122,7 @@ impl Candidate {
         let Self { name, lease, .. } = &*self;
         let wait = |session: Session, value| async move {
             lease.store(session.lease(), Ordering::Relaxed);
-            queue::acquire(&session, name, WaiterOptions { value, ..WaiterOptions::default() }).await
+            wait_queue::acquire(&session, name, WaiterOptions { value, ..WaiterOptions::default() }).await
         };
         if self.is_etcdctl {
             let session = self.open.clone().private().open_or_revoke().await?;

@@ -26,10 +26,10 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::fence::{FencedTxn, FencingToken};
-#[doc(hidden)]
-pub use super::queue::WaiterOptions as MutexOptions;
-use super::queue::{self, HeldLock};
 use super::shared_lock::LockMode;
+#[doc(hidden)]
+pub use super::wait_queue::WaiterOptions as MutexOptions;
+use super::wait_queue::{self, HeldLock};
 use super::waiter::{Waiter, blocked_by};
 use super::{keys, orphan_cleanup, retry};
 use crate::environment;
@@ -126,7 +126,9 @@ impl Mutex {
     /// Dropping the future removes this waiter from the queue in the background. If the lock had just been acquired, it
     /// is released.
     pub async fn lock(&self) -> Result<Guard> {
-        queue::acquire_as(&self.session, &self.name, self.mode, true, self.options.clone()).await.map(Guard)
+        wait_queue::acquire_as(&self.session, &self.name, self.mode, true, self.options.clone())
+            .await
+            .map(Guard)
     }
 
     /// Acquires the lock if it is free and no other client waits for it. Needs one round trip.
@@ -141,7 +143,7 @@ impl Mutex {
     /// As for [`Mutex::lock`].
     pub async fn try_lock(&self) -> Result<Guard> {
         if self.mode != LockMode::Exclusive {
-            return queue::acquire_as(&self.session, &self.name, self.mode, false, self.options.clone())
+            return wait_queue::acquire_as(&self.session, &self.name, self.mode, false, self.options.clone())
                 .await
                 .map(Guard);
         }
@@ -220,7 +222,7 @@ impl Mutex {
             Ok(Some(held))
         };
         let spawn = |gate| self.session.connections().handle.spawn(taking(gate));
-        let taken = queue::attempt(&self.session, &self.name, gate, spawn).await;
+        let taken = wait_queue::attempt(&self.session, &self.name, gate, spawn).await;
         let taken = taken.map_err(|error| Error::internal(format!("lock task failed: {error}")))?;
         taken?.map(Guard).ok_or_else(busy)
     }

@@ -11,9 +11,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::claim::{Claim, ClaimInfo, Kind};
-use super::claims::{Claims, Working};
+use super::claim_loop::{Claims, Working};
 use super::fence::{FencedTxn, FencingToken};
-use super::group::{Group, Membership, Recipe};
+use super::membership::{Group, Membership, Recipe};
 use super::waiter::Waiter;
 use crate::client::Client;
 use crate::environment;

@@ -10,8 +10,8 @@ use crate::clock::now_ms;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::Txn;
 use crate::recipes::claim::shortened;
-use crate::recipes::queue::HeldLock;
 use crate::recipes::schedule::Schedule;
+use crate::recipes::wait_queue::HeldLock;
 use crate::recipes::waiter::Waiter;
 
 /// The limit of each run of a job.

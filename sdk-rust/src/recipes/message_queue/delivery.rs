@@ -15,8 +15,8 @@ use crate::kv::{Compare, Delete, Is, Keys, Order, Put, SortBy, Txn};
 use crate::outage::is_outage;
 use crate::recipes::claim::{Claim, ClaimInfo, Kind, shortened};
 use crate::recipes::keys::prefix;
-use crate::recipes::queue::HeldLock;
 use crate::recipes::retry::commit_with_retry;
+use crate::recipes::wait_queue::HeldLock;
 use crate::recipes::waiter::Waiter;
 use crate::session::Session;
 

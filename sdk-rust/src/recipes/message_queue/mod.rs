@@ -20,7 +20,7 @@ pub use self::operator::{MessageState, MessageStatus, QueueStatus};
 use super::acquire::in_private_session;
 use super::catalog;
 use super::claim::{Claim, ClaimInfo};
-use super::claims::{Claims, Source};
+use super::claim_loop::{Claims, Source};
 use super::fence::{FencedTxn, FencingToken};
 use super::waiter::Waiter;
 use crate::client::Client;

@@ -16,8 +16,8 @@ use tokio::sync::watch;
 
 use super::acquire::log_end;
 use super::claim::Claim;
-use super::group::Membership;
 use super::keys::check_name;
+use super::membership::Membership;
 use super::message_queue::ReceiveOptions;
 use crate::client::Client;
 use crate::error::Result;

@@ -11,7 +11,7 @@ use futures_util::FutureExt as _;
 use super::acquire::is_loss;
 use super::catalog::{self, RecipeKind};
 use super::claim::Claim;
-use super::claims::{Source, Working};
+use super::claim_loop::{Source, Working};
 use super::job::{self, Job};
 use super::keys::{key_of, prefix};
 use super::retry::commit_with_retry;
