@@ -56,7 +56,7 @@ jobs:
       - run: rustup update stable
       - run: pip install maturin --constraint sdk-python/requirements-dev.txt
       - if: contains(matrix.kinds, 'gem')
-        run: make bindings BINDINGS_PROFILE=client
+        run: make bindings BINDINGS_FROM=debug
       - run: python scripts/packages --out target/packages ${{ matrix.kinds }}
       - uses: actions/upload-artifact@v4
         with: { name: "native-${{ matrix.runner }}", path: target/packages }

@@ -10,18 +10,20 @@ ffi-dev:
 	$(if $(CLIENTS_READY),@:,$(CARGO) build --release --locked $(ALL) --lib)
 
 BINDINGS := $(abspath $(TARGET))/bindings
-# The profile of the library that the bindings are read from. They are the same for all profiles. The tests have the
-# library of `release` already, and that of a package needs no RocksDB.
-BINDINGS_PROFILE ?= release
-jar gem docs docs-java docs-kotlin: BINDINGS_PROFILE = $(PROFILE)
+# The generator reads the symbols of a library, which a package's library lacks. The tests have that of `release`
+# already. That of `debug` needs no RocksDB.
+BINDINGS_FROM ?= release
+jar gem docs docs-java docs-kotlin: BINDINGS_FROM = debug
+BUILD_LIBRARY_release = $(MAKE) ffi-dev
+BUILD_LIBRARY_debug = CARGO_PROFILE_DEV_DEBUG=false $(CARGO) build --locked -p folkmoot-ffi
+BINDINGS_LIBRARY = $(TARGET)/$(BINDINGS_FROM)/$(notdir $(LIBRARY))
 
 # Those for Swift are committed, because its package manager builds from the repository.
 bindings: $(if $(CLIENTS_READY),,generators) ## generate the bindings for Kotlin and Ruby
 ifndef CLIENTS_READY
-	rm -rf $(BINDINGS)/native
-	scripts/packages --profile $(BINDINGS_PROFILE) --out $(BINDINGS) native
-	scripts/bindings $(BINDGEN) $(BINDINGS)/native/*/* kotlin $(BINDINGS)/kotlin
-	scripts/bindings $(BINDGEN) $(BINDINGS)/native/*/* ruby sdk-ruby/lib/folkmoot/generated
+	$(BUILD_LIBRARY_$(BINDINGS_FROM))
+	scripts/bindings $(BINDGEN) $(BINDINGS_LIBRARY) kotlin $(BINDINGS)/kotlin
+	scripts/bindings $(BINDGEN) $(BINDINGS_LIBRARY) ruby sdk-ruby/lib/folkmoot/generated
 endif
 
 # With a recipe, make reads the time of this folder again after `bindings`.
