@@ -17,11 +17,10 @@
 //!
 //! # Mixed versions
 //!
-//! [`ENTRY_FORMAT`] increases each time the format is extended. A build that supports only format 1 halts when it
-//! reaches a format 2 command, so members reject such commands with `NotCapable` until the cluster has agreed on format
-//! 2 ([`Kind::EntryFormat`]). A new cluster of one member starts at the newest format. In others, the leader proposes the
-//! upgrade once every member has reported support for the new format; older builds ignore these reports. If a member
-//! with an older build joins after the upgrade, it halts at the first format 2 command.
+//! There is one format so far. [`ENTRY_FORMAT`] increases when a release extends it, or changes the rows that a command
+//! writes. A member halts at a command that it cannot read, so members reject the commands of a newer format with
+//! `NotCapable` until the cluster has agreed on that format ([`Kind::EntryFormat`]). A new cluster starts at
+//! [`ENTRY_FORMAT_MIN`]. The leader proposes a newer format once every member has reported support for it.
 //!
 //! Decoding never panics: any bytes give an [`Entry`] or a [`Fatal::Entry`].
 
@@ -41,18 +40,10 @@ pub const ENTRY_VERSION: u8 = 1;
 /// Version of an entry that ends with a time.
 const ENTRY_VERSION_WITH_TIME: u8 = 2;
 
-/// Newest entry format that this build can read. Format 1 has the kinds up to 16 and no callers. Format 2 adds the
-/// kinds up to 29, and callers. Format 3 adds observers and zones. Format 4 adds times and addresses.
-/// Format 5 stores them with each put of a transaction, and adds allowances. Format 6 adds removals that bar peer URLs.
+/// Newest entry format that this build can read.
 pub const ENTRY_FORMAT: u64 = 6;
-/// First entry format in which a removal can bar the member's peer URLs.
-pub const ENTRY_FORMAT_WITH_BARS: u64 = 6;
-/// First entry format with times and addresses.
-pub const ENTRY_FORMAT_WITH_STAMPS: u64 = 4;
-/// First entry format with allowances.
-pub const ENTRY_FORMAT_WITH_ALLOWANCES: u64 = 5;
-/// First entry format with a stamp in the row of each put. Members compare hashes of their rows, so all switch at once.
-pub const ENTRY_FORMAT_WITH_REPEATED_STAMPS: u64 = 5;
+/// Oldest entry format that this build can read. Lower numbers belong to builds that were never released.
+pub const ENTRY_FORMAT_MIN: u64 = 6;
 
 /// Flag in the `kind` byte, set if the command carries a caller.
 const HAS_CALLER: u8 = 0x80;
@@ -160,11 +151,6 @@ impl Kind {
             29 => Self::EntryFormat,
             _ => return None,
         })
-    }
-
-    /// Returns the first entry format that contains this kind.
-    pub fn entry_format(self) -> u64 {
-        if self as u8 <= Self::MemberDisk as u8 { 1 } else { 2 }
     }
 
     /// Returns whether the command changes the set of voters or learners. Only the leader may propose such a command,
@@ -488,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_without_a_caller_has_the_bytes_of_format_1() {
+    fn a_command_has_fixed_bytes_for_each_kind_of_caller() {
         let written = entry(&[(300, Command::new(Kind::Txn, "abc"))]);
         assert_eq!(written[17..], *b"\x03\xac\x02\x03abc");
         let identity = Identity { name: "ann".into(), revision: 5 };
@@ -506,12 +492,11 @@ mod tests {
     }
 
     #[test]
-    fn each_command_kind_has_a_fixed_number_and_entry_format() {
+    fn each_command_kind_has_a_fixed_number() {
         for number in 0..=u8::MAX {
             let Some(kind) = Kind::from_number(number) else { continue };
             assert_eq!(kind as u8, number);
-            assert_eq!(kind.entry_format(), if number < 17 { 1 } else { 2 });
-            assert!(kind.entry_format() <= ENTRY_FORMAT && number < ALLOWANCE);
+            assert!(number < ALLOWANCE);
         }
     }
 

@@ -216,6 +216,16 @@ pub enum Fatal {
     /// A log entry cannot be decoded: a newer version wrote it, or it is damaged.
     #[error("log entry cannot be read: {0}")]
     Entry(String),
+    /// The cluster has not agreed on an entry format that this version reads.
+    #[error(
+        "data has an entry format that this version no longer reads; save a backup with the version that wrote it \
+         ('folkmoot snapshot save'), and restore that with this one: format={format} oldest_readable={oldest}",
+        oldest = crate::command::ENTRY_FORMAT_MIN
+    )]
+    OlderFormat {
+        /// The format found.
+        format: u64,
+    },
     /// The `raft` crate rejected a call that must not fail.
     #[error("consensus failed: {0}")]
     Raft(String),

@@ -22,9 +22,6 @@ pub struct Stamp {
     pub address: Option<IpAddr>,
     /// The authenticated user.
     pub user: Option<Arc<str>>,
-    /// Whether the row of each put stores the stamp, and not only the first row of the revision, which a compaction may
-    /// delete before the others. True after decoding, so that the copy of a row keeps its stamp.
-    pub is_repeated: bool,
 }
 
 impl Stamp {
@@ -39,7 +36,7 @@ impl Stamp {
     pub(crate) fn decode(rest: &mut &[u8]) -> Option<Self> {
         let (time_ms, address, user) = Self::split(rest)?;
         let user = Some(std::str::from_utf8(user).ok()?).filter(|user| !user.is_empty());
-        Some(Self { time_ms, address, user: user.map(Arc::from), is_repeated: true })
+        Some(Self { time_ms, address, user: user.map(Arc::from) })
     }
 
     /// Like [`Self::decode`], without an allocation.
@@ -84,7 +81,7 @@ mod tests {
         fn a_stamp_is_read_as_written_and_no_part_of_it_is(
             time_ms in 0..1u64 << 48, address: Option<IpAddr>, user in proptest::option::of(".{1,40}"),
         ) {
-            let stamp = Stamp { time_ms, address, user: user.map(Arc::from), is_repeated: true };
+            let stamp = Stamp { time_ms, address, user: user.map(Arc::from) };
             let mut buf = Vec::new();
             stamp.encode(&mut buf);
             prop_assert_eq!(Stamp::decode(&mut &buf[..]), Some(stamp));

@@ -50,8 +50,6 @@ def test_a_removed_member_returns_only_when_it_is_added_and_each_step_is_audited
     members = first, second, removed = site.cluster(flags=[AUTO, "--strict-reconfig-check=false"])
     for member in members:
         member.flags.append(f"--audit-log={member.name}.audit")
-    # A lone founder starts at the newest entry format, on which a larger cluster agrees only a moment after its start.
-    first.start(f"--initial-cluster={first.name}={first.peer}").stop()
     start_all(members)
 
     def audited(member_id):

@@ -142,8 +142,8 @@ def test_a_rolling_upgrade_and_rollback_under_load_lose_nothing(site, previous):
     with repeating(writer, writer, writer):
         writer.advance(1000)
         with repeating(read):
-            # This release has a new entry format, so no rollback follows the upgrade of all three.
-            for count, program in ((2, FOLKMOOT), (2, previous), (3, FOLKMOOT)):
+            # The second rollback holds only for a release that keeps the entry format.
+            for count, program in ((2, FOLKMOOT), (2, previous), (3, FOLKMOOT), (3, previous)):
                 for member in members[:count]:
                     switch(member, program)
 

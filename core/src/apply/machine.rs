@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::meta::{Applied, SCHEMA_WITH_STAMPS};
+use super::meta::Applied;
 use super::observer::ApplyObserver;
 use crate::auth::{self, Auth, AuthReader, Call, Caller, Identity};
 use crate::cluster::{self, Alarm, Alarms, Members};
 use crate::codec::{self, cluster::AlarmAction};
-use crate::command::{Command, Entry, Kind};
+use crate::command::{Command, ENTRY_FORMAT_MIN, Entry, Kind};
 use crate::env::{Engine, Family, RowChange, WriteBatch};
 use crate::error::{Error, Failure, Fatal};
 use crate::event::EventBatch;
@@ -95,7 +95,7 @@ impl Machine {
             members: Members::default(),
             alarms: Alarms::default(),
             cluster_version: String::new(),
-            entry_format: 1,
+            entry_format: ENTRY_FORMAT_MIN,
             auth_reader: AuthReader::new(Arc::clone(&auth)),
             auth,
             applied,
@@ -274,12 +274,11 @@ impl Machine {
                     Caller::User(identity) => Some(Arc::clone(&identity.name)),
                     Caller::Anonymous | Caller::Member => None,
                 };
-                let is_repeated = self.entry_format() >= crate::command::ENTRY_FORMAT_WITH_REPEATED_STAMPS;
+
                 self.store.set_stamp(time_ms.map(|time_ms| Stamp {
                     time_ms,
                     address: command.address,
                     user,
-                    is_repeated,
                 }));
                 let result = match self.execute(command, (entry.index, entry.term), awaited, effects) {
                     Ok(reply) => Ok(reply),
@@ -529,9 +528,7 @@ impl Machine {
             }
         }
         self.applied.revision = batch.revision;
-        if batch.stamp.is_some() {
-            self.applied.schema = SCHEMA_WITH_STAMPS;
-        }
+
         effects.push(Effect::Events(batch));
         Ok(())
     }

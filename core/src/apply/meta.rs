@@ -3,9 +3,6 @@
 //!
 //! Layout (little-endian): the schema as a u8; the index, term, revision, compacted revision, chain hash and cluster id
 //! as 8 bytes each; then the voters and the learners, each as a u32 count followed by u64 ids.
-//!
-//! The schema is 1 until a user or role is added, then 2. Builds without support for authentication accept only schema
-//! 1, which keeps them from serving protected keys to any client. It is 3 from the first revision with a stamp on.
 
 use bytes::{Buf, BufMut};
 
@@ -16,12 +13,8 @@ use crate::types::{ClusterId, LogIndex, MemberId, Term};
 
 const KEY: &[u8] = b"applied";
 const INSTALLED: &[u8] = b"installed";
-/// Schema version of a store that has never had users or roles.
-pub const SCHEMA: u8 = 1;
-/// Schema version of a store with users or roles.
-pub const SCHEMA_WITH_USERS: u8 = 2;
-/// Schema version of a store whose rows may contain stamps. Newer versions are rejected.
-pub const SCHEMA_WITH_STAMPS: u8 = 3;
+/// Version of the layout of all rows. The numbers from 1 up to this one name the same layout; higher ones are rejected.
+const SCHEMA: u8 = 3;
 
 /// The applied position and related data.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,8 +34,6 @@ pub struct Applied {
     pub cluster_id: ClusterId,
     /// The voters and learners.
     pub conf_state: ConfState,
-    /// Version of the layout of all rows: [`SCHEMA`] to [`SCHEMA_WITH_STAMPS`].
-    pub schema: u8,
 }
 
 impl Applied {
@@ -59,7 +50,7 @@ impl Applied {
     /// Writes the applied position to `rows`.
     pub fn write(&self, rows: &mut WriteBatch) {
         let mut value = Vec::with_capacity(64);
-        value.put_u8(self.schema);
+        value.put_u8(SCHEMA);
         value.put_u64_le(self.index.0);
         value.put_u64_le(self.term.0);
         value.put_i64_le(self.revision);
@@ -80,10 +71,10 @@ impl Applied {
         let Some(mut value) = engine.get(Family::Meta, KEY)? else { return Ok(None) };
         let damaged = || Fatal::Damaged("applied position cannot be decoded".into());
         let schema = value.try_get_u8().map_err(|_| damaged())?;
-        if !(SCHEMA..=SCHEMA_WITH_STAMPS).contains(&schema) {
+        if !(1..=SCHEMA).contains(&schema) {
             return Err(Fatal::Damaged(format!(
                 "unknown schema version, start the version that wrote this data or a newer one; \
-                 schema={schema} newest_known={SCHEMA_WITH_STAMPS}"
+                 schema={schema} newest_known={SCHEMA}"
             )));
         }
         if value.len() < 48 {
@@ -102,7 +93,7 @@ impl Applied {
         let voters = members().ok_or_else(damaged)?;
         let learners = members().ok_or_else(damaged)?;
         let conf_state = ConfState { voters, learners };
-        Ok(Some(Self { index, term, revision, compact_revision, chain_hash, cluster_id, conf_state, schema }))
+        Ok(Some(Self { index, term, revision, compact_revision, chain_hash, cluster_id, conf_state }))
     }
 }
 
@@ -136,7 +127,6 @@ mod tests {
             chain_hash: 77,
             cluster_id: ClusterId(5),
             conf_state: ConfState { voters: vec![MemberId(1), MemberId(2)], learners: vec![MemberId(3)] },
-            schema: SCHEMA_WITH_USERS,
         }
     }
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use super::gate;
 use super::machine::{Effect, Machine};
-use super::meta::SCHEMA_WITH_USERS;
 use crate::auth::{self, Auth, AuthReader, Call, Caller, Change, Identity};
 use crate::codec::auth::Login;
 use crate::command::Kind;
@@ -60,7 +59,6 @@ impl Machine {
         let next = self.auth.after(change)?;
         if next != *self.auth {
             auth::rows::put_changes(&self.auth, &next, &mut self.rows);
-            self.applied.schema = self.applied.schema.max(SCHEMA_WITH_USERS);
             self.set_auth(next);
             effects.push(Effect::AuthChanged);
         }

@@ -7,7 +7,7 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use super::{Alarm, AlarmKind, Alarms, Member, Members};
-use crate::command::{get_bytes, get_uv, put_bytes, put_uv};
+use crate::command::{ENTRY_FORMAT_MIN, get_bytes, get_uv, put_bytes, put_uv};
 use crate::env::{Engine, Family, WriteBatch, for_each_row};
 use crate::error::Fatal;
 use crate::types::MemberId;
@@ -32,7 +32,6 @@ pub fn put_member(rows: &mut WriteBatch, member: &Member) {
     put_list(&mut value, &member.peer_urls);
     put_list(&mut value, &member.client_urls);
     value.put_u64_le(member.disk_id);
-    // Omit an empty zone. The row then has the same bytes as in older builds, so the state hashes still match.
     if !member.zone.is_empty() {
         put_bytes(&mut value, member.zone.as_bytes());
     }
@@ -94,10 +93,25 @@ pub fn put_entry_format(rows: &mut WriteBatch, format: u64) {
     rows.put(Family::Sys, ENTRY_FORMAT, &value);
 }
 
-/// Reads the newest entry format that all members can read: 1 if the cluster has not agreed on a newer one.
+/// Reads the newest entry format that all members can read.
+///
+/// # Errors
+/// `OlderFormat` if it is below [`ENTRY_FORMAT_MIN`]. This build would derive other rows from such a log than the other
+/// members did.
 pub fn load_entry_format(engine: &dyn Engine) -> Result<u64, Fatal> {
-    let Some(mut value) = engine.get(Family::Sys, ENTRY_FORMAT)? else { return Ok(1) };
-    get_uv(&mut value).ok_or_else(|| Fatal::Damaged("row of the entry format cannot be decoded".into()))
+    let Some(mut value) = engine.get(Family::Sys, ENTRY_FORMAT)? else {
+        // A member that joins has no rows until its first snapshot. Format 1 had members, but not this row.
+        let (members, ..) = load(engine)?;
+        let has_members = members.iter().next().is_some();
+        return if has_members { Err(Fatal::OlderFormat { format: 1 }) } else { Ok(ENTRY_FORMAT_MIN) };
+    };
+
+    let format = get_uv(&mut value)
+        .ok_or_else(|| Fatal::Damaged("row of the entry format cannot be decoded".into()))?;
+    if format < ENTRY_FORMAT_MIN {
+        return Err(Fatal::OlderFormat { format });
+    }
+    Ok(format)
 }
 
 /// Reads the members, the alarms and the cluster version.
@@ -158,8 +172,7 @@ fn read_member(id: MemberId, value: &[u8]) -> Option<Member> {
     let name = get_text(&mut rest)?;
     let peer_urls = get_list(&mut rest)?;
     let client_urls = get_list(&mut rest)?;
-    // Rows written by an older release do not have this field.
-    let disk_id = if rest.has_remaining() { rest.try_get_u64_le().ok()? } else { 0 };
+    let disk_id = rest.try_get_u64_le().ok()?;
     let zone = if rest.has_remaining() { get_text(&mut rest)? } else { String::new() };
     Some(Member { id, name, peer_urls, client_urls, learner, observer, zone, disk_id })
 }
@@ -209,7 +222,7 @@ mod tests {
         put_cluster_version(&mut rows, "3.6.0");
         assert_eq!(load_cluster_token(&engine).unwrap(), "");
         put_cluster_token(&mut rows, "one");
-        assert_eq!(load_entry_format(&engine).unwrap(), 1);
+        assert_eq!(load_entry_format(&engine).unwrap(), ENTRY_FORMAT_MIN);
         put_entry_format(&mut rows, 300);
         engine.write(&rows).unwrap();
         assert_eq!(load_entry_format(&engine).unwrap(), 300);
@@ -220,6 +233,21 @@ mod tests {
         assert_eq!(members.barred_urls(), ["http://c:3"]);
         assert_eq!(alarms.list(None), vec![alarm]);
         assert_eq!(version, "3.6.0");
+    }
+
+    #[test]
+    fn every_older_entry_format_is_refused() {
+        let engine = MemoryEngine::new();
+        let mut rows = WriteBatch::new();
+        put_member(&mut rows, &Member::default());
+        engine.write(&rows).unwrap();
+        assert_eq!(load_entry_format(&engine), Err(Fatal::OlderFormat { format: 1 }));
+
+        for format in 2..ENTRY_FORMAT_MIN {
+            put_entry_format(&mut rows, format);
+            engine.write(&rows).unwrap();
+            assert_eq!(load_entry_format(&engine), Err(Fatal::OlderFormat { format }));
+        }
     }
 
     #[test]

@@ -137,7 +137,7 @@ pub fn bars_urls(body: &[u8]) -> bool {
 }
 
 /// Returns the body of a removal as [`member_remove`] encodes it.
-pub fn without_bar(body: Bytes) -> Bytes {
+fn without_bar(body: Bytes) -> Bytes {
     if bars_urls(&body) { body.slice(..size_of::<u64>()) } else { body }
 }
 
@@ -152,14 +152,13 @@ pub fn decode_member_id(body: Bytes) -> Result<MemberId, Fatal> {
     Ok(MemberId(u64::from_le_bytes(bytes)))
 }
 
-/// Returns whether an encoded member is an observer or has a zone. Both require entry format 3.
-pub fn has_extensions(body: &[u8]) -> bool {
+/// Returns whether an encoded member is an observer or has a zone.
+fn has_extensions(body: &[u8]) -> bool {
     body.first() == Some(&0)
 }
 
 fn encode_member(member: &Member) -> Vec<u8> {
-    // Prefix a zero byte if the member is an observer or has a zone. No protobuf message starts with a zero, so an
-    // older build fails to decode the command and halts, instead of mistaking an observer for a voter.
+    // In the entry format, an observer or a member with a zone starts with a zero byte. No protobuf message does.
     let mark = (member.observer || !member.zone.is_empty()).then_some(0);
     mark.into_iter().chain(member_to_wire(member).encode_to_vec()).collect()
 }

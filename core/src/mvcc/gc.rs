@@ -23,8 +23,9 @@ use crate::mutant::mutant;
 use crate::types::Revision;
 
 const KEY: &[u8] = b"gc";
-/// Format 1 had no checksum.
+/// First byte of the row.
 const FORMAT: u8 = 2;
+const ROW_BYTES: usize = 41;
 /// Key of the row that stores the current and the previous compact revision (each an i64 le).
 pub(super) const COMPACTIONS: &[u8] = b"compactions";
 
@@ -92,7 +93,7 @@ pub(super) fn put_compactions(rows: &mut WriteBatch, compact_revision: i64, prev
 }
 
 /// Returns the compact revision that preceded `compact_revision`. If none is recorded, returns `compact_revision`
-/// itself. There is no record before the first compaction, or if the last compaction was done by an older release.
+/// itself. There is no record before the first compaction, or if an import or a restore has set the compact revision.
 pub(super) fn load_previous(engine: &dyn Engine, compact_revision: i64) -> Result<i64, Fatal> {
     let Some(mut row) = engine.get(Family::Meta, COMPACTIONS)? else { return Ok(compact_revision) };
     if row.len() != 16 {
@@ -104,7 +105,7 @@ pub(super) fn load_previous(engine: &dyn Engine, compact_revision: i64) -> Resul
 }
 
 fn encode(state: &GcState) -> Vec<u8> {
-    let mut row = Vec::with_capacity(41);
+    let mut row = Vec::with_capacity(ROW_BYTES);
     row.put_u8(FORMAT);
     row.put_i64_le(state.from);
     row.put_i64_le(state.to);
@@ -116,17 +117,14 @@ fn encode(state: &GcState) -> Vec<u8> {
 }
 
 fn decode(mut row: &[u8]) -> Option<GcState> {
-    if !matches!((row.first(), row.len()), (Some(1), 29) | (Some(&FORMAT), 41)) {
+    if row.len() != ROW_BYTES || row[0] != FORMAT {
         return None;
     }
     row.advance(1);
     let from = row.get_i64_le();
     let to = row.get_i64_le();
     let cursor = Revision { main: row.get_i64_le(), sub: row.get_u32_le() };
-    let examined = match row.is_empty() {
-        true => Checksum::default(),
-        false => Checksum { crc: row.get_u32_le(), bytes: row.get_u64_le() },
-    };
+    let examined = Checksum { crc: row.get_u32_le(), bytes: row.get_u64_le() };
     let is_valid = 0 <= from && from < to && to < i64::MAX && from <= cursor.main;
     is_valid.then_some(GcState { from, to, cursor, examined })
 }
@@ -219,14 +217,10 @@ mod tests {
             let cursor = Revision { main: from + done, sub };
             let state = GcState { from, to: from + length, cursor, examined: Checksum { crc, bytes } };
             prop_assert_eq!(decode(&encode(&state)), Some(state));
-            let mut format_1 = encode(&state);
-            format_1[0] = 1;
-            format_1.truncate(29);
-            prop_assert_eq!(decode(&format_1), Some(GcState { examined: Checksum::default(), ..state }));
         }
 
         #[test]
-        fn decoding_arbitrary_bytes_never_panics(row in prop::collection::vec(any::<u8>(), 0..40)) {
+        fn decoding_arbitrary_bytes_never_panics(row in prop::collection::vec(any::<u8>(), 0..=ROW_BYTES)) {
             let _ = decode(&row);
         }
     }

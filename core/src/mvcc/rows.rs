@@ -225,9 +225,10 @@ pub(super) fn put_version<B: AsRef<[u8]>>(
     let stamp_at = head.len;
     let mut rev_head = head;
     scratch.clear();
-    // A tombstone needs no stamp of its own: it is readable only as long as the first row of its revision is stored.
+    // Each put has the stamp, because a compaction may delete the first row of a revision before the others. A
+    // tombstone needs no stamp of its own: it is readable only as long as the first row of its revision is stored.
     let is_first = version.revision.sub == 0;
-    if let Some(stamp) = stamp.filter(|stamp| is_first || (stamp.is_repeated && !version.tombstone)) {
+    if let Some(stamp) = stamp.filter(|_| is_first || !version.tombstone) {
         rev_head.bytes[0] |= STAMP;
         stamp.encode(scratch);
     }

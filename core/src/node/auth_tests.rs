@@ -3,12 +3,11 @@
 use folkmoot_proto::{authpb, etcdserverpb as pb};
 
 use super::cluster_tests::{SECOND, add, ok, same_everywhere, settled};
-use super::test_cluster::{TestCluster, revision};
+use super::test_cluster::TestCluster;
 use super::*;
 use crate::auth::{Call, Caller, Identity, permission_type};
 use crate::codec;
 use crate::command::{Command, Kind};
-use crate::env::{Family, WriteBatch};
 use crate::types::{KeyRange, LeaseId};
 
 fn by(cluster: &TestCluster, at: usize, name: &str) -> Caller {
@@ -318,61 +317,4 @@ fn a_denied_removal_of_the_leader_does_not_transfer_leadership() {
     }
     assert_eq!(cluster.leader(), Some(leader));
     assert_eq!(cluster.hosts[leader].node().conf_state().voters.len(), 3);
-}
-
-/// Returns a cluster that looks as if it was created by an older build without authentication support.
-fn with_old_rows() -> TestCluster {
-    let mut cluster = TestCluster::new(3);
-    for at in 0..3 {
-        cluster.crash(at);
-        let mut rows = WriteBatch::new();
-        rows.delete(Family::Sys, b"format");
-        cluster.hosts[at].engine.write(&rows).unwrap();
-        cluster.hosts[at].engine.flush().unwrap();
-    }
-    cluster
-}
-
-#[test]
-fn commands_of_a_newer_format_are_refused_until_all_members_can_read_them() {
-    let mut cluster = with_old_rows();
-    // Leave the third member down, so that, like an older build, it never reports its entry format.
-    (0..2).for_each(|at| cluster.start(at));
-    let leader = cluster.elect();
-    cluster.pass(5 * SECOND);
-    assert_eq!(result(&mut cluster, leader, add_user("ann")), Err(Error::NotCapable));
-    let slot = cluster.put(leader, "a", "1", 0);
-    assert_eq!(revision(cluster.reply(leader, slot)), 2);
-    cluster.start(2);
-    cluster.pass(5 * SECOND);
-    for at in 0..3 {
-        assert_eq!(cluster.hosts[at].node().machine.entry_format(), crate::command::ENTRY_FORMAT);
-    }
-    assert!(result(&mut cluster, leader, add_user("ann")).is_ok());
-    cluster.pass(SECOND);
-    same_everywhere(&cluster);
-}
-
-#[test]
-fn revisions_get_the_time_of_the_leader_only_once_all_members_can_read_it() {
-    let mut cluster = with_old_rows();
-    (0..2).for_each(|at| cluster.start(at));
-    let leader = cluster.elect();
-    cluster.hosts[leader].node.as_mut().unwrap().set_wall_clock(77);
-    let address = Some([10, 0, 0, 7].into());
-    let put = Command { address, ..Command::new(Kind::Put, &b"\x0a\x01k"[..]) };
-    result(&mut cluster, 1 - leader, put.clone()).unwrap();
-    assert_eq!(cluster.hosts[leader].node().machine.applied().schema, crate::apply::meta::SCHEMA);
-    cluster.start(2);
-    cluster.pass(5 * SECOND);
-    result(&mut cluster, 1 - leader, put).unwrap();
-    cluster.pass(SECOND);
-    for host in &cluster.hosts {
-        let (versions, _) = host.node().machine.store().reader().versions(b"k", 3, 9, 9).unwrap();
-        let stamps: Vec<_> = versions.into_iter().map(|version| version.stamp).collect();
-        assert_eq!(
-            stamps,
-            [Some(crate::stamp::Stamp { time_ms: 77, address, user: None, is_repeated: true }), None]
-        );
-    }
 }

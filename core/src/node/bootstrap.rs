@@ -2,10 +2,12 @@
 //!
 //! A new cluster starts as if a snapshot at log index 1 had been installed on every initial member. A member that joins
 //! later with an empty disk therefore needs a real snapshot: the log alone does not record the initial membership.
+//!
+//! A new cluster starts at the oldest entry format, so that its founders may run different releases.
 
-use crate::apply::meta::{Applied, SCHEMA, SCHEMA_WITH_STAMPS, load_installed, mark_installed};
+use crate::apply::meta::{Applied, load_installed, mark_installed};
 use crate::cluster::{Member, rows};
-use crate::command::{ENTRY_FORMAT, ENTRY_FORMAT_WITH_STAMPS};
+use crate::command::ENTRY_FORMAT_MIN;
 use crate::env::{Engine, WriteBatch};
 use crate::error::Fatal;
 use crate::raft::ConfState;
@@ -19,19 +21,6 @@ pub struct Bootstrap {
     pub cluster_id: ClusterId,
     /// The initial members. Empty when joining an existing cluster, in which case a snapshot supplies the member list.
     pub members: Vec<Member>,
-}
-
-impl Bootstrap {
-    /// Returns the first entry format. Another founder may run the previous build, if that can read rows of `schema`.
-    fn entry_format(&self, schema: u8) -> u64 {
-        if self.members.len() == 1 {
-            ENTRY_FORMAT
-        } else if schema >= SCHEMA_WITH_STAMPS {
-            ENTRY_FORMAT_WITH_STAMPS
-        } else {
-            ENTRY_FORMAT_WITH_STAMPS - 1
-        }
-    }
 }
 
 /// Log index and term at which a new cluster starts.
@@ -49,7 +38,7 @@ pub fn bootstrap(engine: &dyn Engine, cluster: &Bootstrap) -> Result<(), Fatal> 
     let (index, term) = match cluster.members.is_empty() {
         true => (LogIndex(0), Term(0)),
         false => {
-            rows::put_entry_format(&mut batch, cluster.entry_format(SCHEMA));
+            rows::put_entry_format(&mut batch, ENTRY_FORMAT_MIN);
             GENESIS
         }
     };
@@ -62,7 +51,6 @@ pub fn bootstrap(engine: &dyn Engine, cluster: &Bootstrap) -> Result<(), Fatal> 
         chain_hash: 0,
         cluster_id: cluster.cluster_id,
         conf_state,
-        schema: SCHEMA,
     };
     write_first_position(&mut batch, applied);
     Ok(engine.write(&batch)?)
@@ -85,7 +73,7 @@ pub fn bootstrap_restored(batch: &mut WriteBatch, found: Applied, cluster: &Boot
         rows::put_member(batch, member);
         conf_state.voters.push(member.id);
     }
-    rows::put_entry_format(batch, cluster.entry_format(found.schema));
+    rows::put_entry_format(batch, ENTRY_FORMAT_MIN);
     let (index, term) = GENESIS;
     write_first_position(batch, Applied { index, term, cluster_id: cluster.cluster_id, conf_state, ..found });
 }

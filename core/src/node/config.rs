@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::command::ENTRY_FORMAT;
 use crate::limits;
 use crate::types::{ClusterId, MemberId};
 
@@ -51,6 +52,8 @@ pub struct NodeConfig {
     pub lease_checkpoints: bool,
     /// Whether a corrupt member replaces its state with the leader's without an operator's consent.
     pub auto_repair: bool,
+    /// Newest entry format that this member reports and proposes. Only tests change it, to act as a later release.
+    pub newest_entry_format: u64,
 }
 
 impl NodeConfig {
@@ -78,6 +81,7 @@ impl NodeConfig {
             max_learners: 1,
             lease_checkpoints: false,
             auto_repair: false,
+            newest_entry_format: ENTRY_FORMAT,
         }
     }
 

@@ -21,8 +21,7 @@
 //! 14 withdraw        term u64 le | lease i64 le…
 //! ```
 //!
-//! The entry format report has the same kind number as the contacts message, so that older builds decode it as an empty
-//! list of contacts and ignore it.
+//! The entry format report and the contacts message share a kind number. The first field distinguishes them.
 //!
 //! `generation` is the requesting member's, and increases each time it starts. `uv` is an unsigned varint.
 //!
@@ -92,7 +91,7 @@ pub enum Message {
         /// Replies for the receiver's clients.
         replies: Vec<LeaseReply>,
     },
-    /// Reports [`super::Input::ClientDisconnected`] to the leader. Older builds drop it with a warning.
+    /// Reports [`super::Input::ClientDisconnected`] to the leader.
     Disconnected {
         /// Term in which the receiver must lead.
         term: Term,

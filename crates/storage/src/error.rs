@@ -119,6 +119,21 @@ pub enum StorageError {
         /// The newest format that this version reads.
         newest: u64,
     },
+    /// A build that was never released created the directory.
+    #[error(
+        "data directory has a format that this version no longer reads, and nothing was changed; save a backup with \
+         the version that wrote it ('folkmoot snapshot save'), and restore that with this one: path={} \
+         format={format} oldest_readable={oldest}",
+        path.display()
+    )]
+    OlderFormat {
+        /// The file that contains the format number.
+        path: PathBuf,
+        /// The format found.
+        format: u64,
+        /// The oldest format that this version reads.
+        oldest: u64,
+    },
     /// The write-ahead log is not in the configured directory.
     #[error(
         "write-ahead log is in another directory: start with the former --wal-dir, or stop the member, move the \
@@ -188,13 +203,13 @@ pub enum StorageError {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The directory has a member in the layout of older formats, and also files in `member/`.
+    /// The directory has the entries of `member/` at its top: it is that folder, or a copy of it.
     #[error(
-        "data directory has two members, one in member/ and one beside it (meta, wal, db); move one of them away: \
-         dir={}",
+        "data directory has a member's files at its top (meta, wal, db), and nothing was changed; they belong in \
+         member/: if this is that folder, use its parent, otherwise move them all into an empty member/: dir={}",
         dir.display()
     )]
-    TwoMembers {
+    MemberAtTop {
         /// The data directory.
         dir: PathBuf,
     },
@@ -271,7 +286,7 @@ pub enum StorageError {
         /// The engine's message.
         reason: String,
     },
-    /// A snapshot from another member is damaged, incomplete, or in a newer format.
+    /// A snapshot from another member is damaged, incomplete, or in a format that this version does not read.
     #[error(
         "snapshot is unusable and was not installed: dir={}: {reason}",
         dir.display()

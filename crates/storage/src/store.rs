@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use folkmoot_core::apply::meta::Applied;
+use folkmoot_core::cluster::rows::load_entry_format;
 use folkmoot_core::env::{Family, WriteBatch};
 use folkmoot_core::error::Fatal;
 use folkmoot_core::node::{Replayed, check_log, replay};
@@ -108,8 +109,7 @@ impl CheckedStore {
             return Err(dir.missing_log());
         }
         let log = ReadLog::in_dir(&dir.wal_dir(), dir.identity().into(), log_options)?;
-        // In older formats, a restored member got its log at its first start.
-        if log.recovered.tail.is_none() && (dir.was_started() || !dir.has_older_format()) {
+        if log.recovered.tail.is_none() {
             return Err(dir.missing_log());
         }
         log.check_mark(&dir.log_mark())?;
@@ -191,9 +191,12 @@ fn read_database(dir: &DataDir, options: StoreOptions) -> Result<(Arc<dyn Databa
     let applied = applied.ok_or_else(|| StorageError::Missing { part: "database", path: path.clone() })?;
     let disk_id = engine.get(Family::Meta, DISK_KEY).map_err(|error| invalid(error.into()))?;
     let is_own = disk_id.is_some_and(|id| id[..] == dir.disk_id().to_le_bytes());
-    if applied.cluster_id != dir.identity().cluster_id || !(is_own || dir.has_older_format()) {
+    if applied.cluster_id != dir.identity().cluster_id || !is_own {
         return Err(StorageError::ForeignDatabase { path });
     }
+
+    // The state machine checks the format, too, but only after the store has been opened for writing.
+    load_entry_format(&*engine).map_err(invalid)?;
     Ok((engine, applied))
 }
 

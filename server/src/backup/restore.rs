@@ -335,7 +335,7 @@ impl Loader<'_> {
         if !is_past && (applied.revision, end.revision) != (object.revision, object.revision) {
             return Err(format!("change file lacks its last revisions; name={object}").into());
         }
-        applied.schema = end.schema;
+
         if is_included {
             *applied = end;
             self.change_tables(&tables, meta.get(Family::Meta, WHOLE)?.is_some(), &mut batch)?;

@@ -443,21 +443,17 @@ async fn announce(node: &NodeHandle, auth_file: Option<AuthFile>) -> Result<(), 
     if settings.initial_corrupt_check {
         check_state(node).await?;
     }
-    let mut member = Member {
+    let member = Member {
         id: node.member_id(),
         name: settings.config.name.clone(),
         peer_urls: settings.advertise_peer.clone(),
         client_urls: settings.advertise_client.clone(),
+        zone: settings.config.zone.clone(),
         ..Member::default()
     };
     propose_until_done(node, codec::cluster::publish(&member), "publish the member").await;
     tracing::info!("local-member-id" = %member.id, "published local member to cluster through raft");
-    if !settings.config.zone.is_empty() {
-        // Publish the zone in a second step. The zone requires a recent log entry format, and this member can only
-        // determine which format the cluster uses after catching up with the log.
-        member.zone.clone_from(&settings.config.zone);
-        propose_until_done(node, codec::cluster::publish(&member), "publish the member's zone").await;
-    }
+
     let disk = codec::cluster::member_disk(node.member_id(), node.data_dir().disk_id());
     propose_until_done(node, disk, "publish the member's disk").await;
     if settings.cluster_state == ClusterState::Auto {

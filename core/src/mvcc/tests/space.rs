@@ -20,12 +20,7 @@ fn a_version_counts_for_its_writer_and_later_as_history() {
     let mut fixture = StoreFixture::new(0);
     let reader = fixture.store.reader();
     reader.take_turnover();
-    fixture.store.set_stamp(Some(Stamp {
-        time_ms: 1,
-        address: None,
-        user: Some("ann".into()),
-        is_repeated: true,
-    }));
+    fixture.store.set_stamp(Some(Stamp { time_ms: 1, address: None, user: Some("ann".into()) }));
 
     let long = version_bytes(1, 5);
     let short = version_bytes(1, 1);

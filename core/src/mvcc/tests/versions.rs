@@ -6,7 +6,7 @@ use super::*;
 use crate::stamp::Stamp;
 
 fn stamp(time_ms: u64) -> Option<Stamp> {
-    Some(Stamp { time_ms, address: Some([10, 0, 0, 7].into()), user: Some("ann".into()), is_repeated: true })
+    Some(Stamp { time_ms, address: Some([10, 0, 0, 7].into()), user: Some("ann".into()) })
 }
 
 proptest! {

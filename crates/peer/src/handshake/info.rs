@@ -91,7 +91,6 @@ impl ClusterInfo {
         put_bytes(&mut out, self.version.as_bytes());
         put_bytes(&mut out, self.token.as_bytes());
         match self.standing {
-            // Earlier versions reject further bytes, and must be able to join a running cluster.
             Standing::Used => {}
             Standing::Blank(id) => {
                 out.put_u64_le(id.0);
@@ -115,9 +114,7 @@ impl ClusterInfo {
         let removed = (0..count).map(|_| body.u64("removed").map(MemberId)).collect::<Result<_, _>>()?;
         let leader = optional(&mut body, "leader")?.map(MemberId);
         let version = body.text(MemberInfo::TEXT_BYTES_MAX, "version")?;
-        // Members of earlier versions do not send the token.
-        let token =
-            if body.is_empty() { String::new() } else { body.text(MemberInfo::TEXT_BYTES_MAX, "token")? };
+        let token = body.text(MemberInfo::TEXT_BYTES_MAX, "token")?;
         let standing = if body.is_empty() { Standing::Used } else { standing(&mut body)? };
         body.end()?;
         Ok(Self { cluster_id, members, removed, leader, version, token, standing })
@@ -228,12 +225,10 @@ mod tests {
         #[test]
         fn cluster_info_round_trips_and_is_rejected_when_truncated(info in info()) {
             let bytes = info.encode().unwrap();
-            let without_token = bytes.len() - 4 - info.token.len();
-            for end in (0..bytes.len()).filter(|end| *end != without_token) {
+            for end in 0..bytes.len() {
                 prop_assert!(ClusterInfo::decode(&bytes[..end]).is_err());
             }
-            let earlier_version = ClusterInfo { token: String::new(), ..info.clone() };
-            prop_assert_eq!(ClusterInfo::decode(&bytes[..without_token]), Ok(earlier_version));
+
             prop_assert_eq!(ClusterInfo::decode(&bytes), Ok(info));
         }
 

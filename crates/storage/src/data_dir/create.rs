@@ -90,7 +90,7 @@ impl DataDir {
         }
         files::create_dir(&path)?;
         lock.extend_to(&path)?;
-        let meta = Meta { identity: options.identity, disk_id: rand::random(), format: meta::FORMAT };
+        let meta = Meta { identity: options.identity, disk_id: rand::random() };
         let mut dir = Self::new(root, path, meta, EngineNumber::FIRST, lock);
         let new_log =
             log.as_deref().map(|log| log.ancestors().take_while(|dir| !dir.exists()).last().unwrap_or(log));

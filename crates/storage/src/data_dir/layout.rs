@@ -20,16 +20,14 @@ pub(super) fn find(root: &Path) -> Result<Option<(PathBuf, Meta)>, StorageError>
     let folder = root.join(MEMBER);
     let has = |dir: &Path, wanted| Ok::<_, StorageError>(list(dir)?.iter().any(|name| name == wanted));
     let lost = |dir: &Path| StorageError::Missing { part: "description of the member", path: dir.join(META) };
+    if has(root, META)? {
+        // Older formats had the file here. Reading it reports them with their number.
+        meta::read(&root.join(META))?;
+        return Err(StorageError::MemberAtTop { dir: root.to_owned() });
+    }
+
     // Even a failed start of etcd creates its database, so the member's own description counts first.
     let has_etcd_files = etcd_database(root).is_some();
-    if has(root, META)? {
-        let meta = meta::read(&root.join(META))?;
-        let is_folder_of_etcd = has_etcd_files && !has(&folder, META)?;
-        return match is_folder_of_etcd || is_unused(&folder)? {
-            true => Ok(Some((root.to_owned(), meta))),
-            false => Err(StorageError::TwoMembers { dir: root.to_owned() }),
-        };
-    }
     if has(&folder, META)? {
         let path = folder.join(META);
         let bytes = text::read(&path)?;

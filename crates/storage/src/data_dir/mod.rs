@@ -13,8 +13,8 @@
 //! member/tmp/        temporary files and arriving snapshots; removed at every start
 //! ```
 //!
-//! The files are below `member/` because scripts for etcd copy and remove that folder. Before format 4 they were
-//! beside `LOCK`, and such a directory keeps its layout. Unrelated entries are left alone.
+//! The files are below `member/` because scripts for etcd copy and remove that folder. Unrelated entries are left
+//! alone.
 
 mod create;
 mod engines;
@@ -138,7 +138,7 @@ impl DataDir {
         }
     }
 
-    /// Removes temporary files and replaced engines, and upgrades the format. The store must have been checked.
+    /// Removes temporary files and replaced engines. The store must have been checked.
     pub(crate) fn clean_up(&mut self) -> Result<(), StorageError> {
         for link in [self.wal_dir(), self.db_dir()].iter().filter(|path| path.is_symlink()) {
             links::claim(link)?;
@@ -161,10 +161,7 @@ impl DataDir {
             }
         }
         files::create_dir(&self.snap_dir())?;
-        if self.meta.format < meta::FORMAT_WITH_ENGINES {
-            self.meta.format = meta::FORMAT_WITH_ENGINES;
-            self.write_meta()?;
-        }
+
         self.lock.keep();
         self.lock.record_owner()
     }
@@ -175,29 +172,14 @@ impl DataDir {
 
     /// Gives the files that root has created to the owner of the directory, who must be able to start the member.
     pub(crate) fn restore_owner(&self) -> Result<(), StorageError> {
-        let paths = match self.path == self.root {
-            true => [META, TMP, engines::POINTER, &self.engine().to_string()]
-                .map(|name| self.path.join(name))
-                .to_vec(),
-            false => vec![self.path.clone()],
-        };
+        let lock = self.root.join(LOCK);
         // The data directory may be a volume of root's, in which the member owns only its folder.
         for owner in [&self.path, &self.root] {
-            for path in paths.iter().chain([&self.root.join(LOCK)]).filter(|path| path.exists()) {
+            for path in [&self.path, &lock].into_iter().filter(|path| path.exists()) {
                 files::give_to_owner_of(owner, path)?;
             }
         }
         Ok(())
-    }
-
-    /// Returns whether the directory is from before format 4, so that its database may lack the disk id.
-    pub(crate) fn has_older_format(&self) -> bool {
-        self.meta.format < meta::FORMAT
-    }
-
-    /// Returns whether a member has run on this directory.
-    pub(crate) fn was_started(&self) -> bool {
-        self.path.join(GENERATION).exists()
     }
 
     /// Returns the folder with the member's files.

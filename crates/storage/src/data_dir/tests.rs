@@ -172,9 +172,8 @@ fn a_running_member_excludes_others_that_bypass_its_lock_file() {
     let dir = tempfile::tempdir().expect("temp dir");
     let data = start(dir.path()).expect("create");
     fs::remove_file(dir.path().join(LOCK)).expect("remove");
-    for root in [dir.path(), data.path()] {
-        assert!(matches!(start(root), Err(StorageError::Locked { .. })));
-    }
+    assert!(matches!(start(dir.path()), Err(StorageError::Locked { .. })));
+    assert!(matches!(start(data.path()), Err(StorageError::MemberAtTop { .. })));
 }
 
 #[test]
@@ -214,23 +213,41 @@ fn the_disk_id_stays_with_the_directory_and_differs_from_all_others() {
 }
 
 #[test]
-fn a_directory_of_the_first_format_gets_a_disk_id_that_stays() {
+fn a_directory_of_an_older_format_is_refused_and_untouched() {
+    for older in 1..=3_u64 {
+        let dir = tempfile::tempdir().expect("temp dir");
+        fs::create_dir(dir.path().join(DB)).expect("dir");
+        fs::write(dir.path().join(DB).join("x"), b"rows").expect("write");
+        let meta = text::encode("folkmoot data directory", &[("format", older.to_string())]);
+        fs::write(dir.path().join(META), meta).expect("write");
+        let before = snapshot(dir.path());
+
+        let opened = DataDir::open(dir.path(), None);
+        let created = DataDir::create(dir.path(), NEW, |_| Ok(()));
+        for error in [opened, created].map(|result| result.expect_err("older")) {
+            assert!(matches!(error, StorageError::OlderFormat { format, .. } if format == older), "{error}");
+        }
+        assert_eq!(snapshot(dir.path()), before);
+    }
+}
+
+#[test]
+fn a_store_with_an_older_entry_format_is_refused_and_untouched() {
     let dir = tempfile::tempdir().expect("temp dir");
-    [DB, WAL].iter().for_each(|name| fs::create_dir(dir.path().join(name)).expect("dir"));
-    fs::write(dir.path().join(DB).join("x"), b"rows").expect("write");
-    let fields = [
-        ("format", "1".to_owned()),
-        ("cluster", OURS.cluster_id.to_string()),
-        ("member", OURS.member_id.to_string()),
-    ];
-    fs::write(dir.path().join(META), text::encode("folkmoot data directory", &fields)).expect("write");
-    let data = start(dir.path()).expect("open");
-    assert_eq!(data.identity(), OURS);
-    assert_eq!(fs::read(data.db_dir().join("x")).expect("there"), b"rows");
-    let disk_id = data.disk_id();
-    drop(data);
-    let data = start(dir.path()).expect("open");
-    assert_eq!(data.disk_id(), disk_id);
+    let fill = |engine: &dyn crate::Database| {
+        crate::snapshot::tests::write_entry(engine, 0);
+        let mut rows = folkmoot_core::env::WriteBatch::new();
+        folkmoot_core::cluster::rows::put_entry_format(&mut rows, 3);
+        engine.write(&rows).expect("write");
+        Ok(())
+    };
+    crate::store::create(dir.path(), NEW, crate::EngineKind::Memory, fill).expect("create");
+    let before = snapshot(dir.path());
+
+    let data = DataDir::open(dir.path(), None).expect("lock");
+    let error = crate::CheckedStore::read(data, Default::default()).err().expect("older").to_string();
+    assert!(error.contains("format=3 oldest_readable=6"), "{error}");
+    assert_eq!(snapshot(dir.path()), before);
 }
 
 /// Creates a directory that looks like a complete database. Each of its files contains `name`.

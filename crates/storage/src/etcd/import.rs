@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{Read, Seek};
 use std::path::Path;
 
-use folkmoot_core::apply::meta::{Applied, SCHEMA, SCHEMA_WITH_USERS};
+use folkmoot_core::apply::meta::Applied;
 use folkmoot_core::auth::{self, Auth, EtcdAuth};
 use folkmoot_core::env::{Engine, Family, RowChange, WriteBatch};
 use folkmoot_core::lease;
@@ -257,11 +257,6 @@ impl<'a> Import<'a> {
             chain_hash: hash.into(),
             cluster_id: ClusterId(0),
             conf_state: ConfState::default(),
-            schema: if self.auth.users.is_empty() && self.auth.roles.is_empty() {
-                SCHEMA
-            } else {
-                SCHEMA_WITH_USERS
-            },
         }
     }
 }

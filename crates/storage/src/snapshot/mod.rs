@@ -14,6 +14,7 @@ use std::io::{BufReader, BufWriter, Write};
 use std::path::Path;
 
 use folkmoot_core::apply::meta::Applied;
+use folkmoot_core::cluster::rows::load_entry_format;
 use folkmoot_core::env::{Family, ScanStep, WriteBatch};
 use folkmoot_core::types::{ClusterId, LogIndex};
 
@@ -80,7 +81,7 @@ fn open_checkpoint(dir: &Path) -> Result<Box<dyn Database>, StorageError> {
 ///
 /// # Errors
 /// `ArchiveNeeded` if the snapshot is a checkpoint and `kind` is not RocksDB. `SnapshotDamaged` or `SnapshotForeign` if
-/// it is incomplete, has a newer row format, or belongs to another cluster.
+/// it is incomplete, has a format that this version does not read, or belongs to another cluster.
 pub fn receive(dir: &Path, cluster: ClusterId, kind: EngineKind) -> Result<Applied, StorageError> {
     let archive = dir.join(ARCHIVE);
     let applied = if archive.exists() {
@@ -91,10 +92,10 @@ pub fn receive(dir: &Path, cluster: ClusterId, kind: EngineKind) -> Result<Appli
         archive::load_file(&archive, &*engine).map_err(|error| as_damage(dir, error))?;
         files::remove(&archive)?;
         engine.flush().map_err(|error| write_error(dir, error))?;
-        applied(&*engine.view(), dir)?
+        check_formats(&*engine, dir)?
     } else if kind == EngineKind::RocksDb {
         verify(dir)?;
-        applied(&*open_checkpoint(dir)?.view(), dir)?
+        check_formats(&*open_checkpoint(dir)?, dir)?
     } else {
         return Err(StorageError::ArchiveNeeded);
     };
@@ -135,6 +136,12 @@ pub fn mark_installed(dir: &Path, index: LogIndex, disk_id: u64) -> Result<(), S
 /// Fails unless `dir` contains a database. Without this check, opening the engine would silently create an empty one.
 pub(crate) fn check_has_database(dir: &Path) -> Result<(), StorageError> {
     EngineKind::of_dir(dir).map(drop).ok_or_else(|| damaged(dir, "database is missing or incomplete".into()))
+}
+
+/// Checks that this version reads the rows and the entries of a received snapshot. Returns its applied log position.
+fn check_formats(engine: &dyn Database, dir: &Path) -> Result<Applied, StorageError> {
+    load_entry_format(engine).map_err(|error| damaged(dir, error.to_string()))?;
+    applied(&*engine.view(), dir)
 }
 
 fn applied(rows: &dyn RowSource, dir: &Path) -> Result<Applied, StorageError> {

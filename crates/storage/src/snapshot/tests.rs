@@ -21,7 +21,6 @@ pub(crate) fn applied(index: u64) -> Applied {
         chain_hash: 7,
         cluster_id: CLUSTER,
         conf_state: ConfState { voters: vec![MemberId(1)], learners: vec![] },
-        schema: folkmoot_core::apply::meta::SCHEMA,
     }
 }
 
@@ -99,6 +98,20 @@ fn some_snapshot(dir: &Path) -> SnapshotFiles {
         write_entry(&engine, index);
     }
     make(&engine, &dir.join("made")).expect("make")
+}
+
+#[test]
+fn a_snapshot_with_an_older_entry_format_is_refused() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let engine = open(&dir.path().join("sender"));
+    write_entry(&engine, 1);
+    let mut rows = WriteBatch::new();
+    folkmoot_core::cluster::rows::put_entry_format(&mut rows, 5);
+    engine.write(&rows).expect("write");
+    let snapshot = make(&engine, &dir.path().join("made")).expect("make");
+
+    let error = refusal(&snapshot.dir).to_string();
+    assert!(error.contains("format=5 oldest_readable=6"), "{error}");
 }
 
 #[test]

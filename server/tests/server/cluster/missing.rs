@@ -79,22 +79,22 @@ async fn a_member_joins_again_after_its_member_folder_was_removed() {
 }
 
 #[tokio::test]
-async fn the_member_folder_serves_in_another_directory_and_in_the_older_layout() {
+async fn the_member_folder_serves_in_another_directory_but_not_as_the_directory() {
     let mut cluster = Cluster::start(1);
     cluster.put(0, "a", "1").await;
     cluster.stop(0).await;
     let [folder, nested, flat] = ["m0/member", "nested", "flat"].map(|name| cluster.dir.path().join(name));
     fs::create_dir(&nested).unwrap();
-    for dir in [nested, flat.clone()] {
-        copy(&folder, &dir);
-        cluster.nodes[0].config.data_dir = dir;
-        cluster.start_again(&[0]);
-        assert_eq!(cluster.get(0, "a").await.as_deref(), Some("1"));
-        cluster.stop(0).await;
-    }
+    copy(&folder, &nested);
+    cluster.nodes[0].config.data_dir = nested;
+    cluster.start_again(&[0]);
+    assert_eq!(cluster.get(0, "a").await.as_deref(), Some("1"));
+    cluster.stop(0).await;
+
     copy(&folder, &flat);
+    cluster.nodes[0].config.data_dir = flat;
     let text = refusal(&cluster, 0);
-    assert!(text.contains("has two members"), "{text}");
+    assert!(text.contains("has a member's files at its top"), "{text}");
 }
 
 #[tokio::test]
