@@ -9,7 +9,6 @@ use serde::Serialize;
 use crate::client::Client;
 use crate::error::Result;
 use crate::history::needs_folkmoot;
-use crate::maintenance::index_of;
 use crate::transport::CallOptions;
 
 const ROWS_MAX: u32 = 100;
@@ -74,7 +73,7 @@ impl Client {
             connections.options.request_timeout.saturating_add(Duration::from_millis(duration_ms.into())),
         );
         let call =
-            CallOptions { only: Some(index_of(&connections, endpoint)?), timeout, ..CallOptions::once() };
+            CallOptions { only: Some(connections.index_of(endpoint)?), timeout, ..CallOptions::once() };
         let rpc = |channel, request| async move { ActivityClient::new(channel).top(request).await };
         let top = connections.unary(call, pb::TopRequest { duration_ms, limit: ROWS_MAX }, rpc).await;
         let top = top.map_err(|error| needs_folkmoot(error).with_maybe_applied(false))?;

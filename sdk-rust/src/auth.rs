@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 use crate::client::Client;
 use crate::error::Result;
 use crate::kv::Keys;
-use crate::maintenance::Messages;
+use crate::messages::Messages;
 use crate::transport::CallOptions;
 
 fn stub(channel: Channel) -> AuthClient<Channel> {

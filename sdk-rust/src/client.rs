@@ -1,19 +1,24 @@
 //! The client handle and its builder.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use bytes::Bytes;
+use folkmoot_proto::etcdserverpb as pb;
+use folkmoot_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use parking_lot::Mutex;
 
 use crate::environment;
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
+use crate::lease_keeper::Keeper;
 use crate::namespace::Namespace;
-use crate::session::BindLeases;
 use crate::transport::endpoint::{ConfiguredEndpoint, check_no_credentials};
-use crate::transport::names::Resolver;
-use crate::transport::options::{Options, Password};
+use crate::transport::options::{BindLeases, Options, Password};
 use crate::transport::tls::Tls;
-use crate::transport::{CallOptions, Connections};
+use crate::transport::{CallOptions, Connections, SocketSource};
+use crate::watch_hub::Hub;
 
 /// Shortest allowed `auto_sync` interval. Membership changes are rare, so polling more often would gain nothing.
 const AUTO_SYNC_MIN: Duration = Duration::from_secs(1);
@@ -21,10 +26,26 @@ const AUTO_SYNC_MIN: Duration = Duration::from_secs(1);
 /// Environment variable that supplies the endpoints if none were passed to the builder. The CLI reads it too.
 const ENDPOINTS_VARIABLE: &str = "FOLKMOOT_ENDPOINTS";
 
+/// The state that all clones of a client share in one process.
 #[derive(Debug)]
-struct Shared {
-    /// The connections of this process. A forked child replaces them with its own.
-    connections: ArcSwap<Connections>,
+pub(crate) struct ProcessState {
+    pub connections: Arc<Connections>,
+    pub keeper: Arc<Keeper>,
+    pub hub: Arc<Hub>,
+    /// Records in the catalog of recipes that this client need not write again.
+    pub catalogued: Mutex<BTreeSet<Bytes>>,
+}
+
+impl ProcessState {
+    fn start(options: Options) -> Result<Arc<Self>> {
+        let connections = Connections::start(options)?;
+        Ok(Arc::new(Self {
+            keeper: Keeper::new(connections.clone()),
+            hub: Hub::new(connections.clone()),
+            connections,
+            catalogued: Mutex::default(),
+        }))
+    }
 }
 
 /// A client of one store, which distributes its requests among all known members.
@@ -36,7 +57,8 @@ struct Shared {
 /// the fork return [`Forked`](crate::ErrorKind::Forked) there.
 #[derive(Clone, Debug)]
 pub struct Client {
-    shared: Arc<Shared>,
+    /// A forked child replaces the state with its own.
+    state: Arc<ArcSwap<ProcessState>>,
     namespace: Namespace,
     /// Replaces the limit of a view in the options.
     pub(crate) view_limit: Option<usize>,
@@ -74,7 +96,7 @@ impl Client {
 
     /// Returns the id of the cluster, or 0 before a member has answered.
     pub fn cluster_id(&self) -> u64 {
-        self.shared.connections.load().seen.cluster_id()
+        self.state.load().connections.seen.cluster_id()
     }
 
     /// Closes the client and all its clones: further calls and open watches fail with
@@ -83,10 +105,10 @@ impl Client {
     /// Open sessions end without revoking their leases, so their locks stay taken until the TTL expires. Close
     /// sessions first. In a forked child, the parent's client is not affected.
     pub fn close(&self) {
-        let connections = self.shared.connections.load();
+        let state = self.state.load();
         // A forked child must not close the parent's connections.
-        if !connections.is_foreign() {
-            connections.close();
+        if !state.connections.is_foreign() {
+            state.connections.close();
         }
     }
 
@@ -96,27 +118,57 @@ impl Client {
     /// The future may be dropped and the method called again; nothing is lost.
     pub async fn verify(&self) -> Result<()> {
         self.connections()?.log_in().await?;
-        self.check_reachable(CallOptions::read()).await
+        self.check_reachable().await
+    }
+
+    /// Checks that at least one member responds. A permission error counts as a response.
+    async fn check_reachable(&self) -> Result<()> {
+        let rpc = |channel, request| async move {
+            MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX).status(request).await
+        };
+        let response: Result<pb::StatusResponse> =
+            self.connections()?.unary(CallOptions::read(), pb::StatusRequest {}, rpc).await;
+        match response {
+            Err(error) if error.kind() != ErrorKind::PermissionDenied => Err(error),
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn keys(&self) -> &Namespace {
         &self.namespace
     }
 
-    /// Returns this process's connections. In a forked child, the first call replaces the inherited connections with
-    /// new ones.
+    /// Returns the connections of [`Self::process_state`].
     pub(crate) fn connections(&self) -> Result<Arc<Connections>> {
-        let connections = self.shared.connections.load_full();
-        if connections.is_foreign() {
-            connections.check_open()?;
-            let fresh = Connections::start(connections.options.clone())?;
-            self.shared.connections.store(fresh.clone());
-            // Leaked on purpose: the threads that own the parent's connections do not exist in this process.
-            std::mem::forget(connections);
-            return Ok(fresh);
+        // Each request passes here, so it only borrows the state.
+        let state = self.state.load();
+        if state.connections.is_foreign() {
+            return Ok(self.restart_after_fork(&state)?.connections.clone());
         }
-        connections.check()?;
-        Ok(connections)
+
+        state.connections.check()?;
+        Ok(state.connections.clone())
+    }
+
+    /// Returns the state of this process. In a forked child, the first call replaces the inherited state.
+    pub(crate) fn process_state(&self) -> Result<Arc<ProcessState>> {
+        let state = self.state.load_full();
+        if state.connections.is_foreign() {
+            return self.restart_after_fork(&state);
+        }
+
+        state.connections.check()?;
+        Ok(state)
+    }
+
+    fn restart_after_fork(&self, inherited: &Arc<ProcessState>) -> Result<Arc<ProcessState>> {
+        inherited.connections.check_open()?;
+        let fresh = ProcessState::start(inherited.connections.options.clone())?;
+
+        // Leaked on purpose: the threads that own the parent's connections do not exist in this process.
+        std::mem::forget(inherited.clone());
+        self.state.store(fresh.clone());
+        Ok(fresh)
     }
 }
 
@@ -153,21 +205,7 @@ pub struct ClientBuilder {
 
 impl Default for ClientBuilder {
     fn default() -> Self {
-        let options = Options {
-            endpoints: Vec::new(),
-            resolver: Resolver::default(),
-            credentials: None,
-            tls: None,
-            connect_timeout: Duration::from_secs(2),
-            request_timeout: Duration::from_secs(5),
-            auto_sync: None,
-            zone: environment::variable("ZONE"),
-            bind_leases: None,
-            runtime: None,
-            view_bytes_max: crate::pages::VIEW_BYTES_DEFAULT,
-            sockets: None,
-            author: None,
-        };
+        let options = Options { zone: environment::variable("ZONE"), ..Options::default() };
         Self { endpoints: None, namespace: Vec::new(), options, reads_environment: true }
     }
 }
@@ -283,7 +321,7 @@ impl ClientBuilder {
 
     /// Supplies the connections to the one endpoint.
     #[doc(hidden)]
-    pub fn sockets(mut self, sockets: crate::embedding::SocketSource) -> Self {
+    pub fn sockets(mut self, sockets: SocketSource) -> Self {
         self.options.sockets = Some(sockets);
         self
     }
@@ -297,7 +335,7 @@ impl ClientBuilder {
 
     #[cfg(all(test, feature = "srv"))]
     pub(crate) fn name_server(mut self, address: std::net::SocketAddr) -> Self {
-        self.options.resolver = Resolver { server: Some(address) };
+        self.options.resolver = crate::transport::names::Resolver { server: Some(address) };
         self
     }
 
@@ -335,9 +373,9 @@ impl ClientBuilder {
         if let Some(interval) = options.auto_sync.filter(|interval| *interval < AUTO_SYNC_MIN) {
             return Err(Error::invalid(format!("auto_sync must be at least 1 s auto_sync={interval:?}")));
         }
-        let connections = ArcSwap::new(Connections::start(options)?);
+        let state = ProcessState::start(options)?;
         Ok(Client {
-            shared: Arc::new(Shared { connections }),
+            state: Arc::new(ArcSwap::new(state)),
             namespace: Namespace::new(namespace),
             view_limit: None,
         })
@@ -370,6 +408,50 @@ mod tests {
         for nothing in [None, Some(" ".to_owned())] {
             let error = endpoints_or(None, || nothing).unwrap_err();
             assert!(error.message().contains("set FOLKMOOT_ENDPOINTS"), "{error}");
+        }
+    }
+
+    #[cfg(feature = "tls")]
+    #[test]
+    fn authorities_without_a_certificate_are_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("ca.pem");
+        let key = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
+        for text in ["", "no certificate", key, "-----BEGIN CERTIFICATE-----\nAAAA"] {
+            std::fs::write(&file, text).unwrap();
+            for (tls, place) in [
+                (Tls::from_pem(text), format!("bytes={}", text.len())),
+                (Tls::from_files(&file), format!("path={}", file.display())),
+            ] {
+                let client = Client::builder().endpoints(["https://127.0.0.1:1"]).tls(tls).connect_lazy();
+                let error = client.expect_err("trusts nobody");
+                assert_eq!(error.code(), "INVALID_ARGUMENT");
+                assert!(error.to_string().contains("no CA certificate found"), "{error}");
+                assert!(error.to_string().contains(&place), "{error}");
+            }
+        }
+    }
+
+    #[cfg(feature = "tls")]
+    #[test]
+    fn c_11_a_key_in_place_of_a_path_is_accepted_or_not_repeated() {
+        let made = rcgen::generate_simple_self_signed(["h".to_owned()]).unwrap();
+        let cert = made.cert.pem();
+        let key = made.signing_key.serialize_pem();
+        let builder = |[ca, cert, key]: [&str; 3]| {
+            Client::builder().endpoints(["h:1"]).tls(Tls::from_files(ca).identity(cert, key))
+        };
+        builder([&cert, &cert, &key]).connect_lazy().unwrap();
+        let line = key.lines().nth(2).unwrap();
+        for damaged in
+            [&key, &key[1..], &key[..key.len() - 9], &key.replace('\n', "\\n"), &key.replace('\n', " "), line]
+        {
+            for argument in 0..3 {
+                let mut arguments = [&*cert, &cert, &key];
+                arguments[argument] = damaged;
+                let printed = format!("{:?} {:?}", builder(arguments), builder(arguments).connect_lazy());
+                assert!(!printed.contains(&line[..16]), "{printed}");
+            }
         }
     }
 }

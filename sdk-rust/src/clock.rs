@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Returns the time of the wall clock, in milliseconds since 1970. Only schedules and records use it.
 pub(crate) fn now_ms() -> i64 {
     #[cfg(all(test, feature = "virtual-time"))]
-    if let Some(elapsed) = crate::virtual_time::store::elapsed() {
+    if let Some(elapsed) = crate::virtual_store::elapsed() {
         const START_MS: i64 = 1_800_000_000_000;
         return START_MS + elapsed.as_millis() as i64;
     }
@@ -34,7 +34,7 @@ impl BootInstant {
     #[cfg(unix)]
     pub fn now() -> Self {
         #[cfg(all(test, feature = "virtual-time"))]
-        if let Some(elapsed) = crate::virtual_time::store::elapsed() {
+        if let Some(elapsed) = crate::virtual_store::elapsed() {
             return Self(elapsed);
         }
         let time = rustix::time::clock_gettime(crate::os::BOOT_CLOCK);

@@ -6,7 +6,7 @@ use tonic::transport::Channel;
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
-use crate::maintenance::Messages;
+use crate::messages::Messages;
 use crate::transport::CallOptions;
 
 /// A member of the cluster.

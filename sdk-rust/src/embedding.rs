@@ -1,65 +1,24 @@
 //! Support for a server that calls the store on behalf of its own clients, as the console does. Not a stable API.
 
-use std::cell::Cell;
-use std::sync::Arc;
 use std::time::Duration;
 
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::watch_client::WatchClient;
 use folkmoot_proto::etcdserverpb::watch_request::RequestUnion;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use tonic::{Code, Status};
+use tonic::Code;
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::Keys;
 #[doc(hidden)]
-pub use crate::transport::{ANONYMOUS, Socket};
+pub use crate::transport::read_limit::{is_over_limit, limit_reads};
+#[doc(hidden)]
+pub use crate::transport::{ANONYMOUS, Socket, SocketSource};
 use crate::transport::{CallOptions, status};
 
-const OVER_LIMIT: &str = "data exceeds the limit of one request, select fewer keys";
 /// Larger watch responses count as a change without being received.
 const EVENTS_BYTES_MAX: usize = 16 << 10;
-
-tokio::task_local! {
-    static BYTES_LEFT: Cell<usize>;
-}
-
-/// Opens the sockets of a `unix:` endpoint, in place of its path.
-#[derive(Clone)]
-#[doc(hidden)]
-pub struct SocketSource(pub Arc<dyn Fn() -> std::io::Result<Box<dyn Socket>> + Send + Sync>);
-
-impl std::fmt::Debug for SocketSource {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("SocketSource")
-    }
-}
-
-/// Runs `work`, whose key-value calls fail once their responses together exceed `bytes`. An inner limit replaces it.
-#[doc(hidden)]
-pub fn limit_reads<F: Future>(bytes: usize, work: F) -> impl Future<Output = F::Output> {
-    BYTES_LEFT.scope(Cell::new(bytes), work)
-}
-
-/// Returns whether a call failed because of [`limit_reads`].
-#[doc(hidden)]
-pub fn is_over_limit(error: &Error) -> bool {
-    error.message() == OVER_LIMIT
-}
-
-/// Returns whether the current task runs within [`limit_reads`].
-pub(crate) fn has_limit() -> bool {
-    BYTES_LEFT.try_with(Cell::get).is_ok()
-}
-
-/// Counts a response against the limit of the current task, if it has one.
-pub(crate) fn count_read(bytes: usize) -> Result<(), Status> {
-    match BYTES_LEFT.try_with(|left| left.get().checked_sub(bytes).map(|rest| left.set(rest))) {
-        Ok(None) => Err(Status::resource_exhausted(OVER_LIMIT)),
-        _ => Ok(()),
-    }
-}
 
 /// Waits up to `timeout` for a change in `ranges` after the revision `after`; with 0, returns at once. Returns a recent
 /// revision for the next call. Unlike a watcher, it needs no memory for a large revision.

@@ -1,8 +1,7 @@
 //! Defaults from the environment variables that the command line reads too (C-12).
 
 use crate::error::{Error, Result};
-use crate::session::BindLeases;
-use crate::transport::options::Password;
+use crate::transport::options::{BindLeases, Password};
 use crate::transport::tls::Tls;
 
 /// Returns the variable `FOLKMOOT_<name>`. An empty one counts as unset.

@@ -6,7 +6,7 @@ use folkmoot_proto::folkmootpb::history_client::HistoryClient;
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Compare, Delete, Is, Op, Put};
+use crate::kv::{Compare, Delete, Is, Keys, Op, Put};
 use crate::transport::CallOptions;
 
 /// One change of a key.
@@ -124,7 +124,7 @@ impl Client {
 
     /// Returns the users that wrote the first of these puts, which are keys of `keys` with their revisions. Returns none
     /// if the store does not offer the call, as etcd and its proxy.
-    pub(crate) async fn writers(&self, keys: &crate::Keys, puts: &[(&[u8], i64)]) -> Result<Vec<String>> {
+    pub(crate) async fn writers(&self, keys: &Keys, puts: &[(&[u8], i64)]) -> Result<Vec<String>> {
         let (key, range_end) = keys.wire(self.keys());
         let puts =
             puts.iter().map(|&(key, revision)| pb::KeyRevision { key: self.keys().key(key), revision });
@@ -144,7 +144,7 @@ impl Client {
     ///
     /// # Errors
     /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) if the history begins later, and on etcd.
-    pub async fn revision_at(&self, keys: &crate::Keys, time_ms: i64) -> Result<RevisionAt> {
+    pub async fn revision_at(&self, keys: &Keys, time_ms: i64) -> Result<RevisionAt> {
         let request = pb::RevisionAtRequest { key: keys.wire(self.keys()).0, time_ms };
         let rpc = |channel, request| async move { HistoryClient::new(channel).revision_at(request).await };
         let found =

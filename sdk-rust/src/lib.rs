@@ -46,6 +46,8 @@ mod client;
 mod clock;
 mod cluster;
 mod displacement;
+#[cfg(all(test, feature = "srv"))]
+mod dns_tests;
 #[doc(hidden)]
 pub mod embedding;
 mod environment;
@@ -55,7 +57,10 @@ mod ffi_types;
 mod history;
 pub mod kv;
 mod lease;
+mod lease_deadline;
+mod lease_keeper;
 mod maintenance;
+mod messages;
 mod namespace;
 #[cfg(unix)]
 mod os;
@@ -63,6 +68,7 @@ mod outage;
 mod pages;
 pub mod recipes;
 mod runtime;
+mod scan;
 mod selection;
 pub mod session;
 mod stream;
@@ -72,8 +78,11 @@ mod test_support;
 mod transport;
 mod view;
 #[cfg(all(test, feature = "virtual-time"))]
+mod virtual_store;
+#[cfg(all(test, feature = "virtual-time"))]
 mod virtual_time;
 pub mod watch;
+mod watch_hub;
 
 pub use activity::{Activity, ClientActivity, PrefixActivity};
 pub use auth::{Access, Auth, Permission};

@@ -2,8 +2,6 @@
 //!
 //! Methods that target one member take its endpoint, as passed to the builder or returned by [`Client::endpoints`].
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -11,9 +9,10 @@ use futures_util::{Stream, TryStreamExt as _};
 use tonic::transport::Channel;
 
 use crate::client::Client;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::Result;
 use crate::kv::Header;
-use crate::transport::{CallOptions, Connections, RENEWALS_MAX, status};
+use crate::messages::Messages;
+use crate::transport::{CallOptions, RENEWALS_MAX, status};
 
 fn stub(channel: Channel) -> MaintenanceClient<Channel> {
     MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX)
@@ -77,34 +76,11 @@ pub struct HashKv {
     pub compact_revision: i64,
 }
 
-/// Lease, member and maintenance RPCs with raw protobuf requests and responses. The CLI uses them to print responses as
-/// the store returns them. Not part of the stable API.
-#[doc(hidden)]
-#[derive(Clone, Debug)]
-pub struct Messages(Client);
-
-pub(crate) fn index_of(connections: &Connections, endpoint: &str) -> Result<usize> {
-    let tls = connections.options.tls.is_some();
-    let url = crate::transport::endpoint::normalize(endpoint, tls)?;
-    connections
-        .find(&url)
-        .ok_or_else(|| Error::invalid(format!("not an endpoint of this client endpoint={endpoint:?}")))
-}
-
 impl Messages {
-    pub(crate) fn connections(&self) -> Result<Arc<Connections>> {
-        self.0.connections()
-    }
-
-    /// Sends this token with all later calls of the client.
-    pub fn set_token(&self, token: &str) -> Result<()> {
-        self.connections()?.set_token(token)
-    }
-
     /// See [`Client::status`].
     pub async fn status(&self, endpoint: &str) -> Result<pb::StatusResponse> {
         let connections = self.connections()?;
-        let call = CallOptions { only: Some(index_of(&connections, endpoint)?), ..CallOptions::read() };
+        let call = CallOptions { only: Some(connections.index_of(endpoint)?), ..CallOptions::read() };
         let rpc = |channel, request| async move { stub(channel).status(request).await };
         connections.unary(call, pb::StatusRequest {}, rpc).await
     }
@@ -113,7 +89,7 @@ impl Messages {
     /// and adds its vitals.
     pub async fn status_with_real_version(&self, endpoint: &str) -> Result<pb::StatusResponse> {
         let connections = self.connections()?;
-        let call = CallOptions { only: Some(index_of(&connections, endpoint)?), ..CallOptions::read() };
+        let call = CallOptions { only: Some(connections.index_of(endpoint)?), ..CallOptions::read() };
         let rpc = |channel, mut request: tonic::Request<_>| async move {
             request.metadata_mut().insert("folkmoot-real-version", 1_u16.into());
             stub(channel).status(request).await
@@ -130,7 +106,7 @@ impl Messages {
     /// See [`Client::hash_kv`].
     pub async fn hash_kv(&self, endpoint: &str, message: pb::HashKvRequest) -> Result<pb::HashKvResponse> {
         let connections = self.connections()?;
-        let call = CallOptions { only: Some(index_of(&connections, endpoint)?), ..CallOptions::read() };
+        let call = CallOptions { only: Some(connections.index_of(endpoint)?), ..CallOptions::read() };
         let rpc = |channel, request| async move { stub(channel).hash_kv(request).await };
         connections.unary(call, message, rpc).await
     }
@@ -141,7 +117,7 @@ impl Messages {
         let connections = self.connections()?;
         let timeout = Some(std::time::Duration::from_secs(24 * 3600));
         let call =
-            CallOptions { only: Some(index_of(&connections, endpoint)?), timeout, ..CallOptions::once() };
+            CallOptions { only: Some(connections.index_of(endpoint)?), timeout, ..CallOptions::once() };
         let rpc = |channel, request| async move { BackupsClient::new(channel).back_up(request).await };
         connections.unary(call, BackUpRequest {}, rpc).await
     }
@@ -153,7 +129,7 @@ impl Messages {
         message: pb::MoveLeaderRequest,
     ) -> Result<pb::MoveLeaderResponse> {
         let connections = self.connections()?;
-        let call = CallOptions { only: Some(index_of(&connections, endpoint)?), ..CallOptions::once() };
+        let call = CallOptions { only: Some(connections.index_of(endpoint)?), ..CallOptions::once() };
         let rpc = |channel, request| async move { stub(channel).move_leader(request).await };
         connections.unary(call, message, rpc).await
     }
@@ -173,7 +149,7 @@ impl Messages {
         for_etcd: bool,
     ) -> Result<impl Stream<Item = Result<pb::SnapshotResponse>> + Send + Unpin + use<>> {
         let connections = self.connections()?;
-        let link = connections.link(index_of(&connections, endpoint)?);
+        let link = connections.link(connections.index_of(endpoint)?);
         let open = async {
             let mut renewals = 0;
             loop {
@@ -201,23 +177,6 @@ impl Messages {
 }
 
 impl Client {
-    /// Returns a low-level interface that takes and returns raw protobuf messages.
-    #[doc(hidden)]
-    pub fn messages(&self) -> Messages {
-        Messages(self.clone())
-    }
-
-    /// Checks that at least one member responds. A permission error counts as a response.
-    pub(crate) async fn check_reachable(&self, call: CallOptions) -> Result<()> {
-        let rpc = |channel, request| async move { stub(channel).status(request).await };
-        let response: Result<pb::StatusResponse> =
-            self.connections()?.unary(call, pb::StatusRequest {}, rpc).await;
-        match response {
-            Err(error) if error.kind() != ErrorKind::PermissionDenied => Err(error),
-            _ => Ok(()),
-        }
-    }
-
     /// Returns the endpoints of this client.
     ///
     /// A DNS name that resolves to several members is replaced by the most recently resolved members.
@@ -294,7 +253,7 @@ impl Client {
     pub async fn defragment(&self, endpoint: &str) -> Result<()> {
         let connections = self.connections()?;
         let timeout = connections.options.request_timeout * 12;
-        let call = CallOptions { only: Some(index_of(&connections, endpoint)?), ..CallOptions::idempotent() };
+        let call = CallOptions { only: Some(connections.index_of(endpoint)?), ..CallOptions::idempotent() };
         let rpc = |channel, request| async move { stub(channel).defragment(request).await };
         let response: Result<pb::DefragmentResponse> =
             connections.unary(call.timeout(Some(timeout)), pb::DefragmentRequest {}, rpc).await;

@@ -33,8 +33,8 @@ pub(crate) fn is_outage(error: &Error) -> bool {
 /// Gives access to the time of the last outage, in nanoseconds since the boot; 0 before the first.
 fn with_last<T>(access: impl FnOnce(&AtomicU64) -> T) -> T {
     #[cfg(all(test, feature = "virtual-time"))]
-    if crate::virtual_time::store::elapsed().is_some() {
-        return crate::virtual_time::store::with(|store| access(&store.last_outage));
+    if crate::virtual_store::elapsed().is_some() {
+        return crate::virtual_store::with(|store| access(&store.last_outage));
     }
     // A lock could be inherited in its locked state by a forked child.
     static LAST: AtomicU64 = AtomicU64::new(0);

@@ -4,12 +4,10 @@
 //! refused before it is received.
 
 use crate::client::Client;
-use crate::embedding::{has_limit, is_over_limit, limit_reads};
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Get, GetOptions, GetResponse, Keys};
+use crate::kv::{Get, GetOptions, GetResponse, Keys, OpResponse, Txn, TxnResponse};
+use crate::transport::read_limit::{has_limit, is_over_limit, limit_reads};
 
-/// Default of `FOLKMOOT_MAX_VIEW_BYTES`.
-pub(crate) const VIEW_BYTES_DEFAULT: usize = 64 << 20;
 /// The size that a page should have.
 const PAGE_BYTES: usize = 2 << 20;
 /// A larger page is requested again with fewer keys.
@@ -54,6 +52,18 @@ impl Client {
         let bytes_max = self.view_bytes_max()? / 2;
         let outcome = limit_reads(bytes_max, read).await;
         outcome.map_err(|error| if is_over_limit(&error) { too_large(key, bytes_max) } else { error })
+    }
+
+    /// Reads several ranges at one revision.
+    pub(crate) async fn get_together<const N: usize>(&self, gets: [Get; N]) -> Result<[GetResponse; N]> {
+        let key = gets.first().map(Get::first_key).unwrap_or_default();
+        let reads = gets.into_iter().fold(Txn::new(), Txn::and_then);
+        let TxnResponse { header, responses, .. } = self.bounded(&key, self.commit(reads)).await?;
+        let ranges = responses.into_iter().filter_map(|response| match response {
+            OpResponse::Get(range) => Some(GetResponse { header, ..range }),
+            _ => None,
+        });
+        ranges.collect::<Vec<_>>().try_into().map_err(|_| Error::internal("response to a read is missing"))
     }
 
     /// As [`Client::get`], but fails with `ResourceExhausted` if the response exceeds half the limit of a view.

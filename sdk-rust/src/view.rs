@@ -16,7 +16,8 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{KeyValue, Keys};
 use crate::runtime;
-use crate::selection::{self, Selection, SmallValues};
+use crate::scan;
+use crate::selection::{Selection, SmallValues};
 use crate::table::{Change, Table, Unsettled};
 use crate::watch::{Delivery, Watcher};
 
@@ -153,7 +154,7 @@ impl PrefixView {
 
     async fn snapshot(&mut self) -> Result<Change> {
         let start = Instant::now();
-        let snapshot = selection::get(&self.client, &self.keys, self.table.selection.clone(), 0).await?;
+        let snapshot = scan::read(&self.client, &self.keys, self.table.selection.clone(), 0).await?;
         let keys = self.keys.clone();
         let watcher = self.client.watch(keys).report_connection().open_at(snapshot.revision + 1)?;
         // Do not await below this point, so that cancellation cannot leave the state half updated.
@@ -214,7 +215,7 @@ impl PrefixView {
     /// Completes the change of the last revision, if there is one.
     async fn settle(&mut self) -> Option<Change> {
         self.unsettled.as_ref()?;
-        if selection::find_writers(&self.client, &self.keys, &mut self.table).await.is_err() {
+        if scan::find_writers(&self.client, &self.keys, &mut self.table).await.is_err() {
             // Without the writers, a neighbour could lose records. A snapshot follows, which waits for the store.
             self.watcher = None;
             return Some(self.table.reject(self.unsettled.take()?));

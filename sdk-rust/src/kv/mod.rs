@@ -15,8 +15,6 @@ use folkmoot_proto::etcdserverpb::kv_client::KvClient;
 
 use crate::client::Client;
 use crate::error::Result;
-use crate::pages::{Pages, too_large};
-use crate::table::ENTRY_BYTES;
 use crate::transport::{CallOptions, Consistency, Method, Safety};
 
 impl Client {
@@ -106,21 +104,6 @@ impl Client {
         self.commit_as(txn, Safety::Idempotent).await
     }
 
-    /// Reads several ranges at one revision.
-    pub(crate) async fn get_together<const N: usize>(&self, gets: [Get; N]) -> Result<[GetResponse; N]> {
-        let key = gets.first().map(Get::first_key).unwrap_or_default();
-        let reads = gets.into_iter().fold(Txn::new(), Txn::and_then);
-        let TxnResponse { header, responses, .. } = self.bounded(&key, self.commit(reads)).await?;
-        let ranges = responses.into_iter().filter_map(|response| match response {
-            OpResponse::Get(range) => Some(GetResponse { header, ..range }),
-            _ => None,
-        });
-        ranges
-            .collect::<Vec<_>>()
-            .try_into()
-            .map_err(|_| crate::Error::internal("response to a read is missing"))
-    }
-
     async fn commit_as(&self, txn: Txn, safety: Safety) -> Result<TxnResponse> {
         let call = CallOptions::new(safety, txn.consistency());
         let response = self.connections()?.unary_kv(call, Method::Txn, &txn.wire(self.keys())).await?;
@@ -141,43 +124,6 @@ impl Client {
         let response: pb::CompactionResponse =
             self.connections()?.unary(CallOptions::once(), message, rpc).await?;
         Ok(response.header.into())
-    }
-
-    /// Returns each `name` for which a key begins with `<prefix><name>/`.
-    #[doc(hidden)]
-    pub async fn folders(&self, prefix: &str) -> Result<Vec<String>> {
-        let mut names = std::collections::BTreeSet::new();
-        let mut keys = Keys::prefix(prefix);
-        let folder_end = |key: &[u8]| {
-            key[prefix.len()..].iter().position(|byte| *byte == b'/').map(|at| prefix.len() + at)
-        };
-        let bytes_max = self.view_bytes_max()?;
-        let mut bytes = 0;
-        loop {
-            let options = GetOptions { keys_only: true, ..GetOptions::default() };
-            let page =
-                Pages::new(self, keys.clone(), options).next().await?.expect("a range has a first page");
-            let folders = page
-                .kvs
-                .iter()
-                .filter_map(|kv| std::str::from_utf8(&kv.key[prefix.len()..folder_end(&kv.key)?]).ok());
-            for folder in folders {
-                if names.insert(folder.to_owned()) {
-                    bytes += ENTRY_BYTES + folder.len();
-                }
-            }
-            if bytes > bytes_max {
-                return Err(too_large(prefix.as_bytes(), bytes_max));
-            }
-
-            let Some(last) = page.kvs.last().filter(|_| page.more) else {
-                return Ok(names.into_iter().collect());
-            };
-            keys.key = match folder_end(&last.key) {
-                Some(slash) => crate::namespace::prefix_end(&last.key[..=slash]),
-                None => [&last.key[..], b"\0"].concat().into(),
-            };
-        }
     }
 
     /// Returns the current revision of the store, using a read that transfers no keys.

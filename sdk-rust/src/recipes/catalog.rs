@@ -11,7 +11,8 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::kv::{Compare, Keys, Put, Txn};
 use crate::outage::is_outage;
-use crate::selection::{self, SmallValues};
+use crate::scan;
+use crate::selection::SmallValues;
 use crate::session::Session;
 
 /// The reserved prefix, within the namespace of a client.
@@ -79,11 +80,12 @@ pub(super) async fn record(session: &Session, name: &str, kind: RecipeKind) {
 
 /// Records a queue. Each client does that only once, because a queue has many short calls.
 pub(super) async fn record_queue(client: &Client, name: &str) {
-    let Ok(connections) = client.connections() else { return };
+    let Ok(state) = client.process_state() else { return };
     let key = client.keys().key(name.as_bytes());
-    if connections.catalogued.lock().contains(&key) {
+    if state.catalogued.lock().contains(&key) {
         return;
     }
+
     match client.commit_idempotent(create(name, RecipeKind::Queue)).await {
         Ok(_) => {}
         // The next call tries again.
@@ -91,7 +93,7 @@ pub(super) async fn record_queue(client: &Client, name: &str) {
         Err(error) => log_failure(name, &error),
     }
 
-    let mut remembered = connections.catalogued.lock();
+    let mut remembered = state.catalogued.lock();
     if remembered.len() >= REMEMBERED_MAX {
         remembered.clear();
     }
@@ -121,10 +123,10 @@ impl Client {
     pub async fn recipes(&self, prefix: &str) -> Result<Vec<(String, RecipeKind)>> {
         let keys = Keys::prefix(format!("{CATALOG_PREFIX}{prefix}"));
         let small = SmallValues { prefix_bytes: CATALOG_PREFIX.len(), value_bytes_max: RECORD_BYTES_MAX };
-        let records = selection::get(self, &keys, Some(Arc::new(small)), 0).await?;
+        let records = scan::read(self, &keys, Some(Arc::new(small)), 0).await?;
+
+        let is_listed = |name: &str| name.starts_with(prefix) && super::keys::check_name(name).is_ok();
         let recipes = records.values().filter_map(|kv| parse(&kv.key));
-        Ok(recipes
-            .filter(|(name, _)| name.starts_with(prefix) && super::keys::check_name(name).is_ok())
-            .collect())
+        Ok(recipes.filter(|(name, _)| is_listed(name)).collect())
     }
 }

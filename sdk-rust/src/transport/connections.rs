@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use folkmoot_proto::etcdserverpb as pb;
@@ -29,10 +29,8 @@ use super::token::{TokenStore, UsedToken};
 use super::unary_channel::{self, Method, TimedOut};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
-use crate::lease::keeper::Keeper;
 use crate::outage::RequestTimer;
 use crate::runtime;
-use crate::watch::hub::Hub;
 
 /// Minimum time to wait for a member's response before the call is retried at another member.
 const ATTEMPT_MIN: Duration = Duration::from_secs(1);
@@ -58,10 +56,6 @@ pub(crate) struct Connections {
     again: Arc<Notify>,
     pub(super) token: TokenStore,
     pub seen: RevisionTracker,
-    pub hub: Hub,
-    /// Records in the catalog of recipes that this client need not write again.
-    pub catalogued: Mutex<BTreeSet<bytes::Bytes>>,
-    keeper: OnceLock<Keeper>,
     /// Number of write attempts whose response was lost. These writes may still be applied, even after later requests.
     lost_responses: AtomicU64,
     closed: AtomicBool,
@@ -98,9 +92,6 @@ impl Connections {
             again: Arc::default(),
             token: TokenStore::default(),
             seen: RevisionTracker::default(),
-            hub: Hub::default(),
-            catalogued: Mutex::default(),
-            keeper: OnceLock::new(),
             lost_responses: AtomicU64::new(0),
             closed: AtomicBool::new(false),
             closing: watch::Sender::new(false),
@@ -248,10 +239,6 @@ impl Connections {
         self.closing.subscribe()
     }
 
-    pub fn keeper(&self) -> &Keeper {
-        self.keeper.get_or_init(Keeper::default)
-    }
-
     /// Returns the number of write attempts whose response was lost. If this number is the same before and after a
     /// call, no attempt of that call is still in flight.
     pub fn lost_responses(&self) -> u64 {
@@ -273,9 +260,11 @@ impl Connections {
         self.links.read()[index].clone()
     }
 
-    /// Returns the index of the member with this URL.
-    pub fn find(&self, url: &str) -> Option<usize> {
-        self.links.read().iter().position(|link| *link.name == *url)
+    /// Returns the index of the member at this endpoint.
+    pub fn index_of(&self, endpoint: &str) -> Result<usize> {
+        let url = super::endpoint::normalize(endpoint, self.options.tls.is_some())?;
+        let index = self.links.read().iter().position(|link| *link.name == *url);
+        index.ok_or_else(|| Error::invalid(format!("not an endpoint of this client endpoint={endpoint:?}")))
     }
 
     pub fn succeeded(&self, index: usize) {

@@ -5,7 +5,7 @@ use folkmoot_proto::etcdserverpb::request_op::Request;
 
 use super::connections::Connections;
 use crate::error::{Error, ErrorKind};
-use crate::kv::Keys;
+use crate::namespace::prefix_end;
 
 /// Most rights in one message.
 const RIGHTS_MAX: usize = 8;
@@ -21,7 +21,7 @@ pub(crate) fn right(access: &str, key: &[u8], end: &[u8]) -> String {
     let start = String::from_utf8_lossy(key);
     match end {
         [] => format!("access={access} key={start:?}"),
-        end if Keys::prefix(key).bounds().1 == end => format!("access={access} prefix={start:?}"),
+        end if prefix_end(key) == end => format!("access={access} prefix={start:?}"),
         end => format!("access={access} key={start:?} range_end={:?}", String::from_utf8_lossy(end)),
     }
 }

@@ -17,10 +17,9 @@ use tower_service::Service as _;
 use super::certificates::Certificates;
 #[cfg(feature = "tls")]
 use super::connector::{Attempts, Connector};
-use super::sockets::{Sockets, UnixEndpoint};
+use super::sockets::{SocketSource, Sockets, UnixEndpoint};
 use super::tls::Tls;
 use super::unary_channel::{BoxError, Socket, UnaryChannel};
-use crate::embedding::SocketSource;
 use crate::error::{Error, ErrorKind, Result};
 
 /// Interval between HTTP/2 pings while any call is open, including a watch or keepalive stream. Idle connections are

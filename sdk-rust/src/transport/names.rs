@@ -41,7 +41,7 @@ pub(crate) async fn follow(connections: Weak<Connections>) {
 }
 
 /// Looks up all names once.
-async fn look_up(connections: &Connections) {
+pub(crate) async fn look_up(connections: &Connections) {
     let endpoints = connections.options.endpoints.iter().enumerate();
     let lookups = endpoints.filter(|(_, given)| given.is_name()).map(|(index, given)| async move {
         let lookup = connections.options.resolver.look_up(given);
@@ -141,7 +141,7 @@ impl Resolver {
 
         #[cfg(test)]
         if let Some(server) = self.server {
-            return Ok(tests::client(server));
+            return Ok(test_client(server));
         }
         // Reads files, which may block.
         tokio::task::spawn_blocking(|| TokioResolver::builder_tokio()?.build())
@@ -159,5 +159,16 @@ fn lookup_error(error: impl std::error::Error + Send + Sync + 'static) -> Error 
     Error::new(ErrorKind::Unavailable, text).caused_by(error)
 }
 
+/// Creates a resolver that uses only this DNS server.
 #[cfg(all(test, feature = "srv"))]
-mod tests;
+fn test_client(server: SocketAddr) -> hickory_resolver::TokioResolver {
+    use hickory_resolver::TokioResolver;
+    use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfig};
+    use hickory_resolver::net::runtime::TokioRuntimeProvider;
+
+    let mut udp = ConnectionConfig::udp();
+    udp.port = server.port();
+    let server = NameServerConfig::new(server.ip(), true, vec![udp]);
+    let config = ResolverConfig::from_name_servers(vec![server]);
+    TokioResolver::builder_with_config(config, TokioRuntimeProvider::default()).build().unwrap()
+}

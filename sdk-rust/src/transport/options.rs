@@ -5,9 +5,31 @@ use std::time::Duration;
 
 use super::endpoint::ConfiguredEndpoint;
 use super::names::Resolver;
+use super::sockets::SocketSource;
 use super::tls::Tls;
 use crate::error::{Error, ErrorKind, Result};
-use crate::session::BindLeases;
+
+const CONNECT_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+/// Default of `FOLKMOOT_MAX_VIEW_BYTES`.
+const VIEW_BYTES_DEFAULT: usize = 64 << 20;
+
+/// Selects the leases that a client binds to their connection.
+///
+/// A bound lease ends about a second after its process dies (S-13). With etcd, behind a proxy or NAT, and after the
+/// failure of a machine, the TTL applies (S-14).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
+pub enum BindLeases {
+    /// Every lease lasts for its TTL.
+    None,
+    /// The leases of registrations.
+    #[default]
+    Registrations,
+    /// Also those of sessions, locks, elections and claims. If a transparent proxy closes only the member's side of the
+    /// connection, the next holder starts while this one still works. Fenced writes stay safe (S-15).
+    All,
+}
 
 /// A password, or the file whose first line it is.
 #[derive(Clone)]
@@ -54,9 +76,30 @@ pub(crate) struct Options {
     /// A caller-supplied runtime to use instead of this crate's own.
     pub runtime: Option<tokio::runtime::Handle>,
     /// Replaces the connections to the one endpoint.
-    pub sockets: Option<crate::embedding::SocketSource>,
+    pub sockets: Option<SocketSource>,
     /// Author of releases, in place of the user of this process.
     pub author: Option<String>,
+}
+
+/// The caller must add the endpoints.
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            endpoints: Vec::new(),
+            resolver: Resolver::default(),
+            credentials: None,
+            tls: None,
+            connect_timeout: CONNECT_TIMEOUT_DEFAULT,
+            request_timeout: REQUEST_TIMEOUT_DEFAULT,
+            auto_sync: None,
+            zone: None,
+            bind_leases: None,
+            runtime: None,
+            view_bytes_max: VIEW_BYTES_DEFAULT,
+            sockets: None,
+            author: None,
+        }
+    }
 }
 
 impl std::fmt::Debug for Options {

@@ -1,6 +1,7 @@
 //! Opens the socket below a connection: TCP, or a Unix socket.
 
 use std::io;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
@@ -33,6 +34,17 @@ impl<'a> UnixEndpoint<'a> {
     }
 }
 
+/// Opens the sockets of a `unix:` endpoint, in place of its path.
+#[derive(Clone)]
+#[doc(hidden)]
+pub struct SocketSource(pub Arc<dyn Fn() -> std::io::Result<Box<dyn Socket>> + Send + Sync>);
+
+impl std::fmt::Debug for SocketSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SocketSource")
+    }
+}
+
 /// Opens sockets to one member.
 #[derive(Clone, Debug)]
 pub(super) enum Sockets {
@@ -40,7 +52,7 @@ pub(super) enum Sockets {
     #[cfg(feature = "tls")]
     Tcp(HttpConnector, Uri),
     Unix(String),
-    Supplied(crate::embedding::SocketSource),
+    Supplied(SocketSource),
 }
 
 /// Ignores the URI that is passed in, which cannot hold a path to a socket.
@@ -77,7 +89,7 @@ impl Sockets {
 #[cfg(unix)]
 async fn open_unix(path: String) -> io::Result<Box<dyn Socket>> {
     #[cfg(all(test, feature = "virtual-time"))]
-    if let Some(socket) = crate::virtual_time::store::connect() {
+    if let Some(socket) = crate::virtual_store::connect() {
         return Ok(Box::new(socket?));
     }
     Ok(Box::new(tokio::net::UnixStream::connect(path).await?))

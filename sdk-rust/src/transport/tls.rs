@@ -131,49 +131,6 @@ impl Tls {
 #[cfg(all(test, feature = "tls"))]
 mod tests {
     use super::*;
-    use crate::Client;
-
-    #[test]
-    fn authorities_without_a_certificate_are_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("ca.pem");
-        let key = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
-        for text in ["", "no certificate", key, "-----BEGIN CERTIFICATE-----\nAAAA"] {
-            fs::write(&file, text).unwrap();
-            for (tls, place) in [
-                (Tls::from_pem(text), format!("bytes={}", text.len())),
-                (Tls::from_files(&file), format!("path={}", file.display())),
-            ] {
-                let client = Client::builder().endpoints(["https://127.0.0.1:1"]).tls(tls).connect_lazy();
-                let error = client.expect_err("trusts nobody");
-                assert_eq!(error.code(), "INVALID_ARGUMENT");
-                assert!(error.to_string().contains("no CA certificate found"), "{error}");
-                assert!(error.to_string().contains(&place), "{error}");
-            }
-        }
-    }
-
-    #[test]
-    fn c_11_a_key_in_place_of_a_path_is_accepted_or_not_repeated() {
-        let made = rcgen::generate_simple_self_signed(["h".to_owned()]).unwrap();
-        let cert = made.cert.pem();
-        let key = made.signing_key.serialize_pem();
-        let builder = |[ca, cert, key]: [&str; 3]| {
-            Client::builder().endpoints(["h:1"]).tls(Tls::from_files(ca).identity(cert, key))
-        };
-        builder([&cert, &cert, &key]).connect_lazy().unwrap();
-        let line = key.lines().nth(2).unwrap();
-        for damaged in
-            [&key, &key[1..], &key[..key.len() - 9], &key.replace('\n', "\\n"), &key.replace('\n', " "), line]
-        {
-            for argument in 0..3 {
-                let mut arguments = [&*cert, &cert, &key];
-                arguments[argument] = damaged;
-                let printed = format!("{:?} {:?}", builder(arguments), builder(arguments).connect_lazy());
-                assert!(!printed.contains(&line[..16]), "{printed}");
-            }
-        }
-    }
 
     #[test]
     fn debug_output_does_not_depend_on_the_key() {

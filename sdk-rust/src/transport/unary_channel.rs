@@ -426,7 +426,7 @@ async fn message(body: &mut RecvStream) -> Result<Option<Bytes>, Status> {
         let _ = body.flow_control().release_capacity(piece.len());
         if whole.is_empty() && pieces.is_empty() {
             if let Some([_, length @ ..]) = piece.first_chunk::<PREFIX_BYTES>() {
-                crate::embedding::count_read(u32::from_be_bytes(*length) as usize)?;
+                super::read_limit::count_read(u32::from_be_bytes(*length) as usize)?;
             }
             whole = piece;
             continue;

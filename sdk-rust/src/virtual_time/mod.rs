@@ -2,9 +2,7 @@
 
 #![allow(clippy::print_stderr)]
 
-mod model;
 mod outages;
-pub(crate) mod store;
 mod work;
 
 use std::cell::Cell;
@@ -12,9 +10,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use self::store::{Fault, TICK, outage};
+use crate::client::Client;
+use crate::error::{Error, ErrorKind};
+use crate::recipes::acquire::AcquireOptions;
 use crate::recipes::registry::{Health, Instance, RegistrationEvent};
-use crate::{AcquireOptions, Client, ErrorKind};
+use crate::virtual_store::{self as store, Fault, TICK, outage};
 
 const SECOND: Duration = Duration::from_secs(1);
 const TEST_MAX: Duration = Duration::from_secs(2 * 60 * 60);
@@ -167,7 +167,7 @@ fn e_8_one_candidate_works_at_a_time_and_all_finish_despite_an_outage() {
             let _alone = working.try_lock().expect("no other leader works");
             starts.set(starts.get() + 1);
             sleep(2 * case.ttl).await;
-            Ok::<_, crate::Error>(())
+            Ok::<_, Error>(())
         };
         let lead = || client.lead_with("e", case.options(), &work);
         let (first, second, ()) = tokio::join!(lead(), lead(), async {

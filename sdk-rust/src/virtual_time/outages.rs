@@ -15,13 +15,17 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::store::{self, Fault, outage};
 use super::{SECOND, connect, run};
+use crate::client::Client;
+use crate::error::Result;
+use crate::recipes::acquire::AcquireOptions;
+use crate::recipes::election::Tenure;
+use crate::recipes::fence::{FencedTxn, FencingToken};
+use crate::recipes::job::{JobOptions, Tick};
+use crate::recipes::message_queue::{ConsumedMessage, ReceiveOptions};
 use crate::recipes::registry::{Health, Instance, ServiceEvent};
-use crate::{
-    AcquireOptions, Client, ConsumedMessage, FencedTxn, FencingToken, JobOptions, Partition, ReceiveOptions,
-    Result, Tenure, Tick,
-};
+use crate::recipes::shards::Partition;
+use crate::virtual_store::{self as store, Fault, outage};
 
 const OUTAGES_DEFAULT: u64 = 100;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::store::{self, Fault, outage};
 use super::{SECOND, connect, run};
-use crate::{
-    ConsumedMessage, ErrorKind, JobOptions, MessageState, MissedTicks, ReceiveOptions, RunState, Tick,
-};
+use crate::error::ErrorKind;
+use crate::recipes::job::{JobOptions, MissedTicks, RunState, Tick};
+use crate::recipes::message_queue::{ConsumedMessage, MessageState, ReceiveOptions};
+use crate::virtual_store::{self as store, Fault, outage};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const HOUR: Duration = Duration::from_secs(60 * 60);

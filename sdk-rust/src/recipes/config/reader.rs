@@ -103,7 +103,9 @@ impl<T> ConfigWatch<T> {
         if follower.pid == runtime::pid() {
             return Ok(follower);
         }
-        self.shared.follower.compare_and_swap(&*follower, Arc::new((self.shared.restart)()?));
+
+        let restarted = (self.shared.restart)()?;
+        self.shared.follower.compare_and_swap(&*follower, Arc::new(restarted));
         Ok(self.shared.follower.load())
     }
 
@@ -151,16 +153,26 @@ impl<T> ConfigWatch<T> {
     /// Ends the reports of this reader and its clones, and waits until the last one is deleted. Call it before the
     /// process exits: otherwise publishers wait up to 10 s for this reader.
     pub async fn withdraw(&self) {
+<<<<<<< /tmp/next/sdk-rust/src/recipes/config/reader.rs
         if let Ok(progress) = self.follower().map(|follower| follower.progress.clone()) {
             progress.send_modify(|progress| progress.is_withdrawn = true);
             if let Ok(handle) = runtime::private() {
                 // If the store is unreachable, the lease expires.
                 let _ = runtime::within(&handle, async {
-                    tokio::time::timeout(crate::WITHDRAWAL_MAX, progress.closed()).await
+                    tokio::time::timeout(crate::recipes::wait_queue::WITHDRAWAL_MAX, progress.closed()).await
                 })
                 .await;
             }
         }
+=======
+        let Ok(progress) = self.follower().map(|follower| follower.progress.clone()) else { return };
+        progress.send_modify(|progress| progress.is_withdrawn = true);
+
+        let Ok(handle) = runtime::private() else { return };
+        let ended = async { tokio::time::timeout(crate::WITHDRAWAL_MAX, progress.closed()).await };
+        // If the store is unreachable, the lease expires.
+        let _ = runtime::within(&handle, ended).await;
+>>>>>>> /tmp/cfgmine
     }
 
     /// Waits for the next event. The first one is the current configuration.
@@ -175,36 +187,44 @@ impl<T> ConfigWatch<T> {
     pub async fn next(&mut self) -> Result<ConfigEvent<T>> {
         let mut states = self.follower()?.states.clone();
         loop {
-            {
-                let state = states.borrow_and_update();
-                let has_changed = self.seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &state.loaded));
-                if has_changed || self.returns != state.returns {
-                    self.returns = state.returns;
-                    let loaded = state.loaded.clone();
-                    let old = self.seen.replace(loaded.clone());
-                    let nothing = Value::Object(serde_json::Map::new());
-                    let before = old.as_ref().map_or(&nothing, |old| &old.tree);
-                    return Ok(ConfigEvent::Changed(ConfigChange {
-                        changed_paths: tree::changed(before, &loaded.tree),
-                        old: old.as_ref().map(|old| old.value.clone()),
-                        new: loaded.value.clone(),
-                        revision: loaded.revision,
-                        source: loaded.source,
-                    }));
-                }
-                if let Some((number, rejection)) = &state.rejected
-                    && *number > self.rejected
-                {
-                    self.rejected = *number;
-                    return Ok(ConfigEvent::Rejected(rejection.clone()));
-                }
-                if state.is_stale != self.was_stale {
-                    self.was_stale = state.is_stale;
-                    return Ok(if state.is_stale { ConfigEvent::Stale } else { ConfigEvent::Fresh });
-                }
+            if let Some(event) = self.take_event(&states.borrow_and_update()) {
+                return Ok(event);
             }
             states.changed().await.map_err(|_| Error::closed("the configuration"))?;
         }
+    }
+
+    /// Returns the next event that this clone has not delivered, and marks it as delivered.
+    fn take_event(&mut self, state: &State<T>) -> Option<ConfigEvent<T>> {
+        let has_changed = self.seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &state.loaded));
+        if has_changed || self.returns != state.returns {
+            self.returns = state.returns;
+            let loaded = &state.loaded;
+            let old = self.seen.replace(loaded.clone());
+
+            let nothing = Value::Object(serde_json::Map::new());
+            let before = old.as_ref().map_or(&nothing, |old| &old.tree);
+            return Some(ConfigEvent::Changed(ConfigChange {
+                changed_paths: tree::changed(before, &loaded.tree),
+                old: old.as_ref().map(|old| old.value.clone()),
+                new: loaded.value.clone(),
+                revision: loaded.revision,
+                source: loaded.source,
+            }));
+        }
+
+        if let Some((number, rejection)) = &state.rejected
+            && *number > self.rejected
+        {
+            self.rejected = *number;
+            return Some(ConfigEvent::Rejected(rejection.clone()));
+        }
+
+        if state.is_stale != self.was_stale {
+            self.was_stale = state.is_stale;
+            return Some(if state.is_stale { ConfigEvent::Stale } else { ConfigEvent::Fresh });
+        }
+        None
     }
 
     /// Returns the events as a stream, which ends after an error. Clone the reader first to keep using

@@ -11,7 +11,7 @@ use super::writer::{Writer, writers};
 use super::{Config, live_keys};
 use crate::error::Result;
 use crate::kv::{Get, KeyValue, Keys};
-use crate::selection;
+use crate::scan;
 
 /// Number of ids that an error lists.
 pub(super) const NAMES_MAX: usize = 20;
@@ -54,7 +54,10 @@ pub struct ReaderStatus {
 /// Returns the response of a report to the configuration at `revision`, without its user; `None` if it does not count.
 fn status(kv: &KeyValue, revision: i64) -> Option<ReaderStatus> {
     // A copy of a report without its lease would lag forever.
-    let report: Report = ledger::decode(kv).ok().filter(|_| kv.lease != 0)?;
+    if kv.lease == 0 {
+        return None;
+    }
+    let report: Report = ledger::decode(kv).ok()?;
     // The store assigns the revision of the key, so no report can respond to a later release (CF-18).
     if report.revision >= kv.mod_revision {
         return None;
@@ -97,8 +100,14 @@ impl Config {
     pub(super) async fn reports(&self) -> Result<Vec<(KeyValue, ReaderStatus)>> {
         let prefix = self.own_key(READERS)?;
         let revision = self.last_put().await?;
+<<<<<<< /tmp/next/sdk-rust/src/recipes/config/readers.rs
         let reports = Arc::new(Reports(prefix.len()));
+        let table = scan::read(&self.client, &Keys::prefix(prefix), Some(reports), 0).await?;
+=======
+        let reports = Arc::new(Reports { prefix_bytes: prefix.len() });
         let table = selection::get(&self.client, &Keys::prefix(prefix), Some(reports), 0).await?;
+
+>>>>>>> /tmp/cfgmine
         let kvs: Vec<_> = table.values().cloned().collect();
         let readers = self.verified_reports(&kvs, revision).await?;
         Ok(readers.into_iter().map(|(kv, reader)| (kv.clone(), reader)).collect())

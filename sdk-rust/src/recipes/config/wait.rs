@@ -21,7 +21,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{KeyValue, Keys};
 use crate::pages::too_large;
 use crate::view::{PrefixView, ViewEvent};
-use crate::{runtime, selection};
+use crate::{runtime, scan};
 
 /// Time for the next confirmation in a wait without a timeout, in addition to the turns.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -130,23 +130,30 @@ impl Wait {
             }
         }
 
+        self.conclude(&evidence, began).await
+    }
+
+    /// Returns the result of the wait from the collected reports.
+    async fn conclude(&self, evidence: &Evidence<'_>, began: Instant) -> Result<Vec<ReaderStatus>> {
         let progress = evidence.responses.progress();
         let (stopped, readers): (Vec<_>, Vec<_>) =
-            evidence.responses.readers().into_iter().partition(|reader| {
-                reader.state == ReaderState::Rejected && evidence.relayed.contains(&reader.reason)
-            });
+            evidence.responses.readers().into_iter().partition(|reader| evidence.is_stopped(reader));
         let rejecting = readers.iter().chain(&stopped).find(|reader| reader.state == ReaderState::Rejected);
         let failure = |kind, text: &str| {
             let mut parts = vec![format!("{text} namespace={:?}", self.config.namespace)];
             parts.extend(names(&readers));
-            parts.extend((!stopped.is_empty()).then(|| format!("stopped={}", stopped.len())));
-            parts.extend(rejecting.map(|reader| format!("reason={:?}", reader.reason)));
+            if !stopped.is_empty() {
+                parts.push(format!("stopped={}", stopped.len()));
+            }
+            if let Some(reader) = rejecting {
+                parts.push(format!("reason={:?}", reader.reason));
+            }
             Err(Error::new(kind, parts.join(" ")))
         };
 
         // A report responds to the newest release, so it proves nothing about one that has been superseded.
         match self.config.last_put().await {
-            Ok(now) if now != last_put || now > self.revision => {
+            Ok(now) if now != evidence.last_put || now > self.revision => {
                 let text = "a later change has superseded the release, check the history";
                 return failure(ErrorKind::Conflict, text);
             }
@@ -252,10 +259,14 @@ impl Timer {
         self.rejected_at = (progress.rejected > 0).then(|| self.rejected_at.unwrap_or(now));
         self.quiet_since = (progress.lagging == 0).then(|| self.quiet_since.unwrap_or(now));
 
-        let limit = self.timeout.unwrap_or(self.confirmed_at + PATIENCE + turn);
-        let earlier =
-            [self.rejected_at.map(|at| at + AFTER_REJECTION), self.quiet_since.map(|at| at + ABSENCE_MAX)];
-        earlier.into_iter().flatten().fold(limit, Duration::min).saturating_sub(now)
+        let mut end = self.timeout.unwrap_or(self.confirmed_at + PATIENCE + turn);
+        if let Some(rejected_at) = self.rejected_at {
+            end = end.min(rejected_at + AFTER_REJECTION);
+        }
+        if let Some(quiet_since) = self.quiet_since {
+            end = end.min(quiet_since + ABSENCE_MAX);
+        }
+        end.saturating_sub(now)
     }
 }
 
@@ -281,11 +292,11 @@ impl<'a> Evidence<'a> {
         let client = &config.client;
         let prefix = config.own_key(READERS)?;
         let keys = Keys::prefix(&prefix);
-        let reports = Arc::new(Reports(prefix.len()));
+        let reports = Arc::new(Reports { prefix_bytes: prefix.len() });
         let view = PrefixView::of_selection(client, keys.clone(), Some(reports.clone())).await?;
 
         // The release may have ended a reader before the wait began.
-        let ended: Vec<_> = match selection::get(client, &keys, Some(reports), revision).await {
+        let ended: Vec<_> = match scan::read(client, &keys, Some(reports), revision).await {
             Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => Vec::new(),
             table => table?.values().filter(|kv| view.get(&kv.key).is_none()).cloned().collect(),
         };
@@ -305,8 +316,11 @@ impl<'a> Evidence<'a> {
             bytes: 0,
             bytes_max: client.view_bytes_max()?,
         };
+
         evidence.add(&first).await?;
-        ended.iter().for_each(|kv| evidence.responses.end(&kv.key));
+        for kv in &ended {
+            evidence.responses.end(&kv.key);
+        }
         Ok(evidence)
     }
 
@@ -314,19 +328,26 @@ impl<'a> Evidence<'a> {
         self.bytes > self.bytes_max
     }
 
+    /// Returns whether the reader has only repeated the rejection of another one.
+    fn is_stopped(&self, reader: &ReaderStatus) -> bool {
+        reader.state == ReaderState::Rejected && self.relayed.contains(&reader.reason)
+    }
+
     async fn add(&mut self, kvs: &[KeyValue]) -> Result<()> {
         for (kv, reader) in self.config.verified_reports(kvs, self.last_put).await? {
-            let selects =
-                |rollout: &Rollout| rollout.selects(&self.config.namespace, &reader.id, &reader.labels);
-            if self.rollout.as_ref().is_none_or(selects) {
-                let report: Report = ledger::decode(kv)?;
-                self.turn =
-                    self.turn.max(report.turns.map_or(Duration::ZERO, turns::TurnTerms::limit_with_return));
-                if report.phase == Phase::Stopped && reader.state == ReaderState::Rejected {
-                    self.relayed.insert(reader.reason.clone());
-                }
-                self.responses.put(kv.key.clone(), kv.create_revision, reader);
+            if let Some(rollout) = &self.rollout
+                && !rollout.selects(&self.config.namespace, &reader.id, &reader.labels)
+            {
+                continue;
             }
+
+            let report: Report = ledger::decode(kv)?;
+            let turn = report.turns.map_or(Duration::ZERO, turns::TurnTerms::limit_with_return);
+            self.turn = self.turn.max(turn);
+            if report.phase == Phase::Stopped && reader.state == ReaderState::Rejected {
+                self.relayed.insert(reader.reason.clone());
+            }
+            self.responses.put(kv.key.clone(), kv.create_revision, reader);
         }
         Ok(())
     }
@@ -347,7 +368,10 @@ impl<'a> Evidence<'a> {
             }
             backoff.wait().await;
         }
-        deleted.iter().for_each(|key| self.responses.end(key));
+
+        for key in &deleted {
+            self.responses.end(key);
+        }
         Ok(())
     }
 }

@@ -11,7 +11,8 @@ use super::{limits, segment};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::kv::{KeyValue, Keys};
-use crate::selection::{self, Selection, Verdict};
+use crate::scan;
+use crate::selection::{Selection, Verdict};
 use crate::view::PrefixView;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +41,7 @@ impl Layout {
             Some(("kratos-http", prefix)) => (Format::Kratos("http"), prefix),
             _ => (Format::Native, ""),
         };
+
         let prefix = match (format, prefix) {
             (Format::Native, _) => format!("services/{namespace}/"),
             (Format::GoZero, "") => String::new(),
@@ -96,7 +98,8 @@ impl Layout {
 
     /// Reads the instances of one service, or of all.
     pub(super) async fn get(&self, client: &Client, service: Option<&str>) -> Result<Vec<Instance>> {
-        Ok(self.get_at(client, service, 0).await?.1)
+        let (_revision, instances) = self.get_at(client, service, 0).await?;
+        Ok(instances)
     }
 
     /// Reads the instances at a revision, or with 0 at the current one. Also returns that revision.
@@ -107,7 +110,7 @@ impl Layout {
         revision: i64,
     ) -> Result<(i64, Vec<Instance>)> {
         let records =
-            selection::get(client, &self.keys(service)?, Some(Arc::new(self.clone())), revision).await?;
+            scan::read(client, &self.keys(service)?, Some(Arc::new(self.clone())), revision).await?;
         Ok((records.revision, records.values().filter_map(|kv| self.read(kv)).collect()))
     }
 
@@ -124,13 +127,18 @@ impl Layout {
 
     /// Decodes a record. Returns `None` if it is invalid or exceeds the limits of a registration.
     pub fn read(&self, kv: &KeyValue) -> Option<Instance> {
-        let (service, id) = self.names(&kv.key).filter(|_| limits::is_readable(kv))?;
+        let (service, id) = self.names(&kv.key)?;
+        if !limits::is_readable(kv) {
+            return None;
+        }
+
         let mut instance = match self.format {
             Format::Native => return Instance::read(&self.namespace, service, id, kv),
             Format::GoZero => go_zero(service, id, kv)?,
             Format::Kratos(protocol) => kratos(service, protocol, &kv.value)?,
         };
-        (instance.id, instance.namespace) = (id.to_owned(), self.namespace.clone());
+        instance.id = id.to_owned();
+        instance.namespace = self.namespace.clone();
         instance.check().is_ok().then_some(instance)
     }
 }
@@ -163,8 +171,12 @@ impl Selection for Layout {
 fn go_zero(service: &str, id: &str, kv: &KeyValue) -> Option<Instance> {
     // A candidate of an election can have the same value. Its id is the lease in hexadecimal, which may lack letters.
     let is_candidate = id == format!("{:x}", kv.lease) && id != kv.lease.to_string();
+    if kv.lease == 0 || is_candidate {
+        return None;
+    }
+
     let address = std::str::from_utf8(&kv.value).ok()?;
-    (kv.lease != 0 && !is_candidate).then(|| Instance::new(service, address).attr("protocol", "grpc"))
+    Some(Instance::new(service, address).attr("protocol", "grpc"))
 }
 
 /// Kratos stores JSON with `id`, `name`, `version`, `metadata`, and one URL for each server in `endpoints`.
@@ -174,6 +186,7 @@ fn kratos(service: &str, protocol: &str, value: &[u8]) -> Option<Instance> {
     for (scheme, address) in record["endpoints"].as_array()?.iter().filter_map(endpoint) {
         addresses.entry(scheme).or_insert(address);
     }
+
     let plain = addresses.get(protocol);
     let address = plain.or_else(|| addresses.get(&format!("{protocol}s")))?;
     let mut instance = Instance::new(service, address).version(text(&record["version"]));
@@ -183,6 +196,7 @@ fn kratos(service: &str, protocol: &str, value: &[u8]) -> Option<Instance> {
             instance.ports.insert(scheme.clone(), port);
         }
     }
+
     let metadata = record["metadata"].as_object().into_iter().flatten();
     instance.attrs = metadata.map(|(name, value)| (name.clone(), text(value))).collect();
     // The callers within Kratos also ignore a weight that is no integer.
@@ -195,6 +209,8 @@ fn kratos(service: &str, protocol: &str, value: &[u8]) -> Option<Instance> {
 /// Returns the scheme and the `host:port` of a URL. Early versions of Kratos mark TLS in the query.
 fn endpoint(url: &Value) -> Option<(String, &str)> {
     let (scheme, rest) = url.as_str()?.split_once("://")?;
-    let lacks_suffix = !scheme.ends_with('s') && rest.split(['?', '&']).any(|part| part == "isSecure=true");
-    Some((format!("{scheme}{}", if lacks_suffix { "s" } else { "" }), rest.split(['/', '?']).next()?))
+    let is_secure = rest.split(['?', '&']).any(|part| part == "isSecure=true");
+    let suffix = if is_secure && !scheme.ends_with('s') { "s" } else { "" };
+    let address = rest.split(['/', '?']).next()?;
+    Some((format!("{scheme}{suffix}"), address))
 }

@@ -1,5 +1,6 @@
 //! The background task behind a [`Registration`](super::Registration).
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,17 +8,21 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::WRITE_ATTEMPTS_MAX;
 use super::health::{DesiredHealth, HealthSetter};
 use super::instance::{Health, Instance, unique};
 use super::registration::{OnConflict, RegistrationEvent};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Compare, Delete, EventKind, Get, Is, KeyValue, Put, Txn};
-use crate::lease::keeper;
+use crate::kv::{Compare, Delete, EventKind, Get, Is, KeyValue, Keys, Put, Txn};
+use crate::lease_keeper;
 use crate::outage::is_outage;
 use crate::recipes::retry::or_lost;
 use crate::session::{BindLeases, Session};
+
+/// A suffix of an id consists of the random digits of a unique name from this position on.
+const SUFFIX_START: usize = 20;
 
 /// The background task that keeps an instance registered.
 pub(super) struct RegistrationTask {
@@ -45,6 +50,19 @@ enum End {
     Taken,
 }
 
+/// Distinguishes the first registration, for which the caller waits, from all later ones.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    First,
+    Later,
+}
+
+/// The record after a change by another client.
+enum Change {
+    Put(KeyValue),
+    Deleted,
+}
+
 pub(super) type Stop = oneshot::Sender<Result<()>>;
 
 impl RegistrationTask {
@@ -53,14 +71,16 @@ impl RegistrationTask {
     }
 
     /// Puts the record with a live session. Returns that session and the revision.
-    async fn begin(&mut self, first: bool) -> Result<(Session, i64)> {
+    async fn begin(&mut self, attempt: Attempt) -> Result<(Session, i64)> {
         if self.sessions.last().is_none_or(|session| session.check().is_err()) {
             let open = self.client.session().ttl(self.ttl).allow_short_ttl().keep_lease_on_loss();
             let bind = self.client.connections()?.options.bind_leases != Some(BindLeases::None);
             self.sessions.push(open.bind(bind).open().await?);
         }
+
         let session = self.sessions.last().expect("was just checked").clone();
-        let revision = self.register(&session, first).await?;
+        let revision = self.register(&session, attempt).await?;
+
         // The record has this lease now, so it must stay even if its session was lost meanwhile.
         self.sessions.pop();
         self.end_sessions();
@@ -70,7 +90,7 @@ impl RegistrationTask {
     /// Revokes the leases of the lost sessions. A live session ends with its last clone.
     pub fn end_sessions(&mut self) {
         for session in self.sessions.drain(..).filter(|session| session.check().is_err()) {
-            keeper::give_up(session.connections(), session.deadline());
+            lease_keeper::give_up(session.connections(), session.deadline());
         }
     }
 
@@ -80,23 +100,16 @@ impl RegistrationTask {
         let mut backoff = Backoff::within_ttl(self.ttl);
         let mut epoch = 0;
         let mut reported = None;
+
         loop {
-            let (session, revision) = match self.begin(begun.is_some()).await {
+            let attempt = if begun.is_some() { Attempt::First } else { Attempt::Later };
+            let (session, revision) = match self.begin(attempt).await {
                 Ok(registered) => registered,
                 Err(error) => {
-                    if let Some(begun) = begun.take() {
-                        // The caller receives the id now, so it must not change later.
-                        if self.on_conflict == OnConflict::Suffix {
-                            // The failed attempt may have put a record under the old id.
-                            self.end_sessions();
-                            self.add_suffix();
-                        }
-                        let is_deferred = is_outage(&error);
-                        let result =
-                            is_deferred.then(|| self.instance.id.clone()).ok_or_else(|| error.clone());
-                        if begun.send(result).is_err() || !is_deferred {
-                            return;
-                        }
+                    if let Some(begun) = begun.take()
+                        && self.report_failed_start(begun, &error).is_break()
+                    {
+                        return;
                     }
                     // After a start without the store, the id may belong to an earlier process until its lease expires.
                     if error.kind() == ErrorKind::AlreadyRegistered && epoch > 0 {
@@ -106,7 +119,9 @@ impl RegistrationTask {
                     if error.kind() == ErrorKind::Closed {
                         return;
                     }
-                    if reported.replace(error.kind()) != Some(error.kind()) {
+
+                    if reported != Some(error.kind()) {
+                        reported = Some(error.kind());
                         tracing::warn!(%error, service = self.instance.service, "registration failed, will retry");
                     }
                     tokio::select! {
@@ -120,6 +135,7 @@ impl RegistrationTask {
                     }
                 }
             };
+
             backoff.reset();
             reported = None;
             epoch += 1;
@@ -134,6 +150,7 @@ impl RegistrationTask {
                 // If the queue is full, the event can be dropped: earlier `Reregistered` events are still queued.
                 None => drop(self.events.try_send(RegistrationEvent::Reregistered { epoch })),
             }
+
             self.sessions.push(session.clone());
             match self.keep(&session, revision, &mut stop).await {
                 End::Lost => {}
@@ -152,10 +169,39 @@ impl RegistrationTask {
         }
     }
 
+    /// Responds to the caller after the first attempt has failed. The task continues only if the cause is an outage, and
+    /// the caller has received the id.
+    fn report_failed_start(
+        &mut self,
+        begun: oneshot::Sender<Result<String>>,
+        error: &Error,
+    ) -> ControlFlow<()> {
+        // The caller receives the id now, so it must not change later.
+        if self.on_conflict == OnConflict::Suffix {
+            // The failed attempt may have put a record under the old id.
+            self.end_sessions();
+            self.add_suffix();
+        }
+
+        if !is_outage(error) {
+            let _ = begun.send(Err(error.clone()));
+            return ControlFlow::Break(());
+        }
+        match begun.send(Ok(self.instance.id.clone())) {
+            Ok(()) => ControlFlow::Continue(()),
+            Err(_) => ControlFlow::Break(()),
+        }
+    }
+
     /// Writes the instance's record and returns the revision. If another instance has the same id, the first
     /// registration follows `on_conflict`, and a re-registration fails.
-    async fn register(&mut self, session: &Session, first: bool) -> Result<i64> {
-        for _ in 0..16 {
+    async fn register(&mut self, session: &Session, attempt: Attempt) -> Result<i64> {
+        let on_conflict = match attempt {
+            Attempt::First => self.on_conflict,
+            Attempt::Later => OnConflict::Fail,
+        };
+
+        for _ in 0..WRITE_ATTEMPTS_MAX {
             self.instance.health = self.wanted.borrow_and_update().health;
             let key = self.key();
             let put = Put::new(&key, self.instance.encode()).lease(session.lease());
@@ -168,13 +214,19 @@ impl RegistrationTask {
                 self.written.send_replace(Some(self.instance.health));
                 return Ok(response.header.revision);
             }
+
             let Some(kv) = response.get(0).and_then(|get| get.first()) else { continue };
-            let own = self.owns(kv, session, first);
-            if own && (self.adopt_operator_fields(&kv.value) | self.adopt_operator_health(&kv.value)) {
-                continue;
+            let is_own = self.owns(kv, session, attempt);
+            if is_own {
+                let has_new_fields = self.adopt_operator_fields(&kv.value);
+                let has_new_health = self.adopt_operator_health(&kv.value);
+                if has_new_fields || has_new_health {
+                    continue;
+                }
             }
+
             let is_orphaned = self.decode(&kv.value).is_some_and(|record| record.is_orphaned(kv.lease));
-            if own || is_orphaned || (first && self.on_conflict == OnConflict::Takeover) {
+            if is_own || is_orphaned || on_conflict == OnConflict::Takeover {
                 let same = Compare::mod_revision(key, Is::Equal, kv.mod_revision);
                 let response = self.client.commit_idempotent(Txn::new().when(same).and_then(put)).await?;
                 if response.succeeded {
@@ -183,7 +235,8 @@ impl RegistrationTask {
                 }
                 continue;
             }
-            if first && self.on_conflict == OnConflict::Suffix {
+
+            if on_conflict == OnConflict::Suffix {
                 self.add_suffix();
                 continue;
             }
@@ -194,7 +247,7 @@ impl RegistrationTask {
     }
 
     fn add_suffix(&mut self) {
-        self.instance.id = format!("{}-{}", self.instance.id, &unique().to_lowercase()[20..]);
+        self.instance.id = format!("{}-{}", self.instance.id, &unique().to_lowercase()[SUFFIX_START..]);
     }
 
     fn decode(&self, record: &[u8]) -> Option<Instance> {
@@ -203,56 +256,70 @@ impl RegistrationTask {
 
     /// Returns whether the stored record belongs to this instance. It may have the lease of an earlier session, or
     /// none after an operator's `put`.
-    fn owns(&self, kv: &KeyValue, session: &Session, first: bool) -> bool {
-        let is_edited = kv.lease == 0 && !first;
-        kv.lease == session.lease()
-            || self.decode(&kv.value).map_or(is_edited, |record| {
-                record.incarnation == self.instance.incarnation
-                    || (is_edited && record.addr() == self.instance.addr())
-            })
+    fn owns(&self, kv: &KeyValue, session: &Session, attempt: Attempt) -> bool {
+        if kv.lease == session.lease() {
+            return true;
+        }
+
+        let is_edited = kv.lease == 0 && attempt == Attempt::Later;
+        let Some(record) = self.decode(&kv.value) else { return is_edited };
+        record.incarnation == self.instance.incarnation
+            || (is_edited && record.addr() == self.instance.addr())
     }
 
     /// Adopts an operator's changes of the weight and the labels. Returns whether there were any.
     fn adopt_operator_fields(&mut self, record: &[u8]) -> bool {
         let edited = self.decode(record).filter(|record| record.incarnation == self.instance.incarnation);
         let Some(Instance { weight, version, zone, attrs, tags, .. }) = edited else { return false };
+
         let mut instance = self.instance.clone().weight(weight).version(version).zone(zone);
-        (instance.attrs, instance.tags) = (attrs, tags);
-        std::mem::replace(&mut self.instance, instance) != self.instance
+        instance.attrs = attrs;
+        instance.tags = tags;
+
+        let has_changed = instance != self.instance;
+        self.instance = instance;
+        has_changed
     }
 
     /// Adopts the stored record's health if an operator has changed it. Returns whether it was adopted.
     fn adopt_operator_health(&self, record: &[u8]) -> bool {
-        let Some(said) = Instance::stated_health(record) else { return false };
+        let Some(stated) = Instance::stated_health(record) else { return false };
         let written = *self.written.borrow();
-        let mut foreign = false;
+        let is_edited = written.is_some_and(|written| written != stated);
+
         // One atomic step, so that a concurrent `set_health` is not lost. It notifies no receiver, because the caller
         // compares the record next.
+        let mut is_adopted = false;
         self.health.send_if_modified(|wanted| {
             // If this process has set a health status that is not written yet, that status takes precedence.
-            let pending = Some(wanted.health) != written && wanted.by == HealthSetter::Process;
-            foreign = written.is_some_and(|written| written != said) && !pending;
-            if foreign {
-                wanted.health = wanted.checked.filter(|_| said == Health::Up).unwrap_or(said);
+            let is_pending = Some(wanted.health) != written && wanted.by == HealthSetter::Process;
+            is_adopted = is_edited && !is_pending;
+            if is_adopted {
+                wanted.health = match wanted.checked {
+                    Some(checked) if stated == Health::Up => checked,
+                    _ => stated,
+                };
                 wanted.by = HealthSetter::Operator;
             }
             false
         });
-        if foreign {
-            self.written.send_replace(Some(said));
+
+        if is_adopted {
+            self.written.send_replace(Some(stated));
         }
-        foreign
+        is_adopted
     }
 
+    /// Keeps the stored record equal to the instance, for as long as `session` lasts. `revision` is that of the last put.
     async fn keep(&mut self, session: &Session, mut revision: i64, stop: &mut mpsc::Receiver<Stop>) -> End {
         let mut was_deleted = false;
-        let mut watcher = self.client.watch(crate::kv::Keys::from(self.key())).open_at(revision + 1).ok();
+        let mut watcher = self.client.watch(Keys::from(self.key())).open_at(revision + 1).ok();
         let mut retry = Backoff::default();
         let mut dirty = false;
         // Whether the record must be re-read, because the watch ended and may have missed changes.
         let mut unseen = false;
+
         loop {
-            // The record after a change by another client; `Some(None)` if it was deleted.
             let mut change = None;
             let event = async {
                 match &mut watcher {
@@ -269,7 +336,10 @@ impl RegistrationTask {
                 event = event => match event {
                     Some(Ok(batch)) => {
                         let later = batch.events.into_iter().rfind(|event| event.kv.mod_revision > revision);
-                        change = later.map(|event| (event.kind == EventKind::Put).then_some(event.kv));
+                        change = later.map(|event| match event.kind {
+                            EventKind::Put => Change::Put(event.kv),
+                            EventKind::Delete => Change::Deleted,
+                        });
                     }
                     Some(Err(error)) if error.kind() != ErrorKind::Closed => {
                         tracing::debug!(%error, "record watch ended");
@@ -280,11 +350,12 @@ impl RegistrationTask {
                     Some(Err(_)) | None => return End::Lost,
                 },
             }
+
             if unseen {
                 match self.client.get(Get::new(self.key())).await {
                     Ok(response) => {
-                        change = Some(response.first().cloned());
-                        let keys = crate::kv::Keys::from(self.key());
+                        change = Some(response.first().cloned().map_or(Change::Deleted, Change::Put));
+                        let keys = Keys::from(self.key());
                         watcher = self.client.watch(keys).open_at(response.header.revision + 1).ok();
                         unseen = false;
                         if watcher.is_none() {
@@ -294,27 +365,29 @@ impl RegistrationTask {
                     Err(error) => tracing::debug!(%error, "record could not be read, will retry"),
                 }
             }
+
             match change {
-                Some(Some(kv)) if !self.owns(&kv, session, false) => return End::Taken,
-                Some(Some(kv)) => {
+                Some(Change::Put(kv)) if !self.owns(&kv, session, Attempt::Later) => return End::Taken,
+                Some(Change::Put(kv)) => {
                     self.adopt_operator_fields(&kv.value);
                     self.adopt_operator_health(&kv.value);
                     self.instance.health = self.wanted.borrow().health;
                     dirty |= kv.lease != session.lease()
                         || self.decode(&kv.value).as_ref() != Some(&self.instance);
                 }
-                // The end of the lease deletes the record too, and is no conflict.
-                Some(None)
-                    if was_deleted
-                        && matches!(self.client.lease_ttl(session.lease(), false).await, Ok(Some(_))) =>
-                {
-                    return End::Taken;
+                Some(Change::Deleted) => {
+                    // The end of the lease deletes the record too, and is no conflict.
+                    if was_deleted && self.is_lease_alive(session).await {
+                        return End::Taken;
+                    }
+                    was_deleted = true;
+                    dirty = true;
                 }
-                Some(None) => (was_deleted, dirty) = (true, true),
                 None => {}
             }
+
             if dirty {
-                match self.register(session, false).await.map_err(|error| or_lost(session, error)) {
+                match self.register(session, Attempt::Later).await.map_err(|error| or_lost(session, error)) {
                     Ok(now) => {
                         revision = now;
                         dirty = false;
@@ -325,6 +398,10 @@ impl RegistrationTask {
                 }
             }
         }
+    }
+
+    async fn is_lease_alive(&self, session: &Session) -> bool {
+        matches!(self.client.lease_ttl(session.lease(), false).await, Ok(Some(_)))
     }
 
     async fn deregister(&self, session: Session) -> Result<()> {

@@ -1,4 +1,4 @@
-//! A model of the SDK's keepalive stream with one bound lease. It follows `sdk-rust/src/lease/keeper.rs`, and keeps the
+//! A model of the SDK's keepalive stream with one bound lease. It follows `sdk-rust/src/lease_keeper`, and keeps the
 //! client's side of S-13.
 
 use std::collections::BTreeMap;

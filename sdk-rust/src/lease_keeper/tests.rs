@@ -1,4 +1,17 @@
 use super::*;
+use crate::transport::endpoint::ConfiguredEndpoint;
+use crate::transport::options::Options;
+
+/// Returns a keeper whose tasks run on the runtime of the test.
+fn keeper(urls: impl IntoIterator<Item = impl AsRef<str>>) -> Arc<Keeper> {
+    let endpoints = urls.into_iter().map(|url| ConfiguredEndpoint::parse(url.as_ref(), false).unwrap());
+    let options = Options {
+        endpoints: endpoints.collect(),
+        runtime: Some(tokio::runtime::Handle::current()),
+        ..Options::default()
+    };
+    Keeper::new(Connections::start(options).unwrap())
+}
 
 fn at(seconds: u64) -> BootInstant {
     BootInstant::from_nanos(seconds * 1_000_000_000)
@@ -6,11 +19,10 @@ fn at(seconds: u64) -> BootInstant {
 
 #[tokio::test]
 async fn s_13_a_late_renewal_at_another_member_is_followed_by_one_that_binds() {
-    let builder = crate::Client::builder().endpoints(["unix://store"]).ignore_environment();
-    let client = builder.on_current_runtime().connect_lazy().unwrap();
+    let keeper = keeper(["unix://store"]);
     for is_bound in [true, false] {
         let commands = mpsc::unbounded_channel().1;
-        let mut stream = Stream::new(client.connections().unwrap(), 0, is_bound, commands);
+        let mut stream = Stream::new(keeper.clone(), 0, is_bound, commands);
         let deadline = Arc::new(LeaseDeadline::new(7, Duration::from_secs(36_000), BootInstant::now()));
         stream.handle_command(Command::Add(deadline.clone()));
         stream.entries.get_mut(&7).unwrap().due = deadline.renewed() + interval(&deadline);
@@ -34,9 +46,9 @@ fn s_2b_a_connection_is_dead_after_a_third_of_the_ttl_without_a_response() {
 }
 
 /// Returns a bound stream with lease 7, whose connection has sent a keepalive at `now` and received nothing.
-fn silent_stream(client: &crate::Client, now: BootInstant) -> Stream {
+fn silent_stream(keeper: &Arc<Keeper>, now: BootInstant) -> Stream {
     let commands = mpsc::unbounded_channel().1;
-    let mut stream = Stream::new(client.connections().unwrap(), 0, true, commands);
+    let mut stream = Stream::new(keeper.clone(), 0, true, commands);
     stream.handle_command(Command::Add(Arc::new(LeaseDeadline::new(7, Duration::from_secs(36_000), now))));
     stream.beat(now);
     assert_eq!(stream.entries[&7].unanswered.len(), 1);
@@ -45,10 +57,9 @@ fn silent_stream(client: &crate::Client, now: BootInstant) -> Stream {
 
 #[tokio::test]
 async fn s_13_a_connection_that_breaks_before_its_first_response_causes_frequent_renewals() {
-    let builder = crate::Client::builder().endpoints(["unix://store"]).ignore_environment();
-    let client = builder.on_current_runtime().connect_lazy().unwrap();
+    let keeper = keeper(["unix://store"]);
     let now = BootInstant::now();
-    let mut stream = silent_stream(&client, now);
+    let mut stream = silent_stream(&keeper, now);
 
     let status = Status::from_error(Box::new(std::io::Error::from(std::io::ErrorKind::BrokenPipe)));
     stream.handle_event(ConnectionEvent::Down { status: Some(status), is_login_refused: false });
@@ -57,10 +68,9 @@ async fn s_13_a_connection_that_breaks_before_its_first_response_causes_frequent
 
 #[tokio::test]
 async fn s_13_the_frequent_renewals_go_to_other_members_while_the_connection_is_silent() {
-    let builder = crate::Client::builder().endpoints(["unix://store"]).ignore_environment();
-    let client = builder.on_current_runtime().connect_lazy().unwrap();
+    let keeper = keeper(["unix://store"]);
     let mut now = BootInstant::now();
-    let mut stream = silent_stream(&client, now);
+    let mut stream = silent_stream(&keeper, now);
     stream.hurry_until = now + HURRY_FOR;
     stream.entries.get_mut(&7).unwrap().due = now + HURRY_INTERVAL;
 
@@ -78,9 +88,8 @@ async fn s_13_the_frequent_renewals_go_to_other_members_while_the_connection_is_
 async fn s_13_rejections_during_an_election_do_not_slow_down_the_frequent_renewals() {
     for member_count in 1..=5 {
         let endpoints = (0..member_count).map(|number| format!("unix://member-{number}"));
-        let builder = crate::Client::builder().endpoints(endpoints).ignore_environment();
-        let client = builder.on_current_runtime().connect_lazy().unwrap();
-        let mut stream = silent_stream(&client, BootInstant::now());
+        let keeper = keeper(endpoints);
+        let mut stream = silent_stream(&keeper, BootInstant::now());
         stream.hurry_until = BootInstant::now() + Duration::from_secs(3600);
 
         for _ in 0..50 {

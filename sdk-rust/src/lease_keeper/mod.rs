@@ -6,6 +6,8 @@
 //!
 //! Bound leases have their own streams, each on a connection of its own (decision 44).
 
+pub(crate) mod calls;
+
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,10 +22,11 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tonic::Status;
 
+use self::calls::{keep_alive_once, outgoing, revoke};
 use crate::backoff::Backoff;
 use crate::clock::BootInstant;
 use crate::error::ErrorKind;
-use crate::session::{LeaseDeadline, LostReason};
+use crate::lease_deadline::{LeaseDeadline, LostReason, SessionState};
 use crate::transport::status::{self, Fault};
 use crate::transport::{Connections, Consistency, Freshness, UsedToken};
 
@@ -69,13 +72,46 @@ impl StreamHandle {
 }
 
 /// All keepalive streams of a client.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Keeper {
+    connections: Arc<Connections>,
     streams: Mutex<Vec<StreamHandle>>,
     ids: AtomicU64,
 }
 
 impl Keeper {
+    pub fn new(connections: Arc<Connections>) -> Arc<Self> {
+        Arc::new(Self { connections, streams: Mutex::default(), ids: AtomicU64::new(0) })
+    }
+
+    /// Starts renewing the lease on a stream that has room for it.
+    pub fn keep(self: &Arc<Self>, deadline: &Arc<LeaseDeadline>) -> KeepAliveGuard {
+        let mut streams = self.streams.lock();
+        let is_bound = deadline.is_bound;
+        let handle = match streams.iter().position(|handle| handle.is_bound == is_bound && handle.has_room())
+        {
+            Some(found) => &mut streams[found],
+            None => {
+                let id = self.ids.fetch_add(1, Ordering::Relaxed);
+                let (commands, orders) = mpsc::unbounded_channel();
+                self.connections.handle.spawn(Stream::new(self.clone(), id, is_bound, orders).run());
+                streams.push(StreamHandle { id, commands, count: 0, total: 0, is_bound });
+                streams.last_mut().expect("was just added")
+            }
+        };
+        handle.count += 1;
+        handle.total += 1;
+        // Send while holding the lock. A stream checks for commands under this lock before it exits, so it cannot miss this
+        // command.
+        let _ = handle.commands.send(Command::Add(deadline.clone()));
+        KeepAliveGuard {
+            keeper: self.clone(),
+            stream: handle.id,
+            commands: handle.commands.clone(),
+            lease: deadline.lease,
+        }
+    }
+
     pub fn stream_count(&self) -> usize {
         self.streams.lock().len()
     }
@@ -84,7 +120,7 @@ impl Keeper {
 /// A guard that keeps a lease alive until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct KeepAliveGuard {
-    connections: Arc<Connections>,
+    keeper: Arc<Keeper>,
     stream: u64,
     commands: mpsc::UnboundedSender<Command>,
     lease: i64,
@@ -92,43 +128,15 @@ pub(crate) struct KeepAliveGuard {
 
 impl Drop for KeepAliveGuard {
     fn drop(&mut self) {
-        if self.connections.is_foreign() {
+        if self.keeper.connections.is_foreign() {
             return;
         }
         // Sending fails only if the stream has ended, in which case it no longer renews the lease anyway.
         let _ = self.commands.send(Command::Remove(self.lease));
-        let mut streams = self.connections.keeper().streams.lock();
+        let mut streams = self.keeper.streams.lock();
         if let Some(handle) = streams.iter_mut().find(|handle| handle.id == self.stream) {
             handle.count -= 1;
         }
-    }
-}
-
-/// Starts renewing the lease on a stream that has room for it.
-pub(crate) fn keep(connections: &Arc<Connections>, deadline: &Arc<LeaseDeadline>) -> KeepAliveGuard {
-    let keeper = connections.keeper();
-    let mut streams = keeper.streams.lock();
-    let is_bound = deadline.is_bound;
-    let handle = match streams.iter().position(|handle| handle.is_bound == is_bound && handle.has_room()) {
-        Some(found) => &mut streams[found],
-        None => {
-            let id = keeper.ids.fetch_add(1, Ordering::Relaxed);
-            let (commands, orders) = mpsc::unbounded_channel();
-            connections.handle.spawn(Stream::new(connections.clone(), id, is_bound, orders).run());
-            streams.push(StreamHandle { id, commands, count: 0, total: 0, is_bound });
-            streams.last_mut().expect("was just added")
-        }
-    };
-    handle.count += 1;
-    handle.total += 1;
-    // Send while holding the lock. A stream checks for commands under this lock before it exits, so it cannot miss this
-    // command.
-    let _ = handle.commands.send(Command::Add(deadline.clone()));
-    KeepAliveGuard {
-        connections: connections.clone(),
-        stream: handle.id,
-        commands: handle.commands.clone(),
-        lease: deadline.lease,
     }
 }
 
@@ -187,6 +195,7 @@ impl Entry {
 }
 
 struct Stream {
+    keeper: Arc<Keeper>,
     connections: Arc<Connections>,
     id: u64,
     commands: mpsc::UnboundedReceiver<Command>,
@@ -203,14 +212,10 @@ struct Stream {
 }
 
 impl Stream {
-    fn new(
-        connections: Arc<Connections>,
-        id: u64,
-        is_bound: bool,
-        commands: mpsc::UnboundedReceiver<Command>,
-    ) -> Self {
+    fn new(keeper: Arc<Keeper>, id: u64, is_bound: bool, commands: mpsc::UnboundedReceiver<Command>) -> Self {
         Self {
-            connections,
+            connections: keeper.connections.clone(),
+            keeper,
             id,
             commands,
             entries: HashMap::new(),
@@ -245,8 +250,8 @@ impl Stream {
                     continue;
                 }
                 // Before exiting, check for commands that arrived in the meantime.
-                let connections = self.connections.clone();
-                let mut streams = connections.keeper().streams.lock();
+                let keeper = self.keeper.clone();
+                let mut streams = keeper.streams.lock();
                 match self.commands.try_recv() {
                     Ok(command) => {
                         drop(streams);
@@ -312,7 +317,7 @@ impl Stream {
             let over = entry.deadline.is_over();
             if over
                 && entry.deadline.revoke_on_loss
-                && matches!(entry.deadline.state(), crate::session::SessionState::Lost(_))
+                && matches!(entry.deadline.state(), SessionState::Lost(_))
             {
                 give_up(&self.connections, &entry.deadline);
             }
@@ -520,21 +525,13 @@ fn response_timeout(deadline: &LeaseDeadline) -> Duration {
     deadline.ttl / 6
 }
 
-fn outgoing(
-    requests: mpsc::UnboundedReceiver<pb::LeaseKeepAliveRequest>,
-) -> impl futures_util::Stream<Item = pb::LeaseKeepAliveRequest> {
-    futures_util::stream::unfold(requests, |mut requests| async {
-        requests.recv().await.map(|request| (request, requests))
-    })
-}
-
 /// Renews a lease once at one member, on a stream of its own. Returns whether the member has responded.
 async fn once(connections: Arc<Connections>, deadline: Arc<LeaseDeadline>, index: usize) -> bool {
     let link = connections.link(index);
     let sent = BootInstant::now();
     let left = deadline.instant().since(sent);
     let token = connections.current_token();
-    let response = single(&connections, link.channel.clone(), deadline.lease, &token);
+    let response = keep_alive_once(&connections, link.channel.clone(), deadline.lease, &token);
     match tokio::time::timeout(left, response).await {
         Ok(Ok(Some(response))) => {
             connections.succeeded(index);
@@ -549,26 +546,9 @@ async fn once(connections: Arc<Connections>, deadline: Arc<LeaseDeadline>, index
     false
 }
 
-/// Sends one keepalive on a new stream, and returns its response.
-pub(crate) async fn single(
-    connections: &Connections,
-    channel: tonic::transport::Channel,
-    lease: i64,
-    token: &UsedToken,
-) -> Result<Option<pb::LeaseKeepAliveResponse>, Status> {
-    let (orders, requests) = mpsc::unbounded_channel();
-    // Cannot fail, because the receiver exists.
-    let _ = orders.send(pb::LeaseKeepAliveRequest { id: lease });
-    let request = connections.stream_request(outgoing(requests), token);
-    let mut responses = LeaseClient::new(channel).lease_keep_alive(request).await?.into_inner();
-    let response = responses.message().await;
-    drop(orders);
-    response
-}
-
 /// Revokes a lease that this client considers lost, so that other clients need not wait for it to expire.
 pub(crate) fn give_up(connections: &Arc<Connections>, deadline: &Arc<LeaseDeadline>) {
-    if deadline.state() == crate::session::SessionState::Lost(LostReason::LeaseGone) {
+    if deadline.state() == SessionState::Lost(LostReason::LeaseGone) {
         return;
     }
     let connections = connections.clone();
@@ -576,7 +556,7 @@ pub(crate) fn give_up(connections: &Arc<Connections>, deadline: &Arc<LeaseDeadli
     let ttl = deadline.ttl;
     let handle = connections.handle.clone();
     handle.spawn(async move {
-        let outcome = super::revoke(&connections, lease, Some(ttl)).await;
+        let outcome = revoke(&connections, lease, Some(ttl)).await;
         tracing::debug!(lease, ?outcome, "revoked the lease of a lost session");
     });
 }

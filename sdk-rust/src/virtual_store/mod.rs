@@ -1,4 +1,8 @@
 //! A store with one member, behind sockets in memory, and its faults.
+//!
+//! While a thread has such a store, it replaces the clocks and the Unix sockets. Only the tests in `virtual_time` start one.
+
+mod model;
 
 use std::cell::RefCell;
 use std::io;
@@ -14,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::model::{Model, Status};
+use self::model::{Model, Status};
 
 /// Interval at which leases expire.
 pub const TICK: Duration = Duration::from_millis(100);

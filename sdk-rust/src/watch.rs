@@ -1,21 +1,16 @@
 //! Watches deliver every change to the watched keys exactly once, in order, grouped by revision.
 
-mod cursor;
-pub(crate) mod hub;
-mod queue;
-mod stream;
-
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures_util::Stream;
 
-use self::hub::{Spec, Subscription};
-use self::queue::{Item, Pop, Queue};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::kv::{Event, Header, Keys};
 use crate::namespace::Namespace;
+use crate::watch_hub::queue::{Item, Pop, Queue};
+use crate::watch_hub::{Spec, Subscription};
 
 const BATCHES_MAX: usize = 1024;
 const BYTES_MAX: usize = 64 << 20;
@@ -106,7 +101,7 @@ impl Client {
     /// Returns the number of open watch streams.
     #[doc(hidden)]
     pub fn watch_stream_count(&self) -> usize {
-        self.connections().map_or(0, |connections| connections.hub.stream_count())
+        self.process_state().map_or(0, |state| state.hub.stream_count())
     }
 }
 
@@ -197,12 +192,13 @@ impl WatchBuilder {
     }
 
     fn start(self, next: i64, revision_bytes_max: usize) -> Result<Watcher> {
-        let connections = self.client.connections()?;
+        let state = self.client.process_state()?;
         let (key, end) = self.keys.wire(self.client.keys());
-        let spec = Spec { key, end, options: self.options, revision_bytes_max };
+        let WatchOptions { prev, no_puts, no_deletes, progress, fail_when_full, .. } = self.options;
+        let spec = Spec { key, end, prev, no_puts, no_deletes, progress, fail_when_full, revision_bytes_max };
         let (batches_max, bytes_max) = self.options.buffer.unwrap_or((BATCHES_MAX, BYTES_MAX));
         let queue = Queue::new(batches_max, bytes_max, self.connected);
-        let subscription = hub::subscribe(&connections, spec, next, queue);
+        let subscription = state.hub.subscribe(spec, next, queue);
         Ok(Watcher { subscription, keys: self.client.keys().clone(), ended: false })
     }
 }
@@ -250,11 +246,17 @@ impl Watcher {
                             .into_iter()
                             .map(|event| Event::from_wire(event, &self.keys))
                             .collect();
-                        Delivery::Batch(WatchBatch { header, revision: batch.revision, events })
+                        Delivery::Batch(WatchBatch {
+                            header: Some(header).into(),
+                            revision: batch.revision,
+                            events,
+                        })
                     }
-                    Item::Progress(header) => {
-                        Delivery::Batch(WatchBatch { header, revision: header.revision, events: Vec::new() })
-                    }
+                    Item::Progress(header) => Delivery::Batch(WatchBatch {
+                        header: Some(header).into(),
+                        revision: header.revision,
+                        events: Vec::new(),
+                    }),
                     Item::Connected(connected) => Delivery::Connected(connected),
                 })))
             }

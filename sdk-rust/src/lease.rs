@@ -1,26 +1,19 @@
 //! Leases: the store deletes the keys attached to a lease when it expires or is revoked.
 
-pub(crate) mod keeper;
-
 use std::time::Duration;
 
 use bytes::Bytes;
 use folkmoot_proto::etcdserverpb as pb;
-use folkmoot_proto::etcdserverpb::lease_client::LeaseClient;
-use tonic::transport::Channel;
 
 use crate::client::Client;
 use crate::clock::BootInstant;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::Header;
-use crate::maintenance::Messages;
+use crate::lease_keeper::calls::{keep_alive_once, revoke, send_revoke, stub};
+use crate::messages::Messages;
 use crate::runtime;
 use crate::transport::status::{self, Fault};
 use crate::transport::{CallOptions, Connections, RENEWALS_MAX};
-
-fn stub(channel: Channel) -> LeaseClient<Channel> {
-    LeaseClient::new(channel).max_decoding_message_size(usize::MAX)
-}
 
 /// A granted lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,24 +37,6 @@ pub struct LeaseTtl {
     pub remaining: Duration,
     /// Keys attached to the lease, if requested.
     pub keys: Vec<Bytes>,
-}
-
-async fn revoked(
-    connections: &Connections,
-    message: pb::LeaseRevokeRequest,
-    timeout: Option<Duration>,
-) -> Result<pb::LeaseRevokeResponse> {
-    let rpc = |channel, request| async move { stub(channel).lease_revoke(request).await };
-    connections.unary(CallOptions::idempotent().timeout(timeout), message, rpc).await
-}
-
-/// Revokes a lease. Returns false if it did not exist.
-pub(crate) async fn revoke(connections: &Connections, lease: i64, timeout: Option<Duration>) -> Result<bool> {
-    match revoked(connections, pb::LeaseRevokeRequest { id: lease }, timeout).await {
-        Ok(_) => Ok(true),
-        Err(error) if error.kind() == ErrorKind::LeaseNotFound => Ok(false),
-        Err(error) => Err(error),
-    }
 }
 
 /// Also returns when the successful attempt was sent. The lease cannot have begun earlier.
@@ -165,7 +140,7 @@ impl Client {
     /// Returns the number of keepalive streams.
     #[doc(hidden)]
     pub fn keepalive_stream_count(&self) -> usize {
-        self.connections().map_or(0, |connections| connections.keeper().stream_count())
+        self.process_state().map_or(0, |state| state.keeper.stream_count())
     }
 }
 
@@ -177,7 +152,7 @@ impl Messages {
 
     /// See [`Client::lease_revoke`]. Unlike that method, this one fails if the lease does not exist.
     pub async fn lease_revoke(&self, message: pb::LeaseRevokeRequest) -> Result<pb::LeaseRevokeResponse> {
-        revoked(&*self.connections()?, message, None).await
+        send_revoke(&*self.connections()?, message, None).await
     }
 
     /// See [`Client::lease_ttl`].
@@ -208,7 +183,7 @@ impl Messages {
             loop {
                 let (index, link) = connections.pick(avoid);
                 let token = connections.current_token();
-                let response = keeper::single(&connections, link.channel.clone(), id, &token);
+                let response = keep_alive_once(&connections, link.channel.clone(), id, &token);
                 match tokio::time::timeout(attempt_timeout, response).await {
                     Ok(Ok(Some(response))) if response.ttl > 0 => {
                         connections.succeeded(index);

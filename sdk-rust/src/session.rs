@@ -13,8 +13,6 @@
 //!
 //! A [bound](BindLeases) lease can end while [`Session::check`] still succeeds.
 
-mod lease_deadline;
-
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -24,14 +22,16 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::Instant;
 
-pub(crate) use self::lease_deadline::LeaseDeadline;
-pub use self::lease_deadline::{LostReason, SessionState};
 use crate::client::Client;
 use crate::clock::BootInstant;
 use crate::error::{Error, Result};
 use crate::lease;
-use crate::lease::keeper::{self, KeepAliveGuard};
+use crate::lease_deadline::LeaseDeadline;
+pub use crate::lease_deadline::{LostReason, SessionState};
+use crate::lease_keeper::KeepAliveGuard;
+use crate::lease_keeper::calls::revoke;
 use crate::transport::Connections;
+pub use crate::transport::options::BindLeases;
 
 const TTL_DEFAULT: Duration = Duration::from_secs(15);
 const TTL_MIN: Duration = Duration::from_secs(5);
@@ -39,23 +39,6 @@ const TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 const CLOSE_MAX: Duration = Duration::from_secs(5);
 /// Longest wait of a new session for the keepalive that binds it.
 const BIND_MAX: Duration = Duration::from_secs(2);
-
-/// Selects the leases that a client binds to their connection.
-///
-/// A bound lease ends about a second after its process dies (S-13). With etcd, behind a proxy or NAT, and after the
-/// failure of a machine, the TTL applies (S-14).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
-pub enum BindLeases {
-    /// Every lease lasts for its TTL.
-    None,
-    /// The leases of registrations.
-    #[default]
-    Registrations,
-    /// Also those of sessions, locks, elections and claims. If a transparent proxy closes only the member's side of the
-    /// connection, the next holder starts while this one still works. Fenced writes stay safe (S-15).
-    All,
-}
 
 /// Options of a [`Session`] as one record, for language bindings.
 #[doc(hidden)]
@@ -159,7 +142,8 @@ impl SessionBuilder {
         if ttl.is_zero() || ttl > TTL_MAX {
             return Err(Error::invalid(format!("session TTL must be between 1 s and 24 h ttl={ttl:?}")));
         }
-        let connections = client.connections()?;
+        let state = client.process_state()?;
+        let connections = state.connections.clone();
         let (mut lease, mut sent) = lease::grant(&connections, ttl, 0).await?;
         // The request has waited through an outage, so little of the TTL is certain. The first lease expires unused.
         if BootInstant::now().since(sent) > lease.ttl / 2 {
@@ -170,7 +154,7 @@ impl SessionBuilder {
         deadline.is_bound = bind.unwrap_or(connections.options.bind_leases == Some(BindLeases::All))
             && connections.uses_tcp();
         let deadline = Arc::new(deadline);
-        let kept = keeper::keep(&connections, &deadline);
+        let kept = state.keeper.keep(&deadline);
         let inner = Inner {
             client,
             connections,
@@ -222,7 +206,7 @@ impl Drop for Inner {
         let lease = self.deadline.lease;
         let ttl = self.deadline.ttl;
         self.connections.handle.spawn(async move {
-            let outcome = lease::revoke(&connections, lease, Some(ttl.min(CLOSE_MAX))).await;
+            let outcome = revoke(&connections, lease, Some(ttl.min(CLOSE_MAX))).await;
             tracing::debug!(lease, ?outcome, "a dropped session was revoked");
         });
     }
@@ -319,7 +303,7 @@ impl Session {
         self.inner.deadline.close();
         drop(kept);
         let timeout = self.inner.deadline.ttl.min(CLOSE_MAX);
-        lease::revoke(&self.inner.connections, self.inner.deadline.lease, Some(timeout)).await.map(drop)
+        revoke(&self.inner.connections, self.inner.deadline.lease, Some(timeout)).await.map(drop)
     }
 
     /// Runs `work`, but drops it and fails when the session is over.

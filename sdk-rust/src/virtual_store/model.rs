@@ -1,4 +1,4 @@
-//! The keys, leases and history of the store in [`super::store`]. It supports only the requests that recipes send.
+//! The keys, leases and history of the virtual store. It supports only the requests that recipes send.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

@@ -16,10 +16,9 @@ use folkmoot_proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use super::hub::{Command, Entry};
+use super::{Command, Entry, Hub};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind};
-use crate::kv::Header;
 use crate::transport::denial::right;
 use crate::transport::status::{self, Fault};
 use crate::transport::{CallOptions, Connections, Consistency, Freshness, Mark, RENEWALS_MAX, UsedToken};
@@ -78,7 +77,7 @@ struct Stream {
 
 /// Runs a stream until it has no watches.
 pub(crate) async fn run(
-    connections: Arc<Connections>,
+    hub: Arc<Hub>,
     id: u64,
     commands: mpsc::UnboundedReceiver<Command>,
     epochs: watch::Receiver<u64>,
@@ -87,7 +86,7 @@ pub(crate) async fn run(
     let mut stream = Stream {
         epochs,
         closing,
-        connections,
+        connections: hub.connections.clone(),
         id,
         commands,
         watches: HashMap::new(),
@@ -107,7 +106,7 @@ pub(crate) async fn run(
     }
     loop {
         if stream.watches.is_empty() {
-            match stream.connections.hub.try_end(stream.id, &mut stream.commands) {
+            match hub.try_end(stream.id, &mut stream.commands) {
                 Some(command) => stream.handle_command(command),
                 None => return,
             }
@@ -300,18 +299,17 @@ impl Stream {
         watch.mark_at_create = Some(self.connections.seen.mark_at(watch.reached));
         self.has_responded = false;
         let spec = &watch.entry.spec;
-        let options = watch.entry.spec.options;
         let mut request = pb::WatchCreateRequest {
             key: spec.key.clone(),
             range_end: spec.end.clone(),
             start_revision: watch.entry.cursor.next(),
             progress_notify: true,
-            prev_kv: options.prev,
+            prev_kv: spec.prev,
             watch_id: wire,
             fragment: true,
             ..Default::default()
         };
-        let filters = [(options.no_puts, FilterType::Noput), (options.no_deletes, FilterType::Nodelete)];
+        let filters = [(spec.no_puts, FilterType::Noput), (spec.no_deletes, FilterType::Nodelete)];
         request.filters.extend(filters.into_iter().filter(|(on, _)| *on).map(|(_, filter)| filter as i32));
         self.wires.insert(wire, id);
         self.unanswered.push_back(wire);
@@ -463,14 +461,14 @@ impl Stream {
             self.has_responded = true;
             return Next::GoOn;
         }
-        let header = Header::from(response.header);
+        let header = response.header.unwrap_or_default();
         let Some(id) = self.wires.get(&response.watch_id).copied() else { return Next::GoOn };
         let Some(watch) = self.watches.get_mut(&id) else { return Next::GoOn };
         let newest = response.events.iter().filter_map(|event| Some(event.kv.as_ref()?.mod_revision)).max();
         watch.reached = watch.reached.max(newest.unwrap_or(0));
         if response.events.is_empty() && !response.fragment {
             watch.reached = watch.reached.max(header.revision);
-            if watch.entry.cursor.on_progress(header.revision) && watch.entry.spec.options.progress {
+            if watch.entry.cursor.on_progress(header.revision) && watch.entry.spec.progress {
                 watch.entry.queue.push_progress(header);
             }
             return Next::GoOn;
@@ -489,7 +487,7 @@ impl Stream {
             if watch.entry.queue.push(batch, header) {
                 continue;
             }
-            if watch.entry.spec.options.fail_when_full {
+            if watch.entry.spec.fail_when_full {
                 let kind = ErrorKind::Overflow { resume_revision: revision };
                 let text = format!("watch consumer is too slow resume_revision={revision}");
                 self.end(id, Error::new(kind, text));

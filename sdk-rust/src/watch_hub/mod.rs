@@ -1,5 +1,9 @@
 //! Multiplexes watches onto gRPC streams. A stream carries up to 200 watches, and ends when it has none.
 
+mod cursor;
+pub(crate) mod queue;
+mod stream;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -7,9 +11,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use super::cursor::Cursor;
-use super::queue::Queue;
-use super::{WatchOptions, stream};
+use self::cursor::Cursor;
+use self::queue::Queue;
 use crate::transport::Connections;
 
 const WATCHES_MAX: usize = 200;
@@ -19,7 +22,14 @@ const WATCHES_MAX: usize = 200;
 pub(crate) struct Spec {
     pub key: Bytes,
     pub end: Bytes,
-    pub options: WatchOptions,
+    /// Includes the previous key and value in each event.
+    pub prev: bool,
+    pub no_puts: bool,
+    pub no_deletes: bool,
+    /// Also queues progress notifications.
+    pub progress: bool,
+    /// Ends the watch if its queue is full, instead of pausing it.
+    pub fail_when_full: bool,
     /// A revision with more bytes of events ends the watch as compacted.
     pub revision_bytes_max: usize,
 }
@@ -48,8 +58,9 @@ struct StreamHandle {
 }
 
 /// All watch streams of a client.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Hub {
+    connections: Arc<Connections>,
     streams: Mutex<Vec<StreamHandle>>,
     ids: AtomicU64,
 }
@@ -61,7 +72,7 @@ pub(crate) struct Subscription {
     stream: u64,
     commands: mpsc::UnboundedSender<Command>,
     pub queue: Arc<Queue>,
-    connections: Arc<Connections>,
+    hub: Arc<Hub>,
 }
 
 impl Subscription {
@@ -71,21 +82,53 @@ impl Subscription {
     }
 
     pub fn is_foreign(&self) -> bool {
-        self.connections.is_foreign()
+        self.hub.connections.is_foreign()
     }
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        if self.connections.is_foreign() {
+        if self.is_foreign() {
             return;
         }
-        self.connections.hub.release(self.stream);
+        self.hub.release(self.stream);
         let _ = self.commands.send(Command::Close(self.id));
     }
 }
 
 impl Hub {
+    pub fn new(connections: Arc<Connections>) -> Arc<Self> {
+        Arc::new(Self { connections, streams: Mutex::default(), ids: AtomicU64::new(0) })
+    }
+
+    /// Starts a watch at revision `next`, on a stream that has room for it.
+    pub fn subscribe(self: &Arc<Self>, spec: Spec, next: i64, queue: Queue) -> Subscription {
+        let id = self.ids.fetch_add(1, Ordering::Relaxed);
+        let queue = Arc::new(queue);
+        let entry = Entry { spec, cursor: Cursor::new(next), queue: queue.clone() };
+        let mut streams = self.streams.lock();
+        let handle = match streams.iter_mut().position(|handle| handle.count < WATCHES_MAX) {
+            Some(found) => &mut streams[found],
+            None => {
+                let (commands, orders) = mpsc::unbounded_channel();
+                self.connections.handle.spawn(stream::run(
+                    self.clone(),
+                    id,
+                    orders,
+                    self.connections.seen.epochs(),
+                    self.connections.closing(),
+                ));
+                streams.push(StreamHandle { id, commands, count: 0 });
+                streams.last_mut().expect("was just added")
+            }
+        };
+        handle.count += 1;
+        // Send while holding the lock. A stream checks for commands under this lock before it exits, so it cannot miss this
+        // command.
+        let _ = handle.commands.send(Command::Open(id, entry));
+        Subscription { id, stream: handle.id, commands: handle.commands.clone(), queue, hub: self.clone() }
+    }
+
     fn release(&self, stream: u64) {
         if let Some(handle) = self.streams.lock().iter_mut().find(|handle| handle.id == stream) {
             handle.count -= 1;
@@ -105,40 +148,5 @@ impl Hub {
     /// Returns the number of open streams.
     pub fn stream_count(&self) -> usize {
         self.streams.lock().len()
-    }
-}
-
-/// Starts a watch at revision `next`, on a stream that has room for it.
-pub(crate) fn subscribe(connections: &Arc<Connections>, spec: Spec, next: i64, queue: Queue) -> Subscription {
-    let hub = &connections.hub;
-    let id = hub.ids.fetch_add(1, Ordering::Relaxed);
-    let queue = Arc::new(queue);
-    let entry = Entry { spec, cursor: Cursor::new(next), queue: queue.clone() };
-    let mut streams = hub.streams.lock();
-    let handle = match streams.iter_mut().position(|handle| handle.count < WATCHES_MAX) {
-        Some(found) => &mut streams[found],
-        None => {
-            let (commands, orders) = mpsc::unbounded_channel();
-            connections.handle.spawn(stream::run(
-                connections.clone(),
-                id,
-                orders,
-                connections.seen.epochs(),
-                connections.closing(),
-            ));
-            streams.push(StreamHandle { id, commands, count: 0 });
-            streams.last_mut().expect("was just added")
-        }
-    };
-    handle.count += 1;
-    // Send while holding the lock. A stream checks for commands under this lock before it exits, so it cannot miss this
-    // command.
-    let _ = handle.commands.send(Command::Open(id, entry));
-    Subscription {
-        id,
-        stream: handle.id,
-        commands: handle.commands.clone(),
-        queue,
-        connections: connections.clone(),
     }
 }

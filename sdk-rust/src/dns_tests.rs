@@ -1,31 +1,22 @@
 //! Tests of DNS discovery. They run a small DNS server and stub members on the loopback interface.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use hickory_resolver::TokioResolver;
-use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfig};
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 
-use super::*;
-use crate::Client;
+use crate::client::Client;
+use crate::error::Result;
+use crate::transport::names::look_up;
 
 /// Timeout for everything that must happen eventually.
 const HANG_TIMEOUT: Duration = Duration::from_secs(60);
-
-pub(super) fn client(server: SocketAddr) -> TokioResolver {
-    let mut udp = ConnectionConfig::udp();
-    udp.port = server.port();
-    let server = NameServerConfig::new(server.ip(), true, vec![udp]);
-    let config = ResolverConfig::from_name_servers(vec![server]);
-    TokioResolver::builder_with_config(config, TokioRuntimeProvider::default()).build().unwrap()
-}
 
 #[derive(Clone, Debug)]
 enum Record {
@@ -380,7 +371,11 @@ async fn c_1_a_certificate_must_match_the_configured_name() {
     }
     let connect = |endpoint: &str, timeout| {
         let builder = Client::builder().endpoints([endpoint]).name_server(dns.address);
-        builder.tls(crate::Tls::from_pem(certificate.pem())).request_timeout(timeout).connect_lazy().unwrap()
+        builder
+            .tls(crate::transport::tls::Tls::from_pem(certificate.pem()))
+            .request_timeout(timeout)
+            .connect_lazy()
+            .unwrap()
     };
     for endpoint in [format!("dns:///store.test:{port}"), "dns+srv://store.test".to_owned()] {
         let client = connect(&endpoint, HANG_TIMEOUT);

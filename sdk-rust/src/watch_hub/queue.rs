@@ -7,20 +7,20 @@
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
 
+use folkmoot_proto::etcdserverpb::ResponseHeader;
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
 use super::cursor::RawBatch;
 use crate::error::Error;
-use crate::kv::Header;
 
 /// An item for the consumer.
 #[derive(Clone, Debug)]
 pub(crate) enum Item {
     /// A batch of events, with the header of the message that it arrived in.
-    Batch(RawBatch, Header),
+    Batch(RawBatch, ResponseHeader),
     /// All changes up to the revision of this header were delivered.
-    Progress(Header),
+    Progress(ResponseHeader),
     /// Whether the watch is connected to the store. Queued only if the consumer requested connection updates.
     Connected(bool),
 }
@@ -69,7 +69,7 @@ impl Queue {
     }
 
     /// Adds a batch. Returns false if the queue is full; the watch then counts as paused.
-    pub fn push(&self, batch: RawBatch, header: Header) -> bool {
+    pub fn push(&self, batch: RawBatch, header: ResponseHeader) -> bool {
         let bytes: usize = batch.events.iter().map(prost_len).sum();
         let mut state = self.state.lock();
         let fits = state.items.len() < self.batches_max && state.bytes + bytes <= self.bytes_max;
@@ -84,7 +84,7 @@ impl Queue {
         true
     }
 
-    pub fn push_progress(&self, header: Header) {
+    pub fn push_progress(&self, header: ResponseHeader) {
         let mut state = self.state.lock();
         // The latest notification replaces earlier ones.
         if let Some((Item::Progress(last), _)) = state.items.back_mut() {
@@ -155,7 +155,7 @@ mod tests {
     use futures_util::task::noop_waker_ref;
 
     fn push(queue: &Queue, revision: i64) -> bool {
-        queue.push(RawBatch { revision, events: vec![Default::default()] }, Header::default())
+        queue.push(RawBatch { revision, events: vec![Default::default()] }, ResponseHeader::default())
     }
 
     fn pop(queue: &Queue) -> Option<Pop> {

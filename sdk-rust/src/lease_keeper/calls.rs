@@ -1,0 +1,60 @@
+//! The single calls of the lease service that the keeper shares with the client's methods.
+
+use std::time::Duration;
+
+use folkmoot_proto::etcdserverpb as pb;
+use folkmoot_proto::etcdserverpb::lease_client::LeaseClient;
+use tokio::sync::mpsc;
+use tonic::Status;
+use tonic::transport::Channel;
+
+use crate::error::{ErrorKind, Result};
+use crate::transport::{CallOptions, Connections, UsedToken};
+
+pub(crate) fn stub(channel: Channel) -> LeaseClient<Channel> {
+    LeaseClient::new(channel).max_decoding_message_size(usize::MAX)
+}
+
+/// Revokes a lease. Fails if it does not exist.
+pub(crate) async fn send_revoke(
+    connections: &Connections,
+    message: pb::LeaseRevokeRequest,
+    timeout: Option<Duration>,
+) -> Result<pb::LeaseRevokeResponse> {
+    let rpc = |channel, request| async move { stub(channel).lease_revoke(request).await };
+    connections.unary(CallOptions::idempotent().timeout(timeout), message, rpc).await
+}
+
+/// Revokes a lease. Returns false if it did not exist.
+pub(crate) async fn revoke(connections: &Connections, lease: i64, timeout: Option<Duration>) -> Result<bool> {
+    match send_revoke(connections, pb::LeaseRevokeRequest { id: lease }, timeout).await {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind() == ErrorKind::LeaseNotFound => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Sends one keepalive on a new stream, and returns its response.
+pub(crate) async fn keep_alive_once(
+    connections: &Connections,
+    channel: Channel,
+    lease: i64,
+    token: &UsedToken,
+) -> Result<Option<pb::LeaseKeepAliveResponse>, Status> {
+    let (orders, requests) = mpsc::unbounded_channel();
+    // Cannot fail, because the receiver exists.
+    let _ = orders.send(pb::LeaseKeepAliveRequest { id: lease });
+    let request = connections.stream_request(outgoing(requests), token);
+    let mut responses = LeaseClient::new(channel).lease_keep_alive(request).await?.into_inner();
+    let response = responses.message().await;
+    drop(orders);
+    response
+}
+
+pub(super) fn outgoing(
+    requests: mpsc::UnboundedReceiver<pb::LeaseKeepAliveRequest>,
+) -> impl futures_util::Stream<Item = pb::LeaseKeepAliveRequest> {
+    futures_util::stream::unfold(requests, |mut requests| async {
+        requests.recv().await.map(|request| (request, requests))
+    })
+}
