@@ -62,6 +62,7 @@ mod lease_keeper;
 mod maintenance;
 mod messages;
 mod namespace;
+mod operations;
 #[cfg(unix)]
 mod os;
 mod outage;
@@ -96,6 +97,11 @@ pub use kv::{
 };
 pub use lease::{Lease, LeaseTtl};
 pub use maintenance::{Alarm, AlarmKind, HashKv, MemberStatus};
+#[cfg(feature = "srv")]
+#[doc(hidden)]
+pub use operations::srv_discovery;
+#[doc(hidden)]
+pub use operations::{discovery, live_import, mirror};
 pub use recipes::acquire::AcquireOptions;
 pub use recipes::catalog::RecipeKind;
 pub use recipes::election::{Election, Leader, LeaderEvent, Leadership, Observer, Tenure};

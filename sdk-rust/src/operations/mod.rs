@@ -1,0 +1,16 @@
+//! Protocols that operators run through the command line. Not a stable API, and not part of the other SDKs.
+//!
+//! These modules print nothing. They return their progress, and the caller reports it.
+
+pub mod discovery;
+pub mod live_import;
+pub mod mirror;
+#[cfg(feature = "srv")]
+pub mod srv_discovery;
+
+use crate::error::{Error, ErrorKind};
+
+/// Returns the error of an operation that cannot continue.
+fn failed(message: impl Into<String>) -> Error {
+    Error::new(ErrorKind::FailedPrecondition, message)
+}
