@@ -11,9 +11,9 @@ use folkmoot_server::config::{LogFormat, LogLevel};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::args::Globals;
 use crate::command_line::{self, split_flag};
 use crate::failure::{Failure, Result};
+use crate::globals::Globals;
 use crate::signals::StopRequests;
 use crate::{os, serve};
 
@@ -109,7 +109,7 @@ impl AgentArgs {
 /// The agent of `dev`, before it starts.
 #[derive(Parser)]
 #[command(name = "folkmoot dev", no_binary_name = true, args_override_self = true)]
-pub struct DevAgent {
+struct DevAgent {
     #[command(flatten)]
     config: Config,
 }
@@ -141,13 +141,13 @@ pub fn dev(words: Vec<OsString>) -> Result<()> {
     }
     let agent: DevAgent = command_line::parse(of_agent).unwrap_or_else(|error| error.exit());
     agent.config.check().map_err(|error| Failure::usage(error.to_string()))?;
-    serve::run(of_member, Some(agent))
+    serve::run(of_member, Some(Box::new(|url, data_dir| agent.start(url, data_dir))))
 }
 
 impl DevAgent {
     /// Starts the agent for the rest of the process, and returns its part of the greeting. The member is useful without
     /// it, so a failure is only reported.
-    pub fn start(self, url: &str, data_dir: &Path) -> String {
+    fn start(self, url: &str, data_dir: &Path) -> String {
         let mut config = self.config;
         config.data_dir = data_dir.join("agent");
         config.advertise_address.get_or_insert_with(|| "127.0.0.1".into());

@@ -1,31 +1,13 @@
-//! The command line: global options and the list of commands.
+//! The command line: the list of all commands.
 
-use std::env;
-use std::path::PathBuf;
-use std::time::Duration;
-
-use clap::{Args, Parser, Subcommand, ValueEnum as _};
-use folkmoot_server::config::{parse_bool, parse_duration};
+use clap::{Parser, Subcommand};
 
 use crate::agent::{AgentArgs, DevArgs};
-use crate::client::{ConnectOptions, TlsOptions, split_endpoints};
+use crate::commands::ClientCommand;
 use crate::commands::local::{CompletionArgs, VersionArgs};
-use crate::commands::{ClientCommand, Context};
 use crate::console::ConsoleArgs;
-use crate::etcd_tools;
-use crate::etcdctl_flags::EtcdctlFlags;
-use crate::failure::{EtcdExit, Failure, Result};
-use crate::output::{Format, Printer};
-use crate::password;
+use crate::globals::Globals;
 use crate::serve::ServeArgs;
-
-/// Default endpoint, used if neither `--endpoints` nor its environment variable is set.
-const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
-const COMMAND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-const DIAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
-/// Prefixes of the environment variables that stand in for flags. If a variable is set under both prefixes, the first
-/// prefix wins.
-pub const VARIABLE_PREFIXES: [&str; 2] = ["FOLKMOOT_", "ETCDCTL_"];
 
 /// A key-value and coordination store that speaks the etcd v3 API: server and client
 #[derive(Parser)]
@@ -70,272 +52,16 @@ pub enum Command {
     Version(VersionArgs),
 }
 
-/// Options of every command.
-#[derive(Args)]
-#[command(next_help_heading = "Client options (also environment variables, such as FOLKMOOT_ENDPOINTS)")]
-pub struct Globals {
-    /// Client addresses of the members, comma-separated; also unix://PATH [default: 127.0.0.1:2379]
-    #[arg(long, global = true, value_name = "HOST:PORT,...")]
-    endpoints: Vec<String>,
-    /// Output format: simple, json, fields, or table for members and endpoints [default: simple]
-    #[arg(short, long, global = true, value_name = "FORMAT", hide_possible_values = true)]
-    write_out: Option<Format>,
-    /// Timeout of a request; does not limit the wait for a lock or an election [default, or if 0: 5s]
-    #[arg(long, global = true, value_name = "DURATION", value_parser = duration_or_zero)]
-    command_timeout: Option<Duration>,
-    /// Timeout of a connection attempt; 0 for --command-timeout [default: 2s]
-    #[arg(long, global = true, value_name = "DURATION", value_parser = duration_or_zero)]
-    dial_timeout: Option<Duration>,
-    /// Verify the members' certificates with this CA bundle (PEM) instead of the system's; enables TLS
-    #[arg(long, global = true, value_name = "FILE")]
-    cacert: Option<PathBuf>,
-    /// Client certificate (PEM); requires --key, enables TLS
-    #[arg(long, global = true, value_name = "FILE")]
-    cert: Option<PathBuf>,
-    /// Private key (PEM) of --cert
-    #[arg(id = "key_file", long = "key", global = true, value_name = "FILE")]
-    key_file: Option<PathBuf>,
-    /// Accept any server certificate, for tests only: a man in the middle can read and change all data
-    #[arg(long, global = true, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
-    #[arg(default_missing_value = "true", value_parser = boolean)]
-    insecure_skip_tls_verify: Option<bool>,
-    /// Allow connections without TLS; =false requires TLS for every endpoint [default: true]
-    #[arg(long, global = true, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
-    #[arg(default_missing_value = "true", value_parser = boolean)]
-    insecure_transport: Option<bool>,
-    /// User to authenticate as; asks for the password on a terminal if there is none
-    #[arg(long, global = true, value_name = "NAME[:PASSWORD]")]
-    user: Option<String>,
-    /// Password of --user
-    #[arg(long, global = true, value_name = "PASSWORD")]
-    password: Option<String>,
-    /// File whose first line is the password of --user; each login reads it again
-    #[arg(long, global = true, value_name = "FILE")]
-    password_file: Option<PathBuf>,
-    /// JWT to authenticate with, instead of --user
-    #[arg(long, global = true, value_name = "TOKEN")]
-    auth_jwt_token: Option<String>,
-    #[command(flatten)]
-    more: EtcdctlFlags,
-}
-
-/// Parses a duration greater than zero.
-pub fn duration(text: &str) -> std::result::Result<Duration, String> {
-    match parse_duration(text) {
-        Some(duration) if !duration.is_zero() => Ok(duration),
-        _ => Err("expected a duration above zero, such as 500ms, 10s or 1h30m".into()),
-    }
-}
-
-/// Parses a duration. A negative one counts as zero, as in etcdctl.
-pub fn duration_or_zero(text: &str) -> std::result::Result<Duration, String> {
-    let duration = match text.strip_prefix('-') {
-        Some(amount) => parse_duration(amount).map(|_| Duration::ZERO),
-        None => parse_duration(text),
-    };
-    duration.ok_or_else(|| "expected a duration, such as 500ms, 10s or 1h30m".into())
-}
-
-/// Parses a boolean in the forms that etcdctl accepts.
-pub fn boolean(text: &str) -> std::result::Result<bool, String> {
-    parse_bool(text).ok_or_else(|| "expected true or false".into())
-}
-
-/// Returns the value of a flag, or else of its environment variable. An empty variable counts as unset.
-pub fn flag_or_variable<T: Default>(
-    given: Option<T>,
-    name: &str,
-    variable: impl Fn(&str) -> Option<String>,
-    read: impl Fn(&str) -> std::result::Result<T, String>,
-) -> Result<Option<T>> {
-    match (given, variable(name).filter(|text| !text.is_empty())) {
-        (Some(given), _) => Ok(Some(given)),
-        // etcdctl reads an invalid value as zero or false.
-        (None, Some(text)) if etcd_tools::is_active() => Ok(Some(read(&text).unwrap_or_default())),
-        (None, Some(text)) => read(&text).map(Some).map_err(|reason| {
-            Failure::usage(format!("invalid environment variable: {reason}; {name}={text:?}"))
-        }),
-        (None, None) => Ok(None),
-    }
-}
-
-impl Globals {
-    /// Returns the printer for the selected output format.
-    ///
-    /// # Errors
-    /// Fails if the environment variable holds no valid format.
-    pub fn printer(&self) -> Result<Printer> {
-        let format = match (self.write_out, from_environment("WRITE_OUT")) {
-            (None, Some(text)) => Format::from_str(&text, true).map_err(|_| {
-                let expected = "expected simple, json, fields or table";
-                Failure::usage(format!("invalid environment variable: {expected}; WRITE_OUT={text:?}"))
-                    .with_etcd_exit(EtcdExit::BadFeature)
-            })?,
-            (given, _) => given.unwrap_or_default(),
-        };
-        Ok(Printer::new(format, self.more.is_hex(from_environment)?))
-    }
-
-    /// Returns the connection options and the printer for a client command.
-    ///
-    /// # Errors
-    /// Fails if a variable holds an invalid value, or if flags and variables contradict each other.
-    pub fn context(&self) -> Result<Context> {
-        self.more.start_log(from_environment)?;
-        Ok(Context { connect: self.connect(from_environment, password::of_user)?, printer: self.printer()? })
-    }
-
-    /// Returns the connection options. `prompt_for` is called for the password if a user is given without one.
-    fn connect(
-        &self,
-        variable: impl Fn(&str) -> Option<String>,
-        prompt_for: impl FnOnce(&str) -> Result<String>,
-    ) -> Result<ConnectOptions> {
-        let or_variable = |given: &Option<String>, name| given.clone().or_else(|| variable(name));
-        let file =
-            |given: &Option<PathBuf>, name| given.clone().or_else(|| variable(name).map(PathBuf::from));
-        let flag = |given, name| flag_or_variable(given, name, &variable, boolean);
-        let time = |given, name| flag_or_variable(given, name, &variable, duration_or_zero);
-        // An empty `--endpoints` usually comes from an unset shell variable. Falling back to localhost could run the
-        // command against the wrong store.
-        let given = or_variable(&(!self.endpoints.is_empty()).then(|| self.endpoints.join(",")), "ENDPOINTS");
-        let discovery = self.more.discovery(&variable)?;
-        if discovery.is_none() && given.as_ref().is_some_and(|given| split_endpoints(given).is_empty()) {
-            return Err(Failure::usage("no available endpoints: --endpoints is empty")
-                .with_etcd_exit(EtcdExit::BadConnection));
-        }
-        let endpoints = endpoints(given);
-        let skip_verify = flag(self.insecure_skip_tls_verify, "INSECURE_SKIP_TLS_VERIFY")? == Some(true);
-        let may_be_plain = flag(self.insecure_transport, "INSECURE_TRANSPORT")? != Some(false);
-        // Only under the name etcdctl does `--insecure-skip-tls-verify` enable encryption by itself.
-        let has_tls_scheme =
-            |endpoint: &String| endpoint.starts_with("https://") || endpoint.starts_with("unixs:");
-        let is_encrypted = !may_be_plain
-            || discovery.as_ref().is_some_and(|discovery| discovery.needs_tls)
-            || skip_verify && (etcd_tools::is_active() || endpoints.iter().any(has_tls_scheme));
-        let tls = tls_options(
-            file(&self.cacert, "CACERT"),
-            file(&self.cert, "CERT"),
-            file(&self.key_file, "KEY"),
-            skip_verify,
-            is_encrypted,
-        )?;
-        let command_timeout = time(self.command_timeout, "COMMAND_TIMEOUT")?
-            .filter(|timeout| !timeout.is_zero())
-            .unwrap_or(COMMAND_TIMEOUT_DEFAULT);
-        let token = or_variable(&self.auth_jwt_token, "AUTH_JWT_TOKEN").filter(|token| !token.is_empty());
-        let mut password_file = None;
-        let file_or_prompt = |user: &str| {
-            password_file = file(&self.password_file, "PASSWORD_FILE");
-            if password_file.is_some() { Ok(String::new()) } else { prompt_for(user) }
-        };
-        Ok(ConnectOptions {
-            endpoints: match discovery {
-                Some(discovery) => vec![discovery.endpoint(tls.is_some())],
-                None => endpoints,
-            },
-            dial_timeout: match time(self.dial_timeout, "DIAL_TIMEOUT")?.unwrap_or(DIAL_TIMEOUT_DEFAULT) {
-                Duration::ZERO => command_timeout,
-                // In etcdctl, a short timeout does not end the attempt.
-                timeout if etcd_tools::is_active() => timeout.max(DIAL_TIMEOUT_DEFAULT),
-                timeout => timeout,
-            },
-            command_timeout,
-            tls,
-            credentials: match token {
-                Some(_) => None,
-                None => credentials(
-                    or_variable(&self.user, "USER"),
-                    self.password
-                        .clone()
-                        .or_else(|| variable("PASSWORD").filter(|_| self.password_file.is_none())),
-                    file_or_prompt,
-                )?,
-            },
-            password_file,
-            token,
-        })
-    }
-}
-
-/// Returns whether an environment variable stands in for an option of client commands, such as `FOLKMOOT_ENDPOINTS`.
-pub fn is_client_variable(name: &str) -> bool {
-    let Some(option) = VARIABLE_PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix)) else {
-        return false;
-    };
-    let option = option.to_ascii_lowercase().replace('_', "-");
-    ["author", "labels", "reader-id"].contains(&&*option)
-        || Globals::augment_args(clap::Command::new(""))
-            .get_arguments()
-            .any(|known| known.get_long() == Some(option.as_str()))
-}
-
-/// Returns the variable that stands in for a flag. An empty variable counts as unset, and etcdutl reads none.
-pub fn from_environment(name: &str) -> Option<String> {
-    let read = |prefix| env::var(format!("{prefix}{name}")).ok().filter(|text| !text.is_empty());
-    VARIABLE_PREFIXES.into_iter().find_map(read).filter(|_| !etcd_tools::is_etcdutl())
-}
-
-/// Returns the TLS options, or `None` if no TLS file is given and `is_encrypted` is false.
-///
-/// # Errors
-/// Fails if a certificate is given without its key, or a key without its certificate.
-pub fn tls_options(
-    authorities: Option<PathBuf>,
-    certificate: Option<PathBuf>,
-    key: Option<PathBuf>,
-    skip_verify: bool,
-    is_encrypted: bool,
-) -> Result<Option<TlsOptions>> {
-    let identity = match (certificate, key) {
-        (Some(certificate), Some(key)) => Some((certificate, key)),
-        (None, None) => None,
-        (Some(_), None) => {
-            return Err(Failure::usage("--cert requires --key, the private key of the certificate"));
-        }
-        (None, Some(_)) => return Err(Failure::usage("--key requires --cert, the certificate of the key")),
-    };
-    let is_wanted = is_encrypted || authorities.is_some() || identity.is_some();
-    Ok(is_wanted.then_some(TlsOptions { authorities, identity, skip_verify }))
-}
-
-/// Returns name and password; `user` may hold both, as `NAME:PASSWORD`. Calls `prompt_for` if no password is given.
-///
-/// # Errors
-/// Fails if a password is given without a user, or if `prompt_for` fails.
-pub fn credentials(
-    user: Option<String>,
-    password: Option<String>,
-    prompt_for: impl FnOnce(&str) -> Result<String>,
-) -> Result<Option<(String, String)>> {
-    // An empty value usually comes from an unset shell variable, as in `--user "$NAME:$PASSWORD"`.
-    let user = user.filter(|user| !user.is_empty() && user != ":");
-    match (user, password.filter(|password| !password.is_empty())) {
-        (None, None) => Ok(None),
-        (None, Some(_)) if etcd_tools::is_active() => Ok(None),
-        (None, Some(_)) => Err(Failure::usage("--password requires --user")),
-        (Some(name), Some(password)) => Ok(Some((name, password))),
-        (Some(user), None) => match user.split_once(':') {
-            Some(("", _) | (_, "")) if etcd_tools::is_active() => Ok(None),
-            Some((name, password)) => Ok(Some((name.to_owned(), password.to_owned()))),
-            None => prompt_for(&user).map(|password| Some((user, password))),
-        },
-    }
-}
-
-fn endpoints(given: Option<String>) -> Vec<String> {
-    match split_endpoints(&given.unwrap_or_default()) {
-        none if none.is_empty() => vec![ENDPOINT_DEFAULT.to_owned()],
-        endpoints => endpoints,
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use clap::CommandFactory as _;
     use clap::error::ErrorKind;
 
     use super::*;
+    use crate::client::TlsOptions;
+    use crate::failure::{Failure, Result};
 
     fn refusal(line: &str) -> ErrorKind {
         let words = line.split_whitespace();
@@ -365,13 +91,6 @@ mod tests {
             command.get_subcommands().for_each(check);
         }
         check(&Cli::command());
-    }
-
-    #[test]
-    fn the_default_endpoint_is_used_when_none_is_given() {
-        assert_eq!(endpoints(None), [ENDPOINT_DEFAULT]);
-        assert_eq!(endpoints(Some(String::new())), [ENDPOINT_DEFAULT]);
-        assert_eq!(endpoints(Some("a:1,b:2".into())), ["a:1", "b:2"]);
     }
 
     #[test]
@@ -428,16 +147,6 @@ mod tests {
         let refused: Result<_> = times("folkmoot get k", "60");
         let refused = refused.expect_err("has no unit");
         assert!(refused.is_usage() && refused.message().contains("COMMAND_TIMEOUT=\"60\""), "{refused:?}");
-    }
-
-    #[test]
-    fn variables_of_client_options_are_known() {
-        for name in ["FOLKMOOT_ENDPOINTS", "FOLKMOOT_COMMAND_TIMEOUT", "ETCDCTL_KEY"] {
-            assert!(is_client_variable(name), "{name}");
-        }
-        for name in ["FOLKMOOT_FROB", "ETCD_ENDPOINTS", "ENDPOINTS", "FOLKMOOT_"] {
-            assert!(!is_client_variable(name), "{name}");
-        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use folkmoot_client::{Client, ClientBuilder, ErrorKind, Tls};
 use serde::{Deserialize, Serialize};
 
-use crate::etcd_tools;
+use crate::conventions::conventions;
 use crate::failure::{EtcdExit, Failure, Result};
 
 /// How long to wait for a response before checking whether any endpoint is listening at all.
@@ -62,6 +62,69 @@ impl TlsOptions {
     }
 }
 
+/// The flags that select TLS, before they are checked.
+pub struct TlsFlags {
+    pub cacert: Option<PathBuf>,
+    pub cert: Option<PathBuf>,
+    pub key: Option<PathBuf>,
+    pub skip_verify: bool,
+    /// Enables TLS even if no file is given.
+    pub requires_tls: bool,
+}
+
+impl TlsFlags {
+    /// Returns the TLS options, or `None` if no flag enables TLS.
+    ///
+    /// # Errors
+    /// Fails if a certificate is given without its key, or a key without its certificate.
+    pub fn into_options(self) -> Result<Option<TlsOptions>> {
+        let identity = match (self.cert, self.key) {
+            (Some(certificate), Some(key)) => Some((certificate, key)),
+            (None, None) => None,
+            (Some(_), None) => {
+                return Err(Failure::usage("--cert requires --key, the private key of the certificate"));
+            }
+            (None, Some(_)) => {
+                return Err(Failure::usage("--key requires --cert, the certificate of the key"));
+            }
+        };
+
+        let is_wanted = self.requires_tls || self.cacert.is_some() || identity.is_some();
+        Ok(is_wanted.then_some(TlsOptions {
+            authorities: self.cacert,
+            identity,
+            skip_verify: self.skip_verify,
+        }))
+    }
+}
+
+/// Returns name and password; `user` may hold both, as `NAME:PASSWORD`. Calls `prompt_for` if no password is given.
+///
+/// # Errors
+/// Fails if a password is given without a user, or if `prompt_for` fails.
+pub fn credentials(
+    user: Option<String>,
+    password: Option<String>,
+    prompt_for: impl FnOnce(&str) -> Result<String>,
+) -> Result<Option<(String, String)>> {
+    // An empty value usually comes from an unset shell variable, as in `--user "$NAME:$PASSWORD"`.
+    let user = user.filter(|user| !user.is_empty() && user != ":");
+    let password = password.filter(|password| !password.is_empty());
+
+    let ignores_partial = conventions().ignores_partial_credentials;
+    match (user, password) {
+        (None, None) => Ok(None),
+        (None, Some(_)) if ignores_partial => Ok(None),
+        (None, Some(_)) => Err(Failure::usage("--password requires --user")),
+        (Some(name), Some(password)) => Ok(Some((name, password))),
+        (Some(user), None) => match user.split_once(':') {
+            Some(("", _) | (_, "")) if ignores_partial => Ok(None),
+            Some((name, password)) => Ok(Some((name.to_owned(), password.to_owned()))),
+            None => prompt_for(&user).map(|password| Some((user, password))),
+        },
+    }
+}
+
 impl ConnectOptions {
     /// Connects, and returns the client once any member has responded.
     pub async fn store(&self) -> Result<Client> {
@@ -70,7 +133,9 @@ impl ConnectOptions {
             self.unless_unreachable(client.verify()).await?;
             return Ok(client);
         }
-        self.unless_unreachable(self.builder().connect()).await.map_err(|failure| match self.credentials {
+
+        let connected = self.unless_unreachable(self.builder().connect()).await;
+        connected.map_err(|failure| match self.credentials {
             Some(_) => failure.with_etcd_exit_unless_usage(EtcdExit::BadConnection),
             None => failure,
         })
@@ -91,12 +156,15 @@ impl ConnectOptions {
             .endpoints(self.endpoints.clone())
             .connect_timeout(self.dial_timeout)
             .request_timeout(self.command_timeout);
-        // etcdctl ignores the TLS options for `http://`. The library refuses that combination.
-        let ignores_tls =
-            etcd_tools::is_active() && self.endpoints.iter().all(|endpoint| endpoint.starts_with("http://"));
-        if let Some(tls) = self.tls.as_ref().filter(|_| !ignores_tls) {
+
+        let is_all_http = self.endpoints.iter().all(|endpoint| endpoint.starts_with("http://"));
+        let ignores_tls = conventions().http_overrides_tls && is_all_http;
+        if let Some(tls) = &self.tls
+            && !ignores_tls
+        {
             builder = builder.tls(tls.for_library());
         }
+
         if let Some((name, password)) = &self.credentials {
             builder = match &self.password_file {
                 Some(file) => builder.auth_file(name, file),
@@ -109,8 +177,7 @@ impl ConnectOptions {
     /// Runs a client's first call, failing fast if no endpoint is reachable.
     ///
     /// The library retries until the call times out. If the server is not running or the port is wrong, the user
-    /// should see the error at once, so the endpoints are probed in parallel. etcdctl waits instead, and scripts rely
-    /// on that right after they start a member.
+    /// should see the error at once, so the endpoints are probed in parallel.
     pub async fn unless_unreachable<T>(
         &self,
         call: impl Future<Output = folkmoot_client::Result<T>>,
@@ -118,7 +185,7 @@ impl ConnectOptions {
         tokio::select! {
             biased;
             response = call => Ok(response?),
-            unreachable = self.fail_if_unreachable(), if !etcd_tools::is_active() => match unreachable {
+            unreachable = self.fail_if_unreachable(), if conventions().fails_fast_if_unreachable => match unreachable {
                 Err(failure) => Err(failure),
                 Ok(never) => match never {},
             },
@@ -133,6 +200,7 @@ impl ConnectOptions {
     /// Fails if no endpoint accepts connections; otherwise never returns.
     async fn fail_if_unreachable(&self) -> Result<Infallible> {
         tokio::time::sleep(PROBE_AFTER).await;
+
         let tls = self.tls.as_ref().map(TlsOptions::for_library);
         let mut refusals = Vec::new();
         for endpoint in &self.endpoints {

@@ -17,9 +17,9 @@ use folkmoot_tls::{Acceptor, TlsOptions, TlsProtocol};
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 
-use crate::args::Globals;
 use crate::commands::advise;
 use crate::failure::{Failure, Result};
+use crate::globals::Globals;
 use crate::os;
 use crate::signals::StopRequests;
 

@@ -8,7 +8,12 @@ use std::process::ExitCode;
 
 use folkmoot_client::ErrorKind;
 
-use crate::etcd_tools;
+use crate::conventions::conventions;
+
+/// Exit code of a failure.
+pub const EXIT_FAILURE: u8 = 1;
+/// Exit code of wrong usage.
+const EXIT_USAGE: u8 = 2;
 
 /// Result of a command or of one of its steps.
 pub type Result<T> = std::result::Result<T, Failure>;
@@ -36,12 +41,12 @@ pub struct Failure {
 impl Failure {
     /// Returns a failure with exit code 1. The message is one line without a full stop.
     pub fn new(message: impl Into<String>) -> Self {
-        Self { exit: 1, etcd_exit: None, message: message.into() }
+        Self { exit: EXIT_FAILURE, etcd_exit: None, message: message.into() }
     }
 
     /// Returns a usage error, exit code 2: the command line or its input is invalid.
     pub fn usage(message: impl Into<String>) -> Self {
-        Self { exit: 2, etcd_exit: Some(EtcdExit::BadArguments), message: message.into() }
+        Self { exit: EXIT_USAGE, etcd_exit: Some(EtcdExit::BadArguments), message: message.into() }
     }
 
     /// Sets the exit code under the names of etcd's tools.
@@ -81,14 +86,15 @@ impl Failure {
 
     /// Whether the command line or its input is invalid, so that a retry would fail again.
     pub fn is_usage(&self) -> bool {
-        self.exit == 2
+        self.exit == EXIT_USAGE
     }
 
     /// The exit code of this process.
     pub fn exit_code(&self) -> ExitCode {
-        ExitCode::from(
-            self.etcd_exit.filter(|_| etcd_tools::is_active()).map_or(self.exit, |exit| exit as u8),
-        )
+        match self.etcd_exit {
+            Some(exit) if conventions().has_etcd_exit_codes => ExitCode::from(exit as u8),
+            _ => ExitCode::from(self.exit),
+        }
     }
 }
 
@@ -97,14 +103,10 @@ impl From<folkmoot_client::Error> for Failure {
     /// plus a warning if a write may have been applied anyway.
     fn from(error: folkmoot_client::Error) -> Self {
         let mut message = error.message().to_owned();
-        if etcd_tools::is_active() && error.kind() == ErrorKind::PermissionDenied {
-            message.truncate(message.find(" user=").unwrap_or(message.len()));
+        if conventions().has_etcd_error_texts {
+            reword_like_etcdctl(&mut message, error.kind());
         }
-        let is_late = matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded);
-        if etcd_tools::is_active() && is_late && !message.starts_with("etcdserver: ") {
-            // Scripts recognise an unreachable store by this text.
-            message.insert_str(0, "context deadline exceeded: ");
-        }
+
         let Some(endpoint) = error.endpoint() else {
             // The client rejected the call before it sent a request.
             return match error.kind() {
@@ -112,13 +114,15 @@ impl From<folkmoot_client::Error> for Failure {
                 _ => Self::new(message),
             };
         };
-        if matches!(
+
+        let has_no_response = matches!(
             error.kind(),
             ErrorKind::Unavailable
                 | ErrorKind::DeadlineExceeded
                 | ErrorKind::Ambiguous
                 | ErrorKind::Cancelled
-        ) {
+        );
+        if has_no_response {
             let _ = write!(message, "; endpoint={endpoint}");
             if error.maybe_applied() {
                 message.push_str("; the write may have been applied");
@@ -128,11 +132,26 @@ impl From<folkmoot_client::Error> for Failure {
     }
 }
 
+fn reword_like_etcdctl(message: &mut String, kind: ErrorKind) {
+    match kind {
+        ErrorKind::PermissionDenied => {
+            if let Some(details) = message.find(" user=") {
+                message.truncate(details);
+            }
+        }
+        ErrorKind::Unavailable | ErrorKind::DeadlineExceeded if !message.starts_with("etcdserver: ") => {
+            // Scripts recognise an unreachable store by this text.
+            message.insert_str(0, "context deadline exceeded: ");
+        }
+        _ => {}
+    }
+}
+
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         // The reader of standard output has closed the pipe, as `head` does: not worth a message.
         if error.kind() == io::ErrorKind::BrokenPipe {
-            return Self::silent(1);
+            return Self::silent(EXIT_FAILURE);
         }
         Self::new(error.to_string())
     }

@@ -11,6 +11,8 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use crate::args::{Cli, Command};
+use crate::command_line::etcd_tools;
+use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
 use crate::program::Program;
 
@@ -22,9 +24,10 @@ mod client;
 mod command_line;
 mod commands;
 mod console;
-mod etcd_tools;
-mod etcdctl_flags;
+mod context;
+mod conventions;
 mod failure;
+mod globals;
 mod os;
 mod output;
 mod password;
@@ -33,7 +36,9 @@ mod progress;
 mod proxy;
 mod serve;
 mod signals;
-mod txn_text;
+mod values;
+mod variables;
+mod words;
 
 #[global_allocator]
 static ALLOCATOR: allocator::Allocator = allocator::Allocator;
@@ -59,7 +64,7 @@ fn run(words: Vec<OsString>) -> Result<()> {
         Program::Proxy(words) => proxy::run(words),
         Program::Command(words) => match command_line::parse(words) {
             Ok(cli) => run_command(cli),
-            Err(error) if etcd_tools::is_active() => etcd_tools::report(&error),
+            Err(error) if conventions().has_etcd_exit_codes => etcd_tools::report(&error),
             Err(error) => error.exit(),
         },
     }
@@ -78,6 +83,7 @@ fn run_command(cli: Cli) -> Result<()> {
         Command::Client(command) => {
             let context = cli.globals.context()?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+
             let has_deadline = matches!(*command, commands::ClientCommand::Inspect(_));
             let result = runtime.block_on(command.run(&context));
             if has_deadline {

@@ -6,9 +6,10 @@ use std::io::{self, IsTerminal as _};
 use clap::Args;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
-use crate::args::boolean;
+use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
-use crate::{etcd_tools, output};
+use crate::output;
+use crate::values::boolean;
 
 /// Options of commands that set a password.
 #[derive(Args, Default)]
@@ -32,15 +33,17 @@ impl PasswordArgs {
                 Failure::usage("password missing: pass it on standard input, followed by a line feed")
             });
         }
+
         let password = read_line(&format!("Password of {user}: "))?.unwrap_or_default();
         if password.is_empty() {
             return Err(Failure::usage("empty password"));
         }
+
         let again = read_line(&format!("Type password of {user} again for confirmation: "))?;
-        match again.as_ref() == Some(&password) {
-            true => Ok(password),
-            false => Err(Failure::usage("given passwords are different")),
+        if again.as_ref() != Some(&password) {
+            return Err(Failure::usage("given passwords are different"));
         }
+        Ok(password)
     }
 }
 
@@ -59,10 +62,10 @@ pub fn of_user(user: &str) -> Result<String> {
 /// Prompts for an existing password. Returns `None` if standard input is not a terminal, because piped input may be
 /// meant for the command itself, such as the value of a `put`. etcdctl reads it anyway.
 pub fn prompt_for(prompt: &str) -> Result<Option<String>> {
-    match io::stdin().is_terminal() || etcd_tools::is_active() {
-        true => Ok(Some(read_line(prompt)?.unwrap_or_default())),
-        false => Ok(None),
+    if !io::stdin().is_terminal() && !conventions().reads_password_from_pipe {
+        return Ok(None);
     }
+    Ok(Some(read_line(prompt)?.unwrap_or_default()))
 }
 
 /// Prints the prompt, and reads a line from standard input without its line feed. On a terminal, the
@@ -70,12 +73,14 @@ pub fn prompt_for(prompt: &str) -> Result<Option<String>> {
 fn read_line(prompt: &str) -> Result<Option<String>> {
     let hidden = EchoGuard::start()?;
     output::prompt(prompt)?;
+
     let mut line = String::new();
     let length = io::stdin().read_line(&mut line)?;
     if hidden.is_none() && !prompt.is_empty() {
         // Without a terminal, the input's line feed is not echoed, so end the prompt line here.
         output::prompt("\n")?;
     }
+
     let text = line.strip_suffix('\n').unwrap_or(&line);
     let text = text.strip_suffix('\r').unwrap_or(text);
     Ok((length > 0).then(|| text.to_owned()))
@@ -90,6 +95,7 @@ impl EchoGuard {
         if !io::stdin().is_terminal() {
             return Ok(None);
         }
+
         let original = tcgetattr(io::stdin()).map_err(io::Error::from)?;
         let mut hidden = original.clone();
         hidden.local_modes.remove(LocalModes::ECHO);

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use crate::child::watchdog;
 use crate::command_line::is_help;
+use crate::conventions::Invocation;
 use crate::serve;
 
 /// Program that a command line runs.
@@ -23,26 +24,28 @@ pub enum Program {
     Command(Vec<OsString>),
 }
 
-/// Returns the name that this process was invoked under, without the directory.
-pub fn name() -> String {
-    let program = std::env::args_os().next().unwrap_or_default();
-    Path::new(&program).file_name().unwrap_or_default().to_string_lossy().into_owned()
-}
-
 /// Selects the program by the name of this binary and the first word after it.
 pub fn select(words: Vec<OsString>) -> Program {
-    let name = words.first().and_then(|word| Path::new(word).file_name()).unwrap_or_default();
+    let program = words.first().map(OsString::as_os_str).unwrap_or_default();
     let first = words.get(1).and_then(|word| word.to_str()).unwrap_or_default();
-    let after = |count: usize| words.iter().skip(count).cloned().collect();
-    match name.to_str().unwrap_or_default() {
-        _ if matches!(first, "gateway" | "grpc-proxy") => Program::Proxy(words),
-        watchdog::NAME => Program::Watchdog,
-        "etcd" => Program::Server(after(1)),
-        "etcdctl" | "etcdutl" => Program::Command(words),
-        _ if first == "serve" => Program::Server(after(2)),
-        _ if first == "dev" && !words.iter().any(|word| is_help(word)) => Program::Dev(after(2)),
-        _ if serve::is_flag(first) => Program::Server(after(1)),
-        _ => Program::Command(words),
+    if matches!(first, "gateway" | "grpc-proxy") {
+        return Program::Proxy(words);
+    }
+    if Path::new(program).file_name().is_some_and(|name| name == watchdog::NAME) {
+        return Program::Watchdog;
+    }
+
+    let after_program = || words.iter().skip(1).cloned().collect();
+    let after_command = || words.iter().skip(2).cloned().collect();
+    match Invocation::of(program) {
+        Invocation::Etcd => Program::Server(after_program()),
+        Invocation::Etcdctl | Invocation::Etcdutl => Program::Command(words),
+        Invocation::Folkmoot => match first {
+            "serve" => Program::Server(after_command()),
+            "dev" if !words.iter().any(|word| is_help(word)) => Program::Dev(after_command()),
+            _ if serve::is_flag(first) => Program::Server(after_program()),
+            _ => Program::Command(words),
+        },
     }
 }
 

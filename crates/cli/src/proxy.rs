@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
+use folkmoot_client::srv_discovery::{Records, Service};
 use folkmoot_server::config::{Config, LogLevel, ServiceUrl, parse_duration};
 use folkmoot_server::log;
 use folkmoot_server::proxy::{Proxy, ProxyConfig, TlsOptions, TlsProtocol};
-use hickory_resolver::proto::rr::RData;
 use tokio::net::TcpListener;
 
 use crate::failure::{Failure, Result};
@@ -270,25 +270,10 @@ impl Route {
     }
 
     async fn look_up(&self, domain: &str) -> Result<Vec<String>> {
-        let suffix = self.discovery_srv_name.as_ref().map_or_else(String::new, |name| format!("-{name}"));
-        let plain = (self.insecure_discovery == Some(true)).then_some(("http", "etcd-client"));
-        let resolver = crate::serve::resolver()?;
-        let mut urls = Vec::new();
-        for (scheme, service) in std::iter::once(("https", "etcd-client-ssl")).chain(plain) {
-            let Ok(response) = resolver.srv_lookup(format!("_{service}{suffix}._tcp.{domain}")).await else {
-                continue;
-            };
-            for record in response.answers() {
-                if let RData::SRV(srv) = &record.data
-                    && !srv.target.is_root()
-                {
-                    urls.push(format!(
-                        "{scheme}://{}:{}",
-                        srv.target.to_ascii().trim_end_matches('.'),
-                        srv.port
-                    ));
-                }
-            }
+        let records = Records::new(domain, self.discovery_srv_name.as_deref())?;
+        let mut urls = records.urls(Service::CLIENT_TLS).await;
+        if self.insecure_discovery == Some(true) {
+            urls.extend(records.urls(Service::CLIENT_PLAIN).await);
         }
         if urls.is_empty() {
             return Err(failed(format!(

@@ -3,19 +3,15 @@
 
 #![allow(dead_code, unused_imports, reason = "the targets use only the parsers")]
 
+#[path = "../../../crates/cli/src/conventions.rs"]
+pub mod conventions;
 #[path = "../../../crates/cli/src/serve/line.rs"]
 pub mod line;
 #[path = "../../../crates/cli/src/serve/settings/mod.rs"]
 pub mod settings;
 
-pub mod args {
+pub mod globals {
     pub fn is_client_variable(_: &str) -> bool {
-        false
-    }
-}
-
-pub mod etcd_tools {
-    pub fn is_active() -> bool {
         false
     }
 }

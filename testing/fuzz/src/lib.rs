@@ -24,7 +24,7 @@ mod trust;
 mod txn;
 mod watch;
 
-use cli::{args, etcd_tools, failure};
+use cli::{conventions, failure, globals};
 
 /// A fuzz target.
 pub type Target = fn(&[u8]);

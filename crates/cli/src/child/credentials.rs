@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use crate::args::VARIABLE_PREFIXES;
+use crate::variables::VARIABLE_PREFIXES;
 
 /// The client options that prove an identity, named as in their variables.
 const CREDENTIALS: [&str; 6] = ["USER", "PASSWORD", "PASSWORD_FILE", "AUTH_JWT_TOKEN", "CERT", "KEY"];

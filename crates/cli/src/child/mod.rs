@@ -25,12 +25,12 @@ use tokio::time::{sleep, timeout};
 pub use self::credentials::CredentialArgs;
 use self::terminal::Terminal;
 use self::watchdog::Watchdog;
-use crate::args::duration;
 use crate::client::ConnectOptions;
-use crate::etcd_tools;
+use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
 use crate::os;
 use crate::output::note;
+use crate::values::duration;
 
 /// Interval for checking the state of a process group, whose changes the system does not report.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -259,7 +259,7 @@ pub fn outcome(status: ExitStatus) -> Result<()> {
     match code {
         0 => Ok(()),
         code => {
-            if etcd_tools::is_active() {
+            if conventions().reports_child_status {
                 note(&format!("Error: exit status {code}"));
             }
             Err(Failure::silent(u8::try_from(code).unwrap_or(1)))

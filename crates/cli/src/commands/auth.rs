@@ -7,7 +7,7 @@ use folkmoot_proto::etcdserverpb::{
     AuthUserGrantRoleRequest,
 };
 
-use super::Context;
+use crate::context::Context;
 use crate::failure::Result;
 use crate::output::{fields, json, plain};
 

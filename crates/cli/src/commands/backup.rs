@@ -9,7 +9,7 @@ use folkmoot_server::backup::{BackupError, History, Object, Plan, Range, Reposit
 use folkmoot_server::{Config, RECOVERY_REVISION_BUMP, RestoreChanges, Restored};
 use serde_json::{Value, json};
 
-use super::Context;
+use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::{list, plain};
 use crate::progress::Progress;

@@ -9,12 +9,12 @@ use folkmoot_client::{Client, Delete, Get};
 use futures_util::future::join_all;
 use serde_json::{Value, json as value};
 
-use super::Context;
 use super::endpoint::endpoints;
-use crate::args::duration;
+use crate::context::Context;
 use crate::failure::{EtcdExit, Failure, Result};
 use crate::output::plain;
 use crate::signals::StopRequests;
+use crate::values::duration;
 
 const VALUE_BYTES: usize = 1024;
 /// Fraction of the target write rate that the store must reach to pass.

@@ -10,15 +10,15 @@ use folkmoot_client::{
 };
 use futures_util::FutureExt as _;
 
-use super::Context;
 use super::lock::{SessionArgs, key_of, lost, release_in_time};
-use crate::args::duration;
 use crate::child::{self, ChildArgs, Running};
-use crate::etcd_tools;
+use crate::context::Context;
+use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
 use crate::output::plain::Show;
-use crate::output::{fields, json, plain};
+use crate::output::{fields, json, log_warnings, plain};
 use crate::signals::StopRequests;
+use crate::values::duration;
 
 /// Environment variable that passes the leader key to the child command.
 const KEY_VARIABLE: &str = "FOLKMOOT_LEADER_KEY";
@@ -93,10 +93,10 @@ impl ElectArgs {
         };
         let mut candidate =
             Candidate::new(self.session.builder(&store), &self.name, value.into_vec().into(), self.timeout);
-        if etcd_tools::is_active() {
+        if conventions().campaigns_like_etcdctl {
             candidate = candidate.like_etcdctl();
         } else {
-            super::log_warnings()?;
+            log_warnings()?;
         }
 
         // It receives each signal too, and ends the leadership.

@@ -8,12 +8,13 @@ use folkmoot_proto::etcdserverpb::{AlarmRequest, HashKvRequest};
 use futures_util::future::join_all;
 use serde_json::{Value, json as value};
 
-use super::Context;
-use crate::args::{boolean, flag_or_variable, from_environment};
-use crate::etcd_tools;
+use crate::context::Context;
+use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
 use crate::output::fields::{self, Fields};
 use crate::output::{json, note, plain};
+use crate::values::boolean;
+use crate::variables::{flag_or_variable, from_environment};
 
 const STATUS_TITLES: [&str; 16] = [
     "ENDPOINT",
@@ -126,11 +127,11 @@ fn finish<T>(
         || good().map(|(endpoint, response)| cells(endpoint, response)).collect(),
         || good().map(|(endpoint, response)| fields(endpoint, response)).collect(),
         || match good().next() {
-            None if etcd_tools::is_active() => Value::Null,
+            None if conventions().reports_each_failed_endpoint => Value::Null,
             _ => good().map(|(endpoint, response)| document(endpoint, response)).collect(),
         },
     )?;
-    if etcd_tools::is_active() {
+    if conventions().reports_each_failed_endpoint {
         let mut outcome = Ok(());
         for (endpoint, response) in responses {
             if let Err(failure) = response {
@@ -157,7 +158,7 @@ fn finish<T>(
 async fn status(context: &Context, endpoints: &[String]) -> Result<()> {
     let query = async |endpoint: &str| -> Result<_> {
         let messages = context.member(endpoint).await?.messages();
-        Ok(match etcd_tools::is_active() {
+        Ok(match !conventions().shows_real_version {
             true => messages.status(endpoint).await?,
             false => messages.status_with_real_version(endpoint).await?,
         })

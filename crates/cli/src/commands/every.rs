@@ -7,13 +7,14 @@ use clap::{Args, ValueEnum};
 use folkmoot_client::{Claim, Claims, JobOptions, MissedTicks};
 use futures_util::FutureExt as _;
 
-use super::Context;
 use super::job::rfc_3339;
 use super::lock::{lost, release_in_time};
-use crate::args::{duration, duration_or_zero};
 use crate::child::{self, ChildArgs, Running};
+use crate::context::Context;
 use crate::failure::{Failure, Result};
+use crate::output::log_warnings;
 use crate::signals::StopRequests;
+use crate::values::{duration, duration_or_zero};
 
 /// Run a command once for each tick of a schedule, however many machines run this line
 ///
@@ -79,7 +80,7 @@ enum Missed {
 
 impl EveryArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        super::log_warnings()?;
+        log_warnings()?;
         let options = JobOptions {
             time_zone: self.time_zone.clone(),
             missed: match self.missed {

@@ -8,8 +8,8 @@ use folkmoot_agent::checks::{self, Probe, Report, Schedule, Targets};
 use folkmoot_client::recipes::registry::{Health, Registration};
 
 use super::registry::note;
-use crate::args::duration;
 use crate::failure::{Failure, Result};
+use crate::values::duration;
 
 #[derive(Args)]
 pub struct HealthCheckArgs {

@@ -10,8 +10,8 @@ use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp, ZonedDateTime};
 use serde_json::{Value, json};
 
-use super::Context;
 use super::config::with_value;
+use crate::context::Context;
 use crate::failure::Result;
 use crate::output::{list, note, plain};
 

@@ -5,7 +5,8 @@ use folkmoot_client::{Client, ErrorKind, JobRun, JobStatus, RecipeKind, RunState
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-use super::{Context, recipe_names};
+use super::catalog::recipe_names;
+use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::{list, note, plain};
 

@@ -8,11 +8,13 @@ use clap::{Args, ValueEnum};
 use folkmoot_client::kv::{GetOptions, PutOptions};
 use folkmoot_client::{Delete, Get, Keys, Put, SortBy as SortField};
 
-use super::{Context, history, lease_id};
-use crate::etcd_tools;
+use super::history;
+use crate::context::Context;
+use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
 use crate::output::plain::Show;
 use crate::output::{fields, json, plain};
+use crate::values::lease_id;
 
 /// The key or the range of keys that a command refers to.
 #[derive(Args)]
@@ -172,7 +174,7 @@ impl GetArgs {
         if self.print_value_only && (context.printer.is_json() || context.printer.is_fields()) {
             return Err(Failure::usage("--print-value-only is for --write-out=simple only"));
         }
-        if self.print_value_only && self.keys_only && !etcd_tools::is_active() {
+        if self.print_value_only && self.keys_only && !conventions().keys_only_has_empty_values {
             return Err(Failure::usage("--print-value-only cannot be combined with --keys-only"));
         }
         if let Some(time) = self.at.take() {
@@ -183,7 +185,7 @@ impl GetArgs {
         let show = match (self.keys_only, self.print_value_only) {
             (_, true) => Show::Value,
             // etcdctl prints an empty line in place of each value.
-            (true, _) if !etcd_tools::is_active() => Show::Key,
+            (true, _) if !conventions().keys_only_has_empty_values => Show::Key,
             _ => Show::Both,
         };
         let text = || match self.count_only {

@@ -6,11 +6,12 @@ use clap::{Args, Subcommand};
 use folkmoot_client::ErrorKind;
 use folkmoot_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest};
 
-use super::{Context, lease_id};
-use crate::etcd_tools;
+use crate::context::Context;
+use crate::conventions::conventions;
 use crate::failure::{EtcdExit, Failure, Result};
 use crate::output::{fields, json, note, plain};
 use crate::signals::StopRequests;
+use crate::values::lease_id;
 
 /// Manage leases; keys attached to a lease are deleted when it ends
 #[derive(Args)]
@@ -159,7 +160,7 @@ async fn renew(context: &Context, id: i64, once: bool) -> Result<()> {
             Err(error) if matches!(error.kind(), ErrorKind::LeaseNotFound) => {
                 let text = format!("lease {id:016x} expired or revoked");
                 let printer = context.printer;
-                return match etcd_tools::is_active() {
+                return match conventions().keep_alive_ends_with_lease {
                     false => Err(Failure::new(text)),
                     true if once => Err(Failure::new("etcdserver: requested lease not found")),
                     true if printer.is_json() || printer.is_fields() || printer.is_table() => Ok(()),

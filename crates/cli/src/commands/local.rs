@@ -5,9 +5,9 @@ use clap_complete::Shell;
 use folkmoot_server::version::ETCD_VERSION;
 use serde_json::json as value;
 
+use crate::conventions::conventions;
 use crate::failure::Result;
 use crate::output::{Printer, plain};
-use crate::{etcd_tools, program};
 
 /// Returns the version of the API: the first two numbers of the etcd version that the server reports.
 fn api_version() -> &'static str {
@@ -29,7 +29,7 @@ pub struct CompletionArgs {
 impl CompletionArgs {
     /// Prints the completion script for the commands of `C`.
     pub fn run<C: CommandFactory>(self, printer: Printer) -> Result<()> {
-        let name = if etcd_tools::is_active() { program::name() } else { "folkmoot".into() };
+        let name = conventions().tool_name.unwrap_or("folkmoot");
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut C::command(), name, &mut script);
         let text = String::from_utf8_lossy(&script).into_owned();
@@ -50,11 +50,11 @@ impl VersionArgs {
     pub fn run(self, printer: Printer) -> Result<()> {
         let version = env!("CARGO_PKG_VERSION");
         let api = api_version();
-        let title = match program::name().as_str() {
-            // When invoked as an etcd tool, print an etcd version, because scripts check it.
-            name @ ("etcdctl" | "etcdutl") => format!("{name} version: {ETCD_VERSION}"),
-            _ => format!("folkmoot version: {version}"),
+        let title = match conventions().tool_name {
+            Some(name) => format!("{name} version: {ETCD_VERSION}"),
+            None => format!("folkmoot version: {version}"),
         };
+
         printer.print(
             || plain::lines([title, format!("API version: {api}")]),
             || value!({ "version": version, "api": api }),

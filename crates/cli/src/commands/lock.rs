@@ -7,14 +7,14 @@ use std::time::Duration;
 use clap::Args;
 use folkmoot_client::{Client, Error, Get, GetResponse, Guard, LockMode, Session, SessionBuilder};
 
-use super::Context;
-use crate::args::duration;
 use crate::child::{ChildArgs, Running};
-use crate::etcd_tools;
+use crate::context::Context;
+use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
 use crate::output::plain::Show;
 use crate::output::{fields, json, plain};
 use crate::signals::StopRequests;
+use crate::values::duration;
 
 /// Environment variables that pass the lock's key to the child command. The second is the name that etcdctl uses.
 const KEY_VARIABLES: [&str; 2] = ["FOLKMOOT_LOCK_KEY", "ETCD_LOCK_KEY"];
@@ -124,7 +124,7 @@ impl LockArgs {
         let outcome = match self.command.is_empty() {
             true => {
                 let held = key_of(session.client(), guard.key()).await?;
-                let show = if etcd_tools::is_active() { Show::Both } else { Show::Key };
+                let show = if conventions().lock_has_empty_value { Show::Both } else { Show::Key };
                 context.printer.print_response(
                     || plain::range(&held, show, context.printer.is_hex()),
                     || fields::range(&held),
@@ -168,7 +168,7 @@ impl LockArgs {
             None => LockMode::Exclusive,
         });
         // etcdctl prints the value, and scripts expect an empty line.
-        let mutex = if etcd_tools::is_active() { mutex.owner("") } else { mutex };
+        let mutex = if conventions().lock_has_empty_value { mutex.owner("") } else { mutex };
         match (self.no_wait, self.timeout) {
             (true, _) => Ok(mutex.try_lock().await?),
             (false, None) => Ok(mutex.lock().await?),

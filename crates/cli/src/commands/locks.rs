@@ -4,9 +4,9 @@ use clap::Args;
 use folkmoot_client::{Client, Contender, Keys, LockStatus};
 use serde_json::{Value, json};
 
-use super::{Context, note_empty};
+use crate::context::Context;
 use crate::failure::{Failure, Result};
-use crate::output::{list, plain};
+use crate::output::{list, log_warnings, note_empty, plain};
 
 /// List the holders of locks, elections, jobs and other recipes, with start, fencing token and waiters
 ///
@@ -94,7 +94,7 @@ impl LocksArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let store = context.store().await?;
         let locks = if self.recorded {
-            super::log_warnings()?;
+            log_warnings()?;
             let recipes = store.recipes(&self.prefix).await?;
             let ranges = recipes.iter().map(|(name, _)| Keys::prefix(format!("{name}/"))).collect();
             store.locks_in(ranges, usize::MAX).await?

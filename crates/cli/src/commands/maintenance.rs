@@ -10,10 +10,11 @@ use folkmoot_proto::etcdserverpb::{AlarmRequest, MoveLeaderRequest};
 use serde_json::{Value, json as value};
 
 use super::endpoint::endpoints;
-use super::{Context, member_id};
-use crate::etcd_tools;
+use crate::context::Context;
+use crate::conventions::conventions;
 use crate::failure::{EtcdExit, Failure, Result};
 use crate::output::{fields, json, plain};
+use crate::values::member_id;
 
 /// List and clear alarms
 #[derive(Args)]
@@ -56,7 +57,7 @@ impl AlarmArgs {
                 response.header = cleared.header;
                 response.alarms.extend(cleared.alarms);
             }
-            if etcd_tools::is_active() {
+            if !conventions().disarm_has_header {
                 response.header = None;
             }
         }

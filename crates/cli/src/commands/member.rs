@@ -7,11 +7,12 @@ use folkmoot_proto::etcdserverpb::{
 };
 
 use super::kv::Consistency;
-use super::{Context, member_id};
 use crate::client::split_endpoints;
-use crate::etcd_tools;
+use crate::context::Context;
+use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
 use crate::output::{fields, json, plain};
+use crate::values::member_id;
 
 const TITLES: [&str; 6] = ["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
 
@@ -108,7 +109,7 @@ impl MemberArgs {
             }
             MemberCommand::Add { name, peer_urls, learner, observer } => {
                 // A script that repeats `etcdctl member add` expects the store's error about the peer URLs.
-                if !etcd_tools::is_active() {
+                if conventions().rejects_used_member_name {
                     let known = cluster.member_list(MemberListRequest { linearizable: true }).await?.members;
                     reject_used_name(&name, &known)?;
                 }
@@ -204,7 +205,7 @@ fn how_to_start(
              --initial-cluster {all} --initial-cluster-state existing"
         ),
     ];
-    if !etcd_tools::is_active() {
+    if conventions().prints_start_command {
         lines.extend(advice);
     }
     // Scripts load these lines into their environment.

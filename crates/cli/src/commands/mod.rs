@@ -4,15 +4,13 @@
 //! library.
 
 use clap::Subcommand;
-use folkmoot_client::RecipeKind;
-use folkmoot_server::config::{LogFormat, LogLevel};
 
-use crate::client::ConnectOptions;
-use crate::failure::{Failure, Result};
-use crate::output::{Printer, list, note};
+use crate::context::Context;
+use crate::failure::Result;
 
 pub mod auth;
 pub mod backup;
+mod catalog;
 pub mod check;
 pub mod config;
 pub mod elect;
@@ -44,26 +42,6 @@ pub mod user;
 pub mod watch;
 
 pub use inspect::advise;
-
-/// Connection options and printer of a client command.
-pub struct Context {
-    /// Endpoints, timeouts, encryption and credentials.
-    pub connect: ConnectOptions,
-    /// Writes the results.
-    pub printer: Printer,
-}
-
-impl Context {
-    /// Returns a client that is connected to the store.
-    pub async fn store(&self) -> Result<folkmoot_client::Client> {
-        self.connect.store().await
-    }
-
-    /// Returns a client that is connected to this member alone.
-    pub async fn member(&self, endpoint: &str) -> Result<folkmoot_client::Client> {
-        self.connect.member(endpoint).await
-    }
-}
 
 /// The commands that speak to members.
 #[derive(Subcommand)]
@@ -147,61 +125,5 @@ impl ClientCommand {
             Self::Auth(args) => args.run(context).await,
             Self::Statefulset(args) => args.run(context).await,
         }
-    }
-}
-
-/// Writes the warnings of the library to standard error. It reports outages and failed runs only there.
-fn log_warnings() -> Result<()> {
-    let log = folkmoot_server::Config {
-        log_level: LogLevel::Warn,
-        log_format: LogFormat::Console,
-        ..Default::default()
-    };
-    folkmoot_server::log::init(&log).map_err(Failure::new)?;
-    Ok(())
-}
-
-/// Returns the recorded names of the recipes of one kind.
-async fn recipe_names(
-    store: &folkmoot_client::Client,
-    prefix: &str,
-    kind: RecipeKind,
-) -> Result<Vec<String>> {
-    log_warnings()?;
-    let recipes = store.recipes(prefix).await?.into_iter();
-    Ok(recipes.filter(|(_, recorded)| *recorded == kind).map(|(name, _)| name).collect())
-}
-
-/// Explains an empty result with the names that exist, if the user may list them.
-fn note_empty(fact: &str, kind: &str, names: folkmoot_client::Result<Vec<String>>) {
-    match names.unwrap_or_default().chunks(50).next() {
-        Some(names) => note(&list::printable(&format!("{fact}; {kind}={}", names.join(",")))),
-        None => note(fact),
-    }
-}
-
-/// Parses a lease id, which is printed in hexadecimal.
-pub fn lease_id(text: &str) -> std::result::Result<i64, String> {
-    i64::from_str_radix(text, 16)
-        .map_err(|_| "expected a lease ID in hexadecimal, as printed by lease grant".into())
-}
-
-/// Parses a member id, which is printed in hexadecimal.
-pub fn member_id(text: &str) -> std::result::Result<u64, String> {
-    u64::from_str_radix(text, 16)
-        .map_err(|_| "expected a member ID in hexadecimal, as printed by member list".into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lease_and_member_ids_are_hexadecimal() {
-        assert_eq!(lease_id("390da2025f938412"), Ok(0x390d_a202_5f93_8412));
-        assert_eq!(lease_id("-1"), Ok(-1));
-        assert_eq!(member_id("bdae9bbc11dd390d"), Ok(0xbdae_9bbc_11dd_390d));
-        lease_id("lease").expect_err("not a number");
-        member_id("-1").expect_err("not a member ID");
     }
 }

@@ -7,8 +7,8 @@ use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::authpb::permission::Type;
 use folkmoot_proto::etcdserverpb::{AuthRoleGetRequest, AuthRoleGrantPermissionRequest};
 
-use super::Context;
 use super::role::print_change;
+use crate::context::Context;
 use crate::failure::Result;
 
 /// Grant a role the permissions for locks, elections, jobs, queues, the registry or configurations

@@ -7,7 +7,8 @@ use clap::{Args, Subcommand};
 use folkmoot_client::{Client, ErrorKind, MessageState, MessageStatus, QueueStatus, RecipeKind};
 use serde_json::{Value, json};
 
-use super::{Context, recipe_names};
+use super::catalog::recipe_names;
+use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::{list, note, plain};
 

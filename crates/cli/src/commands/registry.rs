@@ -12,12 +12,12 @@ use serde_json::{Value, json as value};
 
 use super::health_check::HealthCheckArgs;
 use super::lock::release_in_time;
-use super::{Context, note_empty};
-use crate::args::duration;
 use crate::child::{ChildArgs, Running, outcome};
+use crate::context::Context;
 use crate::failure::{Failure, Result};
-use crate::output::plain;
+use crate::output::{log_warnings, note_empty, plain};
 use crate::signals::StopRequests;
+use crate::values::duration;
 
 /// Register, list and drain instances of services
 #[derive(Args)]
@@ -188,7 +188,7 @@ impl RegistryArgs {
                 args.keep(context, registration, &mut stop_requests).await
             }
             RegistryCommand::List { service: None } => {
-                super::log_warnings()?;
+                log_warnings()?;
                 let names = registry.await?.services().await?;
                 if names.is_empty() {
                     note_no_services(context, &namespace).await?;

@@ -12,9 +12,9 @@ use folkmoot_proto::etcdserverpb::{
     AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthRoleRevokePermissionRequest, ResponseHeader,
 };
 
-use super::Context;
 use super::kv::IntervalArgs;
 use super::permit::PermitArgs;
+use crate::context::Context;
 use crate::failure::Result;
 use crate::output::{fields, json, plain};
 

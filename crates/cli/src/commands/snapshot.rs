@@ -15,8 +15,8 @@ use futures_util::{Stream, TryStreamExt as _};
 use serde_json::json as value;
 use sha2::{Digest as _, Sha256};
 
-use super::Context;
-use crate::etcd_tools;
+use crate::context::Context;
+use crate::conventions::conventions;
 use crate::failure::{EtcdExit, Failure, Result};
 use crate::output::fields::Fields;
 use crate::output::{note, plain, table};
@@ -149,7 +149,7 @@ impl SnapshotArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         match self.command {
             SnapshotCommand::Save { file, data_dir, salvage, format } => {
-                let for_etcd = format.map_or_else(etcd_tools::is_active, |format| format == "etcd");
+                let for_etcd = format.map_or(conventions().saves_etcd_format, |format| format == "etcd");
                 save(context, &file, data_dir.as_deref(), salvage, for_etcd)
                     .await
                     .map_err(|failure| failure.with_etcd_exit(EtcdExit::Interrupted))
@@ -187,7 +187,7 @@ fn status(context: &Context, path: &Path) -> Result<()> {
             if context.printer.is_table() {
                 return table::draw(&["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"], &[cells]);
             }
-            if etcd_tools::is_active() {
+            if conventions().snapshot_status_has_columns {
                 return plain::lines([cells.join(", ")]);
             }
             plain::lines([
@@ -235,7 +235,7 @@ impl TargetArgs {
     }
 
     pub fn changes(&self, default_bump: u64) -> Result<RestoreChanges> {
-        let as_etcd = etcd_tools::is_active();
+        let as_etcd = conventions().restore_keeps_revision;
         let bump = self.bump_revision.unwrap_or(if as_etcd || self.keep_revision { 0 } else { default_bump });
         if self.keep_revision && bump > 0 {
             return Err(Failure::usage("--keep-revision and --bump-revision exclude each other"));
@@ -252,7 +252,7 @@ impl TargetArgs {
         Config {
             name: self.name.clone(),
             storage_engine: self.storage_engine,
-            data_dir: self.data_dir.clone().unwrap_or_else(|| crate::serve::default_data_dir(&self.name)),
+            data_dir: self.data_dir.clone().unwrap_or_else(|| conventions().default_data_dir(&self.name)),
             wal_dir: self.wal_dir.clone(),
             initial_advertise_peer_urls: self.initial_advertise_peer_urls.clone(),
             initial_cluster: self.initial_cluster.clone(),

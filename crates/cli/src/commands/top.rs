@@ -7,11 +7,11 @@ use folkmoot_client::Activity;
 use futures_util::future::join_all;
 use serde_json::json;
 
-use super::Context;
 use super::endpoint::endpoints;
-use crate::args::duration;
+use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::{list, note, plain};
+use crate::values::duration;
 
 /// Measure the busiest clients and key prefixes of each endpoint
 ///

@@ -8,8 +8,8 @@ use folkmoot_proto::etcdserverpb::{
 };
 use serde_json::{Map, Value};
 
-use super::Context;
 use super::role::{print_change, text as role_text};
+use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::{json, plain};
 use crate::password::PasswordArgs;

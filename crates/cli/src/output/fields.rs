@@ -16,7 +16,7 @@ use folkmoot_proto::etcdserverpb::{
 };
 
 use super::plain;
-use crate::txn_text::words::quote;
+use crate::words::quote;
 
 /// A document under construction.
 #[derive(Default)]

@@ -4,10 +4,11 @@
 
 use std::io::{self, Write as _};
 
+use folkmoot_server::config::{Config, LogFormat, LogLevel};
 use serde_json::Value;
 
-use crate::etcd_tools;
-use crate::failure::Result;
+use crate::conventions::conventions;
+use crate::failure::{Failure, Result};
 use crate::output::fields::Fields;
 
 pub mod fields;
@@ -15,6 +16,9 @@ pub mod json;
 pub mod list;
 pub mod plain;
 pub mod table;
+
+/// Most names that explain an empty result.
+const NAMES_MAX: usize = 50;
 
 /// Output format, `--write-out`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
@@ -36,12 +40,30 @@ pub fn note(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }
 
+/// Explains an empty result with the names that exist, if the user may list them.
+pub fn note_empty(fact: &str, kind: &str, names: folkmoot_client::Result<Vec<String>>) {
+    let mut names = names.unwrap_or_default();
+    if names.is_empty() {
+        note(fact);
+        return;
+    }
+    names.truncate(NAMES_MAX);
+    note(&list::printable(&format!("{fact}; {kind}={}", names.join(","))));
+}
+
+/// Writes the warnings of the library to standard error. It reports outages and failed runs only there.
+pub fn log_warnings() -> Result<()> {
+    let log = Config { log_level: LogLevel::Warn, log_format: LogFormat::Console, ..Config::default() };
+    folkmoot_server::log::init(&log).map_err(Failure::new)
+}
+
 /// Prints a prompt to standard error, so that standard output holds only results. etcdctl uses standard output.
 pub fn prompt(text: &str) -> io::Result<()> {
-    match etcd_tools::is_active() {
-        true => io::stdout().write_all(text.as_bytes()).and_then(|()| io::stdout().flush()),
-        false => io::stderr().write_all(text.as_bytes()),
+    if conventions().prompts_on_stdout {
+        io::stdout().write_all(text.as_bytes())?;
+        return io::stdout().flush();
     }
+    io::stderr().write_all(text.as_bytes())
 }
 
 /// Writes results in the selected format.
@@ -104,7 +126,7 @@ impl Printer {
 
     /// Writes the confirmation of an offline command. etcdutl only logs it, and leaves standard output empty.
     pub fn confirm(self, plain: impl FnOnce() -> Vec<u8>, json: impl FnOnce() -> Value) -> Result<()> {
-        if !etcd_tools::is_active() {
+        if !conventions().confirms_on_stderr {
             return self.print(plain, json);
         }
         note(String::from_utf8_lossy(&plain()).trim_end());
@@ -121,6 +143,7 @@ impl Printer {
         if self.is_json() {
             text.push(b'\n');
         }
+
         let mut out = io::stdout().lock();
         out.write_all(&text)?;
         Ok(out.flush()?)

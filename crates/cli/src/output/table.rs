@@ -1,31 +1,53 @@
 //! Tables in etcdctl's layout.
 
-use crate::etcd_tools;
+use crate::conventions::conventions;
+
+/// The characters of a frame. Each rule has a left end, a joint between columns, and a right end.
+struct Frame {
+    across: &'static str,
+    down: &'static str,
+    top: [&'static str; 3],
+    middle: [&'static str; 3],
+    bottom: [&'static str; 3],
+}
+
+const BOXES: Frame =
+    Frame {
+        across: "─", down: "│", top: ["┌", "┬", "┐"], middle: ["├", "┼", "┤"], bottom: ["└", "┴", "┘"]
+    };
+const ASCII: Frame = Frame { across: "-", down: "|", top: ["+"; 3], middle: ["+"; 3], bottom: ["+"; 3] };
+/// A cell has a blank on each side.
+const PADDING: usize = 2;
 
 /// Draws a table; each row has one cell per title.
 pub fn draw(titles: &[&str], rows: &[Vec<String>]) -> Vec<u8> {
-    let width = |text: &str| text.chars().count();
-    let widths: Vec<usize> = titles
-        .iter()
-        .enumerate()
-        .map(|(at, title)| rows.iter().map(|row| width(&row[at])).chain([width(title)]).max().unwrap_or(0))
-        .collect();
-    let (across, down, corners) = match etcd_tools::is_active() {
-        true => ("─", "│", [["┌", "┬", "┐"], ["├", "┼", "┤"], ["└", "┴", "┘"]]),
-        false => ("-", "|", [["+"; 3]; 3]),
-    };
-    let strokes: Vec<_> = widths.iter().map(|width| across.repeat(width + 2)).collect();
-    let [top, middle, bottom] =
-        corners.map(|[left, inner, right]| format!("{left}{}{right}\n", strokes.join(inner)));
-    let middle = if rows.is_empty() { String::new() } else { middle };
+    let widths = column_widths(titles, rows);
+    let Frame { across, down, top, middle, bottom } = if conventions().draws_boxes { BOXES } else { ASCII };
+    let strokes: Vec<_> = widths.iter().map(|width| across.repeat(width + PADDING)).collect();
+    let rule = |[left, joint, right]: [&str; 3]| format!("{left}{}{right}\n", strokes.join(joint));
     let line = |cells: Vec<String>| format!("{down} {} {down}\n", cells.join(&format!(" {down} ")));
-    let heading = titles.iter().zip(&widths).map(|(title, width)| format!("{title:^width$}")).collect();
-    let rows = rows
-        .iter()
-        .map(|row| line(row.iter().zip(&widths).map(|(cell, width)| format!("{cell:>width$}")).collect()));
-    let rows: String = rows.collect();
-    let parts = [top, line(heading), middle, rows, bottom];
-    parts.concat().into_bytes()
+
+    let mut text = rule(top);
+    text += &line(titles.iter().zip(&widths).map(|(title, width)| format!("{title:^width$}")).collect());
+    if !rows.is_empty() {
+        text += &rule(middle);
+    }
+    for row in rows {
+        text += &line(row.iter().zip(&widths).map(|(cell, width)| format!("{cell:>width$}")).collect());
+    }
+    text += &rule(bottom);
+    text.into_bytes()
+}
+
+/// Returns the number of characters in the widest cell or title of each column.
+fn column_widths(titles: &[&str], rows: &[Vec<String>]) -> Vec<usize> {
+    let mut widths: Vec<usize> = titles.iter().map(|title| title.chars().count()).collect();
+    for row in rows {
+        for (width, cell) in widths.iter_mut().zip(row) {
+            *width = cell.chars().count().max(*width);
+        }
+    }
+    widths
 }
 
 #[cfg(test)]

@@ -14,17 +14,15 @@ use folkmoot_server::config::{Config, ConfigFile, LogFormat};
 use folkmoot_server::log;
 use folkmoot_server::version::ETCD_VERSION;
 
-use crate::agent::DevAgent;
-use crate::failure::{Failure, Result};
-use crate::{os, program};
+use crate::conventions::conventions;
+use crate::failure::{EXIT_FAILURE, Failure, Result};
+use crate::os;
 
 mod discovery;
 mod line;
 mod settings;
 
-pub use discovery::resolver;
 pub use line::is_flag;
-pub use settings::default_data_dir;
 
 use line::Request;
 use settings::{ResolvedConfig, SETTINGS, SettingValue, check_file, choose};
@@ -52,6 +50,10 @@ Examples:
     folkmoot serve --backup-to s3://backups/folkmoot --restore-if-empty
   In a container:
     ETCD_NAME=a ETCD_DATA_DIR=/data folkmoot serve";
+
+/// Starts a second program in this process once the member is ready. Takes the member's client URL and data directory,
+/// and returns its part of the greeting.
+pub type Companion = Box<dyn FnOnce(&str, &Path) -> String + Send>;
 
 /// Arguments of `serve`, for the help and for completion scripts. [`run`] parses the actual command line, which uses
 /// Go's flag syntax.
@@ -88,7 +90,7 @@ impl FromArgMatches for ServeArgs {
 /// # Errors
 /// Invalid flags give exit code 2, and all other failures exit code 1. With JSON logging, the error is written as a log
 /// line.
-pub fn run(words: Vec<OsString>, agent: Option<DevAgent>) -> Result<()> {
+pub fn run(words: Vec<OsString>, companion: Option<Companion>) -> Result<()> {
     crate::allocator::keep_freed_memory();
     let flags = match line::parse(words) {
         Ok(Request::Serve(flags)) => flags,
@@ -108,7 +110,7 @@ pub fn run(words: Vec<OsString>, agent: Option<DevAgent>) -> Result<()> {
     log_origins(&chosen);
     let format = chosen.config.log_format;
     let file = chosen.file.map(|path| ConfigFile { path: path.into(), check: check_file });
-    serve(Config { file, ..chosen.config }, agent)
+    serve(Config { file, ..chosen.config }, companion)
         .map_err(|failure| logged(format, "server stopped", failure.message()))
 }
 
@@ -130,7 +132,7 @@ fn refused(reason: &str) -> Failure {
 /// which would break parsers of JSON.
 fn logged(format: LogFormat, event: &str, reason: &str) -> Failure {
     log::fatal(event, reason);
-    if format == LogFormat::Console { Failure::new(reason) } else { Failure::silent(1) }
+    if format == LogFormat::Console { Failure::new(reason) } else { Failure::silent(EXIT_FAILURE) }
 }
 
 /// Logs anything about the settings that may surprise the operator, such as a configuration file that overrides all
@@ -151,41 +153,56 @@ fn log_origins(chosen: &ResolvedConfig) {
     }
 }
 
-fn serve(mut config: Config, agent: Option<DevAgent>) -> Result<()> {
+fn serve(mut config: Config, companion: Option<Companion>) -> Result<()> {
     os::disable_huge_pages();
     if config.memory_mlock {
         lock_memory()?;
     }
-    if program::name() == "etcd" {
-        // etcd never discards history on its own.
-        config.compact_near_quota.get_or_insert(false);
-        // etcd serves every web page by default.
-        for list in [&mut config.cors, &mut config.host_whitelist].into_iter().filter(|list| list.is_empty())
-        {
-            list.push("*".into());
-        }
+
+    if conventions().has_etcd_server_defaults {
+        apply_etcd_defaults(&mut config);
     }
     discovery::resolve(&mut config)?;
     config.console = crate::console::of_member(&config);
+
     // Print the greeting only with console logging: plain text would break JSON log parsers.
     let shown = (config.log_format == LogFormat::Console).then(|| config.clone());
     let data_dir = config.data_dir.clone();
-    let greet = |server: &Server| {
+    let on_ready = |server: &Server| {
         let url = &server.client_urls()[0];
-        let of_agent = agent.map(|agent| agent.start(url, &data_dir)).unwrap_or_default();
+        let of_companion = match companion {
+            Some(start) => start(url, &data_dir),
+            None => String::new(),
+        };
         if let Some(config) = shown {
-            let program = match program::name().as_str() {
-                "etcd" => "etcdctl".into(),
-                _ => env::args_os().next().map_or_else(|| "folkmoot".into(), PathBuf::from),
-            };
-            let text =
-                greeting(url, &config, &program) + &of_agent + "Ctrl-C stops the server; its data stays.\n\n";
-            // The server keeps running if standard error is closed.
-            let _ = io::stderr().write_all(text.as_bytes());
+            print_greeting(url, &config, &of_companion);
         }
     };
-    folkmoot_server::run(Config { release_memory: crate::allocator::release_memory, ..config }, greet)
+
+    folkmoot_server::run(Config { release_memory: crate::allocator::release_memory, ..config }, on_ready)
         .map_err(|error| Failure::new(error.to_string()))
+}
+
+fn apply_etcd_defaults(config: &mut Config) {
+    // etcd never discards history on its own.
+    config.compact_near_quota.get_or_insert(false);
+
+    // etcd serves every web page by default.
+    for list in [&mut config.cors, &mut config.host_whitelist] {
+        if list.is_empty() {
+            list.push("*".into());
+        }
+    }
+}
+
+fn print_greeting(url: &str, config: &Config, of_companion: &str) {
+    let client = match conventions().suggested_client {
+        Some(name) => PathBuf::from(name),
+        None => env::args_os().next().map_or_else(|| "folkmoot".into(), PathBuf::from),
+    };
+    let text = greeting(url, config, &client) + of_companion + "Ctrl-C stops the server; its data stays.\n\n";
+    // The server keeps running if standard error is closed.
+    let _ = io::stderr().write_all(text.as_bytes());
 }
 
 /// Locks all current and future pages of this process in RAM as they are touched.
@@ -198,8 +215,7 @@ fn lock_memory() -> Result<()> {
 }
 
 fn print_help() -> Result<()> {
-    let name = if program::name() == "etcd" { "etcd" } else { "folkmoot serve" };
-    let command = Command::new("serve").bin_name(name).max_term_width(110);
+    let command = Command::new("serve").bin_name(conventions().serve_command).max_term_width(110);
     ServeArgs::augment_args(command).print_help().map_err(Failure::from)
 }
 

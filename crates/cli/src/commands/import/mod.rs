@@ -3,11 +3,13 @@
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
+use folkmoot_client::live_import::{self, Fencing};
+use folkmoot_server::etcd::FENCE;
 use folkmoot_server::{Config, RestoreChanges, Restored, Source};
 
-use super::Context;
 use super::snapshot::{TargetArgs, print_restored};
 use crate::client::{ConnectOptions, split_endpoints};
+use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::{note, plain};
 use crate::progress::Progress;
@@ -56,7 +58,10 @@ pub struct ImportArgs {
 }
 
 fn cluster_id(text: &str) -> std::result::Result<u64, &'static str> {
-    let id = text.strip_prefix("0x").map_or_else(|| text.parse(), |digits| u64::from_str_radix(digits, 16));
+    let id = match text.strip_prefix("0x") {
+        Some(digits) => u64::from_str_radix(digits, 16),
+        None => text.parse(),
+    };
     id.ok().filter(|id| *id != 0).ok_or("expected the ClusterID that endpoint status -w fields prints")
 }
 
@@ -64,6 +69,10 @@ fn failed(error: impl ToString) -> Failure {
     Failure::new(error.to_string())
 }
 
+/// Returns the client options, applied to the endpoints of `--from`.
+fn connect_to(context: &Context, from: &str) -> ConnectOptions {
+    ConnectOptions { endpoints: split_endpoints(from), ..context.connect.clone() }
+}
 impl ImportArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let config = self.target.config();
@@ -75,29 +84,18 @@ impl ImportArgs {
 
         let restored = match &self.from {
             None => self.import_files(&config, changes)?,
+            Some(from) if !self.follow => return self.fence_only(context, from).await,
             Some(from) => {
-                let connect = ConnectOptions { endpoints: split_endpoints(from), ..context.connect.clone() };
-                if !self.follow {
-                    if self.target.names_a_member() {
-                        return Err(Failure::usage(
-                            "--fence alone imports nothing: add --follow, or remove the member's options",
-                        ));
-                    }
-                    follow::fence(&connect.store().await?).await?;
-                    let text = format!(
-                        "The store is fenced. Keep it running until each import has ended.\n\
-                         To accept writes again: folkmoot alarm disarm --endpoints {from}"
-                    );
-                    return context
-                        .printer
-                        .confirm(|| plain::lines([text]), || serde_json::json!({ "fenced": true }));
-                }
-                follow::import(connect, config.clone(), changes, self.fence).await?
+                let fencing = if self.fence { Fencing::WhenCaughtUp } else { Fencing::External };
+                follow::import(connect_to(context, from), config.clone(), changes, fencing).await?
             }
         };
         print_restored(context, "Imported into", &config, &restored)?;
+
         let mut flags = format!("--name {} --data-dir {}", config.name, config.data_dir.display());
-        flags.extend(config.wal_dir.map(|dir| format!(" --wal-dir {}", dir.display())));
+        if let Some(dir) = &config.wal_dir {
+            flags += &format!(" --wal-dir {}", dir.display());
+        }
         note(&format!(
             "Next, once each member is imported: stop all members of etcd. Then start, with etcd's other flags:\n  \
              folkmoot serve {flags}"
@@ -105,19 +103,40 @@ impl ImportArgs {
         Ok(())
     }
 
+    async fn fence_only(&self, context: &Context, from: &str) -> Result<()> {
+        if self.target.names_a_member() {
+            return Err(Failure::usage(
+                "--fence alone imports nothing: add --follow, or remove the member's options",
+            ));
+        }
+
+        let store = connect_to(context, from).store().await?;
+        live_import::fence(&store, FENCE).await?;
+
+        let text = format!(
+            "The store is fenced. Keep it running until each import has ended.\n\
+             To accept writes again: folkmoot alarm disarm --endpoints {from}"
+        );
+        context.printer.confirm(|| plain::lines([text]), || serde_json::json!({ "fenced": true }))
+    }
+
     fn import_files(&self, config: &Config, changes: RestoreChanges) -> Result<Restored> {
         let path = self.source.as_deref().expect("is required without --from");
         let _progress = Progress::of_path("Importing", &config.data_dir);
-        let mut source = match path.is_dir() {
-            true => Source::open_etcd_dir(path, self.ignore_log_tail).map_err(failed)?,
-            false => self.target.open(path)?,
+
+        let mut source = if path.is_dir() {
+            Source::open_etcd_dir(path, self.ignore_log_tail).map_err(failed)?
+        } else {
+            self.target.open(path)?
         };
-        if source.header.is_none() && !source.is_fenced {
+        let has_etcd_format = source.header.is_none();
+        if has_etcd_format && !source.is_fenced {
             source.warnings.push(
                 "etcd was not fenced, so any writes that this copy had not received are missing".into(),
             );
         }
         source.cluster_id = self.cluster_id.or(source.cluster_id);
+
         folkmoot_server::restore_from(source, config, changes, |_| Ok(())).map_err(failed)
     }
 }

@@ -10,10 +10,11 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::sync::mpsc;
 
 use super::WatchArgs;
-use crate::commands::Context;
+use crate::context::Context;
+use crate::conventions::conventions;
 use crate::failure::{EtcdExit, Failure, Result};
 use crate::signals::StopRequests;
-use crate::{etcd_tools, output, txn_text};
+use crate::{command_line, output};
 
 /// A line of standard input, parsed like the `watch` command with its flags.
 #[derive(Parser)]
@@ -28,15 +29,16 @@ pub async fn run(context: &Context) -> Result<()> {
     let mut stop_requests = StopRequests::listen_to_all()?;
     let mut lines = lines()?;
     let mut watches: FuturesUnordered<LocalBoxFuture<'_, Result<()>>> = FuturesUnordered::new();
+
     loop {
         tokio::select! {
             line = lines.recv() => match line.as_deref().map(<[u8]>::trim_ascii) {
                 Some(b"") => {}
-                Some(line) => match txn_text::command(line) {
+                Some(line) => match command_line::parse_input(line) {
                     Ok(InputLine::Watch(watch)) => watches.push(watch.follow(context).boxed_local()),
                     Err(reason) => note(&format!("invalid command: {}: {reason}", line.escape_ascii())),
                 },
-                None if etcd_tools::is_active() => {
+                None if conventions().watch_fails_at_end_of_input => {
                     return Err(Failure::new("standard input ended").with_etcd_exit(EtcdExit::InvalidInput));
                 }
                 None => return Ok(()),
@@ -45,6 +47,7 @@ pub async fn run(context: &Context) -> Result<()> {
             () = stop_requests.next() => break,
         }
     }
+
     // Each watch has received the stop request too. Wait while they stop their child processes.
     while let Some(end) = watches.next().await {
         report(&end);

@@ -7,13 +7,13 @@ use clap::{Arg, Args};
 use folkmoot_client::{Client, ErrorKind, Event, EventKind, Header, WatchBatch, Watcher};
 use futures_util::StreamExt as _;
 
-use super::Context;
 use super::kv::IntervalArgs;
 use crate::child::{ChildArgs, Running, outcome};
+use crate::context::Context;
 use crate::failure::{EtcdExit, Failure, Result};
 use crate::output::{fields, json, plain};
 use crate::signals::StopRequests;
-use crate::txn_text::words::quote;
+use crate::words::quote;
 
 mod interactive;
 

@@ -2,12 +2,13 @@
 
 use std::collections::HashMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use folkmoot_server::config::{Config, REQUEST_BYTES_MAX, parse_duration};
 
 use super::{EXPERIMENTAL, SETTINGS, Setting, VARIABLE_PREFIXES, file};
-use crate::args::is_client_variable;
+use crate::conventions::conventions;
+use crate::globals::is_client_variable;
 
 /// Environment variables used by etcd's tooling. They are not server settings, and are ignored without a warning.
 const IGNORED_VARIABLES: [&str; 3] = ["ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY", "ETCD_VERSION"];
@@ -116,7 +117,7 @@ fn apply(values: Vec<SettingValue>) -> Result<ResolvedConfig, String> {
         }
     }
     if chosen.get("data-dir").is_none_or(|given| given.value.is_empty()) {
-        config.data_dir = default_data_dir(&config.name);
+        config.data_dir = conventions().default_data_dir(&config.name);
         let warning = format!("is empty: using {}", config.data_dir.display());
         warnings.extend(chosen.get("data-dir").map(|given| (given.source.clone(), warning)));
     }
@@ -124,13 +125,6 @@ fn apply(values: Vec<SettingValue>) -> Result<ResolvedConfig, String> {
         warnings.extend(chosen.get(flag).map(|given| (given.source.clone(), warning)));
     }
     Ok(ResolvedConfig { config, file: None, warnings, unknown_variables: Vec::new() })
-}
-
-/// Returns `<name>.folkmoot`, or etcd's default `<name>.etcd` if only that exists. If etcd's data is there, the member
-/// then refuses to start, instead of serving an empty store next to it. etcdutl restores to etcd's default.
-pub fn default_data_dir(name: &str) -> PathBuf {
-    let [own, etcd] = ["folkmoot", "etcd"].map(|suffix| PathBuf::from(format!("{name}.{suffix}")));
-    if (etcd.is_dir() || crate::etcd_tools::is_active()) && !own.exists() { etcd } else { own }
 }
 
 /// Replaces values that etcd starts with, but that a member cannot use. Returns each changed flag with a warning.

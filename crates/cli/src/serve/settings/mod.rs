@@ -13,7 +13,7 @@ mod value;
 use clap::{Arg, ArgAction};
 use folkmoot_server::config::Config;
 
-pub use chosen::{ResolvedConfig, SettingValue, check_file, choose, default_data_dir};
+pub use chosen::{ResolvedConfig, SettingValue, check_file, choose};
 pub use table::SETTINGS;
 
 /// The result of applying a value. The error gives only the reason; the caller adds the value and the setting's name.

@@ -1,19 +1,15 @@
-//! The conventions of etcdctl and etcdutl 3.7 that apply only under their names.
-//!
-//! Under these names, a command line has the effect, the standard output and the exit code that it has with the real
-//! tool, because scripts depend on them. Under its own name, the binary is stricter. `testing/compat/tools.py` compares
-//! it with the real tools, and lists the differences that remain.
+//! The command lines that etcdctl and etcdutl 3.7 accept or reject, unlike Folkmoot under its own name.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
-use std::sync::LazyLock;
 
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, Command};
 
-use crate::command_line::{CommandLine, error, is_help, split_flag};
+use super::sorted::{CommandLine, error, is_help, split_flag};
+use crate::conventions::conventions;
 use crate::failure::{EtcdExit, Failure, Result};
-use crate::{args, program};
+use crate::values::duration_or_zero;
 
 /// Commands that etcdctl lacks. They must not make an abbreviation ambiguous.
 const OWN_COMMANDS: [&str; 8] =
@@ -61,54 +57,49 @@ const IGNORE_SURPLUS: [&str; 12] = [
     "role grant-permission",
     "role revoke-permission",
 ];
+/// TTL of `lock` in seconds, if `--ttl` is zero or negative.
+const LOCK_TTL_FALLBACK: &str = "60";
 
-static NAME: LazyLock<String> = LazyLock::new(program::name);
-
-/// Whether this process was invoked as `etcdctl` or `etcdutl`.
-pub fn is_active() -> bool {
-    *NAME == "etcdctl" || is_etcdutl()
-}
-
-/// Whether this process was invoked as `etcdutl`.
-pub fn is_etcdutl() -> bool {
-    *NAME == "etcdutl"
-}
+type LineResult = std::result::Result<(), clap::Error>;
 
 /// Adds the flags that only the tool has.
-pub fn adapt_definition(root: Command) -> Command {
+pub(super) fn adapt_definition(root: Command) -> Command {
+    if !conventions().has_only_offline_commands {
+        return root;
+    }
     // Ignored: a data directory that is in use is refused at once.
-    let timeout = Arg::new("timeout").long("timeout").value_parser(args::duration_or_zero);
-    if is_etcdutl() { root.arg(timeout.global(true).hide(true)) } else { root }
+    let timeout = Arg::new("timeout").long("timeout").value_parser(duration_or_zero);
+    root.arg(timeout.global(true).hide(true))
 }
 
 /// Returns the only subcommand that begins with `word`, as in `user del`.
-pub fn abbreviated<'a>(parent: &'a Command, word: &OsStr) -> Option<&'a Command> {
-    let word = word.to_str().filter(|word| is_active() && !word.is_empty())?;
-    let mut found = parent.get_subcommands().filter(|command| {
+pub(super) fn abbreviated<'a>(parent: &'a Command, word: &OsStr) -> Option<&'a Command> {
+    if !conventions().accepts_abbreviations || word.is_empty() {
+        return None;
+    }
+    let word = word.to_str()?;
+
+    let mut candidates = parent.get_subcommands().filter(|command| {
         let name = command.get_name();
         !OWN_COMMANDS.contains(&name)
             && command.get_all_aliases().chain([name]).any(|name| name.starts_with(word))
     });
-    found.next().filter(|_| found.next().is_none())
+    let first = candidates.next()?;
+    let is_ambiguous = candidates.next().is_some();
+    if is_ambiguous { None } else { Some(first) }
 }
 
 /// Rewrites a command line of the tool into the one that means the same to `command`.
 ///
 /// # Errors
 /// Fails if the tool rejects the line, and `command` would not.
-pub fn adapt_line(line: &mut CommandLine, command: &Command) -> std::result::Result<(), clap::Error> {
-    let path = line.path.join(" ");
-    let path = path.as_str();
-    let first = line.arguments.first().map(|word| word.to_string_lossy());
-    if is_etcdutl()
-        && let Some(name) = line.path.first().map(String::as_str).or(first.as_deref())
-        && !(ETCDUTL_COMMANDS.contains(&name) || name == "help" || name.starts_with('-'))
-    {
-        let text =
-            format!("etcdutl {name} is not supported: data directories have another format than in etcd");
-        return Err(error(ErrorKind::InvalidSubcommand, &text));
+pub(super) fn adapt_line(line: &mut CommandLine, command: &Command) -> LineResult {
+    if conventions().has_only_offline_commands {
+        require_offline_command(line)?;
     }
-    let lacks_command = command.has_subcommands() && first.is_none_or(|word| word == "options");
+
+    let lacks_command =
+        command.has_subcommands() && line.arguments.first().is_none_or(|word| word == "options");
     if lacks_command || line.arguments.iter().any(|word| is_help(word)) {
         line.arguments = vec!["--help".into()];
         return Ok(());
@@ -116,66 +107,112 @@ pub fn adapt_line(line: &mut CommandLine, command: &Command) -> std::result::Res
     if let Some((name, _)) = line.arguments.iter().find_map(|word| split_flag(word)) {
         return Err(error(ErrorKind::InvalidSubcommand, &format!("unknown flag: {}", name.escape_ascii())));
     }
+
+    let path = line.path.join(" ");
+    adapt_common_flags(line, &path);
+    if path == "watch" {
+        return adapt_watch(line);
+    }
+    adapt_own_flags(line, &path)?;
+    if !command.has_subcommands() {
+        adapt_arguments(line, &path, command);
+    }
+    Ok(())
+}
+
+fn require_offline_command(line: &CommandLine) -> LineResult {
+    // An unknown command has remained among the arguments.
+    let first_argument = line.arguments.first().map(|word| word.to_string_lossy());
+    let Some(name) = line.path.first().map(String::as_str).or(first_argument.as_deref()) else {
+        return Ok(());
+    };
+
+    if ETCDUTL_COMMANDS.contains(&name) || name == "help" || name.starts_with('-') {
+        return Ok(());
+    }
+    let text = format!("etcdutl {name} is not supported: data directories have another format than in etcd");
+    Err(error(ErrorKind::InvalidSubcommand, &text))
+}
+
+/// Adapts the flags that several commands have.
+fn adapt_common_flags(line: &mut CommandLine, path: &str) {
     for flag in DEFAULT_IF_EMPTY {
         if line.get(flag).is_some_and(OsStr::is_empty) {
             line.remove(flag);
         }
     }
+
     if ALWAYS_TEXT.contains(&path) {
         line.remove("write-out");
         line.set("write-out", Some("simple".into()));
     }
-    let is_not_positive =
-        |text: &OsStr| text.to_string_lossy().parse::<i64>().is_ok_and(|number| number <= 0);
+}
+
+/// Adapts the flags of the command at `path`.
+fn adapt_own_flags(line: &mut CommandLine, path: &str) -> LineResult {
     match path {
-        "defrag" if is_etcdutl() && line.get("data-dir").is_none() => {
+        "defrag" if conventions().has_only_offline_commands && line.get("data-dir").is_none() => {
             return Err(error(ErrorKind::NoEquals, "--data-dir is required"));
         }
         "completion" if line.arguments.len() != 1 => {
             return Err(error(ErrorKind::InvalidSubcommand, "expected the name of one shell"));
         }
         "get" | "make-mirror" => line.flags.retain(|(name, value)| {
-            !(name.ends_with("rev")
-                && value.as_ref().is_some_and(|value| value != "0" && is_not_positive(value)))
+            let is_revision = name.ends_with("rev");
+            let is_negative = value.as_ref().is_some_and(|value| value != "0" && is_not_positive(value));
+            !(is_revision && is_negative)
         }),
         "lock" if line.get("ttl").is_some_and(is_not_positive) => {
             line.remove("ttl");
-            line.set("ttl", Some("60".into()));
+            line.set("ttl", Some(LOCK_TTL_FALLBACK.into()));
         }
         "user add" if line.get("no-password").is_some() => line.remove("new-user-password"),
-        "watch" => return adapt_watch(line),
         _ => {}
     }
-    if command.has_subcommands() {
-        return Ok(());
-    }
+    Ok(())
+}
+
+fn is_not_positive(text: &OsStr) -> bool {
+    text.to_string_lossy().parse::<i64>().is_ok_and(|number| number <= 0)
+}
+
+fn adapt_arguments(line: &mut CommandLine, path: &str, command: &Command) {
     // `--` only ends the flags, wherever it stands.
     line.arguments.extend(line.escaped.take().unwrap_or_default());
     if IGNORE_SURPLUS.contains(&path) {
         line.arguments.truncate(command.get_positionals().count());
     }
+
+    // After `--`, clap takes no argument for a flag.
     if !command.get_positionals().any(Arg::is_last_set) {
         line.escaped = Some(std::mem::take(&mut line.arguments));
     }
-    Ok(())
 }
 
 /// Takes the range from the environment. `FOLKMOOT_WATCH_KEY` is not read, because `watch` sets it for its child.
-fn adapt_watch(line: &mut CommandLine) -> std::result::Result<(), clap::Error> {
+fn adapt_watch(line: &mut CommandLine) -> LineResult {
     let variable = |name| env::var_os(name).filter(|value: &OsString| !value.is_empty());
     let refuse = |text| Err(error(ErrorKind::ArgumentConflict, text));
-    match (variable("ETCDCTL_WATCH_KEY"), variable("ETCDCTL_WATCH_RANGE_END")) {
-        (None, Some(_)) => return refuse("ETCDCTL_WATCH_RANGE_END requires ETCDCTL_WATCH_KEY"),
-        _ if line.get("interactive").is_some() => {
-            line.arguments.clear();
-            line.remove("prefix");
-        }
-        _ if line.escaped.as_ref().is_some_and(Vec::is_empty) => return refuse("command missing after --"),
-        (Some(_), _) if !line.arguments.is_empty() => {
-            return refuse("key given twice: unset ETCDCTL_WATCH_KEY");
-        }
-        (key, end) => line.arguments.extend(key.into_iter().chain(end)),
+    let key = variable("ETCDCTL_WATCH_KEY");
+    let range_end = variable("ETCDCTL_WATCH_RANGE_END");
+    if key.is_none() && range_end.is_some() {
+        return refuse("ETCDCTL_WATCH_RANGE_END requires ETCDCTL_WATCH_KEY");
     }
+
+    if line.get("interactive").is_some() {
+        line.arguments.clear();
+        line.remove("prefix");
+        return Ok(());
+    }
+
+    if line.escaped.as_ref().is_some_and(Vec::is_empty) {
+        return refuse("command missing after --");
+    }
+    if key.is_some() && !line.arguments.is_empty() {
+        return refuse("key given twice: unset ETCDCTL_WATCH_KEY");
+    }
+    line.arguments.extend(key);
+    line.arguments.extend(range_end);
     Ok(())
 }
 
@@ -184,8 +221,11 @@ pub fn report(error: &clap::Error) -> Result<()> {
     if !error.use_stderr() {
         return Ok(error.print()?);
     }
-    let culprit = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
-    let exit = match (error.kind(), culprit.split(' ').next().unwrap_or_default()) {
+
+    let invalid = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
+    // clap appends the placeholder of its value to a flag.
+    let culprit = invalid.split(' ').next().unwrap_or_default();
+    let exit = match (error.kind(), culprit) {
         (
             ErrorKind::MissingRequiredArgument | ErrorKind::ArgumentConflict | ErrorKind::UnknownArgument,
             _,
@@ -196,5 +236,6 @@ pub fn report(error: &clap::Error) -> Result<()> {
         (ErrorKind::InvalidValue, _) => EtcdExit::BadFeature,
         _ => EtcdExit::Error,
     };
+
     Err(Failure::usage(error.to_string().trim_start_matches("error: ").trim_end()).with_etcd_exit(exit))
 }

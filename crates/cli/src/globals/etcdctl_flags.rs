@@ -6,8 +6,9 @@ use std::time::Duration;
 use clap::Args;
 use folkmoot_server::config::{Config, LogFormat, LogLevel};
 
-use crate::args::{boolean, duration_or_zero, flag_or_variable};
 use crate::failure::{Failure, Result};
+use crate::values::{boolean, duration_or_zero};
+use crate::variables::flag_or_variable;
 
 /// Global flags for client commands.
 #[derive(Args)]

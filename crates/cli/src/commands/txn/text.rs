@@ -16,16 +16,12 @@
 //! The empty line after the third list is optional. The first two are required, so that a truncated transaction never
 //! runs.
 
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt as _;
-
 use clap::Parser;
 use folkmoot_client::{Compare, Is, Op, Txn};
 
 use crate::commands::kv::{DelArgs, GetArgs, PutArgs};
 use crate::failure::{Failure, Result};
-
-pub mod words;
+use crate::{command_line, words};
 
 /// One line of an operation list, parsed like the `get`, `put` or `del` command with its flags.
 #[derive(Parser)]
@@ -130,29 +126,12 @@ fn split_at_byte(text: &[u8], byte: u8) -> Option<(&[u8], &[u8])> {
 /// Parses an operation such as `put key "a value" --lease=1f`.
 fn operation(line: &[u8]) -> std::result::Result<Op, String> {
     let invalid = |reason: &str| format!("invalid request: {}: {reason}", line.escape_ascii());
-    let op = match command(line).map_err(|reason| invalid(&reason))? {
+    let op = match command_line::parse_input(line).map_err(|reason| invalid(&reason))? {
         Operation::Get(args) => args.request().map(Op::Get),
         Operation::Del(args) => args.request().map(Op::Delete),
         Operation::Put(args) => args.request(|| Err(Failure::usage("put requires a value"))).map(Op::Put),
     };
     op.map_err(|failure| invalid(failure.message()))
-}
-
-/// Parses a command line, in which words may be quoted. Its first word is the command, not the program.
-///
-/// # Errors
-/// Returns the reason, on one line.
-pub fn command<C: Parser>(line: &[u8]) -> std::result::Result<C, String> {
-    let words = words::split(line)?;
-    crate::command_line::parse(words.into_iter().map(OsString::from_vec).collect())
-        .map_err(|error| first_line(&error))
-}
-
-/// Returns the first line of the message, without the usage text after it.
-fn first_line(error: &clap::Error) -> String {
-    let text = error.to_string();
-    let line = text.lines().next().unwrap_or_default();
-    line.trim_start_matches("error: ").trim_end_matches(':').to_owned()
 }
 
 #[cfg(test)]

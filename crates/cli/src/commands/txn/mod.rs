@@ -4,11 +4,12 @@ use std::io::{self, IsTerminal as _, Read as _};
 
 use clap::Args;
 
-use super::Context;
-use crate::args::boolean;
+use crate::context::Context;
 use crate::failure::{EtcdExit, Result};
 use crate::output::{self, fields, json, plain};
-use crate::txn_text;
+use crate::values::boolean;
+
+mod text;
 
 const PROMPTS: [&str; 3] =
     ["compares:\n", "success requests (get, put, del):\n", "failure requests (get, put, del):\n"];
@@ -45,16 +46,11 @@ pub struct TxnArgs {
 
 impl TxnArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        let text = match self.interactive.unwrap_or_else(|| io::stdin().is_terminal()) {
-            true => prompt_for()?,
-            false => {
-                let mut text = Vec::new();
-                io::stdin().lock().read_to_end(&mut text)?;
-                text
-            }
-        };
+        let is_interactive = self.interactive.unwrap_or_else(|| io::stdin().is_terminal());
+        let input = if is_interactive { prompt_for()? } else { read_all()? };
         let request =
-            txn_text::parse(&text).map_err(|failure| failure.with_etcd_exit(EtcdExit::InvalidInput))?;
+            text::parse(&input).map_err(|failure| failure.with_etcd_exit(EtcdExit::InvalidInput))?;
+
         let response = context.store().await?.commit(request).await?;
         context.printer.print_response(
             || plain::txn(&response, context.printer.is_hex()),
@@ -64,6 +60,11 @@ impl TxnArgs {
     }
 }
 
+fn read_all() -> Result<Vec<u8>> {
+    let mut text = Vec::new();
+    io::stdin().lock().read_to_end(&mut text)?;
+    Ok(text)
+}
 /// Prompts for each list and reads up to the empty line that ends it.
 fn prompt_for() -> Result<Vec<u8>> {
     let mut text = Vec::new();

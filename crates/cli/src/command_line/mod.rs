@@ -1,0 +1,119 @@
+//! Parses command lines in the syntax of etcdctl, which is wider than that of clap.
+//!
+//! A flag may stand before its command, a value may begin with a hyphen, and a switch may have a value, as in
+//! `--prefix=false`. If clap parsed that value, the switch would count as present and conflict with other flags. So the
+//! words are sorted into a [`CommandLine`] first, and clap parses its canonical form.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{Command, Parser};
+
+use self::sorted::{CommandLine, find_flag, takes_next_word};
+pub use self::sorted::{is_help, split_flag};
+use crate::conventions::conventions;
+use crate::words;
+
+pub mod etcd_tools;
+mod sorted;
+
+/// Like [`Parser::try_parse_from`], but for the syntax of etcdctl.
+pub fn parse<C: Parser>(mut words: Vec<OsString>) -> Result<C, clap::Error> {
+    let root = etcd_tools::adapt_definition(C::command());
+    let has_program = !root.is_no_binary_name_set() && !words.is_empty();
+    let program = if has_program { Some(words.remove(0)) } else { None };
+
+    let commands = take_commands(&root, &mut words);
+    let mut line = CommandLine::sort(&commands, words)?;
+    if conventions().rewrites_command_line {
+        etcd_tools::adapt_line(&mut line, commands[commands.len() - 1])?;
+    }
+
+    let matches = root.try_get_matches_from(program.into_iter().chain(line.into_words()));
+    C::from_arg_matches(&matches.map_err(hide_surplus_argument)?)
+}
+
+/// Parses a line of input, in which words may be quoted. Its first word is the command, not the program.
+///
+/// # Errors
+/// Returns the reason, on one line.
+pub fn parse_input<C: Parser>(line: &[u8]) -> Result<C, String> {
+    let words = words::split(line)?;
+    parse(words.into_iter().map(OsString::from_vec).collect()).map_err(|error| first_line(&error))
+}
+
+/// Returns the first line of the message, without the usage text after it.
+fn first_line(error: &clap::Error) -> String {
+    let text = error.to_string();
+    let line = text.lines().next().unwrap_or_default();
+    line.trim_start_matches("error: ").trim_end_matches(':').to_owned()
+}
+
+/// A surplus argument is often a password, or the rest of a value without quotes (C-11).
+fn hide_surplus_argument(mut error: clap::Error) -> clap::Error {
+    let argument = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+    if error.kind() == ErrorKind::UnknownArgument && argument.is_some_and(|word| !word.starts_with('-')) {
+        error.insert(ContextKind::InvalidArg, ContextValue::String("***".into()));
+    }
+    error
+}
+
+/// Removes the names of the command and its subcommand from `words`. Returns their definitions, after `root`.
+fn take_commands<'a>(root: &'a Command, words: &mut Vec<OsString>) -> Vec<&'a Command> {
+    let mut commands = vec![root];
+    let mut at = 0;
+    while let Some(word) = words.get(at).filter(|word| *word != "--") {
+        if let Some((name, value)) = split_flag(word) {
+            // As in etcdctl, the flag of a later command is assumed to have a value.
+            let has_value = !is_help(word) && find_flag(&commands, name).is_none_or(takes_next_word);
+            let value_is_next_word = has_value && value.is_none();
+            at += if value_is_next_word { 2 } else { 1 };
+            continue;
+        }
+
+        let parent = commands[commands.len() - 1];
+        let command = parent.find_subcommand(word).or_else(|| etcd_tools::abbreviated(parent, word));
+        let Some(command) = command else { break };
+        commands.push(command);
+        words.remove(at);
+    }
+    commands
+}
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Parser, Debug, Default, PartialEq, Eq)]
+    struct Line {
+        #[arg(short, long, conflicts_with = "from_key")]
+        prefix: bool,
+        #[arg(long)]
+        from_key: bool,
+        #[arg(trailing_var_arg = true)]
+        child: Vec<String>,
+    }
+
+    fn parsed(line: &str) -> Result<Line, ErrorKind> {
+        parse(["program"].into_iter().chain(line.split(' ')).map(OsString::from).collect())
+            .map_err(|error| error.kind())
+    }
+
+    #[test]
+    fn a_switch_takes_a_boolean_after_an_equals_sign() {
+        assert_eq!(parsed("--prefix=true"), Ok(Line { prefix: true, ..Line::default() }));
+        assert_eq!(parsed("--prefix=false --from-key=1"), Ok(Line { from_key: true, ..Line::default() }));
+        for line in ["--prefix --prefix=false", "--prefix=true --prefix=false"] {
+            assert_eq!(parsed(line), Ok(Line::default()), "{line}");
+        }
+        assert_eq!(parsed("--prefix=false --prefix"), Ok(Line { prefix: true, ..Line::default() }));
+        assert_eq!(parsed("--prefix=true --from-key=true"), Err(ErrorKind::ArgumentConflict));
+        assert_eq!(parsed("--prefix=perhaps"), Err(ErrorKind::TooManyValues));
+    }
+
+    #[test]
+    fn the_arguments_of_a_child_are_unchanged() {
+        let child = ["ls", "--prefix=false"].map(String::from).into();
+        assert_eq!(parsed("--prefix=false ls --prefix=false"), Ok(Line { child, ..Line::default() }));
+    }
+}
