@@ -4,9 +4,9 @@ import { execSync } from 'node:child_process'
 import { readdirSync, readFileSync, statSync } from 'node:fs'
 import { expect, FOLKMOOT, type Stage, test } from './stage'
 
-const TABLE = [...readFileSync('../crates/console/src/api/mod.rs', 'utf8').matchAll(/(READ|CHANGE) \w+ (\w+)::(\w+);/g)]
+const TABLE = [...readFileSync('../crates/console/src/api/mod.rs', 'utf8').matchAll(/(Read|Change) \w+ (\w+)::(\w+);/g)]
 const CALLS = ['backup', ...TABLE.map(([, , module, name]) => `${module}/${name}`)]
-const CHANGES = CALLS.filter((_, index) => TABLE[index - 1]?.[1] !== 'READ')
+const CHANGES = CALLS.filter((_, index) => TABLE[index - 1]?.[1] !== 'Read')
 
 /** Makes a call that would succeed after `prepare` if the caller had the right. */
 async function attempt(stage: Stage, name: string) {

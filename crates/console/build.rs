@@ -6,6 +6,7 @@ use std::{env, fs, io};
 fn main() -> io::Result<()> {
     // This folder exists in a fresh clone. Cargo would run the script each time for a missing one.
     println!("cargo::rerun-if-changed=../../console/dist");
+
     let mut rows = Vec::new();
     for entry in fs::read_dir("../../console/dist/app").into_iter().flatten() {
         let entry = entry?;
@@ -14,6 +15,7 @@ fn main() -> io::Result<()> {
         }
     }
     rows.sort();
+
     let out = env::var_os("OUT_DIR").expect("cargo sets it");
     fs::write(Path::new(&out).join("files.rs"), format!("&[{}]", rows.concat()))
 }

@@ -39,6 +39,18 @@ pub struct Caller {
     clients: Mutex<Vec<Client>>,
 }
 
+impl Identity {
+    /// Returns `user@address`, or the part of it that exists.
+    fn author(&self) -> String {
+        match (&self.login, self.address) {
+            (Some(login), Some(address)) => format!("{}@{address}", login.user),
+            (Some(login), None) => login.user.clone(),
+            (None, Some(address)) => address.to_string(),
+            (None, None) => String::new(),
+        }
+    }
+}
+
 impl Caller {
     pub fn new(shared: Arc<Shared>, identity: Identity, connect: Option<Connect>) -> Self {
         Self { shared, identity, connect, clients: Mutex::default() }
@@ -61,33 +73,34 @@ impl Caller {
 
     /// Returns the TLS settings for an endpoint.
     pub fn tls(&self, endpoint: &str) -> Option<&Tls> {
-        self.shared
-            .config
-            .tls
-            .as_ref()
-            .filter(|_| !endpoint.starts_with("http:") && !endpoint.starts_with("unix:"))
+        let is_plain = endpoint.starts_with("http:") || endpoint.starts_with("unix:");
+        if is_plain { None } else { self.shared.config.tls.as_ref() }
     }
 
     /// Returns a new client of these endpoints, with the caller's token.
     pub fn client(&self, endpoints: &[String]) -> Result<Client> {
-        let Identity { login, address } = &self.identity;
-        let author =
-            login.iter().map(|login| login.user.clone()).chain(address.map(|address| address.to_string()));
         let mut builder = Client::builder()
             .ignore_environment()
             .on_current_runtime()
             .connect_timeout(CONNECT_TIMEOUT)
-            .author(Vec::from_iter(author).join("@"))
+            .author(self.identity.author())
             .endpoints(endpoints);
-        if let Some(connect) = self.connect.clone().filter(|_| endpoints == [OWN_MEMBER]) {
-            builder = builder.sockets(SocketSource(Arc::new(move || Ok(Box::new(register(connect()?)?)))));
+        if endpoints == [OWN_MEMBER]
+            && let Some(connect) = self.connect.clone()
+        {
+            builder = builder.sockets(SocketSource(Arc::new(move || {
+                let socket = register(connect()?)?;
+                Ok(Box::new(socket))
+            })));
         }
         if let Some(tls) = endpoints.iter().find_map(|endpoint| self.tls(endpoint)) {
             builder = builder.tls(tls.clone());
         }
+
         let client = builder.connect_lazy()?;
         self.clients.lock().push(client.clone());
-        client.messages().set_token(login.as_ref().map_or(ANONYMOUS, |login| &login.token))?;
+        let token = self.identity.login.as_ref().map_or(ANONYMOUS, |login| &login.token);
+        client.messages().set_token(token)?;
         Ok(client)
     }
 }

@@ -21,17 +21,14 @@ pub fn respond(name: &str, accepts_gzip: bool) -> Result<Response<Body>> {
     if FILES.is_empty() {
         return Ok(content(HTML, NOT_BUILT));
     }
+
     let name = if name.is_empty() { "index.html" } else { name };
-    let file = FILES.iter().find(|file| file.0 == name);
-    let (_, packed) = file.ok_or_else(|| Error::new(ErrorKind::NotFound, "no such file, reload the page"))?;
-    let kind = match name.rsplit('.').next() {
-        Some("html") => HTML,
-        Some("js") => "text/javascript; charset=utf-8",
-        Some("css") => "text/css; charset=utf-8",
-        Some("svg") => "image/svg+xml",
-        _ => "text/plain; charset=utf-8",
+    let Some((_, packed)) = FILES.iter().find(|(file_name, _)| *file_name == name) else {
+        return Err(Error::new(ErrorKind::NotFound, "no such file, reload the page"));
     };
-    let mut response = content(kind, if accepts_gzip { Bytes::from_static(packed) } else { unpack(packed)? });
+    let body = if accepts_gzip { Bytes::from_static(packed) } else { unpack(packed)? };
+
+    let mut response = content(content_type(name), body);
     let headers = response.headers_mut();
     headers.insert(header::VARY, HeaderValue::from_static("accept-encoding"));
     if accepts_gzip {
@@ -42,6 +39,16 @@ pub fn respond(name: &str, accepts_gzip: bool) -> Result<Response<Body>> {
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("max-age=31536000, immutable"));
     }
     Ok(response)
+}
+
+fn content_type(name: &str) -> &'static str {
+    match name.rsplit('.').next() {
+        Some("html") => HTML,
+        Some("js") => "text/javascript; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/plain; charset=utf-8",
+    }
 }
 
 fn unpack(packed: &[u8]) -> std::io::Result<Bytes> {

@@ -23,8 +23,13 @@ impl Key {
 
 /// These characters would let two keys look the same, or reverse the text around them.
 fn is_invisible(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{a0}' | '\u{ad}' | '\u{2000}'..='\u{200f}' | '\u{2028}'..='\u{202f}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
+    match c {
+        // The no-break space, the soft hyphen, and the byte order mark.
+        '\u{a0}' | '\u{ad}' | '\u{feff}' => true,
+        // Spaces, joiners, line separators, and controls of the direction.
+        '\u{2000}'..='\u{200f}' | '\u{2028}'..='\u{202f}' | '\u{2060}'..='\u{206f}' => true,
+        _ => c.is_control(),
+    }
 }
 
 impl fmt::Display for Key {
@@ -32,6 +37,7 @@ impl fmt::Display for Key {
         let escape = |f: &mut fmt::Formatter<'_>, bytes: &[u8]| {
             bytes.iter().try_for_each(|byte| write!(f, "\\x{byte:02x}"))
         };
+
         for chunk in self.0.utf8_chunks() {
             for c in chunk.valid().chars() {
                 match c {
@@ -56,6 +62,7 @@ impl From<Key> for String {
 impl From<String> for Key {
     fn from(text: String) -> Self {
         let digit = |byte: &u8| char::from(*byte).to_digit(16).unwrap_or(0) as u8;
+
         let mut bytes = Vec::new();
         let mut rest = text.as_bytes();
         loop {
@@ -104,24 +111,29 @@ impl Range {
     }
 
     pub fn intersection(&self, other: &Self) -> Option<Self> {
-        let both = Self {
-            start: (&self.start).max(&other.start).clone(),
-            end: self.end.iter().chain(&other.end).min().cloned(),
-        };
-        both.contains(&both.start).then_some(both)
+        let start = (&self.start).max(&other.start).clone();
+        let end = [&self.end, &other.end].into_iter().flatten().min().cloned();
+        let is_empty = end.as_ref().is_some_and(|end| *end <= start);
+        if is_empty { None } else { Some(Self { start, end }) }
     }
 
     /// Returns sorted ranges that neither overlap nor touch.
     pub fn union(mut ranges: Vec<Self>) -> Vec<Self> {
         ranges.sort_by(|one, other| one.start.cmp(&other.start));
-        ranges.dedup_by(|next, last| {
-            let touches = last.end.as_ref().is_none_or(|end| next.start <= *end);
-            if touches {
-                last.end = last.end.take().zip(next.end.take()).map(|(one, other)| one.max(other));
+
+        let mut merged = Vec::<Self>::new();
+        for range in ranges {
+            match merged.last_mut() {
+                Some(last) if last.end.as_ref().is_none_or(|end| range.start <= *end) => {
+                    last.end = match (last.end.take(), range.end) {
+                        (Some(one), Some(other)) => Some(one.max(other)),
+                        _ => None,
+                    };
+                }
+                _ => merged.push(range),
             }
-            touches
-        });
-        ranges
+        }
+        merged
     }
 
     pub fn keys(&self) -> Keys {

@@ -70,13 +70,13 @@ pub struct Console(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     config: Config,
-    permits: [permits::Permits; 6],
+    permits: api::ClassPermits,
 }
 
 impl Console {
     /// Creates a console.
     pub fn new(config: Config) -> Self {
-        Self(Arc::new(Shared { config, permits: api::permits() }))
+        Self(Arc::new(Shared { config, permits: api::ClassPermits::new() }))
     }
 
     /// Answers a request of the browser at `address`. Inside a member, `connect` leads to that member. The caller must
@@ -100,10 +100,16 @@ impl Console {
 /// Returns the one thread of the console, so that it never takes more than a core.
 fn runtime() -> io::Result<&'static tokio::runtime::Runtime> {
     static RUNTIME: OnceLock<tokio::runtime::Runtime> = OnceLock::new();
+    const BLOCKING_THREADS_MAX: usize = 8;
+
     if RUNTIME.get().is_none() {
-        let mut builder = tokio::runtime::Builder::new_multi_thread();
-        let built =
-            builder.worker_threads(1).max_blocking_threads(8).thread_name("console").enable_all().build()?;
+        let built = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .max_blocking_threads(BLOCKING_THREADS_MAX)
+            .thread_name("console")
+            .enable_all()
+            .build()?;
+        // A concurrent request may have been faster.
         if let Err(second) = RUNTIME.set(built) {
             second.shutdown_background();
         }

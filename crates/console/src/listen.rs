@@ -16,7 +16,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
 
 use crate::error::{Error, Result};
-use crate::permits::Permits;
+use crate::permits::{Permits, Quota};
 use crate::{Body, Console, web};
 
 const CONNECTIONS_MAX: usize = 256;
@@ -28,14 +28,16 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 impl Console {
     /// Serves browsers that address it by an IP address, as `localhost`, or by one of `names`. Never returns.
     pub async fn serve(self, listener: TcpListener, acceptor: Acceptor, names: Vec<String>) {
-        let permits = Permits::new(CONNECTIONS_MAX, CONNECTIONS_MAX / 2);
+        let permits = Permits::new(Quota { total: CONNECTIONS_MAX, per_address: CONNECTIONS_MAX / 2 });
         let names = Arc::new(names);
+
         loop {
             let Ok((socket, peer)) = folkmoot_tls::listen::accept(&listener).await else {
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
             let Some(permit) = permits.acquire(Some(peer.ip()), Duration::ZERO).await else { continue };
+
             let console = self.clone();
             let acceptor = acceptor.clone();
             let names = Arc::clone(&names);
@@ -43,10 +45,10 @@ impl Console {
                 let Ok(stream) = acceptor.accept(socket).await else { return };
                 let service = hyper::service::service_fn(|request| async {
                     let response = console.receive(request, peer.ip(), &names).await;
-                    Ok::<_, Infallible>(
-                        response.unwrap_or_else(|error| web::with_policy(web::failure(error))),
-                    )
+                    let response = response.unwrap_or_else(|error| web::with_policy(web::failure(error)));
+                    Ok::<_, Infallible>(response)
                 });
+
                 let mut builder = http1::Builder::new();
                 builder.timer(TokioTimer::new()).header_read_timeout(RECEIVE_TIMEOUT);
                 if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
@@ -66,17 +68,24 @@ impl Console {
         // After DNS rebinding, a foreign page has the same origin as its requests. Only the name shows the difference.
         let authority = web::authority(&request).parse::<Authority>();
         let host = authority.as_ref().map_or("", Authority::host).trim_matches(['[', ']']);
-        let mut names = names.iter().map(String::as_str).chain(["localhost"]);
-        if host.parse::<IpAddr>().is_err() && !names.any(|name| name.eq_ignore_ascii_case(host)) {
+        if !is_allowed_host(host, names) {
             let text = format!("host name is not allowed, add it to --host-whitelist; host={host:?}");
             return Err(Error::new(ErrorKind::PermissionDenied, text));
         }
+
         let (head, body) = request.into_parts();
-        let Ok(Ok(body)) =
-            tokio::time::timeout(RECEIVE_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await
-        else {
+        let body = Limited::new(body, BODY_BYTES_MAX).collect();
+        let Ok(Ok(body)) = tokio::time::timeout(RECEIVE_TIMEOUT, body).await else {
             return Err(Error::invalid(format!("request is incomplete, or exceeds {BODY_BYTES_MAX} bytes")));
         };
-        Ok(self.clone().respond(Request::from_parts(head, body.to_bytes()), Some(address), None).await)
+
+        let request = Request::from_parts(head, body.to_bytes());
+        Ok(self.clone().respond(request, Some(address), None).await)
     }
+}
+
+fn is_allowed_host(host: &str, names: &[String]) -> bool {
+    host.parse::<IpAddr>().is_ok()
+        || host.eq_ignore_ascii_case("localhost")
+        || names.iter().any(|name| name.eq_ignore_ascii_case(host))
 }

@@ -13,6 +13,7 @@ use tower::ServiceExt as _;
 use crate::Body;
 use crate::caller::{CONNECT_TIMEOUT, Caller, OWN_MEMBER, register};
 
+const PATH: &str = "/metrics";
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// Totals since the start of a member.
@@ -33,6 +34,17 @@ struct Histogram {
     buckets: BTreeMap<String, f64>,
 }
 
+impl Histogram {
+    /// Adds a series whose name ends with `_{part}`. The series of a bucket has an upper bound.
+    fn add(&mut self, part: &str, bound: Option<&str>, value: f64) {
+        match (part, bound) {
+            ("sum", _) => self.seconds += value,
+            ("bucket", Some(bound)) => *self.buckets.entry(bound.into()).or_default() += value,
+            _ => {}
+        }
+    }
+}
+
 /// Returns `None` if the member does not serve its metrics at this endpoint.
 pub async fn read(caller: &Caller, endpoint: &str) -> Option<Counters> {
     let page = tokio::time::timeout(CONNECT_TIMEOUT, fetch(caller, endpoint)).await.ok()??;
@@ -40,26 +52,38 @@ pub async fn read(caller: &Caller, endpoint: &str) -> Option<Counters> {
 }
 
 async fn fetch(caller: &Caller, endpoint: &str) -> Option<Bytes> {
-    let request = Request::get("/metrics");
     // Without TLS, etcd passes all of HTTP/2 to gRPC.
-    let (socket, host): (Box<dyn Socket>, _) = if endpoint == OWN_MEMBER {
-        (Box::new(caller.connect.as_ref()?().and_then(register).ok()?), "localhost".to_owned())
+    if endpoint == OWN_MEMBER {
+        let connect = caller.connect.as_ref()?;
+        let socket = connect().and_then(register).ok()?;
+        fetch_with_http1(Box::new(socket), "localhost").await
     } else if endpoint.starts_with("http://") {
         let host = endpoint.parse::<Uri>().ok()?.authority()?.to_string();
-        (Box::new(tokio::net::TcpStream::connect(&host).await.ok()?), host)
+        let socket = tokio::net::TcpStream::connect(&host).await.ok()?;
+        fetch_with_http1(Box::new(socket), &host).await
     } else {
         let channel = folkmoot_client::dial(endpoint, caller.tls(endpoint), CONNECT_TIMEOUT).await.ok()?;
-        return collect(channel.oneshot(request.body(Body::empty()).ok()?).await.ok()?).await;
-    };
+        let request = Request::get(PATH).body(Body::empty()).ok()?;
+        let response = channel.oneshot(request).await.ok()?;
+        collect(response).await
+    }
+}
+
+async fn fetch_with_http1(socket: Box<dyn Socket>, host: &str) -> Option<Bytes> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await.ok()?;
     tokio::spawn(connection);
-    let request = request.header("host", host).body(Body::empty()).ok()?;
-    collect(sender.send_request(request).await.ok()?.map(Body::new)).await
+
+    let request = Request::get(PATH).header("host", host).body(Body::empty()).ok()?;
+    let response = sender.send_request(request).await.ok()?;
+    collect(response.map(Body::new)).await
 }
 
 async fn collect(response: http::Response<Body>) -> Option<Bytes> {
-    let body = response.status().is_success().then(|| response.into_body())?;
-    Some(Limited::new(body, PAGE_BYTES_MAX).collect().await.ok()?.to_bytes())
+    if !response.status().is_success() {
+        return None;
+    }
+    let body = Limited::new(response.into_body(), PAGE_BYTES_MAX).collect().await.ok()?;
+    Some(body.to_bytes())
 }
 
 fn parse(page: &str) -> Counters {
@@ -68,22 +92,19 @@ fn parse(page: &str) -> Counters {
         let Ok(value) = value.parse::<f64>() else { continue };
         let (name, labels) = series.split_once('{').unwrap_or((series, ""));
         let label = |start| labels.split(',').find_map(|label| label.strip_prefix(start)?.split('"').nth(1));
-        let (histogram, part) = match name.rsplit_once('_') {
-            Some(("etcd_server_request_duration_seconds", part)) => (&mut counters.requests, part),
-            Some(("etcd_disk_wal_fsync_duration_seconds", part)) => (&mut counters.syncs, part),
-            Some(("grpc_server_started", "total")) => {
-                match label("grpc_method=") {
-                    Some("Range" | "RangeStream") => counters.reads += value,
-                    Some("Put" | "DeleteRange" | "Txn") => counters.writes += value,
-                    _ => {}
-                }
-                continue;
+
+        match name.rsplit_once('_') {
+            Some(("etcd_server_request_duration_seconds", part)) => {
+                counters.requests.add(part, label("le="), value)
             }
-            _ => continue,
-        };
-        match (part, label("le=")) {
-            ("sum", _) => histogram.seconds += value,
-            ("bucket", Some(bound)) => *histogram.buckets.entry(bound.into()).or_default() += value,
+            Some(("etcd_disk_wal_fsync_duration_seconds", part)) => {
+                counters.syncs.add(part, label("le="), value)
+            }
+            Some(("grpc_server_started", "total")) => match label("grpc_method=") {
+                Some("Range" | "RangeStream") => counters.reads += value,
+                Some("Put" | "DeleteRange" | "Txn") => counters.writes += value,
+                _ => {}
+            },
             _ => {}
         }
     }

@@ -8,29 +8,43 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-pub type Permit = [OwnedSemaphorePermit; 2];
+/// Dropping it frees the permit.
+pub struct Permit {
+    _of_address: OwnedSemaphorePermit,
+    _of_all: OwnedSemaphorePermit,
+}
+
+/// Numbers of permits.
+pub struct Quota {
+    pub total: usize,
+    pub per_address: usize,
+}
 
 #[derive(Debug)]
 pub struct Permits {
     all: Arc<Semaphore>,
-    share: usize,
+    per_address: usize,
     shares: Mutex<HashMap<Option<IpAddr>, Arc<Semaphore>>>,
 }
 
 impl Permits {
-    pub fn new(count: usize, share: usize) -> Self {
-        Self { all: Arc::new(Semaphore::new(count)), share, shares: Mutex::default() }
+    pub fn new(Quota { total, per_address }: Quota) -> Self {
+        Self { all: Arc::new(Semaphore::new(total)), per_address, shares: Mutex::default() }
     }
 
     /// Returns `None` if no permit becomes free in time.
     pub async fn acquire(&self, address: Option<IpAddr>, timeout: Duration) -> Option<Permit> {
         let share = {
             let mut shares = self.shares.lock();
+            // Each holder and each waiter has a reference to the share of its address.
             shares.retain(|_, share| Arc::strong_count(share) > 1);
-            Arc::clone(shares.entry(address).or_insert_with(|| Arc::new(Semaphore::new(self.share))))
+            Arc::clone(shares.entry(address).or_insert_with(|| Arc::new(Semaphore::new(self.per_address))))
         };
+
         let both = async {
-            Some([share.acquire_owned().await.ok()?, Arc::clone(&self.all).acquire_owned().await.ok()?])
+            let of_address = share.acquire_owned().await.ok()?;
+            let of_all = Arc::clone(&self.all).acquire_owned().await.ok()?;
+            Some(Permit { _of_address: of_address, _of_all: of_all })
         };
         tokio::time::timeout(timeout, both).await.ok()?
     }
@@ -42,7 +56,7 @@ mod tests {
 
     #[tokio::test]
     async fn one_address_leaves_a_permit_to_the_others() {
-        let permits = Permits::new(3, 2);
+        let permits = Permits::new(Quota { total: 3, per_address: 2 });
         let mut held = Vec::new();
         for last in [1, 1, 1, 2, 3] {
             held.push(permits.acquire(Some([10, 0, 0, last].into()), Duration::ZERO).await);

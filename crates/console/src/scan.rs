@@ -13,6 +13,12 @@ const PAGE_BYTES_MAX: usize = 16 << 20;
 /// The first page is short, because a store loads all values of a page, whatever their size.
 const FIRST_KEYS: usize = 8;
 const KEYS_MAX: usize = 4096;
+/// A page has at most this many times the keys of the previous one.
+const GROWTH_FACTOR: usize = 4;
+/// After a refusal, the keys of a page are divided by this.
+const SHRINK_DIVISOR: usize = 64;
+/// After a page that ends in a folder, the next one has at most this many keys for each child that was found.
+const KEYS_PER_CHILD: usize = 32;
 
 /// The ranges that the caller may read, as the call `session` returned them; `None` for all keys. A store rejects a
 /// range as a whole, so the browser sends them along. They grant nothing.
@@ -29,12 +35,19 @@ impl Readable {
     }
 }
 
+/// The content of the pages of a scan.
+#[derive(Clone, Copy)]
+pub enum Content {
+    Keys,
+    KeysAndValues,
+}
+
 /// A cursor over ranges. Its pages may come from different revisions.
 pub struct Scan<'a> {
     client: &'a Client,
     /// The remaining ranges, the next one last.
     rest: Vec<Range>,
-    has_values: bool,
+    content: Content,
     page_keys: usize,
     /// Keys and bytes that were read.
     pub keys: usize,
@@ -42,9 +55,9 @@ pub struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    pub fn new(client: &'a Client, mut ranges: Vec<Range>, has_values: bool) -> Self {
+    pub fn new(client: &'a Client, mut ranges: Vec<Range>, content: Content) -> Self {
         ranges.reverse();
-        Self { client, rest: ranges, has_values, page_keys: FIRST_KEYS, keys: 0, bytes: 0 }
+        Self { client, rest: ranges, content, page_keys: FIRST_KEYS, keys: 0, bytes: 0 }
     }
 
     /// Returns the key at which the next page begins; `None` at the end.
@@ -57,7 +70,8 @@ impl<'a> Scan<'a> {
         let rest = Range { start, end: None };
         while let Some(range) = self.rest.pop() {
             if let Some(range) = range.intersection(&rest) {
-                return self.rest.push(range);
+                self.rest.push(range);
+                return;
             }
         }
     }
@@ -66,21 +80,33 @@ impl<'a> Scan<'a> {
     pub async fn next(&mut self) -> Result<Option<Vec<KeyValue>>> {
         let Some(range) = self.rest.last() else { return Ok(None) };
         let get = Get::new(range.keys()).limit(self.page_keys as i64);
-        let get = if self.has_values { get } else { get.keys_only() };
+        let get = match self.content {
+            Content::Keys => get.keys_only(),
+            Content::KeysAndValues => get,
+        };
+
         let page = match limit_reads(PAGE_BYTES_MAX, self.client.get(get)).await {
             Err(error) if is_over_limit(&error) && self.page_keys > 1 => {
-                self.page_keys = self.page_keys.div_ceil(64);
+                self.page_keys = self.page_keys.div_ceil(SHRINK_DIVISOR);
                 return Ok(Some(Vec::new()));
             }
             page => page?,
         };
+
         let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
-        (self.keys, self.bytes) = (self.keys + page.kvs.len(), self.bytes + bytes);
-        self.page_keys =
-            (page.kvs.len() * PAGE_BYTES / bytes.max(1)).clamp(1, KEYS_MAX.min(4 * self.page_keys));
-        match page.kvs.last().filter(|_| page.more) {
-            Some(last) => self.seek(Key::after(&last.key)),
-            None => drop(self.rest.pop()),
+        self.keys += page.kvs.len();
+        self.bytes += bytes;
+
+        let keys_that_fit = page.kvs.len() * PAGE_BYTES / bytes.max(1);
+        let keys_max = KEYS_MAX.min(GROWTH_FACTOR * self.page_keys);
+        self.page_keys = keys_that_fit.clamp(1, keys_max);
+
+        if page.more
+            && let Some(last) = page.kvs.last()
+        {
+            self.seek(Key::after(&last.key));
+        } else {
+            self.rest.pop();
         }
         Ok(Some(page.kvs))
     }
@@ -90,26 +116,31 @@ impl<'a> Scan<'a> {
     pub async fn children(mut self, prefix_bytes: usize, limit: usize) -> Result<(Vec<Key>, Option<Key>)> {
         let mut children = Vec::<Key>::new();
         let mut bytes = 0;
-        let is_folder = |child: &&Key| child.0.len() > prefix_bytes && child.0.ends_with(b"/");
+        let is_folder = |child: &Key| child.0.len() > prefix_bytes && child.0.ends_with(b"/");
+
         while let Some(page) = self.next().await? {
             let before = children.len();
             for kv in page {
                 let slash = memchr::memchr(b'/', &kv.key[prefix_bytes..]);
                 let child = slash.map_or(&kv.key[..], |at| &kv.key[..=prefix_bytes + at]);
-                if children.last().is_none_or(|last| last.0 != child) {
-                    if children.len() >= limit || bytes >= PAGE_BYTES {
-                        return Ok((children, Some(Key::of(child))));
-                    }
-                    bytes += child.len();
-                    children.push(Key::of(child));
+                if children.last().is_some_and(|last| last.0 == child) {
+                    continue;
                 }
+                if children.len() >= limit || bytes >= PAGE_BYTES {
+                    return Ok((children, Some(Key::of(child))));
+                }
+                bytes += child.len();
+                children.push(Key::of(child));
             }
-            if let Some(end) =
-                children.last().filter(is_folder).and_then(|folder| Range::prefix(&folder.0).end)
+
+            if let Some(last) = children.last()
+                && is_folder(last)
+                && let Some(end) = Range::prefix(&last.0).end
             {
                 self.seek(end);
                 // Long pages are wasted on large folders.
-                self.page_keys = self.page_keys.min(32 * (children.len() - before).max(1));
+                let found = children.len() - before;
+                self.page_keys = self.page_keys.min(KEYS_PER_CHILD * found.max(1));
             }
         }
         Ok((children, None))

@@ -19,23 +19,35 @@ const WORDS: [&str; 11] = [
 const MARKS: [&str; 4] = ["private key-----", "private key block-----", "@tcp(", "password\x12"];
 /// After one of the words, these name the place of a secret.
 const REFERENCES: [&str; 4] = ["name", "ref", "file", "path"];
+/// The separators between a name and its value.
+const ASSIGNMENT_SIGNS: [&str; 4] = [":", "=", ">", "value"];
+/// A value that begins with one of these is an object or a mask.
+const HARMLESS_STARTS: [&str; 3] = ["{}", "{\"", "\"***\""];
+/// Bytes after one of the words in which an assignment is recognised.
+const ASSIGNMENT_BYTES_MAX: usize = 80;
 
 /// Returns whether a value stays hidden until the user requests it.
 pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
     if value.is_empty() {
         return false;
     }
+
     let key = key.to_ascii_lowercase();
     let value = value.to_ascii_lowercase();
     is_configuration(&key)
-        || MARKS.iter().any(|mark| memmem::find(&value, mark.as_bytes()).is_some())
-        || ["://", r":\/\/"].iter().any(|start| {
-            memmem::find_iter(&value, start).any(|at| has_url_password(&value[at + start.len()..]))
-        })
-        || WORDS.iter().any(|word| {
-            memmem::find(&key, word.as_bytes()).is_some()
-                || memmem::find_iter(&value, word).any(|at| is_assigned(&value[at + word.len()..]))
-        })
+        || WORDS.iter().any(|word| contains(&key, word))
+        || MARKS.iter().any(|mark| contains(&value, mark))
+        || ["://", r":\/\/"].iter().any(|start| rests_after(&value, start).any(has_url_password))
+        || WORDS.iter().any(|word| rests_after(&value, word).any(is_assigned))
+}
+
+fn contains(text: &[u8], word: &str) -> bool {
+    memmem::find(text, word.as_bytes()).is_some()
+}
+
+/// Returns the rest of a text after each occurrence of a word.
+fn rests_after<'a>(text: &'a [u8], word: &'a str) -> impl Iterator<Item = &'a [u8]> {
+    memmem::find_iter(text, word).map(move |at| &text[at + word.len()..])
 }
 
 /// Only the schema of a namespace marks its secrets, and only a worker may evaluate it.
@@ -46,20 +58,26 @@ fn is_configuration(key: &[u8]) -> bool {
 
 /// Recognises the rest of `password_2 = x` and `"name": "token", "value": "x"`, but not an object or a mask.
 fn is_assigned(rest: &[u8]) -> bool {
-    let rest = &rest[..rest.len().min(80)];
-    let (name, rest) = rest.split_at(
-        rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(byte)).count(),
-    );
+    let rest = &rest[..rest.len().min(ASSIGNMENT_BYTES_MAX)];
+    let name_bytes =
+        rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(byte)).count();
+    let (name, rest) = rest.split_at(name_bytes);
+    if REFERENCES.iter().any(|end| name.ends_with(end.as_bytes())) {
+        return false;
+    }
+
     let rest =
         Vec::from_iter(rest.iter().copied().filter(|byte| !byte.is_ascii_whitespace() && *byte != b'\\'));
-    let rest = &rest[rest.iter().take_while(|byte| b"\"',".contains(byte)).count()..];
-    let value = [":", "=", ">", "value"].iter().find_map(|sign| rest.strip_prefix(sign.as_bytes()));
-    !REFERENCES.iter().any(|end| name.ends_with(end.as_bytes()))
-        && value.is_some_and(|value| {
-            !["{}", "{\"", "\"***\""].iter().any(|start| value.starts_with(start.as_bytes()))
-        })
+    let punctuation_bytes = rest.iter().take_while(|byte| b"\"',".contains(byte)).count();
+    let rest = &rest[punctuation_bytes..];
+
+    let Some(value) = ASSIGNMENT_SIGNS.iter().find_map(|sign| rest.strip_prefix(sign.as_bytes())) else {
+        return false;
+    };
+    !HARMLESS_STARTS.iter().any(|start| value.starts_with(start.as_bytes()))
 }
 
+/// Recognises `user:password@` in the rest of a URL after its scheme.
 fn has_url_password(rest: &[u8]) -> bool {
     let authority = rest.iter().take_while(|byte| !b"/ \n\"".contains(byte));
     authority.skip_while(|byte| **byte != b':').any(|byte| *byte == b'@')

@@ -43,17 +43,15 @@ pub async fn route(
         path => path.strip_prefix("/console/").unwrap_or(path),
     };
     let Some(name) = path.strip_prefix("api/") else {
-        return files::respond(
-            path,
-            text(&request, "accept-encoding").is_some_and(|list| list.contains("gzip")),
-        );
+        let accepts_gzip = text(&request, "accept-encoding").is_some_and(|list| list.contains("gzip"));
+        return files::respond(path, accepts_gzip);
     };
+
     if !is_from_own_page(&request) {
-        return Err(Error::new(
-            ErrorKind::PermissionDenied,
-            "only the pages of this console may call its API",
-        ));
+        let message = "only the pages of this console may call its API";
+        return Err(Error::new(ErrorKind::PermissionDenied, message));
     }
+
     let caller = Caller::new(shared, Identity { login: login_of(&request), address }, connect);
     match name {
         "login" => with_login(&request, api::log_in(&caller, request.body()).await?),
@@ -63,28 +61,30 @@ pub async fn route(
     }
 }
 
+/// Returns the value of a header; an empty text if it is not visible ASCII.
 fn text<'a, B>(request: &'a Request<B>, name: &str) -> Option<&'a str> {
     request.headers().get(name).map(|value| value.to_str().unwrap_or(""))
 }
 
 /// Returns the host and the port that the browser addressed.
 pub fn authority<B>(request: &Request<B>) -> &str {
-    request
-        .uri()
-        .authority()
-        .map(|authority| authority.as_str())
-        .or_else(|| text(request, "host"))
-        .unwrap_or("")
+    match request.uri().authority() {
+        Some(authority) => authority.as_str(),
+        None => text(request, "host").unwrap_or(""),
+    }
 }
 
 /// A browser adds `Origin` to each POST, and `Sec-Fetch-Site` except on plain HTTP. A page can forge neither.
 fn is_from_own_page<B>(request: &Request<B>) -> bool {
+    if request.method() != Method::POST {
+        return false;
+    }
+    if let Some(site) = text(request, "sec-fetch-site") {
+        return site == "same-origin";
+    }
+
     let origin = text(request, "origin").and_then(|origin| origin.split_once("://"));
-    request.method() == Method::POST
-        && match text(request, "sec-fetch-site") {
-            Some(site) => site == "same-origin",
-            None => origin.is_some_and(|(_, page)| page.eq_ignore_ascii_case(authority(request))),
-        }
+    origin.is_some_and(|(_, page)| page.eq_ignore_ascii_case(authority(request)))
 }
 
 /// Browsers share cookies among the ports of a host, which may belong to different clusters.
@@ -95,13 +95,12 @@ fn cookie_name<B>(request: &Request<B>) -> String {
 
 fn login_of<B>(request: &Request<B>) -> Option<Login> {
     let start = cookie_name(request) + "=";
-    let mut cookies = request
-        .headers()
-        .get_all(header::COOKIE)
-        .iter()
-        .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let lines = request.headers().get_all(header::COOKIE);
+    let mut cookies = lines.iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     let value = cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(start.as_bytes()))?;
-    let login: Login = serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(value).ok()?).ok()?;
+
+    let json = BASE64_URL_SAFE_NO_PAD.decode(value).ok()?;
+    let login: Login = serde_json::from_slice(&json).ok()?;
     (!["", ANONYMOUS].contains(&login.token.trim())).then_some(login)
 }
 
@@ -111,12 +110,10 @@ fn with_login<B>(request: &Request<B>, login: Option<Login>) -> Result<Response<
         Some(login) => BASE64_URL_SAFE_NO_PAD.encode(serde_json::to_vec(&login)?),
         None => "; Max-Age=0".into(),
     };
-    let secure = if text(request, "origin").is_some_and(|origin| origin.starts_with("https:")) {
-        "; Secure"
-    } else {
-        ""
-    };
+    let is_https = text(request, "origin").is_some_and(|origin| origin.starts_with("https:"));
+    let secure = if is_https { "; Secure" } else { "" };
     let cookie = format!("{}={value}; HttpOnly; SameSite=Strict{secure}", cookie_name(request));
+
     let mut response = content(JSON, "null");
     response.headers_mut().insert(header::SET_COOKIE, cookie.try_into().expect("is ASCII"));
     Ok(response)

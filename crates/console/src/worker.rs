@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use crate::api::Effect;
 use crate::caller::{Caller, Identity, register};
 use crate::error::{Error, Result};
 use crate::{Connect, Console, api};
@@ -29,10 +30,11 @@ struct Job {
 }
 
 /// Runs a call in a worker, and returns its JSON. Dropping the future kills the worker.
-pub async fn call(caller: &Caller, name: &str, arguments: &[u8], is_change: bool) -> Result<String> {
+pub async fn call(caller: &Caller, name: &str, arguments: &[u8], effect: Effect) -> Result<String> {
     let arguments =
         String::from_utf8(arguments.into()).map_err(|_| Error::invalid("request is not UTF-8"))?;
     let job = serde_json::to_vec(&Job { identity: caller.identity.clone(), name: name.into(), arguments })?;
+
     let connection = || match &caller.connect {
         Some(connect) => connect().map(|socket| OwnedFd::from(socket).into()),
         None => Ok(Stdio::null()),
@@ -47,16 +49,21 @@ pub async fn call(caller: &Caller, name: &str, arguments: &[u8], is_change: bool
         .map_err(|error| {
             Error::new(ErrorKind::Internal, format!("cannot start the console's worker: {error}"))
         })?;
+
     let mut own = register(own)?;
-    let mut result = Vec::new();
     own.write_all(&job).await?;
     own.shutdown().await?;
-    own.take(RESULT_BYTES_MAX).read_to_end(&mut result).await?;
+    let mut output = Vec::new();
+    own.take(RESULT_BYTES_MAX).read_to_end(&mut output).await?;
+
     // Log lines may precede the result.
-    let result = result.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
+    let result = output.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
     serde_json::from_slice(result).unwrap_or_else(|_| {
         let text = "configuration takes too much memory for the console, use folkmoot config";
-        Err(Error { maybe_applied: is_change, ..Error::new(ErrorKind::ResourceExhausted, text) })
+        Err(Error {
+            maybe_applied: effect == Effect::Change,
+            ..Error::new(ErrorKind::ResourceExhausted, text)
+        })
     })
 }
 
@@ -70,17 +77,23 @@ impl Console {
         let mut job = Vec::new();
         parent.read_to_end(&mut job)?;
         let Job { identity, name, arguments } = serde_json::from_slice(&job)?;
+
         let sockets = Mutex::new(vec![
             io::stdin().as_fd().try_clone_to_owned()?,
             io::stdout().as_fd().try_clone_to_owned()?,
         ]);
-        let connect: Connect =
-            Arc::new(move || Ok(sockets.lock().pop().ok_or(io::ErrorKind::ConnectionReset)?.into()));
-        let connect = self.0.config.endpoints.is_empty().then_some(connect);
+        let connect: Connect = Arc::new(move || {
+            let socket = sockets.lock().pop().ok_or(io::ErrorKind::ConnectionReset)?;
+            Ok(socket.into())
+        });
+        let is_inside_member = self.0.config.endpoints.is_empty();
+        let connect = is_inside_member.then_some(connect);
+
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let result =
             runtime.block_on(api::run(&Caller::new(self.0, identity, connect), &name, arguments.as_bytes()));
         runtime.shutdown_background();
+
         parent.write_all(&serde_json::to_vec(&result)?)
     }
 }

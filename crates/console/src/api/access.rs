@@ -23,8 +23,8 @@ pub struct Credentials {
 }
 
 pub async fn log_in(caller: &Caller, Credentials { user, password }: Credentials) -> Result<Option<Login>> {
-    match caller.store()?.messages().authenticate(AuthenticateRequest { name: user.clone(), password }).await
-    {
+    let request = AuthenticateRequest { name: user.clone(), password };
+    match caller.store()?.messages().authenticate(request).await {
         Ok(response) => Ok(Some(Login { user, token: response.token })),
         Err(error) if error.message().ends_with("authentication is not enabled") => Ok(None),
         Err(error) => Err(Error { maybe_applied: false, ..error.into() }),
@@ -53,36 +53,51 @@ async fn permissions(
 
 async fn of_role(store: &Client, role: String) -> folkmoot_client::Result<(String, Vec<Permission>)> {
     // The role `root` has all rights, and need not exist.
-    let (key, range_end) = Keys::all().bounds();
-    let permissions = match &*role {
-        ROOT => vec![Permission { access: Access::ReadWrite, key, range_end }],
-        _ => store.auth().role_permissions(&role).await?,
-    };
+    if role == ROOT {
+        let (key, range_end) = Keys::all().bounds();
+        return Ok((role, vec![Permission { access: Access::ReadWrite, key, range_end }]));
+    }
+
+    let permissions = store.auth().role_permissions(&role).await?;
     Ok((role, permissions))
 }
 
 /// Returns the caller and its rights, so that the pages offer only actions that can succeed.
 pub async fn session(caller: &Caller, _: Nothing) -> Result<Value> {
     let is_read_only = caller.shared.config.is_read_only;
-    let mut session = json!({ "user": null, "is_root": true, "is_read_only": is_read_only, "readable": null, "writable": null });
+    let mut session = json!({
+        "user": null, "is_root": true, "is_read_only": is_read_only, "readable": null, "writable": null,
+    });
+
     let refusal = match check_login(&caller.anonymous()).await {
+        // The store needs no login.
+        Ok(()) => return Ok(session),
         Err(error) if error.code == ErrorKind::AuthFailed.code() => error,
-        response => return response.map(|()| session),
+        Err(error) => return Err(error),
     };
-    let user = &caller.identity.login.as_ref().ok_or(refusal)?.user;
+
+    let Some(Login { user, .. }) = &caller.identity.login else { return Err(refusal) };
     session["user"] = json!(user);
+
     let roles = match permissions(&caller.store()?, user).await {
-        Ok(roles) if !roles.contains_key(ROOT) => roles,
+        Ok(roles) if roles.contains_key(ROOT) => return Ok(session),
+        Ok(roles) => roles,
         Err(error) if error.kind() == ErrorKind::AuthFailed => return Err(error.into()),
         // Without a quorum the roles are unknown, and the overview is needed most.
-        _ => return Ok(session),
+        Err(_) => return Ok(session),
     };
+
     session["is_root"] = json!(false);
-    for (name, other) in [("readable", Access::Write), ("writable", Access::Read)] {
-        let granted = roles.values().flatten().filter(|permission| permission.access != other);
-        session[name] = json!(Range::union(granted.map(Range::of_permission).collect()));
-    }
+    session["readable"] = json!(granted_ranges(&roles, Access::Read));
+    session["writable"] = json!(granted_ranges(&roles, Access::Write));
     Ok(session)
+}
+
+/// Returns the ranges in which one of the roles grants this access.
+fn granted_ranges(roles: &BTreeMap<String, Vec<Permission>>, access: Access) -> Vec<Range> {
+    let grants =
+        |permission: &&Permission| permission.access == access || permission.access == Access::ReadWrite;
+    Range::union(roles.values().flatten().filter(grants).map(Range::of_permission).collect())
 }
 
 fn describe(permission: &Permission) -> Value {
@@ -94,7 +109,8 @@ fn describe(permission: &Permission) -> Value {
         (_, b"\0") => "from",
         _ => "range",
     };
-    json!({ "access": format!("{access:?}").to_lowercase(), "kind": kind, "key": Key::of(key), "end": Key::of(range_end) })
+    let access = format!("{access:?}").to_lowercase();
+    json!({ "access": access, "kind": kind, "key": Key::of(key), "end": Key::of(range_end) })
 }
 
 #[derive(Deserialize)]
@@ -109,15 +125,20 @@ pub async fn list(caller: &Caller, List { only }: List) -> Result<Value> {
         Some(user) => (store.auth().user_roles(&user).await?, vec![user]),
         None => (store.auth().roles().await?, store.auth().users().await?),
     };
+
     let users = stream::iter(users).map(|name| async move {
-        store.auth().user_roles(&name).await.map(|roles| json!({ "name": name, "roles": roles }))
+        let roles = store.auth().user_roles(&name).await;
+        roles.map(|roles| json!({ "name": name, "roles": roles }))
     });
     let users: Vec<_> = users.buffered(CONCURRENT_READS).try_collect().await?;
+
     let roles = stream::iter(roles).map(|role| of_role(store, role)).buffered(CONCURRENT_READS);
-    let roles = roles.map_ok(
-        |(name, all)| json!({ "name": name, "permissions": Value::from_iter(all.iter().map(describe)) }),
-    );
+    let roles = roles.map_ok(|(name, permissions)| {
+        let permissions = Value::from_iter(permissions.iter().map(describe));
+        json!({ "name": name, "permissions": permissions })
+    });
     let roles: Vec<_> = roles.try_collect().await?;
+
     Ok(json!({ "users": users, "roles": roles }))
 }
 
@@ -130,10 +151,12 @@ pub struct Explain {
 /// Returns the permissions of a user that cover a key.
 pub async fn explain(caller: &Caller, Explain { user, key }: Explain) -> Result<Vec<Value>> {
     let mut reasons = Vec::new();
-    for (role, all) in permissions(&caller.store()?, &user).await? {
-        let covering = all.iter().filter(|permission| Range::of_permission(permission).contains(&key));
-        reasons
-            .extend(covering.map(|permission| json!({ "role": role, "permission": describe(permission) })));
+    for (role, granted) in permissions(&caller.store()?, &user).await? {
+        for permission in &granted {
+            if Range::of_permission(permission).contains(&key) {
+                reasons.push(json!({ "role": role, "permission": describe(permission) }));
+            }
+        }
     }
     Ok(reasons)
 }
@@ -155,7 +178,8 @@ pub enum Change {
 pub async fn change(caller: &Caller, change: Change) -> Result<()> {
     let store = caller.store()?;
     let auth = store.auth();
-    Ok(match change {
+
+    let result = match change {
         Change::AddUser { user, password } => auth.user_add(&user, Some(&password)).await,
         Change::SetPassword { user, password } => auth.user_change_password(&user, &password).await,
         Change::DeleteUser { user } => auth.user_delete(&user).await,
@@ -167,19 +191,24 @@ pub async fn change(caller: &Caller, change: Change) -> Result<()> {
             return Err(Error::invalid("key must not be empty"));
         }
         Change::Grant { role, access, key, is_prefix } => {
-            let access = match &*access {
-                "read" => Access::Read,
-                "write" => Access::Write,
-                "readwrite" => Access::ReadWrite,
-                _ => return Err(Error::invalid("access must be read, write or readwrite")),
-            };
-            auth.role_grant(&role, if is_prefix { Keys::prefix(key.0) } else { Keys::one(key.0) }, access)
-                .await
+            let access = parse_access(&access)?;
+            let keys = if is_prefix { Keys::prefix(key.0) } else { Keys::one(key.0) };
+            auth.role_grant(&role, keys, access).await
         }
         Change::Revoke { role, key, end } => {
             let request =
                 AuthRoleRevokePermissionRequest { role, key: key.0.into(), range_end: end.0.into() };
             store.messages().role_revoke_permission(request).await.map(drop)
         }
-    }?)
+    };
+    Ok(result?)
+}
+
+fn parse_access(text: &str) -> Result<Access> {
+    match text {
+        "read" => Ok(Access::Read),
+        "write" => Ok(Access::Write),
+        "readwrite" => Ok(Access::ReadWrite),
+        _ => Err(Error::invalid("access must be read, write or readwrite")),
+    }
 }

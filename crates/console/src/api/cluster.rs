@@ -38,6 +38,7 @@ async fn reach(caller: &Caller, endpoint: &str) -> Result<Reached> {
     let client = caller.client(&[endpoint.to_owned()])?;
     let endpoint = client.endpoints()?.pop().unwrap_or_default();
     let messages = client.messages();
+
     let probe = async {
         tokio::time::sleep(PROBE_AFTER).await;
         folkmoot_client::dial(&endpoint, caller.tls(&endpoint), CONNECT_TIMEOUT).await
@@ -45,7 +46,9 @@ async fn reach(caller: &Caller, endpoint: &str) -> Result<Reached> {
     let status = tokio::select! {
         status = messages.status_with_real_version(&endpoint) => status?,
         Err(error) = probe, if endpoint != OWN_MEMBER => return Err(error.into()),
-        () = tokio::time::sleep(CONNECT_TIMEOUT) => return Err(Error::new(ErrorKind::Unavailable, "no response in time")),
+        () = tokio::time::sleep(CONNECT_TIMEOUT) => {
+            return Err(Error::new(ErrorKind::Unavailable, "no response in time"));
+        }
     };
     Ok(Reached { client, endpoint, status })
 }
@@ -55,15 +58,16 @@ async fn reach_member(caller: &Caller, member: &Member, given: &[Result<Reached>
     if let Some(reached) = given.iter().flatten().find(|reached| reached.id() == member.id) {
         return Ok(reached.clone());
     }
-    let mut last = Error::new(ErrorKind::Unavailable, "not started yet");
+
+    let mut last_error = Error::new(ErrorKind::Unavailable, "not started yet");
     for url in &member.client_urls {
-        last = match reach(caller, url).await {
+        last_error = match reach(caller, url).await {
             Ok(reached) if reached.id() == member.id => return Ok(reached),
             Ok(_) => Error::invalid(format!("client URL leads to another member url={url}")),
             Err(error) => error,
         };
     }
-    Err(last)
+    Err(last_error)
 }
 
 /// Requests the status of all members. Works without a leader.
@@ -71,12 +75,18 @@ async fn members(caller: &Caller) -> Result<Vec<(Member, Result<Reached>)>> {
     let store = caller.store()?;
     let mut members = store.messages().member_list(MemberListRequest { linearizable: false }).await?.members;
     members.sort_by_key(|member| (member.name.is_empty(), member.name.clone()));
+
     let given = &join_all(store.endpoints()?.iter().map(|endpoint| reach(caller, endpoint))).await;
     let members = stream::iter(members).map(|member| async move {
         let reached = reach_member(caller, &member, given).await;
         (member, reached)
     });
     Ok(members.buffered(CONCURRENT_MEMBERS).collect().await)
+}
+
+/// Returns the members that respond.
+fn responding(members: &[(Member, Result<Reached>)]) -> impl Iterator<Item = &Reached> {
+    members.iter().filter_map(|(_, reached)| reached.as_ref().ok())
 }
 
 fn state_of(reached: Result<Reached>) -> MemberState {
@@ -101,6 +111,7 @@ fn describe(member: &Member, state: &MemberState) -> Value {
         MemberState::Down(reason) => ("down", &**reason, None),
         MemberState::Unknown(reason) => ("unknown", &**reason, None),
     };
+
     let status = status.map(|status| {
         json!({
             "version": status.version, "leader": hex(status.leader), "term": status.raft_term,
@@ -114,6 +125,7 @@ fn describe(member: &Member, state: &MemberState) -> Value {
         Member { is_learner: true, .. } => "learner",
         _ => "voter",
     };
+
     json!({
         "id": hex(member.id), "name": short(member.name.as_bytes()), "zone": member.zone, "role": role,
         "client_urls": member.client_urls, "peer_urls": member.peer_urls,
@@ -125,13 +137,15 @@ fn describe(member: &Member, state: &MemberState) -> Value {
 fn alarm_of(error: &str) -> Option<AlarmMember> {
     let field = |name| error.split_whitespace().find_map(|word| word.strip_prefix(name));
     let alarm = AlarmType::from_str_name(field("alarm:")?)?.into();
-    Some(AlarmMember { member_id: field("memberID:").unwrap_or("0").parse().ok()?, alarm })
+    let member_id = field("memberID:").unwrap_or("0").parse().ok()?;
+    Some(AlarmMember { member_id, alarm })
 }
 
 /// Returns each alarm that one of the statuses reports. Unlike the call for the alarms, the status needs no quorum.
 pub fn active_alarms<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> Vec<AlarmMember> {
     let errors = statuses.flat_map(|status| &status.errors);
     let mut alarms = Vec::from_iter(errors.filter_map(|error| alarm_of(error)));
+
     alarms.sort_by_key(|alarm| (alarm.member_id, alarm.alarm));
     alarms.dedup();
     alarms
@@ -139,10 +153,11 @@ pub fn active_alarms<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> 
 
 pub async fn status(caller: &Caller, _: Nothing) -> Result<Value> {
     let members = members(caller).await?;
-    let alarms =
-        active_alarms(members.iter().flat_map(|(_, reached)| reached).map(|reached| &reached.status));
+    let alarms = active_alarms(responding(&members).map(|reached| &reached.status));
+
     let members = Vec::from_iter(members.into_iter().map(|(member, reached)| (member, state_of(reached))));
     let advice = (caller.shared.config.advise)(&members);
+
     let alarms = alarms
         .iter()
         .map(|alarm| json!({ "member": hex(alarm.member_id), "kind": alarm.alarm().as_str_name() }));
@@ -164,6 +179,7 @@ pub async fn activity(caller: &Caller, Activity { with_clients }: Activity) -> R
     let mut all = Vec::new();
     for (member, reached) in members(caller).await? {
         let Ok(Reached { client, endpoint, .. }) = reached else { continue };
+
         let counters = metrics::read(caller, &endpoint).await;
         let top = if with_clients { client.top(&endpoint, Duration::ZERO).await.ok() } else { None };
         let clients = top.as_ref().map(|top| &top.clients[..top.clients.len().min(CLIENTS_MAX)]);
@@ -196,18 +212,18 @@ pub async fn change(caller: &Caller, change: Change) -> Result<()> {
     let parse = |id: String| {
         u64::from_str_radix(&id, 16).map_err(|_| Error::invalid("member id must be hexadecimal"))
     };
+
     match change {
         Change::Add { peer_url } => drop(store.member_add(vec![peer_url], true).await?),
         Change::Promote { id } => drop(store.member_promote(parse(id)?).await?),
         Change::Remove { id } => drop(store.member_remove(parse(id)?).await?),
         Change::MoveLeader { id } => {
             let members = members(caller).await?;
-            let leader = members
-                .iter()
-                .flat_map(|(_, reached)| reached)
-                .find(|reached| reached.status.leader == reached.id());
-            let text = "console cannot reach the leader, open the leader's own console";
-            let leader = leader.ok_or_else(|| Error::new(ErrorKind::FailedPrecondition, text))?;
+            let Some(leader) = responding(&members).find(|reached| reached.status.leader == reached.id())
+            else {
+                let text = "console cannot reach the leader, open the leader's own console";
+                return Err(Error::new(ErrorKind::FailedPrecondition, text));
+            };
             leader.client.move_leader(&leader.endpoint, parse(id)?).await?;
         }
         Change::Disarm => {
@@ -224,7 +240,7 @@ pub async fn snapshot(
     caller: &Caller,
 ) -> Result<impl Stream<Item = folkmoot_client::Result<Bytes>> + Send + Unpin + use<>> {
     let members = members(caller).await?;
-    let voters = members.iter().flat_map(|(_, reached)| reached).filter(|reached| !reached.status.is_learner);
+    let voters = responding(&members).filter(|reached| !reached.status.is_learner);
     let newest =
         voters.max_by_key(|reached| (reached.status.raft_applied_index, reached.endpoint == OWN_MEMBER));
     let newest = newest.ok_or_else(|| Error::new(ErrorKind::Unavailable, "no voter responds"))?;

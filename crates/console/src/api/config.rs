@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
+use bytes::Bytes;
 use folkmoot_client::ErrorKind;
 use folkmoot_client::recipes::config::{Config, ItemChange, Publish, Release, ReleaseKind, Secrets};
 use serde::Deserialize;
@@ -14,11 +15,13 @@ use serde_json::{Value, json};
 
 use crate::caller::Caller;
 use crate::error::{Error, Result};
-use crate::scan::{Readable, Scan};
+use crate::scan::{Content, Readable, Scan};
 use crate::secret::is_secret;
 
 const PREFIX: &str = "config/";
 const NAMESPACES_MAX: usize = 2000;
+/// The text that stands for a secret.
+const MASK: &str = "***";
 
 #[derive(Deserialize)]
 pub struct List {
@@ -28,16 +31,18 @@ pub struct List {
 
 pub async fn list(caller: &Caller, List { readable }: List) -> Result<Value> {
     let store = caller.store()?;
-    let mut names = Vec::new();
-    let scan = Scan::new(&store, readable.within(PREFIX.as_bytes()), false);
+    let scan = Scan::new(&store, readable.within(PREFIX.as_bytes()), Content::Keys);
     let (children, next) = scan.children(PREFIX.len(), NAMESPACES_MAX).await?;
+
+    let mut names = Vec::new();
     for child in &children {
-        let name = str::from_utf8(&child.0[PREFIX.len()..]).ok().and_then(|name| name.strip_suffix('/'));
-        if let Some(name) = name {
-            match store.config(name).exists().await {
-                Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
-                exists => names.extend(exists?.then_some(name)),
-            }
+        let Ok(child) = str::from_utf8(&child.0[PREFIX.len()..]) else { continue };
+        let Some(name) = child.strip_suffix('/') else { continue };
+        match store.config(name).exists().await {
+            Ok(true) => names.push(name),
+            Ok(false) => {}
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
+            Err(error) => return Err(error.into()),
         }
     }
     Ok(json!({ "names": names, "is_partial": next.is_some() }))
@@ -49,41 +54,61 @@ pub struct Namespace {
     reveal: bool,
 }
 
+/// An item, as the editor shows it.
+struct Item {
+    value: Bytes,
+    /// Whether the value comes from the rollout in progress.
+    is_staged: bool,
+}
+
 pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) -> Result<Value> {
     let config = caller.store()?.config(namespace);
     let (items, revision) = config.items().await?;
     let releases = config.history().await?;
     let state = state(&items, &releases);
-    let mut items = BTreeMap::from_iter(items.into_iter().map(|(path, value)| (path, (value, false))));
-    let last =
-        releases.iter().find(|release| !matches!(release.kind, ReleaseKind::Schema | ReleaseKind::Outside));
-    let rollout = last.filter(|release| release.kind == ReleaseKind::Rollout);
+
+    let items = items.into_iter().map(|(path, value)| (path, Item { value, is_staged: false }));
+    let mut items = BTreeMap::from_iter(items);
+    let rollout = rollout_in_progress(&releases);
     // A further change joins the rollout, so its edit must begin with the staged text.
     if let Some(rollout) = rollout {
         for ItemChange { path, after, .. } in config.diff(None, Some(rollout.number), true).await? {
             match after {
-                Some(text) => items.insert(path, (text.into(), true)),
+                Some(text) => items.insert(path, Item { value: text.into(), is_staged: true }),
                 None => items.remove(&path),
             };
         }
     }
+
     let secrets = if reveal { Secrets::default() } else { config.secrets().await? };
-    let items = Value::from_iter(items.iter().map(|(path, (value, is_staged))| {
-        let hidden = secrets.hide_item(path, value);
-        let hidden =
-            guess(path, hidden.as_ref().map_or(value, |text| text.as_bytes())).filter(|_| !reveal).or(hidden);
+    let items = Value::from_iter(items.iter().map(|(path, Item { value, is_staged })| {
+        let mut hidden = secrets.hide_item(path, value);
+        let visible = hidden.as_ref().map_or(&value[..], |text| text.as_bytes());
+        // An item may look like a secret, although no schema marks it.
+        if !reveal && is_secret(path.as_bytes(), visible) {
+            hidden = Some(MASK.into());
+        }
         json!({
             "path": path, "is_staged": is_staged, "is_hidden": hidden.is_some(),
             "text": hidden.unwrap_or_else(|| String::from_utf8_lossy(value).into_owned()),
         })
     }));
+
     let schema = config.schema().await?;
     let readers = config.readers().await?;
-    let schema = schema.map(|text| if !reveal && may_hold_secret(&text) { "***".into() } else { text });
+    let schema = schema.map(|text| if !reveal && may_hold_secret(&text) { MASK.into() } else { text });
+
     Ok(json!({
         "items": items, "revision": revision, "schema": schema, "releases": releases, "rollout": rollout,
         "readers": readers, "state": state,
     }))
+}
+
+/// Returns the rollout that no later release has ended. The releases are sorted newest first.
+fn rollout_in_progress(releases: &[Release]) -> Option<&Release> {
+    let last =
+        releases.iter().find(|release| !matches!(release.kind, ReleaseKind::Schema | ReleaseKind::Outside));
+    last.filter(|release| release.kind == ReleaseKind::Rollout)
 }
 
 /// Returns a text that changes with the configuration. A release from outside grows without a new number.
@@ -97,11 +122,6 @@ fn state(items: &impl Hash, releases: &[Release]) -> String {
 fn may_hold_secret(schema: &str) -> bool {
     let has_any = |words: [&str; 3]| words.iter().any(|word| schema.contains(word));
     has_any(["writeOnly", "password", "secret"]) && has_any(["\"default\"", "\"examples\"", "\"const\""])
-}
-
-/// Hides an item that looks like a secret, although no schema marks it.
-fn guess(path: &str, value: &[u8]) -> Option<String> {
-    is_secret(path.as_bytes(), value).then(|| "***".into())
 }
 
 #[derive(Deserialize)]
@@ -120,9 +140,16 @@ pub async fn diff(
     Diff { namespace, before, after, reveal, .. }: Diff,
 ) -> Result<Vec<ItemChange>> {
     let mut changes = caller.store()?.config(namespace).diff(before, Some(after), reveal).await?;
-    for ItemChange { path, before, after } in changes.iter_mut().filter(|_| !reveal) {
-        for text in before.iter_mut().chain(after) {
-            *text = guess(path, text.as_bytes()).unwrap_or_else(|| std::mem::take(text));
+    if reveal {
+        return Ok(changes);
+    }
+
+    // An item may look like a secret, although no schema marks it.
+    for ItemChange { path, before, after } in &mut changes {
+        for text in [before, after].into_iter().flatten() {
+            if is_secret(path.as_bytes(), text.as_bytes()) {
+                *text = MASK.into();
+            }
         }
     }
     Ok(changes)
@@ -154,20 +181,25 @@ async fn publication(caller: &Caller, draft: Draft) -> Result<Publish> {
             None => publish.remove(path),
         };
     }
+
     // `based_on` covers neither the schema nor the end of a rollout.
-    if config
-        .history()
-        .await?
-        .iter()
-        .any(|release| release.kind != ReleaseKind::Outside && release.revision > draft.based_on)
-    {
+    let supersedes =
+        |release: &Release| release.kind != ReleaseKind::Outside && release.revision > draft.based_on;
+    if config.history().await?.iter().any(supersedes) {
         return Err(superseded());
     }
+
     if let Some(schema) = &draft.schema {
-        publish = publish.schema(Some(&**schema).filter(|schema| !schema.trim().is_empty()));
+        let schema = if schema.trim().is_empty() { None } else { Some(schema.as_str()) };
+        publish = publish.schema(schema);
     }
-    let publish = draft.percent.into_iter().fold(publish, Publish::percent);
-    Ok(draft.labels.into_iter().fold(publish, |publish, (name, value)| publish.label(name, value)))
+    if let Some(percent) = draft.percent {
+        publish = publish.percent(percent);
+    }
+    for (name, value) in draft.labels {
+        publish = publish.label(name, value);
+    }
+    Ok(publish)
 }
 
 fn superseded() -> Error {
@@ -176,7 +208,8 @@ fn superseded() -> Error {
 
 /// Makes all checks of a publication, and writes nothing.
 pub async fn preview(caller: &Caller, draft: Draft) -> Result<()> {
-    Ok(publication(caller, draft).await?.preview(false).await.map(drop)?)
+    publication(caller, draft).await?.preview(false).await?;
+    Ok(())
 }
 
 pub async fn publish(caller: &Caller, draft: Draft) -> Result<Option<Release>> {
@@ -209,16 +242,19 @@ pub async fn conclude(
 ) -> Result<Release> {
     let config = caller.store()?.config(namespace);
     check_seen(&config, &seen).await?;
-    Ok(match action {
-        Action::Promote => config.promote(&message).await,
-        Action::Abort => config.abort(&message).await,
-        Action::Rollback(to) => config.rollback(Some(to), &message).await,
-    }?)
+
+    let release = match action {
+        Action::Promote => config.promote(&message).await?,
+        Action::Abort => config.abort(&message).await?,
+        Action::Rollback(to) => config.rollback(Some(to), &message).await?,
+    };
+    Ok(release)
 }
 
 async fn check_seen(config: &Config, seen: &str) -> Result<()> {
-    let now = state(&config.items().await?.0, &config.newest_releases(1).await?);
-    if now == seen { Ok(()) } else { Err(superseded()) }
+    let (items, _) = config.items().await?;
+    let releases = config.newest_releases(1).await?;
+    if state(&items, &releases) == seen { Ok(()) } else { Err(superseded()) }
 }
 
 #[derive(Deserialize)]

@@ -1,5 +1,6 @@
 //! The tree of keys, the search, and the history of a key. Values are in Base64.
 
+use std::borrow::Cow;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
@@ -8,15 +9,16 @@ use folkmoot_client::{
     Client, Compare, Delete, ErrorKind, Get, Is, KeyValue, KeyVersion, Op, Put, embedding,
 };
 use memchr::memmem::Finder;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::caller::Caller;
 use crate::error::{Error, Result};
 use crate::key::{Key, Range};
-use crate::scan::{Readable, Scan};
+use crate::scan::{Content, Readable, Scan};
 use crate::secret::is_secret;
 
+/// Longest time that one call waits for a change.
 const WAIT: Duration = Duration::from_secs(5);
 const WATCHES_MAX: usize = 32;
 const CHILDREN_MAX: usize = 200;
@@ -41,7 +43,7 @@ pub struct Changed {
 /// Waits a while for a change below a prefix. Returns the `after` of the next call.
 pub async fn changed(caller: &Caller, Changed { prefix, after, readable }: Changed) -> Result<i64> {
     let ranges = Vec::from_iter(readable.within(&prefix.0).iter().map(Range::keys));
-    if !(1..=WATCHES_MAX).contains(&ranges.len()) {
+    if ranges.is_empty() || ranges.len() > WATCHES_MAX {
         return Err(Error::invalid("prefix has no readable range or too many, poll instead"));
     }
     Ok(embedding::changed(&caller.store()?, &ranges, after, WAIT).await?)
@@ -60,8 +62,8 @@ pub struct Selection {
 }
 
 impl Selection {
-    fn scan<'a>(&self, store: &'a Client, has_values: bool) -> Scan<'a> {
-        let mut scan = Scan::new(store, self.readable.within(&self.prefix.0), has_values);
+    fn scan<'a>(&self, store: &'a Client, content: Content) -> Scan<'a> {
+        let mut scan = Scan::new(store, self.readable.within(&self.prefix.0), content);
         scan.seek(self.from.clone().unwrap_or_default());
         scan
     }
@@ -69,8 +71,8 @@ impl Selection {
 
 pub async fn list(caller: &Caller, selection: Selection) -> Result<Value> {
     let store = caller.store()?;
-    let (children, next) =
-        selection.scan(&store, false).children(selection.prefix.0.len(), CHILDREN_MAX).await?;
+    let scan = selection.scan(&store, Content::Keys);
+    let (children, next) = scan.children(selection.prefix.0.len(), CHILDREN_MAX).await?;
     Ok(json!({ "children": children, "next": next }))
 }
 
@@ -79,6 +81,7 @@ pub async fn search(caller: &Caller, selection: Selection) -> Result<Value> {
     if selection.text.len() > TEXT_BYTES_MAX {
         return Err(Error::invalid(format!("search text exceeds {TEXT_BYTES_MAX} bytes")));
     }
+
     let store = caller.store()?;
     let text = Key::from(selection.text.clone()).0.to_ascii_lowercase();
     let finder = Finder::new(&text);
@@ -88,29 +91,42 @@ pub async fn search(caller: &Caller, selection: Selection) -> Result<Value> {
         lower.make_ascii_lowercase();
         finder.find(&lower)
     };
-    let mut scan = selection.scan(&store, true);
+
+    let mut scan = selection.scan(&store, Content::KeysAndValues);
     let start = Instant::now();
     let mut matches = Vec::new();
     let mut bytes = 0;
     let next = 'scan: loop {
         let Some(page) = scan.next().await? else { break None };
         for (index, KeyValue { key, value, .. }) in page.iter().enumerate() {
-            let Some(at) = find(value).or_else(|| find(key).map(|_| 0)) else { continue };
+            let at = match find(value) {
+                Some(at) => at,
+                None if find(key).is_some() => 0,
+                None => continue,
+            };
             if matches.len() == MATCHES_MAX || bytes > RESPONSE_BYTES {
+                // The next step reads the rest of this page again.
                 scan.keys -= page.len() - index;
                 break 'scan Some(Key::of(key));
             }
-            let around =
-                &value[at.saturating_sub(CONTEXT_BYTES)..value.len().min(at + text.len() + CONTEXT_BYTES)];
-            let excerpt = (!is_secret(key, value)).then(|| String::from_utf8_lossy(around));
+
+            let excerpt = if is_secret(key, value) { None } else { Some(excerpt(value, at, text.len())) };
             matches.push(json!({ "key": Key::of(key), "excerpt": excerpt }));
             bytes += key.len();
         }
+
         if !page.is_empty() && start.elapsed() >= SEARCH_STEP {
             break scan.position().cloned();
         }
     };
     Ok(json!({ "matches": matches, "next": next, "keys": scan.keys, "bytes": scan.bytes }))
+}
+
+/// Returns a match with the bytes around it.
+fn excerpt(value: &[u8], at: usize, match_bytes: usize) -> Cow<'_, str> {
+    let start = at.saturating_sub(CONTEXT_BYTES);
+    let end = value.len().min(at + match_bytes + CONTEXT_BYTES);
+    String::from_utf8_lossy(&value[start..end])
 }
 
 #[derive(Deserialize)]
@@ -125,46 +141,70 @@ pub struct History {
 async fn version_at(store: &Client, key: &[u8], revision: i64) -> Result<Option<KeyVersion>> {
     let found = match store.history_at(key, revision, 1).await {
         Err(error) if error.kind() == ErrorKind::FailedPrecondition => {
-            store.get(Get::new(key).at_revision(revision)).await.map(|mut response| {
-                let KeyValue { mod_revision: revision, value, lease, .. } = response.kvs.pop()?;
-                let (user, address) = Default::default();
-                Some(KeyVersion { revision, value: Some(value), lease, time_ms: None, user, address })
-            })
+            let response = store.get(Get::new(key).at_revision(revision)).await;
+            response.map(|mut response| response.kvs.pop().map(version_without_author))
         }
         versions => versions.map(|mut versions| versions.pop()),
     };
+
     match found {
         Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => Ok(None),
         found => Ok(found?),
     }
 }
 
-/// Returns versions of a key, newest first, and whether the list ends at a limit, a compaction or the first version.
+fn version_without_author(KeyValue { mod_revision, value, lease, .. }: KeyValue) -> KeyVersion {
+    KeyVersion {
+        revision: mod_revision,
+        value: Some(value),
+        lease,
+        time_ms: None,
+        user: Default::default(),
+        address: Default::default(),
+    }
+}
+
+/// The reason why a list of versions ends.
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+enum HistoryEnd {
+    /// The list has the first version of the key.
+    Start,
+    Compaction,
+    /// The response is full.
+    Limit,
+}
+
+/// Returns versions of a key, newest first, and the reason why the list ends.
 pub async fn history(caller: &Caller, History { key, mut until, reveal }: History) -> Result<Value> {
     let store = caller.store()?;
+
     let mut versions = Vec::new();
     let mut bytes = 0;
     let end = loop {
         let Some(version) = version_at(&store, &key.0, until).await? else {
             let before = store.get(Get::new(&key.0[..]).count_only().at_revision(until.max(1))).await;
             let is_compacted = before.is_err_and(|error| matches!(error.kind(), ErrorKind::Compacted { .. }));
-            break if is_compacted { "compaction" } else { "start" };
+            break if is_compacted { HistoryEnd::Compaction } else { HistoryEnd::Start };
         };
         if versions.len() == VERSIONS_MAX || bytes > RESPONSE_BYTES {
-            break "limit";
+            break HistoryEnd::Limit;
         }
-        (until, bytes) =
-            (version.revision - 1, bytes + version.value.as_ref().map_or(0, |value| value.len()));
+
+        until = version.revision - 1;
+        bytes += version.value.as_ref().map_or(0, |value| value.len());
         versions.push(version);
     };
-    let is_hidden =
-        !reveal && versions.iter().flat_map(|version| &version.value).any(|value| is_secret(&key.0, value));
+
+    let mut values = versions.iter().filter_map(|version| version.value.as_ref());
+    let is_hidden = !reveal && values.any(|value| is_secret(&key.0, value));
     let versions = versions.iter().map(|version| {
+        let shown = if is_hidden { None } else { version.value.as_ref() };
         json!({
             "revision": version.revision, "time_ms": version.time_ms, "author": version.author(),
             "lease": (version.lease != 0).then(|| format!("{:x}", version.lease)),
             "size_bytes": version.value.as_ref().map(|value| value.len()),
-            "value": version.value.as_ref().filter(|_| !is_hidden).map(|value| BASE64_STANDARD.encode(value)),
+            "value": shown.map(|value| BASE64_STANDARD.encode(value)),
         })
     });
     Ok(json!({ "versions": Value::from_iter(versions), "end": end, "is_hidden": is_hidden }))
@@ -191,28 +231,28 @@ enum Change {
 pub async fn write(caller: &Caller, Write { key: Key(key), based_on, change }: Write) -> Result<()> {
     let store = caller.store()?;
     let key = &key[..];
+
     let op: Op = match change {
         Change::Put(value) => {
-            let put = Put::new(
-                key,
-                BASE64_STANDARD.decode(value).map_err(|_| Error::invalid("value is not Base64"))?,
-            );
-            if based_on == 0 { put } else { put.keep_lease() }.into()
+            let value = BASE64_STANDARD.decode(value).map_err(|_| Error::invalid("value is not Base64"))?;
+            let put = Put::new(key, value);
+            let is_new = based_on == 0;
+            if is_new { put.into() } else { put.keep_lease().into() }
         }
         Change::Restore(to) => match version_at(&store, key, to).await? {
             Some(KeyVersion { revision, value: Some(value), lease, .. }) if revision == to => {
                 Put::new(key, value).lease(lease).into()
             }
             _ => {
-                return Err(Error::new(
-                    ErrorKind::NotFound,
-                    format!("version has been compacted revision={to}"),
-                ));
+                let text = format!("version has been compacted revision={to}");
+                return Err(Error::new(ErrorKind::NotFound, text));
             }
         },
         Change::Delete => Delete::new(key).into(),
     };
-    match store.txn().when(Compare::mod_revision(key, Is::Equal, based_on)).and_then(op).commit().await {
+
+    let is_unchanged = Compare::mod_revision(key, Is::Equal, based_on);
+    match store.txn().when(is_unchanged).and_then(op).commit().await {
         Ok(response) if response.succeeded => Ok(()),
         Ok(_) => {
             Err(Error::new(ErrorKind::Conflict, "another client has changed the key, and nothing was saved"))

@@ -29,6 +29,7 @@ pub async fn list(caller: &Caller, List { prefix, readable }: List) -> Result<Va
     let mut locks = store.locks_in(ranges, LOCKS_MAX + 1).await?;
     let is_partial = locks.len() > LOCKS_MAX;
     locks.truncate(LOCKS_MAX);
+
     let locks: Vec<_> =
         stream::iter(locks).map(|lock| describe(&store, lock)).buffered(CONCURRENT_READS).collect().await;
     Ok(json!({ "locks": locks, "is_partial": is_partial }))
@@ -44,11 +45,14 @@ fn owner(contender: &Contender) -> String {
 
 async fn describe(store: &Client, LockStatus { name, holder, since_ms, waiters, kind }: LockStatus) -> Value {
     let lease = store.lease_ttl(holder.lease, false).await.ok().flatten();
+    let lease =
+        lease.map(|lease| json!({ "left_s": lease.remaining.as_secs(), "ttl_s": lease.granted.as_secs() }));
+    let first_waiters = Value::from_iter(waiters.iter().take(WAITERS_MAX).map(owner));
+
     json!({
         "name": short(name.as_bytes()), "key": Key::of(&holder.key), "holder": owner(&holder),
         "kind": kind, "token": holder.revision, "since_ms": since_ms,
-        "lease": lease.map(|lease| json!({ "left_s": lease.remaining.as_secs(), "ttl_s": lease.granted.as_secs() })),
-        "waiter_count": waiters.len(), "waiters": Value::from_iter(waiters.iter().take(WAITERS_MAX).map(owner)),
+        "lease": lease, "waiter_count": waiters.len(), "waiters": first_waiters,
     })
 }
 
@@ -61,8 +65,9 @@ pub struct Release {
 /// Breaks a lock, if it still has the holder that the user has seen. The holder keeps its session and its other locks.
 pub async fn release(caller: &Caller, Release { key: Key(key), token }: Release) -> Result<()> {
     let is_held = Compare::create_revision(&key[..], Is::Equal, token);
-    match caller.store()?.txn().when(is_held).delete(&key[..]).commit().await?.succeeded {
-        true => Ok(()),
-        false => Err(Error::new(ErrorKind::Conflict, "this holder has already released the lock")),
+    let response = caller.store()?.txn().when(is_held).delete(&key[..]).commit().await?;
+    if !response.succeeded {
+        return Err(Error::new(ErrorKind::Conflict, "this holder has already released the lock"));
     }
+    Ok(())
 }

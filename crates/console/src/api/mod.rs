@@ -21,7 +21,7 @@ use tokio::time::timeout;
 pub use self::cluster::active_alarms;
 use crate::caller::{Caller, Login};
 use crate::error::{Error, Result};
-use crate::permits::{Permit, Permits};
+use crate::permits::{Permit, Permits, Quota};
 use crate::{Body, worker};
 
 /// Bytes that a call may read from the store, apart from the pages of a scan.
@@ -46,23 +46,58 @@ enum Class {
     Backup,
 }
 
-/// Returns the permits of each [`Class`].
-pub fn permits() -> [Permits; 6] {
-    [(8, 6), (3, 2), (2, 1), (48, 32), (4, 2), (2, 1)].map(|(count, share)| Permits::new(count, share))
+/// The permits of each [`Class`].
+#[derive(Debug)]
+pub struct ClassPermits {
+    small: Permits,
+    data: Permits,
+    worker: Permits,
+    wait: Permits,
+    login: Permits,
+    backup: Permits,
+}
+
+impl ClassPermits {
+    pub fn new() -> Self {
+        Self {
+            small: Permits::new(Quota { total: 8, per_address: 6 }),
+            data: Permits::new(Quota { total: 3, per_address: 2 }),
+            worker: Permits::new(Quota { total: 2, per_address: 1 }),
+            wait: Permits::new(Quota { total: 48, per_address: 32 }),
+            login: Permits::new(Quota { total: 4, per_address: 2 }),
+            backup: Permits::new(Quota { total: 2, per_address: 1 }),
+        }
+    }
+
+    fn of(&self, class: Class) -> &Permits {
+        match class {
+            Class::Small => &self.small,
+            Class::Data => &self.data,
+            Class::Worker => &self.worker,
+            Class::Wait => &self.wait,
+            Class::Login => &self.login,
+            Class::Backup => &self.backup,
+        }
+    }
 }
 
 /// The arguments of a call that needs none.
 type Nothing = serde::de::IgnoredAny;
 
-const READ: bool = false;
-const CHANGE: bool = true;
+/// The effect of a call on the store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Effect {
+    Read,
+    /// A read-only console refuses the call. After a timeout, it may have been applied.
+    Change,
+}
 
 macro_rules! calls {
     ($($effect:ident $class:ident $module:ident::$function:ident;)*) => {
-        /// Returns the class of a call, and whether it changes the store.
-        fn properties(name: &str) -> Result<(Class, bool)> {
+        /// Returns the class and the effect of a call.
+        fn properties(name: &str) -> Result<(Class, Effect)> {
             match name.split_once('/') {
-                $(Some((stringify!($module), stringify!($function))) => Ok((Class::$class, $effect)),)*
+                $(Some((stringify!($module), stringify!($function))) => Ok((Class::$class, Effect::$effect)),)*
                 _ => Err(unknown()),
             }
         }
@@ -71,8 +106,9 @@ macro_rules! calls {
         pub async fn run(caller: &Caller, name: &str, arguments: &[u8]) -> Result<String> {
             match name.split_once('/') {
                 $(Some((stringify!($module), stringify!($function))) => {
-                    let result = Box::pin($module::$function(caller, serde_json::from_slice(arguments)?));
-                    Ok(serde_json::to_string(&limit_reads(READ_BYTES_MAX, result).await?)?)
+                    let call = Box::pin($module::$function(caller, serde_json::from_slice(arguments)?));
+                    let result = limit_reads(READ_BYTES_MAX, call).await?;
+                    Ok(serde_json::to_string(&result)?)
                 })*
                 _ => Err(unknown()),
             }
@@ -81,46 +117,48 @@ macro_rules! calls {
 }
 
 calls! {
-    READ Small access::session;
-    READ Data access::list;
-    READ Data access::explain;
-    CHANGE Small access::change;
-    READ Small cluster::status;
-    READ Small cluster::activity;
-    CHANGE Small cluster::change;
-    READ Data config::list;
-    READ Worker config::get;
-    READ Worker config::diff;
-    READ Worker config::preview;
-    CHANGE Worker config::publish;
-    CHANGE Worker config::conclude;
-    CHANGE Worker config::delete;
-    READ Wait keys::changed;
-    READ Data keys::list;
-    READ Data keys::search;
-    READ Data keys::history;
-    CHANGE Data keys::write;
-    READ Data locks::list;
-    CHANGE Data locks::release;
-    READ Data services::list;
-    READ Data services::instances;
-    CHANGE Worker services::drain;
+    Read Small access::session;
+    Read Data access::list;
+    Read Data access::explain;
+    Change Small access::change;
+    Read Small cluster::status;
+    Read Small cluster::activity;
+    Change Small cluster::change;
+    Read Data config::list;
+    Read Worker config::get;
+    Read Worker config::diff;
+    Read Worker config::preview;
+    Change Worker config::publish;
+    Change Worker config::conclude;
+    Change Worker config::delete;
+    Read Wait keys::changed;
+    Read Data keys::list;
+    Read Data keys::search;
+    Read Data keys::history;
+    Change Data keys::write;
+    Read Data locks::list;
+    Change Data locks::release;
+    Read Data services::list;
+    Read Data services::instances;
+    Change Worker services::drain;
 }
 
 fn unknown() -> Error {
     Error::new(ErrorKind::NotFound, "no such call, reload the page")
 }
 
-async fn admit(caller: &Caller, class: Class, is_change: bool, arguments: &[u8]) -> Result<Permit> {
-    if is_change && caller.shared.config.is_read_only {
+async fn admit(caller: &Caller, class: Class, effect: Effect, arguments: &[u8]) -> Result<Permit> {
+    if effect == Effect::Change && caller.shared.config.is_read_only {
         return Err(Error::new(ErrorKind::PermissionDenied, "this console is read-only"));
     }
-    if !matches!(class, Class::Data | Class::Worker) && arguments.len() > SMALL_BYTES_MAX {
+    let carries_values = matches!(class, Class::Data | Class::Worker);
+    if !carries_values && arguments.len() > SMALL_BYTES_MAX {
         return Err(Error::invalid(format!("request exceeds {SMALL_BYTES_MAX} bytes")));
     }
+
     // A browser that cannot wait for a change polls instead.
     let patience = if class == Class::Wait { Duration::ZERO } else { QUEUE_TIMEOUT };
-    let permit = caller.shared.permits[class as usize].acquire(caller.identity.address, patience).await;
+    let permit = caller.shared.permits.of(class).acquire(caller.identity.address, patience).await;
     permit.ok_or_else(|| {
         Error::new(ErrorKind::ResourceExhausted, "console is busy with other requests, retry later")
     })
@@ -128,44 +166,51 @@ async fn admit(caller: &Caller, class: Class, is_change: bool, arguments: &[u8])
 
 /// Admits and runs a call, and returns its JSON.
 pub async fn call(caller: &Caller, name: &str, arguments: &[u8]) -> Result<String> {
-    let (class, is_change) = properties(name)?;
+    let (class, effect) = properties(name)?;
+
     // A stranger must not occupy scarce permits. etcd 3.4 also serves some small calls without a login.
-    if class != Class::Small || (caller.connect.is_none() && name != "access/session") {
-        let _permit = admit(caller, Class::Small, is_change, b"").await?;
+    let has_scarce_permits = class != Class::Small;
+    let may_be_etcd = caller.connect.is_none();
+    if has_scarce_permits || (may_be_etcd && name != "access/session") {
+        let _permit = admit(caller, Class::Small, effect, b"").await?;
         access::check_login(caller).await?;
     }
-    let _permit = admit(caller, class, is_change, arguments).await?;
+
+    let _permit = admit(caller, class, effect, arguments).await?;
     let result = match class {
-        Class::Worker => timeout(CALL_TIMEOUT, worker::call(caller, name, arguments, is_change)).await,
+        Class::Worker => timeout(CALL_TIMEOUT, worker::call(caller, name, arguments, effect)).await,
         _ => timeout(CALL_TIMEOUT, run(caller, name, arguments)).await,
     };
     result.map_err(|_| Error {
-        maybe_applied: is_change,
+        maybe_applied: effect == Effect::Change,
         ..Error::new(ErrorKind::ResourceExhausted, format!("request takes too long timeout={CALL_TIMEOUT:?}"))
     })?
 }
 
 /// Returns the login for a name and a password; `None` if authentication is disabled.
 pub async fn log_in(caller: &Caller, arguments: &[u8]) -> Result<Option<Login>> {
-    let _permit = admit(caller, Class::Login, READ, arguments).await?;
+    let _permit = admit(caller, Class::Login, Effect::Read, arguments).await?;
     access::log_in(&caller.anonymous(), serde_json::from_slice(arguments)?).await
 }
 
 /// Streams a backup. A read-only console refuses it, because it holds all secrets and the hashes of the passwords.
 pub async fn backup(caller: &Caller) -> Result<Response<Body>> {
-    let permit = admit(caller, Class::Backup, CHANGE, b"").await?;
+    let permit = admit(caller, Class::Backup, Effect::Change, b"").await?;
     let mut pieces = cluster::snapshot(caller).await?;
+
     // A refusal must arrive as an error, and not as an empty file.
     let first = futures_util::stream::iter(pieces.try_next().await?.map(Ok));
     let frames = futures_util::StreamExt::chain(first, pieces).map_ok(move |piece| {
+        // The body holds the permit until the download ends.
         let _held = &permit;
         Frame::data(piece)
     });
+
     let mut response = Response::new(Body::new(StreamBody::new(frames)));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-    headers
-        .insert(header::CONTENT_DISPOSITION, HeaderValue::from_static("attachment; filename=\"backup.db\""));
+    let disposition = HeaderValue::from_static("attachment; filename=\"backup.db\"");
+    headers.insert(header::CONTENT_DISPOSITION, disposition);
     Ok(response)
 }
 

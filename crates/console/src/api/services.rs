@@ -9,7 +9,7 @@ use super::short;
 use crate::caller::Caller;
 use crate::error::Result;
 use crate::key::Range;
-use crate::scan::{Readable, Scan};
+use crate::scan::{Content, Readable, Scan};
 
 /// A list ends after this many bytes of records.
 const SERVICES_BYTES_MAX: usize = 32 << 20;
@@ -45,6 +45,28 @@ pub struct Service {
     zones: BTreeSet<String>,
 }
 
+impl Service {
+    fn count(&mut self, health: Health) {
+        match health {
+            Health::Up => self.up += 1,
+            Health::Degraded => self.degraded += 1,
+            // An instance whose check has never passed stays in this state.
+            Health::Down | Health::Starting => self.down += 1,
+            _ => self.paused += 1,
+        }
+    }
+}
+
+/// Adds a version or a zone to a summary that has room for it. Returns the bytes that were added.
+fn add_label(labels: &mut BTreeSet<String>, label: &str) -> usize {
+    let label = short(label.as_bytes());
+    let bytes = label.len();
+    if label.is_empty() || labels.len() >= LABELS_MAX {
+        return 0;
+    }
+    if labels.insert(label) { bytes } else { 0 }
+}
+
 /// Returns the prefix `services/<namespace>/<service>/` of a key, or all of a shorter key.
 fn service_prefix(key: &[u8]) -> &[u8] {
     memchr::memchr_iter(b'/', key).nth(2).map_or(key, |slash| &key[..=slash])
@@ -67,12 +89,14 @@ async fn collect<T>(
     let mut list = Rows { rows: Vec::new(), unreadable: 0, is_partial: false };
     let mut bytes = 0;
     let mut share = Share::default();
+
     while let Some(page) = scan.next().await? {
         for kv in &page {
             let prefix = service_prefix(&kv.key);
             if share.prefix != prefix {
                 share = Share { prefix: prefix.to_vec(), ..Share::default() };
             }
+
             if share.keys >= SERVICE_KEYS_MAX || share.bytes >= SERVICE_BYTES_MAX {
                 list.is_partial = true;
                 if let Some(end) = Range::prefix(prefix).end {
@@ -90,10 +114,12 @@ async fn collect<T>(
             bytes += charged;
 
             list.unreadable += usize::from(instance.is_none());
-            if bytes > bytes_max
-                || list.rows.len() == ROWS_MAX
-                || instance.is_some_and(|one| !add(&mut list.rows, one))
-            {
+            if bytes > bytes_max || list.rows.len() == ROWS_MAX {
+                return Ok(Rows { is_partial: true, ..list });
+            }
+            let Some(instance) = instance else { continue };
+            let has_room = add(&mut list.rows, instance);
+            if !has_room {
                 return Ok(Rows { is_partial: true, ..list });
             }
         }
@@ -110,30 +136,23 @@ pub struct List {
 pub async fn list(caller: &Caller, List { readable }: List) -> Result<Rows<Service>> {
     let store = caller.store()?;
     let mut bytes = 0;
-    let add = |services: &mut Vec<Service>,
-               Instance { namespace, service: name, health, version, zone, .. }| {
+    let add = |services: &mut Vec<Service>, instance: Instance| {
+        let Instance { namespace, service: name, health, version, zone, .. } = instance;
         // The keys of a service are adjacent.
         if services.last().is_none_or(|last| (&last.namespace, &last.name) != (&namespace, &name)) {
             bytes += namespace.len() + name.len();
             services.push(Service { namespace, name, ..Service::default() });
         }
+
         let service = services.last_mut().expect("was added");
-        *match health {
-            Health::Up => &mut service.up,
-            Health::Degraded => &mut service.degraded,
-            // An instance whose check has never passed stays in this state.
-            Health::Down | Health::Starting => &mut service.down,
-            _ => &mut service.paused,
-        } += 1;
-        for (labels, label) in [(&mut service.versions, version), (&mut service.zones, zone)] {
-            let label = short(label.as_bytes());
-            if !label.is_empty() && labels.len() < LABELS_MAX && labels.insert(label.clone()) {
-                bytes += label.len();
-            }
-        }
+        service.count(health);
+        bytes += add_label(&mut service.versions, &version);
+        bytes += add_label(&mut service.zones, &zone);
         bytes < NAMES_BYTES_MAX
     };
-    collect(Scan::new(&store, readable.within(b"services/"), true), SERVICES_BYTES_MAX, add).await
+
+    let scan = Scan::new(&store, readable.within(b"services/"), Content::KeysAndValues);
+    collect(scan, SERVICES_BYTES_MAX, add).await
 }
 
 #[derive(Deserialize)]
@@ -146,9 +165,12 @@ pub struct Instances {
 pub async fn instances(caller: &Caller, Instances { namespace, service }: Instances) -> Result<Rows<String>> {
     let store = caller.store()?;
     let ranges = Readable(None).within(format!("services/{namespace}/{service}/").as_bytes());
-    let add =
-        |all: &mut Vec<_>, instance| serde_json::to_string(&instance).map(|text| all.push(text)).is_ok();
-    collect(Scan::new(&store, ranges, true), INSTANCES_BYTES_MAX, add).await
+    let add = |rows: &mut Vec<String>, instance: Instance| {
+        let Ok(text) = serde_json::to_string(&instance) else { return false };
+        rows.push(text);
+        true
+    };
+    collect(Scan::new(&store, ranges, Content::KeysAndValues), INSTANCES_BYTES_MAX, add).await
 }
 
 #[derive(Deserialize)]
