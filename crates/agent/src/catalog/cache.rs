@@ -63,13 +63,17 @@ impl Namespace {
 
     /// Fills the view from its cache. Without a usable one, the view waits for the store.
     pub(crate) fn load(&self, path: &Path) {
-        let mut replay =
-            Replay { bytes_max: self.bytes_max.saturating_mul(CACHE_GROWTH_MAX), ..Replay::default() };
+        let bytes_max = self.bytes_max.saturating_mul(CACHE_GROWTH_MAX);
+        let mut replay = Replay { bytes_max, ..Replay::default() };
         let extent = match journal::read(path, |line| replay.apply(line)) {
             Ok(extent) => extent,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return,
-            Err(error) => return tracing::warn!(%error, ?path, "cannot use the cache, waiting for the store"),
+            Err(error) => {
+                tracing::warn!(%error, ?path, "cannot use the cache, waiting for the store");
+                return;
+            }
         };
+
         if path.metadata().is_ok_and(|file| file.len() > extent.valid_bytes) {
             tracing::warn!(
                 ?path,
@@ -88,7 +92,9 @@ impl Namespace {
             has_dotted_names: self.layout.is_foreign(),
             ..View::default()
         };
-        view.publish(replay.services.into_iter().map(|(key, service)| (key, service.finish())).collect());
+        let services = replay.services.into_iter().map(|(key, service)| (key, service.finish()));
+        view.publish(services.collect());
+
         *self.saved.lock() = Some(Saved { services: view.services.clone(), position, extent });
         self.view.send_replace(view);
     }
@@ -111,6 +117,7 @@ impl Namespace {
         if !view.is_ready {
             return Ok(());
         }
+
         let services = view.services.clone();
         let position = Position {
             current_at: view.stale_since.unwrap_or_else(SystemTime::now),
@@ -188,8 +195,13 @@ struct Replay {
 struct ReplayedService {
     name: String,
     index: u64,
-    /// By service and id, each with the length of its line.
-    entries: BTreeMap<(String, String), (Arc<Entry>, usize)>,
+    /// By service and id.
+    entries: BTreeMap<(String, String), ReplayedEntry>,
+}
+
+struct ReplayedEntry {
+    entry: Arc<Entry>,
+    line_bytes: usize,
 }
 
 impl Replay {
@@ -203,7 +215,7 @@ impl Replay {
             }
             Record::ForgetService { name } => {
                 let service = self.services.remove(&name).unwrap_or_default();
-                self.bytes -= service.entries.values().map(|(_, bytes)| bytes).sum::<usize>();
+                self.bytes -= service.entries.values().map(|replayed| replayed.line_bytes).sum::<usize>();
             }
             Record::Put(entry) => self.put(*entry, line.len()),
             Record::Remove { service, id } => self.remove(&(service, id)),
@@ -228,22 +240,22 @@ impl Replay {
             Entry { create_index: read.create_index, ..Entry::new(read.instance, read.index, read.ip) };
         if entry.bytes <= ENTRY_BYTES_MAX {
             self.bytes += line_bytes;
-            self.service(&key.0).entries.insert(key, (Arc::new(entry), line_bytes));
+            self.service(&key.0).entries.insert(key, ReplayedEntry { entry: Arc::new(entry), line_bytes });
         } else if INVALID_RECORDS.is_worth_a_log_line() {
             tracing::warn!(service = ?key.0, "cached record too large, skipped");
         }
     }
 
     fn remove(&mut self, key: &(String, String)) {
-        if let Some((_, bytes)) = self.service(&key.0).entries.remove(key) {
-            self.bytes -= bytes;
+        if let Some(removed) = self.service(&key.0).entries.remove(key) {
+            self.bytes -= removed.line_bytes;
         }
     }
 }
 
 impl ReplayedService {
     fn finish(self) -> Service {
-        let entries: Vec<_> = self.entries.into_values().map(|(entry, _)| entry).collect();
+        let entries: Vec<_> = self.entries.into_values().map(|replayed| replayed.entry).collect();
         let emptied = entries.is_empty().then(Instant::now);
         Service { name: self.name, index: self.index, entries, emptied, ..Service::default() }
     }

@@ -17,17 +17,34 @@ use crate::Result;
 use crate::disk::DataDir;
 use crate::metrics::INVALID_RECORDS;
 
-const SECOND: Duration = Duration::from_secs(1);
+/// Pause after a failed read of the registry.
+const FOLLOW_RETRY: Duration = Duration::from_secs(1);
 const RESOLVE_EVERY: Duration = Duration::from_secs(10);
+/// Pause between two rounds of lookups for new entries.
+const RESOLVE_NEW_PAUSE: Duration = Duration::from_millis(100);
+/// Longest time for which a new view waits for its addresses before it is served.
+const FIRST_RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Concurrent lookups of one round, and of all views.
 const LOOKUPS_MAX: usize = 16;
+const ALL_LOOKUPS_MAX: usize = 4 * LOOKUPS_MAX;
 /// A round starts no lookup after this time, so that one service's slow names do not delay the next round.
 const LOOKUP_ROUND: Duration = Duration::from_secs(2);
 /// After a change that took this long to apply, further changes are collected for as long, and applied together.
 const SLOW_CHANGE: Duration = Duration::from_millis(2);
 /// An unchanged view is saved at this interval, which keeps the age in the cache close to the truth.
 const SAVE_AGE_EVERY: Duration = Duration::from_secs(600);
-/// Longest pause after a failed save. The next attempt writes the whole view.
+/// First and longest pause after a failed save. The next attempt writes the whole view.
+const SAVE_RETRY_MIN: Duration = Duration::from_secs(1);
 const SAVE_RETRY_MAX: Duration = Duration::from_secs(30);
+/// The pause after a save is this many times as long as the save, within the bounds below.
+const SAVE_PAUSE_FACTOR: u32 = 20;
+const SAVE_PAUSE_MIN: Duration = Duration::from_millis(100);
+const SAVE_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// In a partial view, a service that is larger than this part of the limit may lack records: a 64th.
+const LARGE_SERVICE_DIVISOR: usize = 64;
+
+/// A host name, and the services that have an instance on it.
+type Host = (String, BTreeSet<String>);
 
 impl Namespace {
     /// Gives an instance the name under which its namespace is exported.
@@ -38,51 +55,73 @@ impl Namespace {
 
     /// Runs for the life of the agent.
     pub(crate) async fn maintain(self: Arc<Self>, client: Client, disk: DataDir) {
-        let follow = async {
-            let mut reported = None;
-            loop {
-                let Err(error) = self.follow(&client).await;
-                if self.set_stale(true) | (reported.replace(error.kind()) != Some(error.kind())) {
-                    tracing::warn!(%error, namespace = self.name, "cannot read the registry, will retry");
-                }
-                sleep(SECOND).await;
+        tokio::join!(
+            self.keep_following(&client),
+            self.keep_saving(&disk),
+            self.keep_refreshing(),
+            self.resolve_new_entries()
+        );
+    }
+
+    async fn keep_following(&self, client: &Client) {
+        let mut last_kind = None;
+        loop {
+            let Err(error) = self.follow(client).await;
+            let became_stale = self.set_stale(true);
+            if became_stale || last_kind != Some(error.kind()) {
+                tracing::warn!(%error, namespace = self.name, "cannot read the registry, will retry");
             }
-        };
-        let save = async {
-            let mut view = self.view.subscribe();
-            loop {
-                let _ = timeout(SAVE_AGE_EVERY, view.changed()).await;
-                let start = Instant::now();
-                let mut pause = SECOND;
-                while !self.save(&disk).await {
-                    sleep(pause).await;
-                    pause = (pause * 2).min(SAVE_RETRY_MAX);
-                }
-                sleep((start.elapsed() * 20).clamp(SECOND / 10, 5 * SECOND)).await;
+            last_kind = Some(error.kind());
+            sleep(FOLLOW_RETRY).await;
+        }
+    }
+
+    async fn keep_saving(self: &Arc<Self>, disk: &DataDir) {
+        let mut view = self.view.subscribe();
+        loop {
+            let _ = timeout(SAVE_AGE_EVERY, view.changed()).await;
+
+            let start = Instant::now();
+            let mut retry_pause = SAVE_RETRY_MIN;
+            while !self.save(disk).await {
+                sleep(retry_pause).await;
+                retry_pause = (retry_pause * 2).min(SAVE_RETRY_MAX);
             }
-        };
-        let refresh = async {
-            loop {
-                sleep(RESOLVE_EVERY).await;
-                self.view.send_if_modified(|view| view.purge(Instant::now()));
-                self.resolve(Entry::has_host_name).await;
-            }
-        };
-        let resolve_new = async {
-            let mut view = self.view.subscribe();
-            let mut seen = 0;
-            while view.changed().await.is_ok() {
-                let since = std::mem::replace(&mut seen, view.borrow().index);
-                self.resolve(|entry| entry.index > since && entry.ip.is_none()).await;
-                sleep(SECOND / 10).await;
-            }
-        };
-        tokio::join!(follow, save, refresh, resolve_new);
+
+            let pause = start.elapsed() * SAVE_PAUSE_FACTOR;
+            sleep(pause.clamp(SAVE_PAUSE_MIN, SAVE_PAUSE_MAX)).await;
+        }
+    }
+
+    /// Forgets empty services, and looks up all host names again.
+    async fn keep_refreshing(&self) {
+        loop {
+            sleep(RESOLVE_EVERY).await;
+            self.view.send_if_modified(|view| view.purge(Instant::now()));
+            self.resolve(Entry::has_host_name).await;
+        }
+    }
+
+    async fn resolve_new_entries(&self) {
+        let mut view = self.view.subscribe();
+        let mut resolved_index = 0;
+        while view.changed().await.is_ok() {
+            let index = view.borrow().index;
+            self.resolve(|entry| entry.index > resolved_index && entry.ip.is_none()).await;
+            resolved_index = index;
+            sleep(RESOLVE_NEW_PAUSE).await;
+        }
     }
 
     /// Uses the keys directly, because a subscription would keep a second copy of each instance.
     async fn follow(&self, client: &Client) -> folkmoot_client::Result<Infallible> {
         let mut keys = self.layout.view(&client.with_view_limit(self.bytes_max), None).await?;
+        self.start_from(&keys).await;
+        self.follow_changes(&mut keys).await
+    }
+
+    /// Makes the view equal to the keys, and marks it as ready and current.
+    async fn start_from(&self, keys: &PrefixView) {
         INVALID_RECORDS.add(keys.skipped());
         let (put, removed) = self.view.borrow().difference(keys.values().filter_map(|kv| self.read(kv)));
         self.view.send_modify(|view| {
@@ -96,22 +135,29 @@ impl Namespace {
             }
         });
         drop(removed);
-        if !self.view.borrow().is_ready {
-            let _ = timeout(2 * SECOND, self.resolve(Entry::has_host_name)).await;
-        }
-        self.view.send_modify(|view| (view.is_ready, view.stale_since) = (true, None));
 
+        if !self.view.borrow().is_ready {
+            let _ = timeout(FIRST_RESOLVE_TIMEOUT, self.resolve(Entry::has_host_name)).await;
+        }
+        self.view.send_modify(|view| {
+            view.is_ready = true;
+            view.stale_since = None;
+        });
+    }
+
+    async fn follow_changes(&self, keys: &mut PrefixView) -> folkmoot_client::Result<Infallible> {
         // A change costs time in proportion to its service, so a large and busy one would make the view fall behind.
         let mut changed = BTreeSet::new();
         let mut next_apply = Instant::now();
         loop {
             let start = Instant::now();
             if !changed.is_empty() && start >= next_apply {
-                self.apply(&keys, std::mem::take(&mut changed));
+                self.apply(keys, std::mem::take(&mut changed));
                 if start.elapsed() >= SLOW_CHANGE {
                     next_apply = Instant::now() + start.elapsed();
                 }
             }
+
             let event = tokio::select! {
                 event = keys.next() => event?,
                 () = sleep_until(next_apply.into()), if !changed.is_empty() => continue,
@@ -148,11 +194,10 @@ impl Namespace {
         let mut put = Vec::new();
         let mut removed = Vec::new();
         for key in changed {
-            match keys.get(&key).and_then(|kv| self.read(kv)) {
-                Some(instance) => put.push(instance),
-                None => {
-                    removed.extend(self.layout.names(&key).map(|(service, id)| (service.into(), id.into())))
-                }
+            if let Some(instance) = keys.get(&key).and_then(|kv| self.read(kv)) {
+                put.push(instance);
+            } else if let Some((service, id)) = self.layout.names(&key) {
+                removed.push((service.into(), id.into()));
             }
         }
         self.view.send_modify(|view| view.apply(keys.revision(), put, &removed));
@@ -161,8 +206,11 @@ impl Namespace {
     /// Returns whether this was a change.
     fn set_stale(&self, is_stale: bool) -> bool {
         self.view.send_if_modified(|view| {
-            let since = is_stale.then(|| view.stale_since.unwrap_or_else(SystemTime::now));
-            std::mem::replace(&mut view.stale_since, since) != since
+            if view.stale_since.is_some() == is_stale {
+                return false;
+            }
+            view.stale_since = is_stale.then(SystemTime::now);
+            true
         })
     }
 
@@ -170,37 +218,27 @@ impl Namespace {
     async fn resolve(&self, selects: impl Fn(&Entry) -> bool) {
         let mut services_by_host = BTreeMap::<String, BTreeSet<String>>::new();
         for entry in self.view.borrow().entries().filter(|entry| selects(entry)) {
-            services_by_host
-                .entry(entry.instance.host.clone())
-                .or_default()
-                .insert(entry.instance.service.clone());
+            let Instance { host, service, .. } = &entry.instance;
+            services_by_host.entry(host.clone()).or_default().insert(service.clone());
         }
-        let lookup = |(host, services): (String, BTreeSet<String>)| async move {
-            static OF_ALL_VIEWS: Semaphore = Semaphore::const_new(4 * LOOKUPS_MAX);
-            let found = crate::os::lookup(&host, OF_ALL_VIEWS.acquire().await).await;
-            // The lowest address is stable if the name server rotates them, and prefers IPv4.
-            let ips = found.into_iter().flatten();
-            let Some(ip) = ips.filter(|ip| !ip.is_unspecified()).min() else { return };
-            for service in services {
-                self.view.send_if_modified(|view| view.set_ip(&service, &host, ip));
-            }
-        };
-
-        // Services take turns. The order within each is random, so that later rounds reach the remaining names.
         let mut hosts: Vec<_> = services_by_host.into_iter().collect();
-        hosts.shuffle(&mut rand::rng());
-        let mut counts = BTreeMap::<_, usize>::new();
-        hosts.sort_by_cached_key(|(_, services)| {
-            let ranks = services
-                .iter()
-                .map(|name| *counts.entry(name.clone()).and_modify(|count| *count += 1).or_default());
-            ranks.min()
-        });
+        interleave_services(&mut hosts);
 
         let end = Instant::now() + LOOKUP_ROUND;
         let mut hosts = hosts.into_iter();
         let in_time = std::iter::from_fn(|| hosts.next().filter(|_| Instant::now() < end));
-        stream::iter(in_time).for_each_concurrent(LOOKUPS_MAX, lookup).await;
+        stream::iter(in_time).for_each_concurrent(LOOKUPS_MAX, |host| self.resolve_host(host)).await;
+    }
+
+    async fn resolve_host(&self, (host, services): Host) {
+        static OF_ALL_VIEWS: Semaphore = Semaphore::const_new(ALL_LOOKUPS_MAX);
+        let Ok(ips) = crate::os::lookup(&host, OF_ALL_VIEWS.acquire().await).await else { return };
+
+        // The lowest address is stable if the name server rotates them, and prefers IPv4.
+        let Some(ip) = ips.into_iter().filter(|ip| !ip.is_unspecified()).min() else { return };
+        for service in services {
+            self.view.send_if_modified(|view| view.set_ip(&service, &host, ip));
+        }
     }
 
     /// Waits until one service, or all, are at least as new in the view as they are in the store now.
@@ -209,8 +247,10 @@ impl Namespace {
         static WHOLE_READS: Semaphore = Semaphore::const_new(1);
         let _permit = if service.is_none() { WHOLE_READS.acquire().await.ok() } else { None };
 
-        let spelling =
-            service.map(|name| self.view.borrow().service(name).map_or(name, |known| &known.name).to_owned());
+        let spelling = service.map(|name| match self.view.borrow().service(name) {
+            Some(known) => known.name.clone(),
+            None => name.to_owned(),
+        });
         let stored = self.layout.view(&client.with_view_limit(self.bytes_max), spelling.as_deref()).await?;
         let revision = stored.revision();
         let instances: Vec<_> = stored.values().filter_map(|kv| self.read(kv)).collect();
@@ -233,6 +273,25 @@ impl Namespace {
 
     /// Two readers can skip different records of such a service. It must not fail the consistent reads of all others.
     fn may_lack_records(&self, view: &View, service: &str) -> bool {
-        view.is_partial && view.service(service).is_some_and(|service| service.bytes > self.bytes_max / 64)
+        let large_bytes = self.bytes_max / LARGE_SERVICE_DIVISOR;
+        view.is_partial && view.service(service).is_some_and(|service| service.bytes > large_bytes)
     }
+}
+
+/// Orders hosts so that services take turns. The order within each service is random, so that later rounds reach the
+/// remaining names.
+fn interleave_services(hosts: &mut [Host]) {
+    hosts.shuffle(&mut rand::rng());
+
+    // The rank of a host is its earliest position among the hosts of one of its services.
+    let mut hosts_by_service = BTreeMap::<String, usize>::new();
+    hosts.sort_by_cached_key(|(_, services)| {
+        let mut rank = usize::MAX;
+        for service in services {
+            let earlier_hosts = hosts_by_service.entry(service.clone()).or_default();
+            rank = rank.min(*earlier_hosts);
+            *earlier_hosts += 1;
+        }
+        rank
+    });
 }

@@ -44,11 +44,18 @@ pub struct Namespace {
 
 /// Returns the exported name and the layout for a value of `--namespace`: `NAME`, or `[NAME=]FORMAT:[PREFIX]`.
 pub(crate) fn parse_namespace(text: &str) -> (&str, Layout) {
-    match (text.split_once(':'), text.split_once('=')) {
-        (Some((format, _)), _) if Layout::of(text).is_foreign() => (format, Layout::of(text)),
-        (_, Some((name, source))) if source.contains(':') => (name, Layout::of(source)),
-        _ => (text, Layout::of(text)),
+    let layout = Layout::of(text);
+    if layout.is_foreign()
+        && let Some((format, _)) = text.split_once(':')
+    {
+        return (format, layout);
     }
+    if let Some((name, source)) = text.split_once('=')
+        && source.contains(':')
+    {
+        return (name, Layout::of(source));
+    }
+    (text, layout)
 }
 
 impl Catalog {
@@ -116,16 +123,19 @@ pub(crate) fn repeated_bytes(instance: &Instance, checks: usize) -> usize {
         return 0;
     }
     let repeated = (&instance.tags, &instance.id, &instance.service, &instance.node, &instance.host);
-    (checks - 1) * (CHECK_BYTES + serde_json::to_vec(&repeated).map_or(0, |json| json.len()))
+    let text_bytes = serde_json::to_vec(&repeated).map_or(0, |json| json.len());
+    (checks - 1) * (CHECK_BYTES + text_bytes)
 }
 
 impl Entry {
     fn new(instance: Instance, index: u64, ip: Option<IpAddr>) -> Self {
         let Instance { id, service, host, node, zone, version, tags, attrs, ports, checks, .. } = &instance;
         let name_bytes: usize = [id, service, host, node, zone, version].map(String::len).iter().sum();
+
         let labels = tags.iter().chain(attrs.keys()).chain(attrs.values()).chain(ports.keys());
         let labels = labels.chain(checks.iter().flat_map(|check| [&check.id, &check.name]));
         let label_bytes: usize = labels.map(|label| STRING_BYTES + label.len()).sum();
+
         let bytes = INSTANCE_BYTES + name_bytes + label_bytes + repeated_bytes(&instance, checks.len());
         Self { instance, index, create_index: index, ip, bytes }
     }
@@ -166,6 +176,17 @@ impl Service {
     fn position(&self, service: &str, id: &str) -> Result<usize, usize> {
         self.entries
             .binary_search_by(|entry| (&*entry.instance.service, &*entry.instance.id).cmp(&(service, id)))
+    }
+
+    /// Inserts an entry, or replaces the one with its id and keeps the `create_index` of that one.
+    fn put(&mut self, mut entry: Entry) {
+        match self.position(&entry.instance.service, &entry.instance.id) {
+            Ok(at) => {
+                entry.create_index = self.entries[at].create_index;
+                self.entries[at] = Arc::new(entry);
+            }
+            Err(at) => self.entries.insert(at, Arc::new(entry)),
+        }
     }
 
     fn has_same_registrations(&self, other: &Self) -> bool {
@@ -222,7 +243,8 @@ impl View {
 
     pub(crate) fn instance(&self, service: &str, id: &str) -> Option<&Instance> {
         let found = self.service(service)?;
-        Some(&found.entries[found.position(service, id).ok()?].instance)
+        let at = found.position(service, id).ok()?;
+        Some(&found.entries[at].instance)
     }
 
     pub(crate) fn entries(&self) -> impl Iterator<Item = &Arc<Entry>> {
@@ -244,16 +266,22 @@ impl View {
         let mut missing: BTreeSet<_> =
             self.entries().map(|entry| (&entry.instance.service, &entry.instance.id)).collect();
         let mut put = Vec::new();
+
         for new in snapshot {
             let old = self.instance(&new.service, &new.id);
             if let Some(old) = old {
                 missing.remove(&(&old.service, &old.id));
             }
-            put.extend((old != Some(&new)).then_some(new));
+            if old != Some(&new) {
+                put.push(new);
+            }
         }
-        (put, missing.into_iter().map(|(service, id)| (service.clone(), id.clone())).collect())
+
+        let removed = missing.into_iter().map(|(service, id)| (service.clone(), id.clone())).collect();
+        (put, removed)
     }
 
+    /// Puts instances, and removes others by service and id. Services that are unchanged keep their index.
     pub(crate) fn apply(
         &mut self,
         revision: i64,
@@ -262,6 +290,7 @@ impl View {
     ) {
         self.revision = revision;
         let index = revision.unsigned_abs().max(self.index + 1);
+
         let mut drafts = BTreeMap::new();
         for (name, id) in removed.iter().filter(|(name, id)| self.instance(name, id).is_some()) {
             let service = self.draft(&mut drafts, name);
@@ -271,51 +300,59 @@ impl View {
         }
         for instance in put.into_iter().filter(|new| self.instance(&new.service, &new.id) != Some(new)) {
             let service = self.draft(&mut drafts, &instance.service);
-            let known_ip = || {
-                self.service(&instance.service)?
-                    .entries
-                    .iter()
-                    .find(|entry| entry.instance.host == instance.host)?
-                    .ip
-            };
-            let ip = instance.host.parse().ok().as_ref().map(IpAddr::to_canonical).or_else(known_ip);
-            let at = service.position(&instance.service, &instance.id);
-            let create_index = at.map_or(index, |at| service.entries[at].create_index);
-            let entry = Arc::new(Entry { create_index, ..Entry::new(instance, index, ip) });
-            match at {
-                Ok(at) => service.entries[at] = entry,
-                Err(at) => service.entries.insert(at, entry),
-            }
+            let ip = self.known_ip(&instance);
+            service.put(Entry::new(instance, index, ip));
         }
+
         for (key, service) in &mut drafts {
             match service.entries.first() {
-                Some(first) => (service.name, service.emptied) = (first.instance.service.clone(), None),
+                Some(first) => {
+                    service.name = first.instance.service.clone();
+                    service.emptied = None;
+                }
                 None => service.emptied = Some(Instant::now()),
             }
-            (service.index, self.index) = (index, index);
-            if !self.services.get(key).is_some_and(|old| old.has_same_registrations(service)) {
+
+            service.index = index;
+            self.index = index;
+            let has_same_registrations =
+                self.services.get(key).is_some_and(|old| old.has_same_registrations(service));
+            if !has_same_registrations {
                 self.names_index = index;
             }
         }
         self.publish(drafts);
     }
 
+    /// Returns the host of an instance if it is an address, or else the address that its service has for that name.
+    fn known_ip(&self, instance: &Instance) -> Option<IpAddr> {
+        if let Ok(ip) = instance.host.parse::<IpAddr>() {
+            return Some(ip.to_canonical());
+        }
+        let service = self.service(&instance.service)?;
+        let on_same_host = service.entries.iter().find(|entry| entry.instance.host == instance.host)?;
+        on_same_host.ip
+    }
+
+    /// Returns the copy of a service that collects its changes until [`Self::publish`].
     fn draft<'a>(&self, drafts: &'a mut BTreeMap<String, Service>, name: &str) -> &'a mut Service {
         drafts.entry(name.to_ascii_lowercase()).or_insert_with_key(|key| {
-            self.services.get(key).map(|service| Service::clone(service)).unwrap_or_else(|| {
-                if !self.is_dns_name(name) && UNNAMED_SERVICES.is_worth_a_log_line() {
-                    tracing::warn!(service = ?name, "service is absent from DNS, because its name is not a DNS label");
-                }
-                Service::default()
-            })
+            if let Some(service) = self.services.get(key) {
+                return Service::clone(service);
+            }
+            if !self.is_dns_name(name) && UNNAMED_SERVICES.is_worth_a_log_line() {
+                tracing::warn!(service = ?name, "service is absent from DNS, because its name is not a DNS label");
+            }
+            Service::default()
         })
     }
 
-    /// Returns whether there was a change.
+    /// Replaces services with their drafts. Returns whether there was a change.
     fn publish(&mut self, drafts: BTreeMap<String, Service>) -> bool {
         if drafts.is_empty() {
             return false;
         }
+
         self.generation += 1;
         for (key, mut service) in drafts {
             if let Some(old) = self.services.remove(&key) {
@@ -341,9 +378,14 @@ impl View {
     /// Sets the address of a host in one service. Returns whether there was a change.
     fn set_ip(&mut self, service: &str, host: &str, ip: IpAddr) -> bool {
         let differs = |entry: &Arc<Entry>| entry.instance.host == host && entry.ip != Some(ip);
+        let has_change = self.service(service).is_some_and(|service| service.entries.iter().any(differs));
+        if !has_change {
+            return false;
+        }
+
         let mut drafts = BTreeMap::new();
-        if self.service(service).is_some_and(|service| service.entries.iter().any(differs)) {
-            for entry in self.draft(&mut drafts, service).entries.iter_mut().filter(|entry| differs(entry)) {
+        for entry in &mut self.draft(&mut drafts, service).entries {
+            if differs(entry) {
                 Arc::make_mut(entry).ip = Some(ip);
             }
         }
@@ -353,6 +395,7 @@ impl View {
     /// Forgets services that have been empty for long. Returns whether there were any.
     fn purge(&mut self, now: Instant) -> bool {
         let before = self.services.len();
+
         self.services.retain(|_, service| {
             let stays = service.emptied.is_none_or(|since| now < since + EMPTY_SERVICE_TIME);
             if !stays {
