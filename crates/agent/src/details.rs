@@ -95,6 +95,7 @@ impl CheckDetails {
         let CheckKind::Probe(probe, schedule) = &check.kind else {
             return Self { kind: "ttl".into(), notes, ..Self::default() };
         };
+
         let kind = match **probe {
             Probe::Http(..) => "http",
             Probe::Grpc(..) => "grpc",

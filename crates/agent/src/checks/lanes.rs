@@ -25,8 +25,10 @@ const PROMPT_TURN: Duration = Duration::from_secs(1);
 const SLOW_TURN: Duration = Duration::from_secs(12);
 /// Lookups of each lane. The subject is the host name.
 const LOOKUPS: Width = Width { subject: 4, owner: 16, all: 32 };
+/// Number of the variants of [`Pace`].
+const PACES: usize = 5;
 /// One lane for each [`Pace`], and one for overtime.
-const LANES: usize = 6;
+const LANES: usize = PACES + 1;
 const TIMED_OUT: &str = "timed out";
 
 /// The lane of a check, which follows from the duration of its last probe.
@@ -45,8 +47,8 @@ enum Pace {
 /// The turns of a group of checks.
 pub struct Lanes {
     /// By [`Pace`].
-    probes: [Turns; 5],
-    lookups: [Turns; 5],
+    probes: [Turns; PACES],
+    lookups: [Turns; PACES],
     /// For probes that outlast a slow turn. These turns have no limit, so no check waits for one.
     overtime: Turns,
 }
@@ -57,8 +59,8 @@ impl Lanes {
         let all = (probes / LANES).max(2);
         let width = Width { subject: all / 2, owner: all * 3 / 4, all };
         Self {
-            probes: [width; 5].map(Turns::new),
-            lookups: [LOOKUPS; 5].map(Turns::new),
+            probes: [width; PACES].map(Turns::new),
+            lookups: [LOOKUPS; PACES].map(Turns::new),
             overtime: Turns::new(width),
         }
     }
@@ -151,11 +153,14 @@ impl Runner<'_> {
             }
 
             let rest = limit.saturating_sub(*spent);
-            let (outcome, time) =
-                self.in_turn(async { timeout(rest, Box::pin(probe.run(targets, &ips))).await }).await;
+            // In an async block, the timeout starts only with the turn.
+            let request = async { timeout(rest, Box::pin(probe.run(targets, &ips))).await };
+            let (outcome, time) = self.in_turn(request).await;
             *spent += time;
+
             let Some(outcome) = outcome else { return Ok(None) };
-            match outcome.map_err(|_| TIMED_OUT)?? {
+            let Ok(outcome) = outcome else { return Err(TIMED_OUT.into()) };
+            match outcome? {
                 Outcome::Done(health, output) => return Ok(Some((health, output))),
                 Outcome::Redirect(next) => probe = Cow::Owned(Probe::Http(next)),
             }
@@ -167,10 +172,12 @@ impl Runner<'_> {
         if let Some(ips) = os::fixed_addresses(host) {
             return (Ok(ips), Duration::ZERO);
         }
+
         let turn = self.lanes.lookups[self.pace as usize].take(self.owner, host).await;
         let start = Instant::now();
         let found = timeout(limit, os::lookup(host, turn)).await;
-        (found.unwrap_or_else(|_| Err(io::Error::other(TIMED_OUT))), start.elapsed())
+        let found = found.unwrap_or_else(|_| Err(io::Error::other(TIMED_OUT)));
+        (found, start.elapsed())
     }
 
     /// Returns the result of `work` and the time for which it ran. When its turn ends, it moves to a slower lane. If
@@ -182,7 +189,9 @@ impl Runner<'_> {
         let mut work = Box::pin(work);
 
         let moves = [(PROMPT_TURN, &probes[self.slow_pace as usize]), (SLOW_TURN, overtime)];
-        for (length, next_lane) in moves.into_iter().skip(usize::from(self.pace == self.slow_pace)) {
+        let starts_slow = self.pace == self.slow_pace;
+        let first_move = if starts_slow { 1 } else { 0 };
+        for (length, next_lane) in moves.into_iter().skip(first_move) {
             if let Ok(result) = timeout(length, &mut work).await {
                 return (Some(result), start.elapsed());
             }

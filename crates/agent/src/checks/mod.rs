@@ -191,19 +191,23 @@ pub(crate) async fn run_in_turns(
                 damper.status
             }
         };
-        let is_news =
-            status != before || (status == Health::Starting && runs == u64::from(schedule.failures.max(1)));
+
+        let fails_to_start = status == Health::Starting && runs == u64::from(schedule.failures.max(1));
+        let is_news = status != before || fails_to_start;
         report(Report {
             status,
             has_failed: health == Health::Down && !is_excused,
             output: is_news.then_some(&output),
         });
 
-        let pause = match () {
-            () if is_early => INTERVAL_MIN,
+        let pause = if is_early {
+            INTERVAL_MIN
+        } else if is_spread {
+            interval
+        } else {
             // Checks that start together must not run together for ever.
-            () if !std::mem::replace(&mut is_spread, true) => interval.mul_f64(rand::random()),
-            () => interval,
+            is_spread = true;
+            interval.mul_f64(rand::random())
         };
         sleep_until(start + pause).await;
     }
@@ -230,19 +234,34 @@ impl Damper {
             self.status = if result == Health::Down { Health::Starting } else { result };
             return;
         }
+
         let order = severity(result).cmp(&severity(self.status));
         self.worse = if order.is_gt() { self.worse + 1 } else { 0 };
         self.better = if order.is_lt() { self.better + 1 } else { 0 };
+
         let falls = order.is_gt() && self.worse >= self.schedule.failures;
+        let rises = order.is_lt() && self.better >= self.successes_needed;
         if falls {
-            let flaps = self.last_fall.replace(now).is_some_and(|last| now < last + FLAP_WINDOW);
-            let doubled =
-                if flaps { self.successes_needed.saturating_mul(2).min(FLAP_SUCCESSES_MAX) } else { 0 };
-            self.successes_needed = self.schedule.successes.max(doubled);
+            self.record_fall(now);
         }
-        if falls || (order.is_lt() && self.better >= self.successes_needed) {
-            (self.status, self.worse, self.better) = (result, 0, 0);
+        if falls || rises {
+            self.status = result;
+            self.worse = 0;
+            self.better = 0;
         }
+    }
+
+    /// Sets the number of successes that the next rise needs.
+    fn record_fall(&mut self, now: Instant) {
+        let flaps = self.last_fall.is_some_and(|last| now < last + FLAP_WINDOW);
+        self.last_fall = Some(now);
+
+        self.successes_needed = if flaps {
+            let doubled = self.successes_needed.saturating_mul(2).min(FLAP_SUCCESSES_MAX);
+            doubled.max(self.schedule.successes)
+        } else {
+            self.schedule.successes
+        };
     }
 }
 

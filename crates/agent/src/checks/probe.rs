@@ -25,6 +25,8 @@ const HEAD_BYTES_MAX: usize = 48 << 10;
 const HEADERS_MAX: usize = 256;
 const BODY_BYTES_MAX: usize = 4096;
 const BODY_TIME_MAX: std::time::Duration = std::time::Duration::from_millis(100);
+/// A gRPC message follows a flag for compression and four bytes of length.
+const GRPC_HEAD_BYTES: usize = 5;
 
 pub(super) type Attempt<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -43,15 +45,54 @@ pub(crate) struct Target {
     uri: Uri,
 }
 
+/// Whether an address must state its port.
+#[derive(Clone, Copy, PartialEq)]
+enum PortRule {
+    Required,
+    DefaultOfScheme,
+}
+
+#[derive(Clone, Copy)]
+enum Protocol {
+    Http1,
+    Http2,
+}
+
+/// Returns the connector for these settings. All probes share it.
+fn connector(tls: &TlsProbe, protocol: Protocol) -> Attempt<&'static Connector> {
+    static CONNECTORS: [[OnceLock<Connector>; 2]; 2] = [const { [const { OnceLock::new() }; 2] }; 2];
+    let slot = &CONNECTORS[usize::from(tls.skip_verify)][protocol as usize];
+    if let Some(connector) = slot.get() {
+        return Ok(connector);
+    }
+
+    let alpn: &[u8] = match protocol {
+        Protocol::Http1 => b"http/1.1",
+        Protocol::Http2 => b"h2",
+    };
+    let new = Connector::for_third_parties(tls.skip_verify, alpn)?;
+    Ok(slot.get_or_init(|| new))
+}
+
 impl Target {
-    fn parse(url: &str, needs_port: bool) -> Option<Self> {
+    fn parse(url: &str, port_rule: PortRule) -> Option<Self> {
         let uri: Uri = url.parse().ok()?;
-        let default_port =
-            [("http", 80), ("https", 443)].into_iter().find(|(name, _)| uri.scheme_str() == Some(name))?.1;
-        let port = match uri.authority()?.as_str().strip_prefix(uri.host()?)? {
-            "" if !needs_port => default_port,
-            rest => rest.strip_prefix(':')?.parse().ok().filter(|port| *port != 0)?,
+        let default_port = match uri.scheme_str()? {
+            "http" => 80,
+            "https" => 443,
+            _ => return None,
         };
+
+        let after_host = uri.authority()?.as_str().strip_prefix(uri.host()?)?;
+        let port = if after_host.is_empty() && port_rule == PortRule::DefaultOfScheme {
+            default_port
+        } else {
+            after_host.strip_prefix(':')?.parse().ok()?
+        };
+        if port == 0 {
+            return None;
+        }
+
         // Programs often build the target from the address on which they listen.
         let host = match uri.host()?.trim_matches(['[', ']']) {
             "" => return None,
@@ -66,22 +107,12 @@ impl Target {
         &self,
         socket: TcpStream,
         tls: Option<&TlsProbe>,
-        is_http2: bool,
+        protocol: Protocol,
     ) -> Attempt<TokioIo<Stream>> {
-        static CONNECTORS: [[OnceLock<Connector>; 2]; 2] = [const { [const { OnceLock::new() }; 2] }; 2];
         let Some(tls) = tls else { return Ok(TokioIo::new(Stream::plain(socket)?)) };
-        let slot = &CONNECTORS[usize::from(tls.skip_verify)][usize::from(is_http2)];
-        let connector = match slot.get() {
-            Some(connector) => connector,
-            None => {
-                let new = Connector::for_third_parties(
-                    tls.skip_verify,
-                    if is_http2 { b"h2" } else { b"http/1.1" },
-                )?;
-                slot.get_or_init(|| new)
-            }
-        };
-        Ok(TokioIo::new(connector.connect(socket, tls.server_name.as_ref().unwrap_or(&self.host)).await?))
+        let server_name = tls.server_name.as_ref().unwrap_or(&self.host);
+        let stream = connector(tls, protocol)?.connect(socket, server_name).await?;
+        Ok(TokioIo::new(stream))
     }
 }
 
@@ -110,11 +141,11 @@ impl Probe {
 
     pub(crate) fn target(&self) -> Option<Target> {
         match self {
-            Self::Http(probe) => Target::parse(&probe.url, false),
+            Self::Http(probe) => Target::parse(&probe.url, PortRule::DefaultOfScheme),
             Self::Tcp(address) | Self::Grpc(address, None) => {
-                Target::parse(&format!("http://{address}"), true)
+                Target::parse(&format!("http://{address}"), PortRule::Required)
             }
-            Self::Grpc(address, Some(_)) => Target::parse(&format!("https://{address}"), true),
+            Self::Grpc(address, Some(_)) => Target::parse(&format!("https://{address}"), PortRule::Required),
             Self::Command(_) => None,
         }
     }
@@ -152,17 +183,22 @@ impl HttpProbe {
         let query = target.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
         let path = format!("{}{query}", target.uri.path());
         let is_host = |name: &str| name.eq_ignore_ascii_case("host");
-        let given =
-            self.headers.iter().find(|(name, _)| is_host(name)).and_then(|(_, values)| values.first());
-        let host =
-            given.map(String::as_str).or(target.uri.authority().map(AsRef::as_ref)).unwrap_or_default();
+        let host_header = self.headers.iter().find(|(name, _)| is_host(name));
+        let host = match host_header.and_then(|(_, values)| values.first()) {
+            Some(given) => given.as_str(),
+            None => target.uri.authority().map_or("", |authority| authority.as_str()),
+        };
+
         // `Host` comes first, because Redis stops reading there and would take earlier headers for commands.
         let mut request =
             Request::builder().method(self.method.as_deref().unwrap_or("GET")).uri(path).header(HOST, host);
         for (name, values) in self.headers.iter().filter(|(name, _)| !is_host(name)) {
-            request = values.iter().fold(request, |request, value| request.header(name, value));
+            for value in values {
+                request = request.header(name, value);
+            }
         }
         let mut request = request.body(Full::from(self.body.clone()))?;
+
         let headers = request.headers_mut();
         if self.is_consul {
             headers.entry(USER_AGENT).or_insert(HeaderValue::from_static("Consul Health Check"));
@@ -175,7 +211,7 @@ impl HttpProbe {
 
     async fn run(&self, target: &Target, socket: TcpStream) -> Attempt<Outcome> {
         let tls = (target.uri.scheme_str() == Some("https")).then_some(&self.tls);
-        let stream = target.handshake(socket, tls, false).await?;
+        let stream = target.handshake(socket, tls, Protocol::Http1).await?;
         let (mut sender, connection) = http1::Builder::new()
             .max_buf_size(HEAD_BYTES_MAX)
             .max_headers(HEADERS_MAX)
@@ -183,6 +219,7 @@ impl HttpProbe {
             .allow_spaces_after_header_name_in_responses(self.is_consul)
             .handshake(stream)
             .await?;
+
         let request = self.request(target)?;
         let exchange = async {
             let (head, body) = sender.send_request(request).await?.into_parts();
@@ -213,19 +250,19 @@ async fn grpc(target: &Target, tls: Option<&TlsProbe>, socket: TcpStream) -> Att
         .build()?;
     let request = Request::post(uri).header(CONTENT_TYPE, "application/grpc").header(TE, "trailers");
     let request = request.body(Full::<Bytes>::from(frame))?;
-    let stream = target.handshake(socket, tls, true).await?;
+
+    let stream = target.handshake(socket, tls, Protocol::Http2).await?;
     let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
     let exchange = async {
         let body = sender.send_request(request).await?.into_body();
         Limited::new(body, BODY_BYTES_MAX).collect().await
     };
     let frame = with_connection(connection, exchange).await?.to_bytes();
-    let status =
-        HealthCheckResponse::decode(frame.get(5..).ok_or("the health service returned an error")?)?.status();
-    Ok(Outcome::Done(
-        if status == ServingStatus::Serving { Health::Up } else { Health::Down },
-        status.as_str_name().into(),
-    ))
+
+    let message = frame.get(GRPC_HEAD_BYTES..).ok_or("the health service returned an error")?;
+    let status = HealthCheckResponse::decode(message)?.status();
+    let health = if status == ServingStatus::Serving { Health::Up } else { Health::Down };
+    Ok(Outcome::Done(health, status.as_str_name().into()))
 }
 
 /// Kills a process group when dropped, so that a probe leaves no process behind.
@@ -243,6 +280,7 @@ async fn command(words: &[String]) -> Attempt<Outcome> {
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
     let mut child = command.spawn()?;
     let _group = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).map(ProcessGroup);
+
     let status = child.wait().await?;
     let health = match status.code() {
         Some(0) => Health::Up,

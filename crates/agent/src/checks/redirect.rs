@@ -9,6 +9,10 @@ use url::Url;
 
 use super::HttpProbe;
 
+/// These headers follow no redirect to another host, or from `https` to `http`.
+const CREDENTIAL_HEADERS: &[&str] =
+    &["authorization", "proxy-authorization", "www-authenticate", "cookie", "cookie2"];
+
 impl HttpProbe {
     /// Sets the URL. Its user and password become the header `Authorization`, unless the check has one.
     pub(crate) fn set_url(&mut self, mut url: Url) {
@@ -33,6 +37,7 @@ impl HttpProbe {
             StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT => true,
             _ => return None,
         };
+
         let location = str::from_utf8(response.headers.get(LOCATION)?.as_bytes()).ok()?;
         let from = Url::parse(&self.url).ok()?;
         let to = from.join(location).ok().filter(|to| matches!(to.scheme(), "http" | "https"))?;
@@ -49,14 +54,9 @@ impl HttpProbe {
         }
         let loses_tls = from.scheme() == "https" && to.scheme() == "http";
         if from.host() != to.host() || loses_tls {
-            next.remove_headers(&[
-                "authorization",
-                "proxy-authorization",
-                "www-authenticate",
-                "cookie",
-                "cookie2",
-            ]);
+            next.remove_headers(CREDENTIAL_HEADERS);
         }
+
         next.set_url(to);
         Some(next)
     }

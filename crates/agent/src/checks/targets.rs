@@ -8,6 +8,9 @@ use tokio::net::TcpStream;
 
 use crate::os;
 
+/// The first segments of the private IPv6 address on which AWS serves credentials.
+const METADATA_SEGMENTS: [u16; 2] = [0xfd00, 0xec2];
+
 /// The reach of a check.
 #[derive(Debug)]
 pub enum Targets {
@@ -29,7 +32,7 @@ pub(super) fn is_special(ip: IpAddr) -> bool {
         ip if ip.is_multicast() => true,
         IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast() || ip.octets()[0] == 0,
         IpAddr::V6(ip) => {
-            ip.is_unicast_link_local() || ip.is_unspecified() || ip.segments()[..2] == [0xfd00, 0xec2]
+            ip.is_unicast_link_local() || ip.is_unspecified() || ip.segments()[..2] == METADATA_SEGMENTS
         }
     }
 }
@@ -61,7 +64,8 @@ impl Targets {
 
     /// Connects to an address that was just checked, so a name that changes its address gains nothing.
     pub(super) async fn connect(&self, ips: &[IpAddr], port: u16) -> io::Result<TcpStream> {
-        TcpStream::connect(&self.select(ips, port)?[..]).await
+        let allowed = self.select(ips, port)?;
+        TcpStream::connect(allowed.as_slice()).await
     }
 }
 

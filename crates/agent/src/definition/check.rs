@@ -103,12 +103,19 @@ impl Check {
                 CheckKind::Probe(Box::new(probe), schedule)
             }
         };
+
         let deregister_after = fields.duration("DeregisterCriticalServiceAfter", origin)?;
+        let id = fields.name("CheckID")?.or(fields.name("ID")?).unwrap_or(default_id);
+        let name = fields.name("Name")?.unwrap_or(default_name);
+        let initial = match fields.status()? {
+            None | Some(Health::Down) => Health::Starting,
+            Some(status) => status,
+        };
         let check = Self {
-            id: fields.name("CheckID")?.or(fields.name("ID")?).unwrap_or(default_id),
-            name: fields.name("Name")?.unwrap_or(default_name),
+            id,
+            name,
             kind,
-            initial: fields.status()?.filter(|status| *status != Health::Down).unwrap_or(Health::Starting),
+            initial,
             deregister_after: deregister_after.map(|limit| limit.max(DEREGISTER_AFTER_MIN)),
             notes: fields.text("Notes")?.unwrap_or_default(),
         };
@@ -131,6 +138,7 @@ fn read_schedule(fields: &mut Fields, probe: &Probe, origin: Origin) -> Result<S
     if warn_after > failures {
         return Err(wrong("FailuresBeforeWarning", "at most FailuresBeforeCritical"));
     }
+
     Ok(Schedule {
         interval: interval.ok_or_else(|| wrong("Interval", "a duration, such as 5s"))?,
         timeout: fields.duration("Timeout", origin)?.unwrap_or(default_timeout),
@@ -152,13 +160,16 @@ fn read_probe(fields: &mut Fields, origin: Origin) -> Result<Probe> {
     if let Some(address) = fields.text("GRPC")? {
         return Ok(Probe::Grpc(with_host(&address), fields.flag("GRPCUseTLS")?.then_some(tls)));
     }
+
     if fields.text("Script")?.is_some() {
         return Err(wrong(
             "Script",
             r#"args = ["sh", "-c", COMMAND] in a service file, as since Consul 1.1"#,
         ));
     }
-    match fields.take("Args", "a list of strings")?.or(fields.take("ScriptArgs", "a list of strings")?) {
+    let args = fields.take("Args", "a list of strings")?;
+    let script_args = fields.take("ScriptArgs", "a list of strings")?;
+    match args.or(script_args) {
         Some(words) if origin == Origin::File => Ok(Probe::Command(words)),
         Some(_) => Err(only_in_files("Args")),
         None => Err(Error::invalid(
@@ -178,17 +189,22 @@ fn read_http(fields: &mut Fields, url: &str, tls: TlsProbe, origin: Origin) -> R
         redirects: if fields.flag("DisableRedirects")? { 0 } else { REDIRECTS_MAX },
         is_consul: true,
     };
+
     let url = url
         .split_once("://")
         .and_then(|(scheme, rest)| format!("{scheme}://{}", with_host(rest)).parse().ok());
     probe.set_url(url.ok_or_else(|| wrong("HTTP", "a URL that begins with http:// or https://"))?);
 
     // Many local APIs, including that of a store without users, trust every request from this host.
-    match (origin, probe.method.as_deref(), probe.body.as_str()) {
-        (Origin::File, ..) | (_, None | Some("GET" | "HEAD"), "") => Ok(probe),
-        (.., "") => Err(only_in_files("Method")),
-        _ => Err(only_in_files("Body")),
+    if origin == Origin::Api {
+        if !probe.body.is_empty() {
+            return Err(only_in_files("Body"));
+        }
+        if !matches!(probe.method.as_deref(), None | Some("GET" | "HEAD")) {
+            return Err(only_in_files("Method"));
+        }
     }
+    Ok(probe)
 }
 
 /// Completes `:port`, which means this host in Go.

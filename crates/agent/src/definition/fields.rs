@@ -50,9 +50,11 @@ impl Fields {
 
     /// Takes a field. `null` and the empty string count as missing.
     pub fn take<T: DeserializeOwned>(&mut self, name: &str, expected: &str) -> Result<Option<T>> {
-        let value =
-            self.remove(name).map(|(_, value)| value).filter(|value| !value.is_null() && *value != "");
-        value.map(T::deserialize).transpose().map_err(|_| wrong(name, expected))
+        let Some((_, value)) = self.remove(name) else { return Ok(None) };
+        if value.is_null() || value == "" {
+            return Ok(None);
+        }
+        T::deserialize(value).map(Some).map_err(|_| wrong(name, expected))
     }
 
     pub fn text(&mut self, name: &str) -> Result<Option<String>> {
@@ -96,13 +98,13 @@ impl Fields {
     }
 
     pub fn status(&mut self) -> Result<Option<Health>> {
-        Ok(Some(match self.text("Status")?.as_deref() {
-            None => return Ok(None),
-            Some("passing") => Health::Up,
-            Some("warning") => Health::Degraded,
-            Some("critical") => Health::Down,
-            Some(_) => return Err(wrong("Status", "passing, warning or critical")),
-        }))
+        match self.text("Status")?.as_deref() {
+            None => Ok(None),
+            Some("passing") => Ok(Some(Health::Up)),
+            Some("warning") => Ok(Some(Health::Degraded)),
+            Some("critical") => Ok(Some(Health::Down)),
+            Some(_) => Err(wrong("Status", "passing, warning or critical")),
+        }
     }
 
     pub fn object(&mut self, name: &str) -> Result<Option<Self>> {
@@ -115,7 +117,8 @@ impl Fields {
         for name in names {
             let items = match self.take(name, "")? {
                 Some(Value::Array(items)) => items,
-                other => other.into_iter().collect(),
+                Some(item) => vec![item],
+                None => continue,
             };
             for item in items {
                 let Value::Object(fields) = item else {
@@ -139,8 +142,13 @@ impl Fields {
 
     /// Removes fields that cannot change discovery, and records those with a value.
     pub fn ignore(&mut self, names: &[&str], ignored: &mut Ignored) {
-        let removed = names.iter().filter_map(|name| self.remove(name));
-        ignored.extend(removed.filter(|(_, value)| !is_unset(value)).map(|(name, _)| name));
+        for name in names {
+            if let Some((spelling, value)) = self.remove(name)
+                && !is_unset(&value)
+            {
+                ignored.insert(spelling);
+            }
+        }
     }
 
     /// Removes a field of which only the default is supported.
@@ -191,8 +199,10 @@ pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
     let is_numeric = |letter: char| letter.is_ascii_digit() || letter == '.';
     let mut nanoseconds = 0.0;
     loop {
-        let (number, tail) = rest.split_at(rest.find(|letter| !is_numeric(letter))?);
-        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
+        let number_end = rest.find(|letter| !is_numeric(letter))?;
+        let (number, tail) = rest.split_at(number_end);
+        let unit_end = tail.find(is_numeric).unwrap_or(tail.len());
+        let (unit, tail) = tail.split_at(unit_end);
         let unit = match unit {
             "ns" => Duration::from_nanos(1),
             "us" | "\u{b5}s" | "\u{3bc}s" => Duration::from_micros(1),
@@ -202,6 +212,7 @@ pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
             "h" => Duration::from_secs(3600),
             _ => return None,
         };
+
         nanoseconds += number.parse::<f64>().ok()? * unit.as_nanos() as f64;
         if tail.is_empty() {
             return from_nanoseconds(sign * nanoseconds);

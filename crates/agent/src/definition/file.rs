@@ -42,8 +42,11 @@ impl ServiceFile {
     /// The syntax is invalid, or a field of a service or a check is invalid or not supported.
     pub fn parse(text: &str, syntax: Syntax) -> Result<Self> {
         let mut file = Self::default();
+        if text.trim().is_empty() {
+            return Ok(file);
+        }
+
         let mut fields = match syntax {
-            _ if text.trim().is_empty() => return Ok(file),
             Syntax::Json => Fields::parse(text.as_bytes())?,
             Syntax::Hcl => Fields(hcl::parse(text)?),
         };

@@ -26,12 +26,19 @@ pub(super) fn parse(text: &str) -> Result<Map<String, Value>> {
         Ok(_) => 0,
         Err(error) => error.location().offset(),
     };
+    Err(invalid(line_at(&tokens, error_offset), "check commas, quotes and escapes"))
+}
+
+/// Returns the line of the file for an offset in the respelled text.
+fn line_at(tokens: &[Token], offset: usize) -> usize {
     let mut end = 0;
-    let culprit = tokens.iter().find(|token| {
+    for token in tokens {
         end += token.text.len();
-        end >= error_offset
-    });
-    Err(invalid(culprit.or(tokens.last()).map_or(1, |token| token.line), "check commas, quotes and escapes"))
+        if end >= offset {
+            return token.line;
+        }
+    }
+    tokens.last().map_or(1, |token| token.line)
 }
 
 fn invalid(line: impl std::fmt::Display, advice: &str) -> Error {
@@ -63,10 +70,11 @@ fn split(mut text: &str) -> Result<Vec<Token>> {
             _ if is_in_word(first) => Some(end_at(|letter| !is_in_word(letter))),
             _ => return Err(invalid(line, "expected a name, a value or =")),
         };
-        let (token, rest) =
-            text.split_at(length.ok_or_else(|| invalid(line, "close the string or comment"))?);
+        let length = length.ok_or_else(|| invalid(line, "close the string or comment"))?;
+        let (token, rest) = text.split_at(length);
 
-        if !first.is_ascii_whitespace() && !"#/".contains(first) {
+        let is_comment = matches!(first, '#' | '/');
+        if !first.is_ascii_whitespace() && !is_comment {
             tokens.push(Token { text: token.replace("${", "$${").replace("%{", "%%{"), line });
         }
         line += token.matches('\n').count();
@@ -126,11 +134,10 @@ fn respell(tokens: &mut [Token]) -> Result<()> {
             (name, Some(Scope::Object { fields })) if is_name => {
                 *fields += 1;
                 if *fields > FIELDS_MAX {
-                    return Err(invalid(
-                        line,
-                        &format!("put at most {FIELDS_MAX} fields into a block or file"),
-                    ));
+                    let advice = format!("put at most {FIELDS_MAX} fields into a block or file");
+                    return Err(invalid(line, &advice));
                 }
+
                 let name = name.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(name);
                 *text = format!("\n\"{line} {fields} {name}\" = ");
                 if let Some(sign) = tokens.next_if(|token| token.text == "=") {

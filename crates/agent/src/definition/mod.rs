@@ -114,6 +114,7 @@ impl Definition {
         if check.id.starts_with(MAINTENANCE_PREFIX) || self.checks.iter().any(|other| other.id == check.id) {
             return Err(Error::invalid(format!("check id is repeated or reserved id={:?}", check.id)));
         }
+
         self.checks.reserve_exact(1);
         self.checks.push(check);
         Ok(())
@@ -140,6 +141,7 @@ fn read_instance(fields: &mut Fields) -> Result<Instance> {
     if meta.keys().any(|key| key.starts_with(RESERVED_PREFIX)) {
         return Err(wrong("Meta", &format!("keys that do not begin with {RESERVED_PREFIX}")));
     }
+
     instance.tags = tags.into_iter().map(Option::unwrap_or_default).collect();
     for (key, value) in meta {
         let value = value.unwrap_or_default();
@@ -150,12 +152,18 @@ fn read_instance(fields: &mut Fields) -> Result<Instance> {
         }
     }
 
+    validate_for_group(&instance)?;
+    Ok(instance)
+}
+
+/// Validates an instance with stand-ins for its id and for a missing host, which the agent sets later.
+fn validate_for_group(instance: &Instance) -> Result<()> {
     let mut sample = instance.clone().id("id");
     if sample.host.is_empty() {
         sample.host = "localhost".into();
     }
     sample.check_for_group()?;
-    Ok(instance)
+    Ok(())
 }
 
 /// Returns the weight while passing and, if the definition has weights, while warning.
@@ -177,6 +185,7 @@ fn read_weights(fields: &mut Fields, origin: Origin) -> Result<(u16, Option<u16>
 fn read_tagged_addresses(fields: &mut Fields) -> Result<BTreeMap<String, TaggedAddress>> {
     let objects: BTreeMap<String, Map<String, Value>> =
         fields.take("TaggedAddresses", "an object with Address and Port for each tag")?.unwrap_or_default();
+
     let mut addresses = BTreeMap::new();
     for (tag, object) in objects {
         let mut fields = Fields(object);
