@@ -22,6 +22,7 @@ use crate::limits::{Account, Capacity, LIGHT_BYTES, Owner, Turns, Width};
 use crate::listener::{Listener, bind_error};
 use crate::metrics::{DNS_DROPPED, DNS_QUERIES, DNS_SHED};
 
+const LABEL_BYTES_MAX: usize = 63;
 const QUERY_BYTES_MAX: usize = 4096;
 /// Limit of the UDP queries for large services that wait. Those beyond their share are dropped.
 const WAITING_MAX: usize = 256;
@@ -31,7 +32,7 @@ const TCP_IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// Returns whether a name can be one label of a host name.
 pub(crate) fn is_label(name: &str) -> bool {
-    (1..=63).contains(&name.len())
+    (1..=LABEL_BYTES_MAX).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
@@ -41,7 +42,8 @@ pub(crate) fn bind(address: SocketAddr, capacity: Capacity) -> Result<(Listener,
         let _ = socket2::SockRef::from(&socket).set_recv_buffer_size(UDP_BUFFER_BYTES);
         UdpSocket::from_std(socket)
     });
-    Ok((tcp, udp.map_err(|error| bind_error("--dns-listen", address, &error))?))
+    let udp = udp.map_err(|error| bind_error("--dns-listen", address, &error))?;
+    Ok((tcp, udp))
 }
 
 pub(crate) fn serve(zone: Zone, networks: &[IpNet], tcp: Listener, udp: UdpSocket, tasks: &mut JoinSet<()>) {
@@ -52,12 +54,13 @@ pub(crate) fn serve(zone: Zone, networks: &[IpNet], tcp: Listener, udp: UdpSocke
         turns: Turns::new(Width::ONE),
         waiting: Mutex::default(),
     });
+
     tasks.spawn(server.clone().serve_udp());
     tasks.spawn(tcp.serve(Acceptor::plain(), |mut stream, account: Account| async move {
-        while server.admits(account.address)
-            && let Ok(Ok(())) =
-                tokio::time::timeout(TCP_IDLE_MAX, server.exchange(&mut stream, &account)).await
-        {}
+        while server.admits(account.address) {
+            let exchange = server.exchange(&mut stream, &account);
+            let Ok(Ok(())) = tokio::time::timeout(TCP_IDLE_MAX, exchange).await else { break };
+        }
     }));
 }
 
@@ -67,8 +70,14 @@ struct Server {
     udp: UdpSocket,
     /// For answers about large services, which take up to milliseconds.
     turns: Turns,
-    /// The number of UDP queries that wait for a turn, and their shares.
-    waiting: Mutex<(usize, Shares<Flow>)>,
+    waiting: Mutex<Waiting>,
+}
+
+/// The UDP queries that wait for a turn.
+#[derive(Default)]
+struct Waiting {
+    count: usize,
+    shares: Shares<Flow>,
 }
 
 /// The queries of one client for one large service.
@@ -119,9 +128,8 @@ impl Server {
         transport: Transport,
     ) -> Option<Vec<u8>> {
         let server = self.clone();
-        self.turns
-            .run(&flow.owner, &flow.service, move || server.zone.respond(&query, client, transport))
-            .await?
+        let respond = move || server.zone.respond(&query, client, transport);
+        self.turns.run(&flow.owner, &flow.service, respond).await?
     }
 
     async fn serve_udp(self: Arc<Self>) {
@@ -132,6 +140,7 @@ impl Server {
             if !self.admits(client) {
                 continue;
             }
+
             let query = &buffer[..length];
             match self.answer(query, client, Transport::Udp) {
                 Answer::Ready(response) => self.send(response, source).await,
@@ -149,7 +158,7 @@ impl Server {
 
     fn defer(self: &Arc<Self>, flow: Flow, query: Vec<u8>, source: SocketAddr) {
         let client = source.ip().to_canonical();
-        let (count, shares) = &mut *self.waiting.lock();
+        let Waiting { count, shares } = &mut *self.waiting.lock();
         if !shares.take(&flow, *count, WAITING_MAX) {
             if DNS_SHED.is_worth_a_log_line() {
                 tracing::warn!(%client, service = flow.service, "limit reached, DNS query dropped");
@@ -162,7 +171,8 @@ impl Server {
         tokio::spawn(async move {
             let response = server.answer_in_turn(&flow, query, client, Transport::Udp).await;
             server.send(response, source).await;
-            let (count, shares) = &mut *server.waiting.lock();
+
+            let Waiting { count, shares } = &mut *server.waiting.lock();
             *count -= 1;
             shares.release(&flow);
         });
@@ -183,8 +193,10 @@ impl Server {
                 self.answer_in_turn(&flow, query, account.address, Transport::Tcp).await
             }
         };
+
         let mut response = response.ok_or(io::ErrorKind::InvalidData)?;
-        response.splice(..0, (response.len() as u16).to_be_bytes());
+        let length_prefix = (response.len() as u16).to_be_bytes();
+        response.splice(..0, length_prefix);
         stream.write_all(&account.charged(response)).await?;
 
         // A client that sends many queries at once must not delay the others.

@@ -10,10 +10,19 @@ use hickory_proto::rr::{DNSClass, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder};
 
 use super::is_label;
-use super::response::{HEADER_BYTES, PAYLOAD_MAX, QUESTION_NAME, Response, Section, TTL, encode_name};
-use crate::catalog::{Catalog, Entry, Service};
+use super::response::{
+    HEADER_BYTES, PAYLOAD_MAX, PAYLOAD_MIN, QUESTION_NAME, Response, Section, TTL, encode_name,
+};
+use crate::catalog::{Catalog, Entry, Namespace, Service};
 use crate::details::{Details, is_from_agent};
 use crate::metrics::DNS_TRUNCATED;
+
+/// Most records that a query may have in its authority section, and in its additional section.
+const EXTRA_RECORDS_MAX: u16 = 2;
+const SRV_PRIORITY: u16 = 1;
+/// HAProxy divides weights by 256. So a weight has this many steps of that size.
+const WEIGHT_STEPS: u32 = 255;
+const WEIGHT_STEP: u16 = 256;
 
 /// The protocol of a query, which limits the size of its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +38,32 @@ pub struct Zone {
     /// In lower case, without the final dot.
     domain: String,
     catalog: Catalog,
+}
+
+/// The meaning of a name in the domain.
+enum NameKind<'a> {
+    /// The domain itself.
+    Apex,
+    /// A name that only has names below it. It must not get NXDOMAIN, which denies all of them (RFC 8020).
+    Parent,
+    /// `HEX.addr`, with its first label.
+    Address(&'a str),
+    /// A name below `service`, with its namespace and the labels that select the instances.
+    Service(&'a Namespace, &'a [&'a str]),
+    Unknown,
+}
+
+/// The instances that a name selects.
+struct Selector<'a> {
+    service: &'a str,
+    tag: Option<String>,
+    port_name: Option<&'a str>,
+}
+
+/// An instance in an answer.
+struct Target<'a> {
+    entry: &'a Entry,
+    port: u16,
 }
 
 impl Zone {
@@ -54,31 +89,41 @@ impl Zone {
         if metadata.message_type != MessageType::Query {
             return None;
         }
+
         let is_query = metadata.op_code == OpCode::Query;
         // The decoder allocates by the counts in the header.
-        let is_plausible =
-            counts.queries == 1 && counts.answers == 0 && counts.authorities.max(counts.additionals) <= 2;
-        let Some((message, question)) = (is_query && is_plausible).then(|| decode(request)).flatten() else {
-            let mut response = Response::new(&metadata, &[], 512, false);
+        let is_plausible = counts.queries == 1
+            && counts.answers == 0
+            && counts.authorities.max(counts.additionals) <= EXTRA_RECORDS_MAX;
+        let decoded = if is_query && is_plausible { decode(request) } else { None };
+        let Some((message, question)) = decoded else {
+            let mut response = Response::new(&metadata, &[], PAYLOAD_MIN, false);
             response.metadata.response_code =
                 if is_query { ResponseCode::FormErr } else { ResponseCode::NotImp };
             return Some(response.finish());
         };
-        let limit =
-            if transport == Transport::Udp { message.max_payload().min(PAYLOAD_MAX) } else { u16::MAX };
+
+        let limit = match transport {
+            Transport::Udp => message.max_payload().min(PAYLOAD_MAX),
+            Transport::Tcp => u16::MAX,
+        };
         let mut response = Response::new(&metadata, question, limit, message.edns.is_some());
         let code = match message.version() {
             0 => self.answer(&message.queries[0], client, &mut response, admits),
             _ => ResponseCode::BADVERS,
         };
+
         response.metadata.response_code = code;
         response.metadata.authoritative = matches!(code, ResponseCode::NoError | ResponseCode::NXDomain);
         if response.metadata.authoritative && !response.has_answer() && !response.metadata.truncation {
             self.add_soa(Section::Authority, &mut response);
         }
+
         DNS_TRUNCATED.add(response.metadata.truncation.into());
         // nginx rejects a response with TC over TCP.
-        response.metadata.truncation &= transport == Transport::Udp;
+        if transport == Transport::Tcp {
+            response.metadata.truncation = false;
+        }
         Some(response.finish())
     }
 
@@ -93,130 +138,155 @@ impl Zone {
         let kind = query.query_type;
         let mut labels: Vec<&str> =
             name.iter().map(|label| str::from_utf8(label).unwrap_or_default()).collect();
-        let is_ours = self.domain.rsplit('.').all(|label| labels.pop() == Some(label));
-        if !is_ours
-            || query.query_class != DNSClass::IN
-            || matches!(kind, RecordType::AXFR | RecordType::IXFR)
-        {
+        for domain_label in self.domain.rsplit('.') {
+            if labels.pop() != Some(domain_label) {
+                return ResponseCode::Refused;
+            }
+        }
+        let is_zone_transfer = matches!(kind, RecordType::AXFR | RecordType::IXFR);
+        if query.query_class != DNSClass::IN || is_zone_transfer {
             return ResponseCode::Refused;
         }
-        // A name that only has names below it must not get NXDOMAIN, which denies all of them (RFC 8020).
-        let exists = |exists| if exists { ResponseCode::NoError } else { ResponseCode::NXDomain };
-        let is_marked = |label: &str| label.starts_with('_');
+
+        match self.classify(&labels) {
+            NameKind::Apex if kind == RecordType::SOA => exists(self.add_soa(Section::Answer, response)),
+            NameKind::Apex | NameKind::Parent => ResponseCode::NoError,
+            NameKind::Address(hex) => {
+                let ip = decode_ip(hex);
+                add_addresses(response, kind, ip.into_iter());
+                exists(ip.is_some())
+            }
+            NameKind::Service(namespace, labels) => {
+                self.answer_service(namespace, labels, kind, client, response, admits)
+            }
+            NameKind::Unknown => ResponseCode::NXDomain,
+        }
+    }
+
+    /// `labels` are those before the domain.
+    fn classify<'a>(&'a self, labels: &'a [&'a str]) -> NameKind<'a> {
+        let default_namespace = self.catalog.default_namespace();
         let is_namespace = |label: &str| self.catalog.find(label).is_some();
-        let mut answer_address = |hex| {
-            add_addresses(response, kind, decode_ip(hex).into_iter());
-            exists(decode_ip(hex).is_some())
+        let service_in = |namespace: &str, labels| match self.catalog.find(namespace) {
+            Some(namespace) => NameKind::Service(namespace, labels),
+            None => NameKind::Unknown,
         };
-        let (namespace, labels) = match labels[..] {
-            [] if kind == RecordType::SOA => return exists(self.add_soa(Section::Answer, response)),
-            [] | ["addr"] => return exists(true),
-            [hex, "addr"] => return answer_address(hex),
-            [ref rest @ .., "service"] => (Some(self.catalog.default_namespace()), rest),
-            [ref rest @ .., "service", namespace] => (self.catalog.find(namespace), rest),
-            [hex, "addr", namespace] if is_namespace(namespace) => return answer_address(hex),
-            ["addr", namespace] => return exists(is_namespace(namespace)),
+
+        match *labels {
+            [] => NameKind::Apex,
+            ["addr"] => NameKind::Parent,
+            [hex, "addr"] => NameKind::Address(hex),
+            [ref rest @ .., "service"] => NameKind::Service(default_namespace, rest),
+            [ref rest @ .., "service", namespace] => service_in(namespace, rest),
+            [hex, "addr", namespace] if is_namespace(namespace) => NameKind::Address(hex),
+            ["addr", namespace] if is_namespace(namespace) => NameKind::Parent,
             // The label `service` is optional after `_SERVICE._TAG`.
             [tag] | [_, tag] if is_marked(tag) && is_marked(labels[0]) => {
-                (Some(self.catalog.default_namespace()), &labels[..])
+                NameKind::Service(default_namespace, labels)
             }
             [tag, namespace] | [_, tag, namespace] if is_marked(tag) && is_marked(labels[0]) => {
-                (self.catalog.find(namespace), &labels[..labels.len() - 1])
+                service_in(namespace, &labels[..labels.len() - 1])
             }
-            [namespace] => return exists(is_namespace(namespace)),
-            _ => return exists(false),
-        };
-        let Some(namespace) = namespace else { return exists(false) };
+            [namespace] if is_namespace(namespace) => NameKind::Parent,
+            _ => NameKind::Unknown,
+        }
+    }
+
+    fn answer_service(
+        &self,
+        namespace: &Namespace,
+        labels: &[&str],
+        kind: RecordType,
+        client: IpAddr,
+        response: &mut Response,
+        admits: &mut dyn FnMut(&Service) -> bool,
+    ) -> ResponseCode {
         let has_dotted_names = namespace.view.borrow().has_dotted_names;
         let dotted;
-        let (service, tag, port_name) = match *labels {
-            [] | ["_tcp"] => return exists(true),
+        let selector = match *labels {
+            // These only have names below them.
+            [] | ["_tcp"] => return ResponseCode::NoError,
             _ if has_dotted_names => {
                 dotted = labels.join(".");
-                split_dotted(&dotted)
+                Selector::of_dotted(&dotted)
             }
-            [service, "_tcp"] if is_marked(service) => (&service[1..], None, None),
+            [service, "_tcp"] if is_marked(service) => Selector::all(&service[1..]),
             [service, tag] if is_marked(service) && is_marked(tag) => {
-                (&service[1..], Some(tag[1..].to_owned()), None)
+                Selector { tag: Some(tag[1..].to_owned()), ..Selector::all(&service[1..]) }
             }
-            [port, "_tcp", service] if is_marked(port) => (service, None, Some(&port[1..])),
-            [service] => (service, None, None),
-            [ref tag @ .., service] => (service, Some(tag.join(".")), None),
+            [port, "_tcp", service] if is_marked(port) => {
+                Selector { port_name: Some(&port[1..]), ..Selector::all(service) }
+            }
+            [service] => Selector::all(service),
+            [ref tag @ .., service] => Selector { tag: Some(tag.join(".")), ..Selector::all(service) },
         };
-        let found = match &*namespace.view.borrow() {
-            view if view.is_ready => {
-                view.services.get(service).filter(|_| view.is_dns_name(service)).cloned()
+
+        let found = {
+            let view = namespace.view.borrow();
+            if !view.is_ready {
+                return ResponseCode::ServFail;
             }
-            _ => return ResponseCode::ServFail,
+            view.services.get(selector.service).filter(|_| view.is_dns_name(selector.service)).cloned()
         };
         let Some(service) = found else {
-            let is_below = |name: &String| name.strip_suffix(service).is_some_and(|rest| rest.ends_with('.'));
+            let is_below =
+                |name: &String| name.strip_suffix(selector.service).is_some_and(|rest| rest.ends_with('.'));
             let is_parent = has_dotted_names && namespace.view.borrow().services.keys().any(is_below);
             return exists(is_parent || matches!(labels, [tag] if is_marked(tag)));
         };
         if !admits(&service) {
             return ResponseCode::ServFail;
         }
-        let port = |entry: &Entry| match port_name {
-            Some(name) => entry
-                .instance
-                .ports
-                .iter()
-                .find(|(own, _)| own.eq_ignore_ascii_case(name))
-                .map(|(_, port)| *port),
-            None => Some(entry.instance.port).filter(|port| *port != 0 || kind != RecordType::SRV),
-        };
-        let with_health = |health| {
-            let usable = service.entries.iter().filter(|entry| {
-                served_health(entry) == health
-                    && entry.instance.weight != 0
-                    && tag.as_ref().is_none_or(|tag| entry.has_tag(tag))
-            });
-            usable.filter_map(|entry| Some((&**entry, port(entry)?))).collect::<Vec<_>>()
-        };
-        let has_record = |(entry, _): &(&Entry, u16)| kind == RecordType::SRV || entry.ip.is_some();
-        let mut targets = with_health(Health::Up);
+
+        let has_record = |target: &Target| kind == RecordType::SRV || target.entry.ip.is_some();
+        let mut targets = selector.targets(&service, Health::Up, kind);
         if !targets.iter().any(has_record) {
-            targets.extend(with_health(Health::Degraded));
+            targets.extend(selector.targets(&service, Health::Degraded, kind));
         }
         // Resolvers keep their last addresses after this error, but not after an empty answer.
         if !targets.is_empty() && !targets.iter().any(has_record) {
             return ResponseCode::ServFail;
         }
+
         match kind {
             RecordType::SRV => self.add_srv(response, targets, client),
-            _ => add_addresses(response, kind, targets.iter().filter_map(|(entry, _)| entry.ip)),
+            _ => add_addresses(response, kind, targets.iter().filter_map(|target| target.entry.ip)),
         }
-        exists(true)
+        ResponseCode::NoError
     }
 
-    fn add_srv(&self, response: &mut Response, mut targets: Vec<(&Entry, u16)>, client: IpAddr) {
+    fn add_srv(&self, response: &mut Response, mut targets: Vec<Target>, client: IpAddr) {
         // HAProxy uses a truncated answer, and replaces its servers if the next one differs. So each client gets its own
         // fixed order. Of two records with one address, the newer counts.
-        let rank = |(entry, port): &(&Entry, u16)| {
+        let rank = |Target { entry, port }: &Target| {
             BuildHasherDefault::<DefaultHasher>::new().hash_one((client, &entry.instance.host, port))
         };
-        targets.sort_by_cached_key(|target| (rank(target), Reverse(target.0.index)));
-        targets.dedup_by_key(|(entry, port)| (entry.instance.host.as_str(), *port));
-        let heaviest = targets.iter().map(|(entry, _)| served_weight(entry)).fold(255, u32::max);
+        targets.sort_by_cached_key(|target| (rank(target), Reverse(target.entry.index)));
+        targets.dedup_by_key(|&mut Target { entry, port }| (entry.instance.host.as_str(), port));
+
+        let heaviest = targets.iter().map(|target| served_weight(target.entry)).fold(WEIGHT_STEPS, u32::max);
         let mut additionals = Vec::new();
-        for (entry, port) in targets {
-            // HAProxy divides weights by 256.
-            let weight = 256 * (u64::from(served_weight(entry)) * 255).div_ceil(heaviest.into()) as u16;
-            let ip = entry.ip.filter(|_| !entry.has_host_name());
+        for Target { entry, port } in targets {
+            let weight = srv_weight(served_weight(entry), heaviest);
+            let ip = if entry.has_host_name() { None } else { entry.ip };
             let target = match ip {
                 Some(IpAddr::V4(ip)) => encode_name(&format!("{:08x}.addr.{}", ip.to_bits(), self.domain)),
                 Some(IpAddr::V6(ip)) => encode_name(&format!("{:032x}.addr.{}", ip.to_bits(), self.domain)),
                 None => encode_name(&entry.instance.host),
             };
-            let numbers = [1, weight, port].map(u16::to_be_bytes);
+
+            let numbers = [SRV_PRIORITY, weight, port].map(u16::to_be_bytes);
             let data = [numbers.as_flattened(), &target];
             let Some(offset) = response.add(Section::Answer, QUESTION_NAME, RecordType::SRV, &data) else {
                 response.metadata.truncation = true;
                 return;
             };
-            additionals.extend(ip.map(|ip| (offset + data[0].len(), ip)));
+            if let Some(ip) = ip {
+                let target_offset = offset + size_of_val(&numbers);
+                additionals.push((target_offset, ip));
+            }
         }
+
         additionals.sort_unstable_by_key(|&(_, ip)| ip);
         additionals.dedup_by_key(|&mut (_, ip)| ip);
         response.add_additionals(&additionals);
@@ -228,6 +298,60 @@ impl Zone {
         let numbers = [1, 3600, 600, 86_400, TTL].map(u32::to_be_bytes);
         response.add(section, &name, RecordType::SOA, &[&name, &[0], numbers.as_flattened()]).is_some()
     }
+}
+
+impl<'a> Selector<'a> {
+    fn all(service: &'a str) -> Self {
+        Self { service, tag: None, port_name: None }
+    }
+
+    /// Parses `SERVICE`, `_SERVICE._tcp` or `_PORT._tcp.SERVICE`, where the service can have several labels.
+    fn of_dotted(name: &'a str) -> Self {
+        let unmarked = name.strip_prefix('_').unwrap_or(name);
+        if let Some((port, service)) = unmarked.split_once("._tcp.") {
+            return Self { port_name: Some(port), ..Self::all(service) };
+        }
+        if let Some(service) = unmarked.strip_suffix("._tcp") {
+            return Self::all(service);
+        }
+        // `_tcp.SERVICE` must exist, because it has names below it.
+        Self::all(name.strip_prefix("_tcp.").unwrap_or(name))
+    }
+
+    /// Returns the selected instances that have this health.
+    fn targets<'s>(&self, service: &'s Service, health: Health, kind: RecordType) -> Vec<Target<'s>> {
+        let mut targets = Vec::new();
+        for entry in &service.entries {
+            let is_usable = served_health(entry) == health && entry.instance.weight != 0;
+            let is_selected = is_usable && self.tag.as_ref().is_none_or(|tag| entry.has_tag(tag));
+            if is_selected && let Some(port) = self.port(entry, kind) {
+                targets.push(Target { entry, port });
+            }
+        }
+        targets
+    }
+
+    /// Returns `None` if the instance lacks the port that the answer needs.
+    fn port(&self, entry: &Entry, kind: RecordType) -> Option<u16> {
+        let instance = &entry.instance;
+        match self.port_name {
+            Some(name) => {
+                let (_, port) = instance.ports.iter().find(|(own, _)| own.eq_ignore_ascii_case(name))?;
+                Some(*port)
+            }
+            None if kind == RecordType::SRV && instance.port == 0 => None,
+            None => Some(instance.port),
+        }
+    }
+}
+
+/// Returns the response code for a name that exists, or does not.
+fn exists(is_known: bool) -> ResponseCode {
+    if is_known { ResponseCode::NoError } else { ResponseCode::NXDomain }
+}
+
+fn is_marked(label: &str) -> bool {
+    label.starts_with('_')
 }
 
 /// Returns whether an instance has Consul's status `warning`, which keeps it in DNS with another weight.
@@ -243,14 +367,10 @@ fn served_weight(entry: &Entry) -> u32 {
     if has_warning(entry) { Details::of(&entry.instance).warning_weight() } else { entry.instance.weight }
 }
 
-/// Returns the service, no tag, and the port name of `SERVICE`, `_SERVICE._tcp` or `_PORT._tcp.SERVICE`.
-fn split_dotted(name: &str) -> (&str, Option<String>, Option<&str>) {
-    let unmarked = name.strip_prefix('_').unwrap_or(name);
-    if let Some((port, service)) = unmarked.split_once("._tcp.") {
-        return (service, None, Some(port));
-    }
-    // `_tcp.SERVICE` must exist, because it has names below it.
-    (unmarked.strip_suffix("._tcp").or(name.strip_prefix("_tcp.")).unwrap_or(name), None, None)
+/// Scales a weight so that `heaviest` gets all steps, and rounds it up to a step.
+fn srv_weight(weight: u32, heaviest: u32) -> u16 {
+    let steps = (u64::from(weight) * u64::from(WEIGHT_STEPS)).div_ceil(heaviest.into());
+    WEIGHT_STEP * steps as u16
 }
 
 /// Returns a query, and its question as it was sent.
@@ -259,11 +379,18 @@ fn decode(request: &[u8]) -> Option<(Message, &[u8])> {
     // Without the header, a pointer in the question has no target and fails. It could not be echoed.
     let mut decoder = BinDecoder::new(body);
     Query::read(&mut decoder).ok()?;
-    Some((Message::from_vec(request).ok()?, &body[..decoder.index()]))
+    let question = &body[..decoder.index()];
+
+    let message = Message::from_vec(request).ok()?;
+    Some((message, question))
 }
 
 fn decode_ip(hex: &str) -> Option<IpAddr> {
-    let bits = u128::from_str_radix(hex, 16).ok().filter(|_| is_label(hex))?;
+    // `from_str_radix` also accepts a plus sign.
+    if !is_label(hex) {
+        return None;
+    }
+    let bits = u128::from_str_radix(hex, 16).ok()?;
     match hex.len() {
         8 => Some(Ipv4Addr::from_bits(bits as u32).into()),
         32 => Some(Ipv6Addr::from_bits(bits).into()),
@@ -277,10 +404,15 @@ fn add_addresses(response: &mut Response, kind: RecordType, ips: impl Iterator<I
     let mut ips: Vec<_> = ips.filter(|ip| kind == own_kind(ip) || kind == RecordType::ANY).collect();
     ips.sort_unstable();
     ips.dedup();
+
     let first = rand::random_range(0..ips.len().max(1));
     ips.rotate_left(first);
-    response.metadata.truncation =
-        !ips.iter().all(|&ip| response.add_address(Section::Answer, QUESTION_NAME, ip).is_some());
+    for ip in ips {
+        if response.add_address(Section::Answer, QUESTION_NAME, ip).is_none() {
+            response.metadata.truncation = true;
+            return;
+        }
+    }
 }
 
 #[cfg(test)]
