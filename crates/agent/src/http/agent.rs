@@ -7,7 +7,7 @@ use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
 
 use super::query::{Blocking, Params};
-use super::rows::{NodeMeta, Rows, node_id};
+use super::rows::{CheckList, NodeMeta, Rows, node_id};
 use super::{Api, JSON, Response, document, render, respond, unknown};
 use crate::limits::Account;
 use crate::local::LocalServices;
@@ -34,6 +34,7 @@ impl Api {
             ["checks"] => list_checks,
             _ => return Err(unknown(&["v1"])),
         };
+
         let local = self.local.clone();
         let encode = move || ((), list(&local));
         let ((), body) = self.bodies.encode(account, "/agent", self.local.bytes(), encode).await?;
@@ -55,7 +56,8 @@ impl Api {
             // Each change of the view repeats the comparison, so it compares pointers instead of hashes.
             let definition = || self.local.definition(id).as_ref().map(Arc::downgrade).unwrap_or_default();
             let before = definition();
-            if read()?.1 == known {
+            let (_, hash) = read()?;
+            if hash == known {
                 let view = &self.catalog.default_namespace().view;
                 blocking.wait_until(view, |_| !definition().ptr_eq(&before)).await;
             }
@@ -112,6 +114,7 @@ fn service(local: &LocalServices, instance: &Instance) -> Value {
     if !rows.has_own_address() {
         service.address = "";
     }
+
     let mut row = json!(service);
     row["Datacenter"] = json!(local.datacenter());
     row
@@ -128,7 +131,7 @@ fn list_checks(local: &LocalServices) -> Vec<u8> {
     let instances = local.ids().into_iter().filter_map(|id| local.instance(&id));
     render::object(instances.flat_map(|instance| {
         let mut rows = Vec::new();
-        for mut check in Rows::of_local(&instance).checks(true) {
+        for mut check in Rows::of_local(&instance).checks(CheckList::Full) {
             check.output = local.output(&check.id).unwrap_or_default();
             rows.push((check.id.clone(), json!(check)));
         }

@@ -11,8 +11,15 @@ use super::query::Blocking;
 use crate::limits::{Account, Buffer, LIGHT_BYTES, Turns, Width};
 use crate::{Error, Result};
 
-/// The status and the index of a result, and its body.
-pub type Encoded = ((StatusCode, u64), Arc<Buffer>);
+/// The parts of a result that go into the head of its response.
+#[derive(Clone, Copy)]
+pub struct Head {
+    pub status: StatusCode,
+    pub index: u64,
+}
+
+/// A result with its body.
+pub type Encoded = (Head, Arc<Buffer>);
 
 pub struct Bodies {
     slots: Mutex<HashMap<String, Weak<Slot>>>,
@@ -44,17 +51,21 @@ impl Bodies {
         let before = index_of(&state.borrow());
         let after_change = self.slot(format!("{key}/after/{before}"));
         blocking.wait(state, &index_of).await;
+
         let index = index_of(&state.borrow());
-        (index, if index == before { self.slot(key) } else { after_change })
+        let slot = if index == before { self.slot(key) } else { after_change };
+        (index, slot)
     }
 
     fn slot(self: &Arc<Self>, key: String) -> Arc<Slot> {
         let mut slots = self.slots.lock();
-        slots.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let slot = Arc::new(Slot { bodies: self.clone(), key: key.clone(), newest: None.into() });
-            slots.insert(key, Arc::downgrade(&slot));
-            slot
-        })
+        if let Some(slot) = slots.get(&key).and_then(Weak::upgrade) {
+            return slot;
+        }
+
+        let slot = Arc::new(Slot { bodies: self.clone(), key: key.clone(), newest: None.into() });
+        slots.insert(key, Arc::downgrade(&slot));
+        slot
     }
 
     /// Encodes a result of about `bytes`. `encode` must select the records itself, so that a waiting request holds none.
@@ -83,11 +94,14 @@ impl Slot {
         encode: impl Future<Output = Result<Encoded>>,
     ) -> Result<Encoded> {
         let mut newest = self.newest.lock().await;
-        newest.take_if(|((_, known), _)| *known < index);
-        Ok(match &*newest {
-            Some(known) => known.clone(),
-            None => newest.insert(encode.await?).clone(),
-        })
+        newest.take_if(|(head, _)| head.index < index);
+        if let Some(known) = &*newest {
+            return Ok(known.clone());
+        }
+
+        let encoded = encode.await?;
+        *newest = Some(encoded.clone());
+        Ok(encoded)
     }
 }
 

@@ -28,6 +28,13 @@ pub struct Key {
     pub value: Bytes,
 }
 
+/// The keys that a name selects.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Match {
+    Exact,
+    Prefix,
+}
+
 /// The keys without their prefix.
 #[derive(Default)]
 pub struct Keys {
@@ -69,10 +76,13 @@ impl Keys {
             let name = name_of(prefix, kv);
             let is_unchanged =
                 |key: &Key| key.value == kv.value && key.modify_index >= kv.mod_revision.unsigned_abs();
-            let key =
-                old.remove(&name).filter(is_unchanged).unwrap_or_else(|| self.changed_key(kv, previous));
+            let key = match old.remove(&name) {
+                Some(key) if is_unchanged(&key) => key,
+                _ => self.changed_key(kv, previous),
+            };
             self.values.insert(name, key);
         }
+
         self.forget_history();
         self.is_ready = true;
     }
@@ -130,30 +140,32 @@ impl Keys {
         self.history_start = self.index;
     }
 
-    pub fn select(&self, key: &str, is_prefix: bool) -> impl Iterator<Item = (&String, &Key)> {
-        below(&self.values, key).take_while(move |(name, _)| is_prefix || *name == key)
+    pub fn select(&self, key: &str, matching: Match) -> impl Iterator<Item = (&String, &Key)> {
+        below(&self.values, key).take_while(move |(name, _)| matching == Match::Prefix || *name == key)
     }
 
     /// Returns the estimated size of a result. Stops counting once it is large.
-    pub fn bytes_of(&self, key: &str, is_prefix: bool) -> usize {
-        let rows = self.select(key, is_prefix).take(LIGHT_BYTES / ROW_BYTES + 1);
+    pub fn bytes_of(&self, key: &str, matching: Match) -> usize {
+        let rows = self.select(key, matching).take(LIGHT_BYTES / ROW_BYTES + 1);
         rows.map(|(name, key)| ROW_BYTES + name.len() + key.value.len()).sum()
     }
 
-    pub fn index_of(&self, key: &str, is_prefix: bool) -> u64 {
-        match self.select(key, is_prefix).next() {
-            None => self.index,
-            Some(_) if is_prefix => self.index_of_prefix(key),
-            Some((_, key)) => key.modify_index,
+    pub fn index_of(&self, key: &str, matching: Match) -> u64 {
+        let Some((_, first)) = self.select(key, matching).next() else { return self.index };
+        match matching {
+            Match::Exact => first.modify_index,
+            Match::Prefix => self.index_of_prefix(key),
         }
     }
 
     fn index_of_prefix(&self, prefix: &str) -> u64 {
         let mut indexes = below(&self.history, prefix).map(|(_, index)| *index).fuse();
         let newest = indexes.by_ref().take(SCANNED_NAMES_MAX).max();
-        if indexes.next().is_none() {
+        let has_scanned_all = indexes.next().is_none();
+        if has_scanned_all {
             return newest.unwrap_or(self.history_start);
         }
+
         let of_folder = folders(prefix).last().and_then(|folder| self.history.get(folder));
         of_folder.copied().unwrap_or(self.index)
     }
@@ -177,8 +189,8 @@ mod tests {
         keys.apply("", 5, &[kv(&"b".repeat(HISTORY_BYTES_MAX), 5)], &[]);
 
         assert!(keys.history.is_empty());
-        assert_eq!(keys.index_of("a/", true), 5);
-        assert_eq!(keys.index_of("a/2", false), 3);
+        assert_eq!(keys.index_of("a/", Match::Prefix), 5);
+        assert_eq!(keys.index_of("a/2", Match::Exact), 3);
     }
 
     proptest! {
@@ -190,15 +202,15 @@ mod tests {
             let mut keys = Keys::default();
             keys.replace("", 1, [].iter());
             for (name, is_put, revision) in steps {
-                let before = keys.index_of(&prefix, true);
-                let key_before = keys.index_of(&name, false);
+                let before = keys.index_of(&prefix, Match::Prefix);
+                let key_before = keys.index_of(&name, Match::Exact);
                 let changed = [kv(&name, revision)];
                 let (put, gone) = changed.split_at(is_put.into());
                 keys.apply("", revision, put, gone);
 
-                let after = keys.index_of(&prefix, true);
-                prop_assert!(keys.index_of(&name, false) > key_before);
-                if name.starts_with(&prefix) || keys.select(&prefix, true).next().is_none() {
+                let after = keys.index_of(&prefix, Match::Prefix);
+                prop_assert!(keys.index_of(&name, Match::Exact) > key_before);
+                if name.starts_with(&prefix) || keys.select(&prefix, Match::Prefix).next().is_none() {
                     prop_assert!(after > before);
                 } else if name.starts_with("c/b/") && prefix.starts_with("c/a/") {
                     prop_assert_eq!(after, before);

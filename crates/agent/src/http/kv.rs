@@ -7,8 +7,10 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use folkmoot_client::{PrefixView, ViewEvent};
 use http::StatusCode;
 use serde_json::json;
+use tokio::sync::watch;
 
-use super::keys::{Key, Keys};
+use super::bodies::Head;
+use super::keys::{Key, Keys, Match};
 use super::query::{Blocking, Params};
 use super::{Api, JSON, Response, TEXT, indexed, render, respond};
 use crate::limits::Account;
@@ -17,21 +19,83 @@ use crate::{Error, Result};
 
 /// Consul's limit. Larger values are skipped.
 const VALUE_BYTES_MAX: usize = 512 << 10;
+/// Pause after a failed read of the keys.
+const FOLLOW_RETRY: Duration = Duration::from_secs(1);
+
+/// A read of keys.
+#[derive(Debug)]
+struct KeyRead {
+    key: String,
+    matching: Match,
+    output: Output,
+    /// Cuts the names of [`Output::Names`].
+    separator: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Output {
+    /// The keys with their values and indexes, in JSON.
+    Rows,
+    /// The value of one key.
+    Raw,
+    Names,
+}
+
+impl KeyRead {
+    fn parse(key: &str, params: &Params) -> Result<Self> {
+        let matching = if params.has("keys") || params.has("recurse") { Match::Prefix } else { Match::Exact };
+        if key.is_empty() && matching == Match::Exact {
+            return Err(Error::invalid("missing key name, add one or the parameter recurse or keys"));
+        }
+
+        let output = if params.has("keys") {
+            Output::Names
+        } else if params.has("raw") && matching == Match::Exact {
+            Output::Raw
+        } else {
+            Output::Rows
+        };
+        // Consul accepts both spellings.
+        let separator = params.get("separator").or(params.get("seperator")).map(String::from);
+        Ok(Self { key: key.to_owned(), matching, output, separator })
+    }
+
+    /// Selects the keys, and encodes them after it has released their lock.
+    fn encode(&self, keys: &watch::Receiver<Keys>) -> (Head, Vec<u8>) {
+        let keys = keys.borrow();
+        let index = keys.index_of(&self.key, self.matching);
+        let found: Vec<_> =
+            keys.select(&self.key, self.matching).map(|(name, row)| (name.clone(), row.clone())).collect();
+        drop(keys);
+
+        let body = match (&found[..], self.output) {
+            ([], Output::Names) if self.key.is_empty() => b"[]".to_vec(),
+            ([], _) => return (Head { status: StatusCode::NOT_FOUND, index }, Vec::new()),
+            ([(_, key)], Output::Raw) => key.value.to_vec(),
+            (_, Output::Names) => names(&found, self.key.len(), self.separator.as_deref()),
+            _ => render::list(found.iter().map(|(name, key)| row(name, key))),
+        };
+        (Head { status: StatusCode::OK, index }, body)
+    }
+}
 
 impl Api {
     pub(super) async fn follow_keys(&self) {
         // Fabio needs a missing key to block.
         let Some(prefix) = &self.config.kv_prefix else {
-            return self.keys.send_modify(|keys| keys.replace("", 1, [].iter()));
+            self.keys.send_modify(|keys| keys.replace("", 1, [].iter()));
+            return;
         };
-        let mut reported = None;
+
+        let mut last_kind = None;
         loop {
             let Err(error) = self.watch_keys(prefix).await;
-            if reported.replace(error.kind()) != Some(error.kind()) {
+            if last_kind != Some(error.kind()) {
+                last_kind = Some(error.kind());
                 tracing::warn!(%error, "cannot read --kv-prefix, will retry");
             }
             self.keys.send_modify(|keys| keys.failure = Some(error.code()));
-            tokio::time::sleep(Duration::from_secs(1)).await;
+            tokio::time::sleep(FOLLOW_RETRY).await;
         }
     }
 
@@ -44,6 +108,7 @@ impl Api {
         let mut view = self.open_keys(prefix).await?;
         SKIPPED_KEYS.add(view.skipped());
         self.keys.send_modify(|keys| keys.replace(prefix, view.revision(), view.values()));
+
         loop {
             if let ViewEvent::Change(change) = view.next().await? {
                 SKIPPED_KEYS.add(change.skipped);
@@ -52,9 +117,10 @@ impl Api {
         }
     }
 
-    async fn catch_up_keys(&self, prefix: &str, key: &str, is_prefix: bool) -> Result<()> {
+    /// Waits until the selected keys are at least as new in the agent as they are in the store now.
+    async fn catch_up_keys(&self, prefix: &str, key: &str, matching: Match) -> Result<()> {
         let full = format!("{prefix}{key}");
-        let (revision, stored) = if is_prefix {
+        let (revision, stored) = if matching == Match::Prefix {
             let view = self.open_keys(&full).await?;
             (view.revision(), view.values().cloned().collect())
         } else {
@@ -62,9 +128,11 @@ impl Api {
             response.kvs.retain(|kv| kv.value.len() <= VALUE_BYTES_MAX);
             (response.header.revision, response.kvs)
         };
+
         let is_current = |keys: &Keys| {
-            let own = keys.select(key, is_prefix).map(|(name, key)| (name.as_bytes(), &key.value));
-            keys.revision >= revision || own.eq(stored.iter().map(|kv| (&kv.key[prefix.len()..], &kv.value)))
+            let own = keys.select(key, matching).map(|(name, key)| (name.as_bytes(), &key.value));
+            let stored = stored.iter().map(|kv| (&kv.key[prefix.len()..], &kv.value));
+            keys.revision >= revision || own.eq(stored)
         };
         let _ = self.keys.subscribe().wait_for(is_current).await;
         Ok(())
@@ -82,47 +150,29 @@ impl Api {
 
     pub(super) async fn read_keys(&self, key: &str, params: &Params, account: &Account) -> Result<Response> {
         let blocking = Blocking::parse(params)?;
-        let only_names = params.has("keys");
-        let is_prefix = only_names || params.has("recurse");
-        let is_raw = params.has("raw") && !is_prefix;
-        if key.is_empty() && !is_prefix {
-            return Err(Error::invalid("missing key name, add one or the parameter recurse or keys"));
-        }
+        let read = KeyRead::parse(key, params)?;
+        let matching = read.matching;
+        let content_type = if read.output == Output::Raw { TEXT } else { JSON };
         self.require_keys()?;
 
         let folder = format!("/kv/{}", key.split('/').next().unwrap_or_default());
-        if let Some(prefix) = self.config.kv_prefix.as_ref().filter(|_| blocking.is_consistent) {
-            self.consult_store(account, &folder, Box::pin(self.catch_up_keys(prefix, key, is_prefix)))
-                .await?;
+        if blocking.is_consistent
+            && let Some(prefix) = &self.config.kv_prefix
+        {
+            let catch_up = Box::pin(self.catch_up_keys(prefix, key, matching));
+            self.consult_store(account, &folder, catch_up).await?;
         }
-        // Consul accepts both spellings.
-        let separator = params.get("separator").or(params.get("seperator")).map(String::from);
-        let query = format!("kv/{:?}", (key, is_prefix, is_raw, only_names, &separator));
+
+        let query = format!("kv/{read:?}");
         let (index, slot) =
-            self.bodies.wait(query, &blocking, &self.keys, |keys| keys.index_of(key, is_prefix)).await;
+            self.bodies.wait(query, &blocking, &self.keys, |keys| keys.index_of(key, matching)).await;
 
-        let bytes = self.keys.borrow().bytes_of(key, is_prefix);
+        let bytes = self.keys.borrow().bytes_of(key, matching);
         let keys = self.keys.subscribe();
-        let key = key.to_owned();
-        let encode = move || {
-            let keys = keys.borrow();
-            let index = keys.index_of(&key, is_prefix);
-            let found: Vec<_> =
-                keys.select(&key, is_prefix).map(|(name, row)| (name.clone(), row.clone())).collect();
-            drop(keys);
+        let encoded = Box::pin(self.bodies.encode(account, &folder, bytes, move || read.encode(&keys)));
+        let (Head { status, index }, body) = slot.body(index, encoded).await?;
 
-            let body = match &found[..] {
-                [] if only_names && key.is_empty() => b"[]".to_vec(),
-                [] => return ((StatusCode::NOT_FOUND, index), Vec::new()),
-                [(_, key)] if is_raw => key.value.to_vec(),
-                _ if only_names => names(&found, key.len(), separator.as_deref()),
-                _ => render::list(found.iter().map(|(name, key)| row(name, key))),
-            };
-            ((StatusCode::OK, index), body)
-        };
-        let ((status, index), body) =
-            slot.body(index, Box::pin(self.bodies.encode(account, &folder, bytes, encode))).await?;
-        let mut response = respond(status, if is_raw { TEXT } else { JSON }, account.send(body));
+        let mut response = respond(status, content_type, account.send(body));
         if status == StatusCode::NOT_FOUND {
             // Some clients parse every body that has the type of JSON, even an empty one.
             response.headers_mut().remove(http::header::CONTENT_TYPE);
@@ -141,8 +191,16 @@ fn row(name: &str, key: &Key) -> serde_json::Value {
 
 /// Lists the names, each up to the first separator after `start`.
 fn names<T>(found: &[(String, T)], start: usize, separator: Option<&str>) -> Vec<u8> {
-    let end = |name: &str| Some(start + name[start..].find(separator?)? + separator?.len());
-    let mut names: Vec<_> = found.iter().map(|(name, _)| &name[..end(name).unwrap_or(name.len())]).collect();
+    let end = |name: &str| {
+        if let Some(separator) = separator
+            && let Some(at) = name[start..].find(separator)
+        {
+            return start + at + separator.len();
+        }
+        name.len()
+    };
+
+    let mut names: Vec<_> = found.iter().map(|(name, _)| &name[..end(name)]).collect();
     names.dedup();
     render::list(names.into_iter())
 }

@@ -29,7 +29,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use self::access::{Access, Scopes};
-use self::bodies::Bodies;
+use self::bodies::{Bodies, Head};
 use self::query::{Blocking, Params};
 use self::render::{Format, Read};
 use crate::catalog::{Catalog, Namespace};
@@ -52,6 +52,11 @@ const TARGET_COPIES: usize = 8;
 const CONSISTENT_READS: Width = Width { subject: 1, owner: 2, all: 2 };
 /// Changes of registrations in progress. They wait for one disk.
 const CHANGES: Width = Width { subject: 16, owner: 32, all: 64 };
+/// Most parts into which a path is split. The last one can be an id with slashes.
+const PATH_PARTS_MAX: usize = 5;
+/// The port that Consul's servers use among themselves.
+const LEADER_PORT: u16 = 8300;
+const METRICS_TEXT: &str = "text/plain; version=0.0.4";
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -98,12 +103,14 @@ fn redirect(uri: &Uri) -> Option<Response> {
     if !uri.path().starts_with("/v1/") || !uri.path().contains("//") {
         return None;
     }
+
     let mut target = uri.path().as_bytes().to_vec();
     target.dedup_by(|next, previous| *next == b'/' && *previous == b'/');
     if let Some(query) = uri.query() {
         target.push(b'?');
         target.extend(query.bytes());
     }
+
     let mut response = respond(StatusCode::MOVED_PERMANENTLY, TEXT, "");
     response.headers_mut().insert(LOCATION, target.try_into().ok()?);
     Some(response)
@@ -130,23 +137,43 @@ fn is_read_only(path: &[&str]) -> bool {
     )
 }
 
+/// Returns whether a path changes a registration, and so allows only PUT.
+fn is_write(path: &[&str]) -> bool {
+    matches!(
+        path,
+        ["v1", "agent", "check", ..]
+            | ["v1", "agent", "service", "register" | "deregister" | "maintenance", ..]
+    )
+}
+
+/// Returns the estimated memory of the target and the headers of a request.
+fn head_bytes(request: &Request<Incoming>) -> usize {
+    let target_bytes = request.uri().path_and_query().map_or(0, |target| target.as_str().len());
+    let headers = request.headers().iter();
+    let header_bytes: usize =
+        headers.map(|(name, value)| 2 * STRING_BYTES + name.as_str().len() + value.len()).sum();
+    TARGET_COPIES * target_bytes + header_bytes
+}
+
 /// Adds the headers of a blocking query.
 fn indexed(mut response: Response, index: u64, namespace: &Namespace) -> Response {
     let view = namespace.view.borrow();
+    let knows_leader = if view.stale_since.is_none() { "true" } else { "false" };
+
     let headers = response.headers_mut();
     headers.insert("x-consul-index", index.into());
     headers.insert("x-consul-lastcontact", (view.age().as_millis() as u64).into());
-    headers.insert(
-        "x-consul-knownleader",
-        HeaderValue::from_static(if view.stale_since.is_none() { "true" } else { "false" }),
-    );
+    headers.insert("x-consul-knownleader", HeaderValue::from_static(knows_leader));
     response
 }
 
 fn require_view(namespace: &Namespace) -> Result<()> {
+    if namespace.view.borrow().is_ready {
+        return Ok(());
+    }
     let text =
-        || format!("the agent has not read the registry from the store yet namespace={:?}", namespace.name);
-    namespace.view.borrow().is_ready.then_some(()).ok_or_else(|| Error::unavailable(text()))
+        format!("the agent has not read the registry from the store yet namespace={:?}", namespace.name);
+    Err(Error::unavailable(text))
 }
 
 fn unknown(path: &[&str]) -> Error {
@@ -167,19 +194,24 @@ async fn read_body(mut body: Incoming, charge: &mut Charge) -> Result<Vec<u8>> {
         while let Some(frame) = body.frame().await {
             let data = frame.ok()?.into_data().unwrap_or_default();
             length += data.len();
-            bytes.extend_from_slice(if length <= BODY_BYTES_MAX { &data } else { &[] });
+            if length <= BODY_BYTES_MAX {
+                bytes.extend_from_slice(&data);
+            }
             charge.set(bytes.capacity());
         }
         Some(())
     };
-    match timeout(STEP_TIME_MAX, read).await {
-        _ if length > BODY_BYTES_MAX => Err(Error::new(
-            StatusCode::PAYLOAD_TOO_LARGE,
-            format!("body too large limit_bytes={BODY_BYTES_MAX}"),
-        )),
-        Ok(Some(())) => Ok(bytes),
-        _ => Err(Error::invalid("body incomplete")),
+
+    let is_complete = matches!(timeout(STEP_TIME_MAX, read).await, Ok(Some(())));
+
+    if length > BODY_BYTES_MAX {
+        let text = format!("body too large limit_bytes={BODY_BYTES_MAX}");
+        return Err(Error::new(StatusCode::PAYLOAD_TOO_LARGE, text));
     }
+    if !is_complete {
+        return Err(Error::invalid("body incomplete"));
+    }
+    Ok(bytes)
 }
 
 impl Api {
@@ -219,13 +251,7 @@ impl Api {
         account: Account,
     ) -> std::result::Result<Response, Infallible> {
         HTTP_REQUESTS.add(1);
-        let target_bytes = request.uri().path_and_query().map_or(0, |target| target.as_str().len());
-        let header_bytes: usize = request
-            .headers()
-            .iter()
-            .map(|(name, value)| 2 * STRING_BYTES + name.as_str().len() + value.len())
-            .sum();
-        let _head = account.charge(TARGET_COPIES * target_bytes + header_bytes);
+        let _head = account.charge(head_bytes(&request));
 
         Ok(self.route(request, &account).await.unwrap_or_else(|error| {
             HTTP_ERRORS.add(1);
@@ -237,9 +263,9 @@ impl Api {
         let (head, body) = request.into_parts();
         let path =
             percent_encoding::percent_decode_str(head.uri.path().trim_start_matches('/')).decode_utf8_lossy();
-        // The last part can be an id with slashes.
-        let parts: Vec<_> = path.splitn(5, '/').collect();
+        let parts: Vec<_> = path.splitn(PATH_PARTS_MAX, '/').collect();
         let params = Params::parse(head.uri.query().unwrap_or_default())?;
+
         if let [probe @ ("livez" | "readyz")] = parts[..] {
             let _call = account.call();
             if probe == "readyz" {
@@ -247,34 +273,34 @@ impl Api {
             }
             return Ok(respond(StatusCode::OK, TEXT, "ok\n"));
         }
+
         let scopes = || self.access.scopes(&head.headers, params.get("token"));
-        let is_write = matches!(
-            parts[..],
-            ["v1", "agent", "check", ..]
-                | ["v1", "agent", "service", "register" | "deregister" | "maintenance", ..]
-        );
         let granted = scopes()?;
         if let Some(owner) = &granted.owner {
             account.set_owner(owner.clone());
         }
 
         // A web page cannot send PUT without a preflight, which fails here.
-        match (&head.method, is_write) {
+        match (&head.method, is_write(&parts)) {
             (&Method::GET | &Method::HEAD, false) => {
-                granted.read()?;
+                granted.require_read()?;
                 let _call = account.call();
                 if let Some(response) = redirect(&head.uri) {
                     return Ok(response);
                 }
+
                 let response = self.get(&parts, &params, account).await;
                 // The token may have been revoked during a blocking query.
-                scopes()?.read().and(response)
+                scopes()?.require_read()?;
+                response
             }
             (&Method::PUT, true) => {
                 let mut charge = account.charge(0);
                 let body = read_body(body, &mut charge).await?;
+
                 let _call = account.write_call();
-                Box::pin(self.write(parts[2..].join("/"), params, body, granted, account.owner())).await?;
+                let below_agent = parts[2..].join("/");
+                Box::pin(self.write(below_agent, params, body, granted, account.owner())).await?;
                 Ok(respond(StatusCode::OK, TEXT, ""))
             }
             (method, true) => Ok(list_methods(method, "OPTIONS,PUT")),
@@ -285,7 +311,9 @@ impl Api {
 
     /// Fails while a read would fail for lack of data.
     fn check_readiness(&self, params: &Params) -> Result<()> {
-        self.catalog.namespaces().iter().try_for_each(|one| require_view(one))?;
+        for namespace in self.catalog.namespaces() {
+            require_view(namespace)?;
+        }
         match params.get("exclude") {
             None => self.require_keys(),
             Some("keys") => Ok(()),
@@ -310,17 +338,15 @@ impl Api {
                 Error::internal(format!("no path to datacenter, export it with --namespace dc={name:?}"))
             })?,
         };
+
         let name = |parts: &[&str]| match parts {
             [] | [""] => Err(Error::invalid("missing service name or state at the end of the path")),
             _ => Ok(parts.join("/")),
         };
         let (format, service) = match path {
             ["metrics"] => {
-                return Ok(respond(
-                    StatusCode::OK,
-                    "text/plain; version=0.0.4",
-                    account.charged(metrics::render(&self.catalog).into()),
-                ));
+                let page = account.charged(metrics::render(&self.catalog).into());
+                return Ok(respond(StatusCode::OK, METRICS_TEXT, page));
             }
             ["prometheus", "targets"] => (
                 Format::Targets(params.get("port").map(String::from)),
@@ -337,8 +363,11 @@ impl Api {
             // Clients only test that there is a leader, and discovery works without one.
             ["v1", "status", "leader"] => {
                 let host = &self.local.address;
-                let leader =
-                    if host.contains(':') { format!("[{host}]:8300") } else { format!("{host}:8300") };
+                let leader = if host.contains(':') {
+                    format!("[{host}]:{LEADER_PORT}")
+                } else {
+                    format!("{host}:{LEADER_PORT}")
+                };
                 return Ok(document(&json!(leader), account));
             }
             _ => return Err(unknown(path)),
@@ -377,10 +406,11 @@ impl Api {
             let index = read.index(&view);
             let services = read.select(&view);
             drop(view);
-            ((StatusCode::OK, index), read.encode(&services))
+            (Head { status: StatusCode::OK, index }, read.encode(&services))
         };
-        let ((status, index), body) =
-            slot.body(index, Box::pin(self.bodies.encode(account, &subject, bytes, encode))).await?;
+        let encoded = Box::pin(self.bodies.encode(account, &subject, bytes, encode));
+        let (Head { status, index }, body) = slot.body(index, encoded).await?;
+
         Ok(indexed(respond(status, JSON, account.send(body)), index, namespace))
     }
 
@@ -436,8 +466,9 @@ impl Api {
         owner: Owner,
     ) -> Result<()> {
         let local = &self.local;
-        let authorize = &|service: &str| scopes.register(service);
+        let authorize = &|service: &str| scopes.require_register(service);
         let note = params.get("note").unwrap_or_default();
+
         match path.splitn(3, '/').collect::<Vec<_>>()[..] {
             ["service", "register"] => {
                 let mut definition = Definition::from_request(body)?;
@@ -452,7 +483,9 @@ impl Api {
             }
             ["service", "deregister", id] => local.deregister(id, authorize).await,
             ["service", "maintenance", id] => {
-                params.get("enable").ok_or_else(|| Error::invalid("missing parameter=enable"))?;
+                if params.get("enable").is_none() {
+                    return Err(Error::invalid("missing parameter=enable"));
+                }
                 let reason = params.get("reason").unwrap_or_default();
                 local.set_maintenance(id, params.flag("enable")?, reason, authorize).await
             }

@@ -22,11 +22,12 @@ fn wrong(name: &str, expected: &str) -> Error {
 
 impl Params {
     pub fn parse(query: &str) -> Result<Self> {
-        let params =
-            Self(form_urlencoded::parse(query.as_bytes()).into_owned().take(PARAMETERS_MAX + 1).collect());
+        let pairs = form_urlencoded::parse(query.as_bytes()).into_owned();
+        let params = Self(pairs.take(PARAMETERS_MAX + 1).collect());
         if params.0.len() > PARAMETERS_MAX {
             return Err(Error::invalid(format!("too many parameters limit={PARAMETERS_MAX}")));
         }
+
         match UNSUPPORTED.iter().find(|name| params.get(name).is_some()) {
             Some(name) => {
                 Err(Error::invalid(format!("parameter is not supported, see docs/agent.md parameter={name}")))
@@ -61,6 +62,17 @@ impl Params {
     }
 }
 
+/// Parses the parameter `wait`. Without a positive duration, the default applies.
+fn parse_wait(text: Option<&str>) -> Result<Duration> {
+    let Some(text) = text else { return Ok(WAIT_DEFAULT) };
+    let unsigned = text.strip_prefix('-').unwrap_or(text);
+    let length = parse_duration(unsigned).ok_or_else(|| wrong("wait", "a duration, such as 30s"))?;
+
+    let is_positive = !text.starts_with('-') && !length.is_zero();
+    Ok(if is_positive { length.min(WAIT_MAX) } else { WAIT_DEFAULT })
+}
+
+/// The parameters of a blocking query.
 pub struct Blocking {
     index: u64,
     wait: Duration,
@@ -69,22 +81,17 @@ pub struct Blocking {
 
 impl Blocking {
     pub fn parse(params: &Params) -> Result<Self> {
-        let index =
-            params.get("index").map_or(Ok(0), str::parse).map_err(|_| wrong("index", "a number from 0"))?;
-        let wait = params.get("wait").unwrap_or("0s");
-        let length = parse_duration(wait.strip_prefix('-').unwrap_or(wait))
-            .ok_or_else(|| wrong("wait", "a duration, such as 30s"))?;
-        let wait = if wait.starts_with('-') { Duration::ZERO } else { length };
+        let index = match params.get("index") {
+            Some(text) => text.parse().map_err(|_| wrong("index", "a number from 0"))?,
+            None => 0,
+        };
+        let wait = parse_wait(params.get("wait"))?;
 
         let is_consistent = params.has("consistent");
         if is_consistent && (params.has("stale") || params.has("cached")) {
             return Err(Error::invalid("the parameter consistent excludes stale and cached"));
         }
-        Ok(Self {
-            index,
-            wait: if wait.is_zero() { WAIT_DEFAULT } else { wait.min(WAIT_MAX) },
-            is_consistent,
-        })
+        Ok(Self { index, wait, is_consistent })
     }
 
     /// Waits while the client has exactly the current index. Any other may come from another agent or a restored store.

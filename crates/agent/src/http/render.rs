@@ -7,7 +7,7 @@ use folkmoot_client::recipes::registry::{Health, Instance};
 use serde::{Serialize, Serializer as _};
 use serde_json::{Value, json};
 
-use super::rows::{self, Rows, node_check, node_name};
+use super::rows::{self, CheckList, Rows, node_check, node_name};
 use crate::catalog::{Entry, Service, View, repeated_bytes};
 use crate::details::own_attributes;
 
@@ -68,25 +68,30 @@ impl Read {
         let all = services.iter().flat_map(|service| &service.entries).map(Arc::as_ref);
         let all = all.filter(|entry| self.tags.iter().all(|tag| entry.has_tag(tag)));
         let listed = all.clone().filter(|entry| entry.is_listed());
+
         let abridged = std::cell::LazyCell::new(|| abridged(services));
-        let lists_all = |entry: &Entry| !abridged.contains(&entry.instance.service);
+        let check_list = |entry: &Entry| {
+            if abridged.contains(&entry.instance.service) { CheckList::Abridged } else { CheckList::Full }
+        };
+
         match &self.format {
             Format::Names => object(services.iter().filter_map(|service| service.summary())),
             Format::Catalog => {
                 list(listed.map(Rows::of_entry).map(|rows| rows.catalog(self.service_of(&rows))))
             }
-            Format::Health { only_passing } => list(
-                listed.filter(|entry| !only_passing || entry.instance.health == Health::Up).map(|entry| {
+            Format::Health { only_passing } => {
+                let selected = listed.filter(|entry| !only_passing || entry.instance.health == Health::Up);
+                list(selected.map(|entry| {
                     let rows = Rows::of_entry(entry);
-                    rows.health(self.service_of(&rows), lists_all(entry))
-                }),
-            ),
-            Format::Checks => list(listed.flat_map(|entry| Rows::of_entry(entry).checks(lists_all(entry)))),
+                    rows.health(self.service_of(&rows), check_list(entry))
+                }))
+            }
+            Format::Checks => list(listed.flat_map(|entry| Rows::of_entry(entry).checks(check_list(entry)))),
             Format::State(state) => {
                 let nodes: BTreeSet<_> = listed.clone().map(|entry| node_name(&entry.instance)).collect();
                 let of_instances = listed.flat_map(|entry| {
                     let rows = Rows::of_entry(entry);
-                    let checks = rows.checks(lists_all(entry));
+                    let checks = rows.checks(check_list(entry));
                     // Traefik and Fabio notice an instance only through a check in this list.
                     if checks.is_empty() { vec![rows.summary_check()] } else { checks }
                 });
@@ -110,9 +115,10 @@ impl Read {
 fn abridged(services: &[Arc<Service>]) -> BTreeSet<&String> {
     let mut sizes = BTreeMap::<_, usize>::new();
     for entry in services.iter().flat_map(|service| &service.entries) {
-        *sizes.entry(&entry.instance.service).or_default() +=
-            repeated_bytes(&entry.instance, entry.instance.checks.len());
+        let instance = &entry.instance;
+        *sizes.entry(&instance.service).or_default() += repeated_bytes(instance, instance.checks.len());
     }
+
     let names: Vec<_> = sizes.keys().copied().collect();
     let heaviest = folkmoot_shares::heaviest(sizes.into_iter(), usize::MAX, REPEATED_BYTES_MAX);
     heaviest.into_iter().map(|at| names[at]).collect()
@@ -131,12 +137,20 @@ pub fn object(fields: impl Iterator<Item = (impl Serialize, impl Serialize)>) ->
     json
 }
 
+/// Returns the target for Prometheus; `None` if the instance lacks the port.
 fn target(instance: &Instance, port_name: Option<&str>) -> Option<Value> {
+    let port = match port_name {
+        Some(name) => *instance.ports.get(name)?,
+        None => instance.port,
+    };
+    if port == 0 {
+        return None;
+    }
+
     let mut address = Instance::default();
     address.host.clone_from(&instance.host);
-    address.port = *port_name
-        .map_or(Some(&instance.port), |name| instance.ports.get(name))
-        .filter(|port| **port != 0)?;
+    address.port = port;
+
     let mut labels = json!({
         "__meta_folkmoot_namespace": instance.namespace, "__meta_folkmoot_service": instance.service,
         "__meta_folkmoot_id": instance.id, "__meta_folkmoot_node": node_name(instance),
@@ -145,10 +159,8 @@ fn target(instance: &Instance, port_name: Option<&str>) -> Option<Value> {
     });
     for (name, value) in own_attributes(instance) {
         // Prometheus rejects the whole list for one invalid name.
-        labels[format!(
-            "__meta_folkmoot_attr_{}",
-            name.replace(|one: char| !one.is_ascii_alphanumeric(), "_")
-        )] = json!(value);
+        let name = name.replace(|one: char| !one.is_ascii_alphanumeric(), "_");
+        labels[format!("__meta_folkmoot_attr_{name}")] = json!(value);
     }
     Some(json!({"targets": [address.addr()], "labels": labels}))
 }

@@ -154,6 +154,14 @@ pub struct CatalogRow<'a> {
     indexes: Indexes,
 }
 
+/// The checks that a response shows for an instance.
+#[derive(Clone, Copy, PartialEq)]
+pub enum CheckList {
+    Full,
+    /// One check stands for all.
+    Abridged,
+}
+
 /// Builds the rows of one instance.
 pub struct Rows<'a> {
     instance: &'a Instance,
@@ -182,6 +190,7 @@ impl<'a> Rows<'a> {
         let advertised = self.details.node_address.as_ref().filter(|address| !address.is_empty());
         let address = advertised.unwrap_or(&self.instance.host);
         let tags = ["lan", "wan"].iter().chain(family_tags(address));
+
         Node {
             id: node_id(name),
             node: name,
@@ -226,14 +235,15 @@ impl<'a> Rows<'a> {
     }
 
     /// Returns the registered checks, or one in their place. The worst is always the health of the instance.
-    pub fn checks(&self, lists_all: bool) -> Vec<Check<'a>> {
+    pub fn checks(&self, list: CheckList) -> Vec<Check<'a>> {
         let Instance { checks, health, .. } = self.instance;
         if checks.is_empty() && *health == Health::Up && is_from_agent(self.instance) {
             return Vec::new();
         }
-        if !lists_all || worst(checks) != Some(*health) {
+        if list == CheckList::Abridged || worst(checks) != Some(*health) {
             return vec![self.summary_check()];
         }
+
         let mut details = self.details.checks.iter().cloned();
         checks.iter().map(|check| self.check(check.clone(), details.next().unwrap_or_default())).collect()
     }
@@ -245,6 +255,7 @@ impl<'a> Rows<'a> {
         if status == Health::Maintenance {
             return self.check(maintenance_check(&id), CheckDetails::of_maintenance(""));
         }
+
         let check =
             CheckStatus { id: format!("service:{id}"), name: "Health in the registry".into(), status };
         self.check(check, CheckDetails::default())
@@ -272,9 +283,9 @@ impl<'a> Rows<'a> {
         }
     }
 
-    pub fn health(&self, service: Service<'a>, lists_all: bool) -> HealthRow<'a> {
+    pub fn health(&self, service: Service<'a>, list: CheckList) -> HealthRow<'a> {
         let mut checks = vec![node_check(node_name(self.instance))];
-        checks.extend(self.checks(lists_all));
+        checks.extend(self.checks(list));
         HealthRow {
             node: HealthNode { node: self.node(), meta: NodeMeta::default(), indexes: NODE_INDEXES },
             service: HealthService {
