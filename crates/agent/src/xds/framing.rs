@@ -38,6 +38,7 @@ impl Requests {
                     _ => return Err(Status::invalid_argument("request incomplete")),
                 }
             }
+
             let piece = self.unread.split_to(missing.min(self.unread.len()));
             self.message.extend_from_slice(&piece);
             self.charge.set(self.message.capacity());
@@ -57,6 +58,7 @@ impl Requests {
         if compression != 0 {
             return Err(Status::unimplemented("compressed requests are not supported"));
         }
+
         let length = u32::from_be_bytes(length) as usize;
         if length > REQUEST_BYTES_MAX {
             return Err(Status::resource_exhausted(format!(

@@ -80,8 +80,10 @@ impl Server {
                 outcome = pace.run(exchange) => outcome,
                 () = sender.closed() => return,
             };
+
+            let status = outcome.err().unwrap_or_else(|| Status::ok(""));
             let mut trailers = HeaderMap::new();
-            let _ = outcome.err().unwrap_or_else(|| Status::ok("")).add_header(&mut trailers);
+            let _ = status.add_header(&mut trailers);
             let _ = sender.send(Frame::trailers(trailers)).await;
         });
 
@@ -104,6 +106,7 @@ impl Server {
         let mut subscriptions = Subscriptions::new(self.catalog.clone());
         let mut names = account.charge(0);
         let mut call = None;
+
         loop {
             tokio::select! {
                 biased;
@@ -137,7 +140,9 @@ impl Server {
         } else {
             None
         };
-        subscriptions.next_response().map(|response| account.charged(framing::encode(&response)))
+
+        let response = subscriptions.next_response()?;
+        Some(account.charged(framing::encode(&response)))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use bytes::Bytes;
 use folkmoot_client::recipes::registry::Health;
@@ -9,8 +10,11 @@ use prost::Message as _;
 
 use super::messages::*;
 use crate::catalog::{Entry, Service};
+use crate::checks::severity;
 
 const ZONE_BYTES_MAX: usize = 255;
+/// Weights are scaled down to about this sum, which must fit Java's signed 32 bits.
+const WEIGHT_SUM_MAX: u64 = 1 << 30;
 
 /// Returns the listener of a gRPC client, which routes all calls to the cluster of the same name.
 pub fn listener(name: &str) -> Any {
@@ -54,9 +58,9 @@ pub fn assignment(name: &str, service: Option<&Service>) -> Any {
     // Concatenated messages merge, so all streams share the endpoints however they spell the name.
     let mut value = encode(name.into(), Vec::new());
     if let Some(service) = service {
-        value.extend_from_slice(
-            service.xds_endpoints.get_or_init(|| Bytes::from(encode(String::new(), localities(service)))),
-        );
+        let endpoints =
+            service.xds_endpoints.get_or_init(|| Bytes::from(encode(String::new(), localities(service))));
+        value.extend_from_slice(endpoints);
     }
     Any { type_url: ASSIGNMENT.into(), value: value.into() }
 }
@@ -69,44 +73,63 @@ fn zone_name(zone: &str) -> String {
     format!("long-zone-{:016x}", xxhash_rust::xxh3::xxh3_64(zone.as_bytes()))
 }
 
+/// Returns the instances that become endpoints, with their addresses. Each address and port occurs once.
+fn endpoints(service: &Service) -> Vec<(IpAddr, &Entry)> {
+    let mut endpoints = Vec::<(IpAddr, &Entry)>::new();
+    for entry in &service.entries {
+        let instance = &entry.instance;
+        let is_served = matches!(instance.health, Health::Up | Health::Degraded | Health::Down);
+        if is_served
+            && instance.weight != 0
+            && instance.port != 0
+            && let Some(ip) = entry.ip
+        {
+            endpoints.push((ip, entry));
+        }
+    }
+
+    // A restarted instance has two records until the old lease expires. The healthiest counts, and then the newest.
+    endpoints.sort_by_key(|&(ip, entry)| {
+        (ip, entry.instance.port, severity(entry.instance.health), Reverse(entry.index))
+    });
+    endpoints.dedup_by_key(|&mut (ip, entry)| (ip, entry.instance.port));
+    endpoints
+}
+
 /// gRPC ignores the weights of endpoints, so each weight gets a locality of its own.
 fn localities(service: &Service) -> Vec<LocalityLbEndpoints> {
-    let rank = |entry: &Entry| {
-        [Health::Up, Health::Degraded, Health::Down].iter().position(|one| *one == entry.instance.health)
-    };
-    let usable = service
-        .entries
-        .iter()
-        .filter(|entry| rank(entry).is_some() && entry.instance.weight != 0 && entry.instance.port != 0);
-    let mut endpoints: Vec<_> =
-        usable.filter_map(|entry| Some((entry.ip?, entry.instance.port, entry))).collect();
-    // A restarted instance has two records until the old lease expires.
-    endpoints.sort_by_key(|&(ip, port, entry)| (ip, port, rank(entry), Reverse(entry.index)));
-    endpoints.dedup_by_key(|&mut (ip, port, _)| (ip, port));
-    let has_up = endpoints.iter().any(|(.., entry)| entry.instance.health == Health::Up);
-    let total: u64 = endpoints.iter().map(|(.., entry)| u64::from(entry.instance.weight)).sum();
+    let endpoints = endpoints(service);
+    let has_up = endpoints.iter().any(|(_, entry)| entry.instance.health == Health::Up);
+    let weight_sum: u64 = endpoints.iter().map(|(_, entry)| u64::from(entry.instance.weight)).sum();
+    let weight_divisor = weight_sum.div_ceil(WEIGHT_SUM_MAX);
+
     let mut localities = BTreeMap::new();
-    for (ip, port, entry) in endpoints {
+    for (ip, entry) in endpoints {
         let health = entry.instance.health;
         let zone = zone_name(&entry.instance.zone);
-        // The sum must fit Java's signed 32 bits.
-        let weight = u64::from(entry.instance.weight).div_ceil(total.div_ceil(1 << 30)) as u32;
-        let priority = u32::from(health == Health::Degraded && has_up);
+        let weight = u64::from(entry.instance.weight).div_ceil(weight_divisor) as u32;
+        let is_fallback = health == Health::Degraded && has_up;
+        let priority = u32::from(is_fallback);
         let locality =
             localities.entry((priority, zone.clone(), weight)).or_insert_with(|| LocalityLbEndpoints {
                 locality: Locality { zone, sub_zone: format!("priority-{priority}-weight-{weight}") },
                 priority,
                 ..LocalityLbEndpoints::default()
             });
+
         let is_healthy = health != Health::Down;
-        locality.load_balancing_weight.value += u32::from(is_healthy) * weight;
-        let socket_address = SocketAddress { address: ip.to_string(), port_value: port.into() };
+        if is_healthy {
+            locality.load_balancing_weight.value += weight;
+        }
+        let socket_address =
+            SocketAddress { address: ip.to_string(), port_value: entry.instance.port.into() };
         locality.lb_endpoints.push(LbEndpoint {
             endpoint: Endpoint { address: Address { socket_address } },
             health_status: if is_healthy { HEALTHY } else { UNHEALTHY },
             load_balancing_weight: UInt32Value { value: weight },
         });
     }
+
     for locality in localities.values_mut().filter(|locality| locality.load_balancing_weight.value == 0) {
         locality.load_balancing_weight.value = 1;
     }

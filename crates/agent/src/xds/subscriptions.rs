@@ -5,16 +5,58 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::messages::{ASSIGNMENT, CLUSTER, DiscoveryRequest, DiscoveryResponse, LISTENER};
+use super::messages::{ASSIGNMENT, Any, CLUSTER, DiscoveryRequest, DiscoveryResponse, LISTENER};
 use super::resources;
 use crate::catalog::{Catalog, Service};
 use crate::limits::STRING_BYTES;
 use crate::metrics::XDS_REJECTIONS;
 
-/// In the order in which clients need them.
-const TYPES: [&str; 3] = [CLUSTER, ASSIGNMENT, LISTENER];
 /// A stream with more names of one type is large.
 const FEW_NAMES: usize = 16;
+/// Limit of a client's error message in the log.
+const LOGGED_CHARS_MAX: usize = 500;
+
+/// The services by the name of their resource: `SERVICE`, or `NAMESPACE/SERVICE` outside the default namespace. An
+/// unknown service is `None`.
+type Selection = BTreeMap<String, Option<Arc<Service>>>;
+
+/// The type of a resource.
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Cluster,
+    Assignment,
+    Listener,
+}
+
+impl Kind {
+    /// In the order in which clients need them.
+    const ALL: [Self; 3] = [Self::Cluster, Self::Assignment, Self::Listener];
+
+    fn type_url(self) -> &'static str {
+        match self {
+            Self::Cluster => CLUSTER,
+            Self::Assignment => ASSIGNMENT,
+            Self::Listener => LISTENER,
+        }
+    }
+
+    /// Returns a number that changes whenever the resource of a service does.
+    fn version(self, service: Option<&Service>) -> u64 {
+        match (self, service) {
+            (Self::Cluster, Some(service)) => resources::is_grpc(service).into(),
+            (Self::Assignment, Some(service)) => service.generation,
+            _ => 0,
+        }
+    }
+
+    fn resource(self, name: &str, service: Option<&Service>) -> Any {
+        match self {
+            Self::Cluster => resources::cluster(name, service.is_some_and(resources::is_grpc)),
+            Self::Assignment => resources::assignment(name, service),
+            Self::Listener => resources::listener(name),
+        }
+    }
+}
 
 #[derive(Default)]
 struct Subscription {
@@ -32,8 +74,37 @@ struct Subscription {
     may_differ: bool,
 }
 
+impl Subscription {
+    /// Records a response with the current versions of `services`, and returns the names whose version has changed.
+    /// Returns `None` if the client needs no response.
+    fn advance<'a>(&mut self, kind: Kind, services: &'a Selection) -> Option<Vec<&'a String>> {
+        let mut changed = Vec::new();
+        for (name, service) in services {
+            if self.sent.get(name) != Some(&kind.version(service.as_deref())) {
+                changed.push(name);
+            }
+        }
+
+        let is_first_wildcard = self.is_wildcard && self.responses == 0;
+        if changed.is_empty() && services.len() == self.sent.len() && !is_first_wildcard {
+            return None;
+        }
+
+        for &name in &changed {
+            self.sent.insert(name.clone(), kind.version(services[name].as_deref()));
+        }
+        if self.sent.len() > services.len() {
+            self.sent.retain(|name, _| services.contains_key(name));
+        }
+        self.responses += 1;
+        self.is_waiting = false;
+        Some(changed)
+    }
+}
+
 pub struct Subscriptions {
     catalog: Catalog,
+    /// By [`Kind`].
     by_type: [Subscription; 3],
 }
 
@@ -43,25 +114,37 @@ impl Subscriptions {
     }
 
     pub fn on_request(&mut self, request: DiscoveryRequest) {
-        let Some(at) = TYPES.iter().position(|name| *name == request.type_url) else { return };
-        let subscription = &mut self.by_type[at];
+        let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.type_url() == request.type_url) else {
+            return;
+        };
+        let subscription = &mut self.by_type[kind as usize];
+
         // A stale request gets no response. Its names count, because the client has dropped all other resources.
-        subscription.is_waiting |=
+        let is_current =
             subscription.responses == 0 || request.response_nonce == subscription.responses.to_string();
-        if let Some(error) = request.error_detail.filter(|_| XDS_REJECTIONS.is_worth_a_log_line()) {
-            let error: String = error.message.chars().take(500).collect();
-            tracing::warn!(?error, r#type = TYPES[at], "xDS client rejected a response");
+        subscription.is_waiting |= is_current;
+        if let Some(error) = request.error_detail
+            && XDS_REJECTIONS.is_worth_a_log_line()
+        {
+            let error: String = error.message.chars().take(LOGGED_CHARS_MAX).collect();
+            tracing::warn!(?error, r#type = kind.type_url(), "xDS client rejected a response");
         }
+
         let mut names: BTreeSet<_> = request.resource_names.into_iter().collect();
         subscription.has_named |= !names.is_empty();
-        let is_wildcard = (names.remove("*") || !subscription.has_named) && TYPES[at] != ASSIGNMENT;
+        let has_star = names.remove("*");
+        let is_wildcard = (has_star || !subscription.has_named) && kind != Kind::Assignment;
+
         subscription.sent.retain(|name, _| is_wildcard || names.contains(name));
-        subscription.may_differ |= (&names, is_wildcard) != (&subscription.names, subscription.is_wildcard);
-        (subscription.names, subscription.is_wildcard) = (names, is_wildcard);
+        subscription.may_differ |= names != subscription.names || is_wildcard != subscription.is_wildcard;
+        subscription.names = names;
+        subscription.is_wildcard = is_wildcard;
     }
 
     pub fn on_change(&mut self) {
-        self.by_type.iter_mut().for_each(|subscription| subscription.may_differ = true);
+        for subscription in &mut self.by_type {
+            subscription.may_differ = true;
+        }
     }
 
     /// Returns whether [`Self::next_response`] has anything to compare.
@@ -80,87 +163,79 @@ impl Subscriptions {
     }
 
     pub fn next_response(&mut self) -> Option<DiscoveryResponse> {
-        (0..TYPES.len()).find_map(|at| self.respond(at))
+        Kind::ALL.into_iter().find_map(|kind| self.respond(kind))
     }
 
-    fn respond(&mut self, at: usize) -> Option<DiscoveryResponse> {
-        let kind = TYPES[at];
-        let subscription = &mut self.by_type[at];
-        if !subscription.is_waiting || !std::mem::take(&mut subscription.may_differ) {
+    fn respond(&mut self, kind: Kind) -> Option<DiscoveryResponse> {
+        let subscription = &mut self.by_type[kind as usize];
+        if !subscription.is_waiting || !subscription.may_differ {
             return None;
         }
-        // Envoy's listeners are its own, so their wildcard is empty.
-        let services = select(
-            &self.catalog,
-            &subscription.names,
-            subscription.is_wildcard && kind == CLUSTER,
-            kind == ASSIGNMENT,
-        )?;
-        let version = |service: &Option<Arc<Service>>| match (kind, service) {
-            (CLUSTER, Some(service)) => resources::is_grpc(service).into(),
-            (ASSIGNMENT, Some(service)) => service.generation,
-            _ => 0,
-        };
-        let changed: Vec<_> = services
-            .iter()
-            .filter(|(name, service)| subscription.sent.get(*name) != Some(&version(service)))
-            .collect();
-        let is_first_wildcard = subscription.is_wildcard && subscription.responses == 0;
-        if changed.is_empty() && services.len() == subscription.sent.len() && !is_first_wildcard {
-            return None;
-        }
-        subscription.sent.extend(changed.iter().map(|&(name, service)| (name.clone(), version(service))));
-        if subscription.sent.len() > services.len() {
-            subscription.sent.retain(|name, _| services.contains_key(name));
-        }
-        subscription.responses += 1;
-        subscription.is_waiting = false;
+        subscription.may_differ = false;
+
+        let services = select(&self.catalog, kind, subscription)?;
+        let changed = subscription.advance(kind, &services)?;
         let nonce = subscription.responses.to_string();
-        let resources = match kind {
-            CLUSTER => {
-                // Envoy does not use a changed cluster before it has received the assignment again.
-                let [_, assignments, _] = &mut self.by_type;
-                assignments.may_differ |=
-                    changed.iter().filter_map(|(name, _)| assignments.sent.remove(*name)).count() > 0;
-                services
-                    .iter()
-                    .map(|(name, service)| resources::cluster(name, version(service) == 1))
-                    .collect()
-            }
-            ASSIGNMENT => changed
-                .iter()
-                .map(|(name, service)| resources::assignment(name, service.as_deref()))
-                .collect(),
-            _ => services.keys().map(|name| resources::listener(name)).collect(),
+        if kind == Kind::Cluster {
+            self.resend_assignments(&changed);
+        }
+
+        // Only assignments are sent in part.
+        let resources = if kind == Kind::Assignment {
+            changed.iter().map(|&name| kind.resource(name, services[name].as_deref())).collect()
+        } else {
+            services.iter().map(|(name, service)| kind.resource(name, service.as_deref())).collect()
         };
-        Some(DiscoveryResponse { version_info: nonce.clone(), resources, type_url: kind.into(), nonce })
+        Some(DiscoveryResponse {
+            version_info: nonce.clone(),
+            resources,
+            type_url: kind.type_url().into(),
+            nonce,
+        })
+    }
+
+    /// Envoy does not use a changed cluster before it has received the assignment again.
+    fn resend_assignments(&mut self, clusters: &[&String]) {
+        let assignments = &mut self.by_type[Kind::Assignment as usize];
+        for &name in clusters {
+            if assignments.sent.remove(name).is_some() {
+                assignments.may_differ = true;
+            }
+        }
     }
 }
 
-/// Returns the services by the name of their resource: `SERVICE`, or `NAMESPACE/SERVICE` outside the default namespace.
-/// With `needs_view`, leaves out the names whose namespace has no view. With `with_all`, returns `None` in that case.
-fn select(
-    catalog: &Catalog,
-    names: &BTreeSet<String>,
-    with_all: bool,
-    needs_view: bool,
-) -> Option<BTreeMap<String, Option<Arc<Service>>>> {
+/// Returns the services of a subscription. While a namespace has no view, its assignments are left out, and a wildcard
+/// for clusters gets `None`.
+fn select(catalog: &Catalog, kind: Kind, subscription: &Subscription) -> Option<Selection> {
     let mut services = Vec::new();
-    for name in names {
+    for name in &subscription.names {
         let (namespace, service) = match name.split_once('/') {
             Some((namespace, service)) => (catalog.find(namespace), service),
             None => (Some(catalog.default_namespace()), name.as_str()),
         };
         let view = namespace.map(|namespace| namespace.view.borrow());
-        if needs_view && view.as_ref().is_some_and(|view| !view.is_ready) {
+        if kind == Kind::Assignment && view.as_ref().is_some_and(|view| !view.is_ready) {
             continue;
         }
         services.push((name.clone(), view.and_then(|view| view.service(service).cloned())));
     }
-    for (at, namespace) in catalog.namespaces().iter().enumerate().filter(|_| with_all) {
-        let view = Some(namespace.view.borrow()).filter(|view| view.is_ready)?;
+
+    // Envoy's listeners are its own, so their wildcard is empty.
+    let selects_all = subscription.is_wildcard && kind == Kind::Cluster;
+    if !selects_all {
+        return Some(services.into_iter().collect());
+    }
+
+    for (at, namespace) in catalog.namespaces().iter().enumerate() {
+        let view = namespace.view.borrow();
+        if !view.is_ready {
+            return None;
+        }
+
+        let is_default = at == 0;
         // Lower case, so that an instance with another spelling cannot rename a cluster.
-        let name = |key: &String| if at == 0 { key.clone() } else { format!("{}/{key}", namespace.name) };
+        let name = |key: &String| if is_default { key.clone() } else { format!("{}/{key}", namespace.name) };
         let printable =
             view.services.iter().filter(|(key, _)| *key != "*" && !key.contains(char::is_control));
         services.extend(printable.map(|(key, service)| (name(key), Some(service.clone()))));
