@@ -49,28 +49,36 @@ impl ServiceDirectory {
                     "settings have no effect here, see docs/agent.md settings={settings:?} path={path:?}"
                 ));
             }
+
             checks.extend(file.checks.into_iter().map(|(id, check)| (path, id, check)));
             for service in file.services {
                 if let Some(other) = services.insert(service.instance.id.clone(), service) {
-                    return Err(invalid(
-                        path,
-                        format!("two services have the same id={:?}", other.instance.id),
-                    ));
+                    let text = format!("two services have the same id={:?}", other.instance.id);
+                    return Err(invalid(path, text));
                 }
             }
         }
+
         for (path, id, check) in checks {
-            let missing =
-                || invalid(path, format!("no file defines the service of a check service_id={id:?}"));
-            services.get_mut(&id).ok_or_else(missing)?.add(check).map_err(|error| invalid(path, error))?;
+            let Some(service) = services.get_mut(&id) else {
+                return Err(invalid(
+                    path,
+                    format!("no file defines the service of a check service_id={id:?}"),
+                ));
+            };
+            service.add(check).map_err(|error| invalid(path, error))?;
         }
 
+        self.log_new(warnings);
+        Ok(services)
+    }
+
+    fn log_new(&self, warnings: BTreeSet<String>) {
         let mut logged = self.warnings.lock();
         for warning in warnings.difference(&logged) {
             tracing::warn!("{warning}");
         }
         *logged = warnings;
-        Ok(services)
     }
 
     /// Returns all entries but those with which Kubernetes updates a mounted volume.
@@ -92,7 +100,7 @@ fn syntax_of(path: &Path) -> Option<Syntax> {
     let is_hidden = path.file_name()?.as_encoded_bytes().starts_with(b".");
     // Opening a pipe would block. A broken link counts as a file, so that it is refused.
     let is_file = path.is_file() || !path.exists();
-    Syntax::of(path).filter(|_| is_file && !is_hidden)
+    if is_file && !is_hidden { Syntax::of(path) } else { None }
 }
 
 fn read_text(path: &Path) -> io::Result<String> {

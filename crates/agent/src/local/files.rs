@@ -8,12 +8,15 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 
 use super::LocalServices;
-use super::table::{Local, Saved, Table};
+use super::table::{Local, Table};
 use crate::definition::{Definition, Origin};
 use crate::{Error, Result, disk};
 
 /// The outcome of a write, for all changes that it covers.
 pub(super) type Write = Shared<BoxFuture<'static, Result<()>>>;
+
+/// The id of an instance, and its state after a merge. `None` removes it.
+type Wanted = (String, Option<Local>);
 
 impl LocalServices {
     /// Starts to write or delete the file of an instance. The future may be dropped. Each instance has at most one write
@@ -26,6 +29,7 @@ impl LocalServices {
         let this = self.clone();
         let id = id.to_owned();
         self.unsaved.lock().insert(id.clone());
+
         let task = tokio::spawn(async move {
             let reader = this.clone();
             let name = id.clone();
@@ -35,10 +39,14 @@ impl LocalServices {
                 reader.table.lock().get(&name).map(Local::to_saved)
             };
             let written = this.folder.write(&id, content).await;
-            this.unsaved.lock().extend(written.is_err().then_some(id));
+            if written.is_err() {
+                this.unsaved.lock().insert(id);
+            }
             written
         });
-        async { task.await.map_err(|_| Error::unavailable("the agent is stopping"))? }.boxed().shared()
+
+        let outcome = async { task.await.map_err(|_| Error::unavailable("the agent is stopping"))? };
+        outcome.boxed().shared()
     }
 
     /// Repeats the writes that have failed, and waits for queued ones. Ends at the first failure.
@@ -54,14 +62,15 @@ impl LocalServices {
     /// Registers the instances of the last run again. Their checks start anew, unless that run `is_recent`: after a
     /// reboot, the programs may be gone.
     pub fn restore(self: &Arc<Self>, is_recent: bool) -> Result<()> {
-        let paths = disk::json_files(&self.folder.path)?;
-        let saved = paths.iter().filter_map(|path| disk::read::<Saved>(path)).map(
-            |(definition, statuses, in_maintenance, maintenance_reason)| {
-                let statuses = if is_recent { statuses } else { vec![Health::Starting; statuses.len()] };
-                Local { definition: Arc::new(definition), statuses, in_maintenance, maintenance_reason }
-            },
-        );
-        let saved = saved.collect();
+        let mut saved = Vec::new();
+        for path in disk::json_files(&self.folder.path)? {
+            let Some(mut local) = disk::read(&path).map(Local::from_saved) else { continue };
+            if !is_recent {
+                local.statuses.fill(Health::Starting);
+            }
+            saved.push(local);
+        }
+
         let files = self.read_files()?;
         self.merge(&mut self.table.lock(), saved, files)
     }
@@ -75,7 +84,10 @@ impl LocalServices {
     }
 
     fn read_files(&self) -> Result<BTreeMap<String, Definition>> {
-        self.services_dir.as_ref().map_or(Ok(BTreeMap::new()), |directory| directory.read())
+        match &self.services_dir {
+            Some(directory) => directory.read(),
+            None => Ok(BTreeMap::new()),
+        }
     }
 
     /// The result has the instances of `files`, and those of `known` that came from the HTTP API. So a command is only
@@ -86,31 +98,44 @@ impl LocalServices {
         known: Vec<Local>,
         mut files: BTreeMap<String, Definition>,
     ) -> Result<()> {
-        let mut wanted = Vec::new();
+        let mut wanted = Vec::<Wanted>::new();
         for old in known {
             let id = old.definition.instance.id.clone();
             let new = files.remove(&id).or_else(|| old.editable().ok());
             wanted.push((id, new.map(|new| Local::new(new, Some(&old)))));
         }
         wanted.extend(files.into_iter().map(|(id, new)| (id, Some(Local::new(new, None)))));
+
         // Files come first, so that a client of the API cannot prevent a reload or a start.
         wanted.sort_by_key(|(_, new)| new.as_ref().map(|new| new.definition.origin == Origin::Api));
-        let mut seen = BTreeSet::new();
-        for (id, new) in &mut wanted {
+        self.validate(&mut wanted)?;
+
+        for (id, new) in wanted {
+            let is_from_api = new.as_ref().is_some_and(|new| new.definition.origin == Origin::Api);
+            let is_unchanged = is_from_api && table.get(&id).is_some();
+            if !is_unchanged {
+                drop(self.set(table, &id, new));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if an instance cannot be registered. Removes those from the HTTP API that repeat the id of a check.
+    fn validate(&self, wanted: &mut [Wanted]) -> Result<()> {
+        let mut check_ids = BTreeSet::new();
+        for (id, new) in wanted {
             let Some(local) = new else { continue };
             let definition = &local.definition;
             self.check_registrable(definition)?;
             if definition.origin == Origin::File {
                 self.check_record(local)?;
             }
-            let Some(check) = definition.checks.iter().find(|check| !seen.insert(check.id.clone())) else {
-                continue;
-            };
+
+            let repeated = definition.checks.iter().find(|check| !check_ids.insert(check.id.clone()));
+            let Some(check) = repeated else { continue };
             if definition.origin == Origin::File {
-                return Err(Error::invalid(format!(
-                    "two service files have the same check id={:?}",
-                    check.id
-                )));
+                let text = format!("two service files have the same check id={:?}", check.id);
+                return Err(Error::invalid(text));
             }
             tracing::warn!(
                 id,
@@ -118,13 +143,6 @@ impl LocalServices {
                 "instance deregistered, because a service file has its check id"
             );
             *new = None;
-        }
-        for (id, new) in wanted {
-            if table.get(&id).is_none()
-                || new.as_ref().is_none_or(|new| new.definition.origin == Origin::File)
-            {
-                drop(self.set(table, &id, new));
-            }
         }
         Ok(())
     }

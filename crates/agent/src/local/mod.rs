@@ -26,7 +26,13 @@ use crate::limits::Owner;
 use crate::metrics::CHECK_CHANGES;
 use crate::{Config, Error, Result, os};
 
-const SECOND: Duration = Duration::from_secs(1);
+/// Time for the lookups of all targets of one registration.
+const TARGET_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for which a change waits to appear in a current view, and in a stale one.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
+const STALE_PUBLISH_TIMEOUT: Duration = Duration::from_millis(250);
+/// Longest pause between two tests of a TTL check.
+const TTL_PAUSE_MAX: Duration = Duration::from_secs(1);
 const ID_LOCKS: usize = 256;
 
 /// Fails unless the caller may register a service of this name.
@@ -70,8 +76,14 @@ impl LocalServices {
                 .check_for_group()
                 .map_err(|_| Error::invalid("--advertise-address must be one host, without a port"))?;
         }
+
         let namespace = catalog.default_namespace().clone();
-        let group = || client.registry(namespace.layout.namespace()).group(Duration::from_secs(config.ttl));
+        let group = if namespace.layout.is_foreign() {
+            None
+        } else {
+            Some(client.registry(namespace.layout.namespace()).group(Duration::from_secs(config.ttl))?)
+        };
+
         Ok(Arc::new(Self {
             node: config.node.clone().unwrap_or_else(folkmoot_client::host),
             address: address.unwrap_or_default(),
@@ -80,7 +92,7 @@ impl LocalServices {
             queued_writes: Mutex::default(),
             table: Mutex::new(Table::new(config.budget().definition_bytes)),
             lanes: Lanes::new(config.budget().probes),
-            group: (!namespace.layout.is_foreign()).then(group).transpose()?,
+            group,
             namespace,
             folder: disk.services.clone(),
             services_dir: config.services_dir.clone().map(ServiceDirectory::new),
@@ -113,23 +125,36 @@ impl LocalServices {
         self.check_targets(&new.checks, &new.owner()).await?;
 
         let stated: Vec<_> = new.checks.iter().map(|check| check.id.clone()).collect();
-        self.change(&new.instance.id.clone(), authorize, |old| {
-            for check in old.map(Local::editable).transpose()?.into_iter().flat_map(|old| old.checks) {
+        let id = new.instance.id.clone();
+        self.change(&id, authorize, |old| {
+            let old_checks = match old {
+                Some(old) => old.editable()?.checks,
+                None => Vec::new(),
+            };
+            for check in old_checks {
                 if !replaces_checks && !stated.contains(&check.id) {
                     new.add(check)?;
                 }
             }
+
             let mut local = Local::new(new, old);
-            local.in_maintenance &= !replaces_checks;
+            if replaces_checks {
+                local.in_maintenance = false;
+            }
             Ok(Some(local))
         })
         .await?;
+
         self.table.lock().restart_ttls(&stated);
         Ok(())
     }
 
     pub async fn deregister(self: &Arc<Self>, id: &str, authorize: Authorize<'_>) -> Result<()> {
-        self.change(id, authorize, |old| found(old, id)?.editable().map(|_| None)).await
+        self.change(id, authorize, |old| {
+            found(old, id)?.editable()?;
+            Ok(None)
+        })
+        .await
     }
 
     pub async fn set_maintenance(
@@ -171,6 +196,7 @@ impl LocalServices {
             Ok(Some(Local::new(new, old)))
         })
         .await?;
+
         self.table.lock().restart_ttls(&stated);
         Ok(())
     }
@@ -179,7 +205,12 @@ impl LocalServices {
         if let Some(id) = check.strip_prefix(MAINTENANCE_PREFIX) {
             return self.set_maintenance(id, false, "", authorize).await;
         }
-        let id = self.table.lock().check(check)?.0.definition.instance.id.clone();
+
+        let id = {
+            let mut table = self.table.lock();
+            let (local, ..) = table.check(check)?;
+            local.definition.instance.id.clone()
+        };
         self.change(&id, authorize, |old| {
             let mut new = found(old, &id)?.editable()?;
             new.checks.retain(|old| old.id != check);
@@ -203,14 +234,13 @@ impl LocalServices {
             if !matches!(local.definition.checks[at].kind, CheckKind::Ttl(_)) {
                 return Err(Error::invalid(format!("check has no TTL id={check:?}")));
             }
+
             run.last_heartbeat = Instant::now();
             run.note = reports::shortened(note);
-            self.set_status(
-                &mut table,
-                check,
-                Report { status, has_failed: status == Health::Down, output: Some("heartbeat") },
-            )
+            let report = Report { status, has_failed: status == Health::Down, output: Some("heartbeat") };
+            self.set_status(&mut table, check, report)
         };
+
         if let Some(published) = published {
             // The status holds in any case. A failed write is logged and repeated.
             let _ = published.await;
@@ -240,13 +270,15 @@ impl LocalServices {
     async fn check_targets(&self, checks: &[Check], owner: &Owner) -> Result<()> {
         let runner = self.lanes.runner(owner, "");
         // Other registrations wait for the turn of this one.
-        let deadline = Instant::now() + SECOND;
+        let deadline = Instant::now() + TARGET_LOOKUP_TIMEOUT;
+
         for check in checks {
-            if let CheckKind::Probe(probe, _) = &check.kind
-                && let Some(target) = probe.target()
-                && let Ok((Ok(ips), _)) = timeout_at(deadline, runner.look_up(&target.host, SECOND)).await
-                && let Err(error) = self.targets.select(&ips, target.port)
-            {
+            let CheckKind::Probe(probe, _) = &check.kind else { continue };
+            let Some(target) = probe.target() else { continue };
+            let lookup = runner.look_up(&target.host, TARGET_LOOKUP_TIMEOUT);
+            let Ok((Ok(ips), _)) = timeout_at(deadline, lookup).await else { continue };
+
+            if let Err(error) = self.targets.select(&ips, target.port) {
                 return Err(Error::forbidden(format!("{error}; check={:?}", check.id)));
             }
         }
@@ -260,27 +292,42 @@ impl LocalServices {
         authorize: Authorize<'_>,
         edit: impl FnOnce(Option<&Local>) -> Result<Option<Local>>,
     ) -> Result<()> {
-        let _guard =
-            self.id_locks[xxhash_rust::xxh3::xxh3_64(id.as_bytes()) as usize % ID_LOCKS].lock().await;
+        let hash = xxhash_rust::xxh3::xxh3_64(id.as_bytes());
+        let _guard = self.id_locks[hash as usize % ID_LOCKS].lock().await;
+
         let (old, new, published) = {
             let mut table = self.table.lock();
             let old = table.get(id).cloned();
-            old.iter().try_for_each(|old| authorize(&old.definition.instance.service))?;
+            if let Some(old) = &old {
+                authorize(&old.definition.instance.service)?;
+            }
+
             let new = edit(old.as_ref())?;
-            new.iter().try_for_each(|new| self.check_record(new))?;
-            new.iter().try_for_each(|new| table.admit(&new.definition))?;
+            if let Some(new) = &new {
+                self.check_record(new)?;
+                table.admit(&new.definition)?;
+            }
+
             // A program that has just restarted gets the full time to recover.
             table.forget_failures(id);
-            (old, new.clone(), self.set(&mut table, id, new))
+            let published = self.set(&mut table, id, new.clone());
+            (old, new, published)
         };
         let Err(error) = published.await else { return Ok(()) };
+
+        if let Some(new) = new {
+            self.undo(id, &new, old);
+        }
+        Err(error)
+    }
+
+    /// Restores `old`, unless another definition has replaced `refused`, or `old` no longer fits.
+    fn undo(self: &Arc<Self>, id: &str, refused: &Local, old: Option<Local>) {
         let mut table = self.table.lock();
-        let is_newest =
-            table.get(id).zip(new).is_some_and(|(now, new)| Arc::ptr_eq(&now.definition, &new.definition));
+        let is_newest = table.get(id).is_some_and(|now| Arc::ptr_eq(&now.definition, &refused.definition));
         if is_newest && old.as_ref().is_none_or(|old| table.admit(&old.definition).is_ok()) {
             drop(self.set(&mut table, id, old));
         }
-        Err(error)
     }
 
     /// Changes the table, and starts the writes. The future ends when the change is on disk and, unless the store is
@@ -295,15 +342,22 @@ impl LocalServices {
         let before = table.get(id).map(instance);
         let after = new.as_ref().map(instance);
         table.set(id, new, |check, definition, status| self.start_check(check, definition, status));
-        let key = after
-            .as_ref()
-            .or(before.as_ref())
-            .map(|instance| (instance.service.clone(), instance.id.clone()));
+
+        let record = after.as_ref().or(before.as_ref());
+        let key = record.map(|instance| (instance.service.clone(), instance.id.clone()));
+        // The service is part of the key of a record, so an instance that changes it leaves the old record behind.
         let gone = before.filter(|before| after.as_ref().is_none_or(|after| after.service != before.service));
-        let removed =
-            gone.zip(self.group.as_ref()).map(|(gone, group)| group.remove(&gone.service, &gone.id));
-        let put = after.zip(self.group.as_ref()).map(|(instance, group)| group.put(instance));
+
+        let removed = match (&self.group, gone) {
+            (Some(group), Some(gone)) => Some(group.remove(&gone.service, &gone.id)),
+            _ => None,
+        };
+        let put = match (&self.group, after) {
+            (Some(group), Some(instance)) => Some(group.put(instance)),
+            _ => None,
+        };
         let saved = self.save(id);
+
         let this = self.clone();
         let id = id.to_owned();
         async move {
@@ -314,6 +368,7 @@ impl LocalServices {
                 if let Some(put) = put {
                     put.await?;
                 }
+
                 let shows = |view: &View| {
                     let shown = key.as_ref().and_then(|(service, id)| view.instance(service, id));
                     let wanted = this.instance(&id);
@@ -322,8 +377,9 @@ impl LocalServices {
                 let _ = this.namespace.view.subscribe().wait_for(shows).await;
                 Ok::<_, folkmoot_client::Error>(())
             };
-            let patience =
-                if this.namespace.view.borrow().stale_since.is_some() { SECOND / 4 } else { 5 * SECOND };
+
+            let is_stale = this.namespace.view.borrow().stale_since.is_some();
+            let patience = if is_stale { STALE_PUBLISH_TIMEOUT } else { PUBLISH_TIMEOUT };
             match timeout(patience, visible).await {
                 Ok(Err(error)) if is_refusal(&error) => Err(error.into()),
                 _ => saved.await,
@@ -340,7 +396,12 @@ impl LocalServices {
     ) -> Option<impl Future<Output = Result<()>> + use<>> {
         let (local, at, run) = table.check(check).ok()?;
         let is_failing = has_failed && !matches!(status, Health::Up | Health::Degraded);
-        run.failing_since = is_failing.then(|| run.failing_since.unwrap_or_else(Instant::now));
+        if is_failing {
+            run.failing_since.get_or_insert_with(Instant::now);
+        } else {
+            run.failing_since = None;
+        }
+
         let limit = local.definition.checks[at].deregister_after;
         let is_over = run.failing_since.zip(limit).is_some_and(|(since, limit)| since.elapsed() >= limit);
         let id = local.definition.instance.id.clone();
@@ -348,9 +409,11 @@ impl LocalServices {
             tracing::warn!(id, check, "instance deregistered, because its check failed for too long");
             return Some(self.set(table, &id, None));
         }
+
         if local.statuses[at] == status {
             return None;
         }
+
         tracing::info!(check, ?status, output, "check changed its status");
         CHECK_CHANGES.add(1);
         let mut new = local.clone();
@@ -373,10 +436,6 @@ impl LocalServices {
         service: String,
         initial: Health,
     ) {
-        // A task that was just aborted must not report for its successor.
-        let is_current = |table: &mut Table| {
-            table.check(&check.id).is_ok_and(|(.., run)| run.task.id() == tokio::task::id())
-        };
         match &check.kind {
             CheckKind::Probe(probe, schedule) => {
                 let targets = if origin == Origin::File { &Targets::Any } else { &self.targets };
@@ -387,36 +446,47 @@ impl LocalServices {
                         tracing::info!(check = check.id, output, "check has not passed yet");
                     }
                     let mut table = self.table.lock();
-                    if is_current(&mut table) {
+                    if is_run_by_this_task(&mut table, &check.id) {
                         self.set_status(&mut table, &check.id, report);
                     }
                 })
                 .await;
             }
             CheckKind::Ttl(ttl) => {
-                let expire = || {
-                    let mut table = self.table.lock();
-                    is_current(&mut table).then_some(())?;
-                    let (local, at, run) = table.check(&check.id).ok()?;
-                    let deadline = run.last_heartbeat + *ttl;
-                    let status = local.statuses[at];
-                    if Instant::now() >= deadline || status == Health::Down {
-                        let status = if status == Health::Starting { status } else { Health::Down };
-                        let report = Report { status, has_failed: true, output: Some("TTL expired") };
-                        self.set_status(&mut table, &check.id, report);
-                    }
-                    Some(
-                        deadline
-                            .checked_duration_since(Instant::now())
-                            .map_or(SECOND, |left| left.min(SECOND)),
-                    )
-                };
-                while let Some(pause) = expire() {
+                while let Some(pause) = self.test_ttl(&check.id, *ttl) {
                     sleep(pause).await;
                 }
             }
         }
     }
+
+    /// Records a failure if a TTL check has expired or is down. Returns the pause until the next test, or `None` if this
+    /// task no longer runs the check.
+    fn test_ttl(self: &Arc<Self>, check: &str, ttl: Duration) -> Option<Duration> {
+        let mut table = self.table.lock();
+        if !is_run_by_this_task(&mut table, check) {
+            return None;
+        }
+
+        let (local, at, run) = table.check(check).ok()?;
+        let deadline = run.last_heartbeat + ttl;
+        let status = local.statuses[at];
+        if Instant::now() >= deadline || status == Health::Down {
+            let status = if status == Health::Starting { status } else { Health::Down };
+            let report = Report { status, has_failed: true, output: Some("TTL expired") };
+            self.set_status(&mut table, check, report);
+        }
+
+        match deadline.checked_duration_since(Instant::now()) {
+            Some(left) => Some(left.min(TTL_PAUSE_MAX)),
+            None => Some(TTL_PAUSE_MAX),
+        }
+    }
+}
+
+/// A task that was just aborted must not report for its successor.
+fn is_run_by_this_task(table: &mut Table, check: &str) -> bool {
+    table.check(check).is_ok_and(|(.., run)| run.task.id() == tokio::task::id())
 }
 
 /// Returns whether a retry would fail too. The group repeats all writes, so other errors only delay a change.

@@ -36,6 +36,7 @@ impl LocalServices {
         let mut table = self.table.lock();
         let (local, at, run) = table.check(check).ok()?;
         let CheckKind::Ttl(ttl) = local.definition.checks[at].kind else { return None };
+
         Some(match run.note.as_str() {
             note if run.last_heartbeat.elapsed() < ttl => note.into(),
             "" => "TTL expired".into(),
@@ -70,6 +71,7 @@ impl LocalServices {
             } else if lasting.is_empty() && !reported.is_empty() {
                 tracing::info!("all instances are served as registered again");
             }
+
             UNPUBLISHED_SERVICES.add(lasting.len() as u64);
             UNPUBLISHED_SERVICES.subtract(reported.len() as u64);
             reported = lasting;

@@ -22,7 +22,7 @@ use crate::{Error, Result};
 /// Added for each element of a definition, because a short one takes far more memory than JSON.
 const ELEMENT_BYTES: usize = 4;
 
-/// The file of a [`Local`].
+/// The file of a [`Local`]: a JSON list of its fields, in their order.
 pub type Saved = (Definition, Vec<Health>, bool, String);
 
 /// A local instance with its state.
@@ -62,13 +62,18 @@ impl Local {
     /// Returns the status that a check of another definition inherits. A file inherits none from a client.
     fn status_of(&self, other: &Definition, check: &Check) -> Option<Health> {
         let at = self.definition.checks.iter().position(|own| own.id == check.id)?;
-        self.statuses.get(at).copied().filter(|_| self.definition.origin == other.origin)
+        let has_same_origin = self.definition.origin == other.origin;
+        if has_same_origin { self.statuses.get(at).copied() } else { None }
     }
 
     /// Returns whether the task of a check of another definition can go on for this instance.
     fn continues(&self, other: &Definition, check: &Check) -> bool {
         let is_same = |own: &Check| own.id == check.id && own.kind == check.kind;
         self.definition.origin == other.origin && self.definition.checks.iter().any(is_same)
+    }
+
+    pub fn from_saved((definition, statuses, in_maintenance, maintenance_reason): Saved) -> Self {
+        Self { definition: Arc::new(definition), statuses, in_maintenance, maintenance_reason }
     }
 
     pub fn to_saved(&self) -> Saved {
@@ -100,10 +105,12 @@ impl Local {
             name: check.name.clone(),
             status,
         });
-        instance.checks =
-            checks.chain(self.in_maintenance.then(|| maintenance_check(&instance.id))).collect();
+        let maintenance = self.in_maintenance.then(|| maintenance_check(&instance.id));
+        instance.checks = checks.chain(maintenance).collect();
         instance.health = worst(&instance.checks).unwrap_or(Health::Up);
-        instance.id = format!("{}@{node}", instance.id.replace('%', "%25").replace('/', "%2F"));
+
+        let escaped_id = instance.id.replace('%', "%25").replace('/', "%2F");
+        instance.id = format!("{escaped_id}@{node}");
         instance.node = node.into();
 
         let maintenance = self.in_maintenance.then(|| CheckDetails::of_maintenance(&self.maintenance_reason));
@@ -184,13 +191,15 @@ impl Table {
     pub fn check(&mut self, id: &str) -> Result<(&Local, usize, &mut Run)> {
         let found = self.runs.get_mut(id).and_then(|run| {
             let (local, _) = self.instances.get(&run.instance_id)?;
-            Some((local, local.definition.checks.iter().position(|check| check.id == id)?, run))
+            let at = local.definition.checks.iter().position(|check| check.id == id)?;
+            Some((local, at, run))
         });
         found.ok_or_else(|| Error::not_found(format!("unknown check ID on this agent id={id:?}")))
     }
 
     pub fn forget_failures(&mut self, id: &str) {
-        for check in self.instances.get(id).into_iter().flat_map(|(local, _)| &local.definition.checks) {
+        let Some((local, _)) = self.instances.get(id) else { return };
+        for check in &local.definition.checks {
             self.runs.entry(check.id.clone()).and_modify(|run| run.failing_since = None);
         }
     }
@@ -212,8 +221,8 @@ impl Table {
             return Err(Error::invalid(format!("check id belongs to another instance id={:?}", check.id)));
         }
 
-        let growth =
-            size(new).saturating_sub(self.get(&new.instance.id).map_or(0, |old| size(&old.definition)));
+        let old_bytes = self.get(&new.instance.id).map_or(0, |old| size(&old.definition));
+        let growth = size(new).saturating_sub(old_bytes);
         if growth > 0 && !self.shares.allows(&new.owner(), growth, self.bytes, self.bytes_max) {
             let text = "too many registrations on this agent, deregister some or raise --max-memory-bytes";
             if REFUSED_REGISTRATIONS.is_worth_a_log_line() {
@@ -231,12 +240,17 @@ impl Table {
         let Some(owner) = new.or(old).map(|local| local.definition.owner()) else { return };
         let before = old.map_or(0, |old| size(&old.definition));
         let after = new.map_or(0, |new| size(&new.definition));
+
         if after > before {
             self.shares.record(&owner, after - before, self.bytes, self.bytes_max);
         } else {
             self.shares.release_many(&owner, before - after);
         }
         self.bytes = self.bytes - before + after;
+    }
+
+    fn is_running_for(&self, check: &Check, instance_id: &str) -> bool {
+        self.runs.get(&check.id).is_some_and(|run| run.instance_id == instance_id)
     }
 
     /// Replaces or removes an instance. Unchanged checks keep running, and `start` starts the others.
@@ -254,14 +268,16 @@ impl Table {
             for check in &old.definition.checks {
                 let stays = new.as_ref().is_some_and(|new| new.continues(&old.definition, check));
                 // A reload of the files may have moved the check to another instance already.
-                if !stays && self.runs.get(&check.id).is_some_and(|run| run.instance_id == id) {
-                    notes.extend(self.runs.remove_entry(&check.id).map(|(id, run)| (id, run.note.clone())));
+                let ends = !stays && self.is_running_for(check, id);
+                if ends && let Some((check_id, run)) = self.runs.remove_entry(&check.id) {
+                    notes.insert(check_id, run.note.clone());
                 }
             }
         }
+
         let Some(new) = new else { return };
         for (check, &status) in new.definition.checks.iter().zip(&new.statuses) {
-            if self.runs.get(&check.id).is_none_or(|run| run.instance_id != id) {
+            if !self.is_running_for(check, id) {
                 let task = start(check, &new.definition, status);
                 let run = Run {
                     instance_id: id.into(),
