@@ -12,6 +12,9 @@ use crate::limits::Budget;
 use crate::{Error, Result, dns};
 
 const MEMORY_BYTES_MIN: u64 = 64 << 20;
+const DOMAIN_BYTES_MAX: usize = 100;
+/// The limit of a name in DNS.
+const NODE_BYTES_MAX: usize = 253;
 
 /// The settings of an agent.
 #[derive(Args, Clone, Debug)]
@@ -103,9 +106,24 @@ pub struct Config {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Listen(pub Option<SocketAddr>);
 
+impl Listen {
+    fn is_beyond_loopback(self) -> bool {
+        self.0.is_some_and(|address| !address.ip().to_canonical().is_loopback())
+    }
+}
+
 fn listen(text: &str) -> std::result::Result<Listen, &'static str> {
-    let address = (text != "off").then(|| text.parse()).transpose();
-    address.map(Listen).map_err(|_| "expected an IP address and a port, such as 127.0.0.1:8500, or off")
+    if text == "off" {
+        return Ok(Listen(None));
+    }
+    match text.parse() {
+        Ok(address) => Ok(Listen(Some(address))),
+        Err(_) => Err("expected an IP address and a port, such as 127.0.0.1:8500, or off"),
+    }
+}
+
+fn is_dns_name(name: &str, bytes_max: usize) -> bool {
+    name.len() <= bytes_max && name.split('.').all(dns::is_label)
 }
 
 fn network(text: &str) -> std::result::Result<IpNet, &'static str> {
@@ -119,8 +137,6 @@ impl Config {
     /// # Errors
     /// A name is invalid, or a listener beyond loopback has no protection.
     pub fn check(&self) -> Result<()> {
-        let is_exposed = |listen: Listen| listen.0.is_some_and(|at| !at.ip().to_canonical().is_loopback());
-        let guards_http = self.http_cert_file.is_some() && self.http_token_file.is_some();
         let (names, layouts): (Vec<_>, Vec<_>) =
             self.namespaces.iter().map(|text| parse_namespace(text)).unzip();
         for layout in layouts {
@@ -128,47 +144,57 @@ impl Config {
                 .check()
                 .map_err(|error| Error::invalid(format!("invalid --namespace: {}", error.message())))?;
         }
+
+        self.check_listeners()?;
+        self.check_names(&names)
+    }
+
+    fn check_listeners(&self) -> Result<()> {
+        if self.dns_listen.is_beyond_loopback() && self.dns_allow.is_empty() {
+            return Err(Error::invalid(
+                "--dns-listen beyond loopback requires --dns-allow, the networks of the clients",
+            ));
+        }
+
+        let guards_http = self.http_cert_file.is_some() && self.http_token_file.is_some();
+        if self.http_listen.is_beyond_loopback() && !guards_http && !self.http_insecure {
+            return Err(Error::invalid(
+                "--http-listen beyond loopback requires --http-cert-file and --http-token-file, or --http-insecure",
+            ));
+        }
+
+        let guards_xds = self.xds_trusted_ca_file.is_some();
+        if self.xds_listen.is_beyond_loopback() && !guards_xds && !self.xds_insecure {
+            return Err(Error::invalid(
+                "--xds-listen beyond loopback requires --xds-cert-file and --xds-trusted-ca-file, or --xds-insecure",
+            ));
+        }
+        Ok(())
+    }
+
+    /// `names` are the exported names of the namespaces.
+    fn check_names(&self, names: &[&str]) -> Result<()> {
         let is_bad_namespace = |name: &&str| {
             let count = names.iter().filter(|other| other.eq_ignore_ascii_case(name)).count();
             name.is_empty() || name.contains('/') || count > 1
         };
+        if names.is_empty() || names.iter().any(is_bad_namespace) {
+            return Err(Error::invalid("--namespace must not be empty, contain a slash, or repeat a name"));
+        }
+
         let domain = self.dns_domain.strip_suffix('.').unwrap_or(&self.dns_domain);
-        let rules = [
-            (
-                is_exposed(self.dns_listen) && self.dns_allow.is_empty(),
-                "--dns-listen beyond loopback requires --dns-allow, the networks of the clients",
-            ),
-            (
-                is_exposed(self.http_listen) && !guards_http && !self.http_insecure,
-                "--http-listen beyond loopback requires --http-cert-file and --http-token-file, or --http-insecure",
-            ),
-            (
-                is_exposed(self.xds_listen) && self.xds_trusted_ca_file.is_none() && !self.xds_insecure,
-                "--xds-listen beyond loopback requires --xds-cert-file and --xds-trusted-ca-file, or --xds-insecure",
-            ),
-            (
-                names.is_empty() || names.iter().any(is_bad_namespace),
-                "--namespace must not be empty, contain a slash, or repeat a name",
-            ),
-            (
-                domain.len() > 100 || !domain.split('.').all(dns::is_label),
+        if !is_dns_name(domain, DOMAIN_BYTES_MAX) {
+            return Err(Error::invalid(
                 "--dns-domain must be a domain of at most 100 characters, such as consul",
-            ),
-            (
-                self.node
-                    .as_ref()
-                    .is_some_and(|node| node.len() > 253 || !node.split('.').all(dns::is_label)),
-                "--node must have the form of a host name",
-            ),
-            (
-                self.kv_prefix.as_deref() == Some(""),
-                "--kv-prefix must not be empty, which would publish all keys",
-            ),
-        ];
-        rules
-            .into_iter()
-            .find(|(is_broken, _)| *is_broken)
-            .map_or(Ok(()), |(_, text)| Err(Error::invalid(text)))
+            ));
+        }
+        if self.node.as_ref().is_some_and(|node| !is_dns_name(node, NODE_BYTES_MAX)) {
+            return Err(Error::invalid("--node must have the form of a host name"));
+        }
+        if self.kv_prefix.as_deref() == Some("") {
+            return Err(Error::invalid("--kv-prefix must not be empty, which would publish all keys"));
+        }
+        Ok(())
     }
 
     pub(crate) fn budget(&self) -> Budget {
@@ -177,18 +203,25 @@ impl Config {
 
     /// Returns the acceptors of HTTP and of xDS.
     pub(crate) fn acceptors(&self) -> Result<(Acceptor, Acceptor)> {
-        let acceptor = |name, files: [&Option<PathBuf>; 3], alpn: &[u8]| {
-            let [cert_file, key_file, trusted_ca_file] = files.map(Clone::clone);
-            let options = TlsOptions { cert_file, key_file, trusted_ca_file, ..TlsOptions::default() };
-            if !options.is_on() {
-                return Ok(Acceptor::plain());
-            }
-            Acceptor::new(&options, &TlsProtocol::default(), &[alpn])
-                .map_err(|error| Error::invalid(format!("invalid TLS settings for {name}: {error}")))
+        let http = TlsOptions {
+            cert_file: self.http_cert_file.clone(),
+            key_file: self.http_key_file.clone(),
+            ..TlsOptions::default()
         };
-        Ok((
-            acceptor("HTTP", [&self.http_cert_file, &self.http_key_file, &None], b"http/1.1")?,
-            acceptor("xDS", [&self.xds_cert_file, &self.xds_key_file, &self.xds_trusted_ca_file], b"h2")?,
-        ))
+        let xds = TlsOptions {
+            cert_file: self.xds_cert_file.clone(),
+            key_file: self.xds_key_file.clone(),
+            trusted_ca_file: self.xds_trusted_ca_file.clone(),
+            ..TlsOptions::default()
+        };
+        Ok((acceptor("HTTP", &http, b"http/1.1")?, acceptor("xDS", &xds, b"h2")?))
     }
+}
+
+fn acceptor(name: &str, options: &TlsOptions, alpn: &[u8]) -> Result<Acceptor> {
+    if !options.is_on() {
+        return Ok(Acceptor::plain());
+    }
+    Acceptor::new(options, &TlsProtocol::default(), &[alpn])
+        .map_err(|error| Error::invalid(format!("invalid TLS settings for {name}: {error}")))
 }

@@ -14,6 +14,9 @@ use tokio::sync::Mutex;
 
 use crate::{Error, Result};
 
+/// Bytes of the hash of a name that become the name of its file.
+const NAME_HASH_BYTES: usize = 16;
+
 #[derive(Clone)]
 pub struct DataDir {
     /// One journal for each namespace.
@@ -35,6 +38,7 @@ impl DataDir {
             // The names carry the version of the format.
             let views = folder("views-2")?;
             let services = folder("services-1")?;
+
             let lock = File::options().create(true).append(true).open(path.join("LOCK"))?;
             lock.try_lock().map_err(|_| io::Error::other("another process uses it"))?;
             let downtime = lock.metadata()?.modified()?.elapsed().ok();
@@ -55,6 +59,7 @@ pub fn create_folder(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
+/// A folder of the data directory. It runs one write at a time.
 pub struct Folder {
     pub path: PathBuf,
     writer: Mutex<()>,
@@ -63,7 +68,8 @@ pub struct Folder {
 impl Folder {
     /// Returns the file of a name, which may come from a client.
     pub fn file(&self, name: &str) -> PathBuf {
-        let hash: String = Sha256::digest(name)[..16].iter().map(|byte| format!("{byte:02x}")).collect();
+        let hash: String =
+            Sha256::digest(name)[..NAME_HASH_BYTES].iter().map(|byte| format!("{byte:02x}")).collect();
         self.path.join(hash + ".json")
     }
 
@@ -84,6 +90,7 @@ impl Folder {
                 |error| tracing::warn!(%error, path = ?folder.path, "cannot write to --data-dir"),
             )
         });
+
         async {
             let written = task.await.unwrap_or_else(|error| Err(error.into()));
             written
@@ -97,10 +104,10 @@ impl Folder {
         if let Some(content) = content {
             // After a start, all registrations are saved again. New ones must not wait for thousands of syncs.
             let bytes = serde_json::to_vec(&content)?;
-            let has_same_length = fs::metadata(path).is_ok_and(|file| file.len() == bytes.len() as u64);
-            if has_same_length && fs::read(path).is_ok_and(|old| old == bytes) {
+            if has_content(path, &bytes) {
                 return Ok(());
             }
+
             let draft = self.path.join("draft");
             // The headers of a check can contain credentials.
             let mut file =
@@ -111,18 +118,25 @@ impl Folder {
         } else if path.try_exists()? {
             fs::remove_file(path)?;
         }
+
         File::open(&self.path)?.sync_all()
     }
+}
+
+fn has_content(path: &Path, bytes: &[u8]) -> bool {
+    let has_same_length = fs::metadata(path).is_ok_and(|file| file.len() == bytes.len() as u64);
+    has_same_length && fs::read(path).is_ok_and(|old| old == bytes)
 }
 
 /// Reads a file that the agent has written. A damaged one counts as missing, so that the agent still starts.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
     match File::open(path).and_then(|file| Ok(serde_json::from_reader(BufReader::new(file))?)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+        Ok(content) => Some(content),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(error) => {
             tracing::warn!(error = %error.kind(), ?path, "damaged file skipped");
             None
         }
-        content => content.ok(),
     }
 }
 
@@ -131,6 +145,7 @@ pub fn json_files(directory: &Path) -> Result<Vec<PathBuf>> {
     let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let entries = entries
         .map_err(|error| Error::internal(format!("cannot list files: {error}; path={directory:?}")))?;
+
     let is_json = |name: &str| name.ends_with(".json") && !name.starts_with('.');
     let mut paths: Vec<_> = entries
         .iter()

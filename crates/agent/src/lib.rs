@@ -31,6 +31,7 @@ mod xds;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use folkmoot_client::Client;
 use tokio::task::JoinSet;
@@ -42,6 +43,8 @@ use self::disk::DataDir;
 pub use self::error::{Error, Result};
 use self::listener::Listener;
 use self::local::LocalServices;
+
+const DISK_UPKEEP_EVERY: Duration = Duration::from_secs(1);
 
 /// A running agent. It runs until its tokio runtime ends.
 pub struct Agent {
@@ -64,38 +67,41 @@ impl Agent {
     pub async fn start(config: Config, client: Client) -> Result<Self> {
         config.check()?;
         let (http_tls, xds_tls) = config.acceptors()?;
+
         let budget = config.budget();
         let dns = config.dns_listen.0.map(|at| dns::bind(at, budget.dns)).transpose()?;
         let http =
             config.http_listen.0.map(|at| Listener::bind("--http-listen", at, budget.http)).transpose()?;
         let xds = config.xds_listen.0.map(|at| Listener::bind("--xds-listen", at, budget.xds)).transpose()?;
-        let addresses = [dns.as_ref().map(|(tcp, _)| tcp), http.as_ref(), xds.as_ref()]
-            .map(|listener| listener.map(|listener| listener.address));
+
+        let dns_address = dns.as_ref().map(|(tcp, _)| tcp.address);
+        let http_address = http.as_ref().map(|listener| listener.address);
+        let xds_address = xds.as_ref().map(|listener| listener.address);
         let targets = Targets::Restricted {
             networks: config.check_allow.clone(),
-            own_ports: addresses.iter().flatten().map(SocketAddr::port).collect(),
+            own_ports: [dns_address, http_address, xds_address]
+                .iter()
+                .flatten()
+                .map(SocketAddr::port)
+                .collect(),
         };
+
         let disk = DataDir::open(&config.data_dir)?;
         let catalog = Catalog::within(&config.namespaces, budget.view_bytes);
         let local = LocalServices::new(&config, &client, &catalog, &disk, targets)?;
         let api = Arc::new(http::Api::new(config, client.clone(), catalog.clone(), local)?);
+
         let mut tasks = JoinSet::new();
         for namespace in catalog.namespaces() {
             namespace.load(&namespace.cache_path(&disk));
             tasks.spawn(namespace.clone().maintain(client.clone(), disk.clone()));
         }
+
         let is_recent = disk.downtime.is_some_and(|downtime| downtime.as_secs() <= api.config.ttl);
         api.local.restore(is_recent)?;
-        let local = api.local.clone();
-        let marked = disk.clone();
-        tasks.spawn(async move {
-            loop {
-                marked.mark_use().await;
-                tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-                local.flush().await;
-            }
-        });
+        tasks.spawn(maintain_disk(disk.clone(), api.local.clone()));
         tasks.spawn(api.local.clone().report_unpublished());
+
         if let Some((tcp, udp)) = dns {
             let zone = dns::Zone::new(&api.config.dns_domain, catalog.clone());
             dns::serve(zone, &api.config.dns_allow, tcp, udp, &mut tasks);
@@ -106,8 +112,8 @@ impl Agent {
         if let Some(listener) = xds {
             tasks.spawn(xds::serve(catalog, listener, xds_tls));
         }
-        let [dns, http, xds] = addresses;
-        Ok(Self { dns, http, xds, api, disk, tasks })
+
+        Ok(Self { dns: dns_address, http: http_address, xds: xds_address, api, disk, tasks })
     }
 
     /// Reads the token file and the service files again. Invalid tokens or services leave the old ones in use.
@@ -116,7 +122,8 @@ impl Agent {
     /// A file is invalid.
     pub fn reload(&self) -> Result<()> {
         let tokens = self.api.access.reload();
-        tokens.and(self.api.local.reload())
+        let services = self.api.local.reload();
+        tokens.and(services)
     }
 
     /// Waits until a part of the agent has panicked. The process should then exit instead of serving a frozen view.
@@ -131,5 +138,14 @@ impl Agent {
         for namespace in self.api.catalog.namespaces() {
             namespace.save(&self.disk).await;
         }
+    }
+}
+
+/// Marks the data directory as used, and repeats the writes that have failed. Runs for the life of the agent.
+async fn maintain_disk(disk: DataDir, local: Arc<LocalServices>) {
+    loop {
+        disk.mark_use().await;
+        tokio::time::sleep(DISK_UPKEEP_EVERY).await;
+        local.flush().await;
     }
 }

@@ -17,6 +17,10 @@ use crate::{Error, Result, os};
 const RECEIVE_BUFFER_BYTES: u32 = 32 << 10;
 /// A batch of new connections fills at most this part of the table, which is less than the reserve for new ones.
 const BATCH_DIVISOR: usize = 32;
+/// Length of the kernel's queue of new connections.
+const BACKLOG: u32 = 4096;
+/// Pause after a failed `accept`.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 pub struct Listener {
     socket: TcpListener,
@@ -40,7 +44,7 @@ impl Listener {
             let connections = ConnectionTable::new(flag, capacity);
             Ok(Self {
                 address: socket.local_addr()?,
-                socket: socket.listen(4096)?,
+                socket: socket.listen(BACKLOG)?,
                 connections,
                 batch: capacity.connections.div_ceil(BATCH_DIVISOR),
                 processor: Processor::new(),
@@ -61,13 +65,15 @@ impl Listener {
         loop {
             let Ok((socket, client)) = listen::accept(&self.socket).await else {
                 // The system lacks a resource, so the next call would fail at once too.
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            let admitted = self.connections.admit(client.ip()).await;
-            let Some(admitted) = admitted.filter(|_| os::limit_client(&socket).is_ok()) else {
-                REFUSED_CONNECTIONS.add(1);
-                continue;
+            let admitted = match self.connections.admit(client.ip()).await {
+                Some(admitted) if os::limit_client(&socket).is_ok() => admitted,
+                _ => {
+                    REFUSED_CONNECTIONS.add(1);
+                    continue;
+                }
             };
 
             let acceptor = acceptor.clone();

@@ -5,6 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::catalog::{Catalog, View};
 
+/// Number of the first events of a metric that are all logged.
+const FULLY_LOGGED_EVENTS: u64 = 100;
+
 pub struct Metric(AtomicU64);
 
 /// Counts in a gauge until it is dropped.
@@ -22,7 +25,7 @@ impl Metric {
     /// Counts an event. Returns true ever more rarely, so that a client cannot flood the log.
     pub fn is_worth_a_log_line(&self) -> bool {
         let count = self.0.fetch_add(1, Ordering::Relaxed);
-        count < 100 || count.is_power_of_two()
+        count < FULLY_LOGGED_EVENTS || count.is_power_of_two()
     }
 
     pub fn enter(&'static self) -> Counted {
@@ -89,15 +92,14 @@ pub fn render(catalog: &Catalog) -> String {
         let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
         format!("# HELP folkmoot_agent_{name} {help}\n# TYPE folkmoot_agent_{name} {kind}\n")
     };
+
     let mut text = String::new();
     for &(name, help, metric) in OF_PROCESS {
-        let _ = writeln!(
-            text,
-            "{}folkmoot_agent_{name} {}",
-            heading(name, help),
-            metric.0.load(Ordering::Relaxed)
-        );
+        text += &heading(name, help);
+        let value = metric.0.load(Ordering::Relaxed);
+        let _ = writeln!(text, "folkmoot_agent_{name} {value}");
     }
+
     for (name, help, measure) in OF_NAMESPACE {
         text += &heading(name, help);
         for namespace in catalog.namespaces() {

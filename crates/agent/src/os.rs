@@ -8,12 +8,17 @@ use rustix::io::Errno;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
+/// A UDP socket needs a port to connect to. This is the port of the protocol Discard.
+const DISCARD_PORT: u16 = 9;
+/// Time after which the kernel probes a silent client and, on Linux, gives up on one that does not read.
+const CLIENT_SILENCE_MAX: Duration = Duration::from_secs(30);
+
 /// Returns the address from which this host would reach `target`. Sends no packet.
 fn source_address(target: IpAddr) -> Option<IpAddr> {
     let any: IpAddr =
         if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect((target, 9)).ok()?;
+    socket.connect((target, DISCARD_PORT)).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
 
@@ -28,7 +33,9 @@ pub fn outward_address() -> Option<IpAddr> {
 pub fn is_own_address(ip: IpAddr) -> bool {
     match ip {
         _ if ip.is_loopback() => true,
-        IpAddr::V4(_) => UdpSocket::bind((ip, 0)).and_then(|socket| socket.connect((ip, 9))).is_ok(),
+        IpAddr::V4(_) => {
+            UdpSocket::bind((ip, 0)).and_then(|socket| socket.connect((ip, DISCARD_PORT))).is_ok()
+        }
         IpAddr::V6(_) => source_address(ip) == Some(ip),
     }
 }
@@ -55,8 +62,13 @@ pub async fn lookup(host: &str, permit: impl Send + 'static) -> io::Result<Vec<I
     if let Some(ips) = fixed_addresses(host) {
         return Ok(ips);
     }
+
     let host = host.to_owned();
-    let found = tokio::task::spawn_blocking(move || ((host, 0).to_socket_addrs(), permit).0).await??;
+    let resolve = move || {
+        let _permit = permit;
+        (host, 0).to_socket_addrs()
+    };
+    let found = tokio::task::spawn_blocking(resolve).await??;
     Ok(found.map(|address| address.ip().to_canonical()).collect())
 }
 
@@ -64,13 +76,12 @@ pub async fn lookup(host: &str, permit: impl Send + 'static) -> io::Result<Vec<I
 /// response also stays in the agent, where it is charged, instead of in megabytes of the kernel's buffers.
 pub fn limit_client(socket: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(socket);
-    let limit = Duration::from_secs(30);
     #[cfg(target_os = "linux")]
     {
         const UNSENT_BYTES_MAX: u32 = 16 << 10;
-        socket.set_tcp_user_timeout(Some(limit))?;
+        socket.set_tcp_user_timeout(Some(CLIENT_SILENCE_MAX))?;
         // Some sandboxes lack this option, and clients work without it.
         let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     }
-    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(limit))
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(CLIENT_SILENCE_MAX))
 }

@@ -19,6 +19,8 @@ const NEW_FOR: Duration = Duration::from_secs(1);
 const IDLE_AFTER: Duration = Duration::from_secs(30);
 /// An owner stands out if it has more than this part of a limit.
 const LARGE_OWNER_DIVISOR: usize = 64;
+/// Reclaiming frees this part of the limit beyond the excess, which saves a scan for each further charge.
+const RECLAIM_MARGIN_DIVISOR: usize = 32;
 
 /// The limits of one listener.
 #[derive(Clone, Copy)]
@@ -64,6 +66,7 @@ struct Row {
 }
 
 impl Row {
+    /// Returns the charges of the connection, and its part of each shared response.
     fn memory_bytes(&self) -> usize {
         let parts =
             self.responses.iter().filter_map(|(buffer, bytes)| bytes.checked_div(buffer.strong_count()));
@@ -75,8 +78,11 @@ impl Row {
     }
 
     fn is_idle(&self, now: Instant) -> bool {
-        let since = self.last_call.map_or(self.opened + NEW_FOR, |end| end + IDLE_AFTER);
-        self.open_calls == 0 && now >= since
+        let idle_from = match self.last_call {
+            Some(end) => end + IDLE_AFTER,
+            None => self.opened + NEW_FOR,
+        };
+        self.open_calls == 0 && now >= idle_from
     }
 }
 
@@ -88,7 +94,8 @@ impl State {
         for row in self.open.values() {
             *sums.entry(&row.owner).or_default() += weight(row);
         }
-        sums.into_values().any(|sum| sum > (limit / LARGE_OWNER_DIVISOR).max(1))
+        let modest_max = (limit / LARGE_OWNER_DIVISOR).max(1);
+        sums.into_values().any(|sum| sum > modest_max)
     }
 }
 
@@ -170,18 +177,24 @@ impl ConnectionTable {
             return;
         }
 
-        // The margin saves a scan for each further charge.
-        let mut excess_bytes = staying_bytes - self.capacity.bytes + self.capacity.bytes / 32;
+        let margin_bytes = self.capacity.bytes / RECLAIM_MARGIN_DIVISOR;
+        let mut excess_bytes = staying_bytes - self.capacity.bytes + margin_bytes;
         let now = Instant::now();
         let by_owner = state.has_large_owner(self.capacity.bytes, Row::memory_bytes);
+
         for is_idle in [true, false] {
             let rows = state.open.iter().filter(|(_, row)| row.is_idle(now) == is_idle);
-            let (numbers, weights): (Vec<u64>, Vec<_>) = rows
-                .map(|(&number, row)| (number, (by_owner.then_some(&row.owner), row.memory_bytes())))
-                .unzip();
+            let mut numbers = Vec::new();
+            let mut weights = Vec::new();
+            for (&number, row) in rows {
+                numbers.push(number);
+                weights.push((by_owner.then_some(&row.owner), row.memory_bytes()));
+            }
+
             let selected = heaviest(weights.into_iter(), excess_bytes, 0);
             for at in selected {
-                excess_bytes = excess_bytes.saturating_sub(self.close(state, numbers[at], "memory"));
+                let freed_bytes = self.close(state, numbers[at], "memory");
+                excess_bytes = excess_bytes.saturating_sub(freed_bytes);
             }
         }
     }
@@ -193,6 +206,7 @@ impl ConnectionTable {
         state.bytes -= row.bytes;
         state.closing.insert(number, bytes - row.bytes);
         row.must_close.notify_one();
+
         if EVICTED_CONNECTIONS.is_worth_a_log_line() {
             tracing::warn!(
                 listener = self.name,
@@ -374,8 +388,8 @@ impl AsRef<[u8]> for Sending {
 impl Drop for Sending {
     fn drop(&mut self) {
         self.account.with_row(|row| {
-            let at =
-                row.responses.iter().position(|(buffer, _)| buffer.as_ptr() == Arc::as_ptr(&self.buffer));
+            let own = Arc::as_ptr(&self.buffer);
+            let at = row.responses.iter().position(|(buffer, _)| buffer.as_ptr() == own);
             at.map(|at| row.responses.swap_remove(at))
         });
     }

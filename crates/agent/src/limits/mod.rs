@@ -19,6 +19,10 @@ pub const LIGHT_BYTES: usize = 128 << 10;
 pub const STRING_BYTES: usize = 64;
 /// Estimated memory of a running probe.
 const PROBE_BYTES: usize = 64 << 10;
+/// Estimated memory of a connection without a request, for each listener.
+const DNS_CONNECTION_BYTES: usize = 8 << 10;
+const HTTP_CONNECTION_BYTES: usize = 24 << 10;
+const XDS_CONNECTION_BYTES: usize = 40 << 10;
 /// Open files for the store, the data directory, lookups and the checks of service files.
 const RESERVED_FILES: usize = 64;
 const PROBES_MIN: usize = 8;
@@ -69,18 +73,22 @@ impl Budget {
     pub fn new(memory_bytes: usize, namespaces: usize) -> Self {
         let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
         let files = files.unwrap_or(usize::MAX);
+
         let listener = |bytes: usize, connection_bytes: usize, files: usize| {
             // A quarter remains for requests and responses.
-            let connections = files.min(bytes / 4 * 3 / connection_bytes);
+            let bytes_for_connections = bytes / 4 * 3;
+            let connections = files.min(bytes_for_connections / connection_bytes);
             Capacity { connections, bytes, connection_bytes }
         };
 
         let probe_files = (files / 8).saturating_sub(RESERVED_FILES).max(PROBES_MIN);
-        let probes = probe_files.min(memory_bytes / 16 / PROBE_BYTES);
+        let probe_bytes = memory_bytes / 16;
+        let probes = probe_files.min(probe_bytes / PROBE_BYTES);
+
         Self {
-            dns: listener(memory_bytes / 64, 8 << 10, files / 8),
-            http: listener(memory_bytes / 16 * 3, 24 << 10, files / 2),
-            xds: listener(memory_bytes / 8, 40 << 10, files / 4),
+            dns: listener(memory_bytes / 64, DNS_CONNECTION_BYTES, files / 8),
+            http: listener(memory_bytes / 16 * 3, HTTP_CONNECTION_BYTES, files / 2),
+            xds: listener(memory_bytes / 8, XDS_CONNECTION_BYTES, files / 4),
             view_bytes: memory_bytes / 16 / namespaces,
             keys_bytes: memory_bytes / 32,
             definition_bytes: memory_bytes / 64,

@@ -83,6 +83,7 @@ impl Pace<'_> {
         let start = Instant::now();
         let polled = poll_fn(|cx| Poll::Ready(task.poll_unpin(cx))).await;
         let duration = start.elapsed();
+
         USED.set(USED.get() + duration);
         self.debt = DEBT_MAX.min(self.debt + duration);
         polled
