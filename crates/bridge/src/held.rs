@@ -5,13 +5,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use folkmoot_client::{self as sdk, ErrorKind, WITHDRAWAL_MAX};
+use folkmoot_client::{self as sdk, ClaimKind, ErrorKind, WITHDRAWAL_MAX};
 use futures_util::future::{BoxFuture, FutureExt as _, TryFutureExt as _};
 use parking_lot::Mutex as Lock;
 use tokio::sync::{RwLock, watch};
 
 use crate::error::BridgeError;
 use crate::ffi_guard::{OwnedByProcess, Result, detached, ffi_call, ffi_future};
+
+/// The `caller` of a call that does not identify its task or thread.
+pub(crate) const NO_CALLER: i64 = 0;
 
 #[derive(Debug)]
 pub(crate) enum Resource {
@@ -29,6 +32,64 @@ macro_rules! each {
             Resource::Claim($one) => $body,
         }
     };
+}
+
+impl Resource {
+    fn kind(&self) -> Kind {
+        match self {
+            Self::Lock(_) => Kind::Lock,
+            Self::Leadership(_) => Kind::Leadership,
+            Self::Claim(claim) => Kind::Claim(claim.kind()),
+        }
+    }
+
+    fn check(&self) -> sdk::Result<()> {
+        each!(self, one => one.check())
+    }
+
+    /// Returns whether the resource was still held.
+    async fn release(self) -> sdk::Result<bool> {
+        match self {
+            Self::Lock(guard) => guard.unlock().await,
+            Self::Leadership(leadership) => leadership.resign().await,
+            Self::Claim(claim) => claim.release().await,
+        }
+    }
+}
+
+/// The kind of a [`Resource`], which a handle still needs after the release.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Kind {
+    Lock,
+    Leadership,
+    Claim(ClaimKind),
+}
+
+impl Kind {
+    /// Returns the word for the resource in errors.
+    fn noun(self) -> &'static str {
+        match self {
+            Self::Lock => "lock",
+            Self::Leadership => "leadership",
+            Self::Claim(claim) => claim.noun(),
+        }
+    }
+
+    /// Returns the error for a resource that is no longer held.
+    fn error_kind(self) -> ErrorKind {
+        match self {
+            Self::Lock | Self::Claim(_) => ErrorKind::NotHeld,
+            Self::Leadership => ErrorKind::NotLeader,
+        }
+    }
+}
+
+/// The state in which a release has found the resource.
+#[derive(PartialEq)]
+enum Found {
+    Held,
+    Lost,
+    AlreadyReleased,
 }
 
 #[derive(Debug)]
@@ -51,7 +112,7 @@ struct Holder {
 }
 
 impl Holders {
-    /// Waits for `acquire`, unless `caller` holds the lock. It identifies a task or thread, or is 0.
+    /// Waits for `acquire`, unless `caller` holds the lock. It identifies a task or thread, or is [`NO_CALLER`].
     pub async fn acquire(
         &self,
         name: &[u8],
@@ -64,17 +125,14 @@ impl Holders {
             let name = String::from_utf8_lossy(name);
             return Err(BridgeError::new(ErrorKind::FailedPrecondition, format!("{text} name={name:?}")));
         }
+
         let held = Held::new(acquire.await?);
-        if caller != 0 {
+        if caller != NO_CALLER {
             let mut holders = self.0.lock();
             // A holder that excludes this one has lost the lock.
             holders.retain(|holder| holder.name != name || !holder.mode.deadlocks(mode));
-            holders.push(Holder {
-                name: name.to_vec(),
-                mode,
-                caller,
-                status: held.0.get()?.status.subscribe(),
-            });
+            let status = held.0.get()?.status.subscribe();
+            holders.push(Holder { name: name.to_vec(), mode, caller, status });
         }
         Ok(held)
     }
@@ -97,7 +155,7 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// Waits for `acquire`. `caller` identifies the task or thread of the other language, or is 0.
+    /// Waits for `acquire`. `caller` identifies the task or thread of the other language, or is [`NO_CALLER`].
     pub async fn acquire(
         &self,
         caller: i64,
@@ -107,6 +165,7 @@ impl Queue {
     ) -> Result<Held> {
         let Self { session, name, holders } = self;
         session.check()?;
+
         let in_time = async {
             let timeout = timeout.unwrap_or(Duration::MAX);
             let acquired = tokio::time::timeout(timeout, acquire).await;
@@ -129,8 +188,7 @@ struct State {
     leader_run: Option<sdk::LeaderRun>,
     /// See [`Held::work_ended`].
     working: Lock<Option<watch::Receiver<()>>>,
-    noun: &'static str,
-    error_kind: ErrorKind,
+    kind: Kind,
     status: watch::Sender<Status>,
     is_handed_over: AtomicBool,
     /// Whether the release has found the resource lost.
@@ -139,9 +197,10 @@ struct State {
 
 impl State {
     fn error(&self, fact: &str) -> BridgeError {
-        let Self { noun, token, .. } = self;
+        let Self { kind, token, .. } = self;
+        let noun = kind.noun();
         let text = format!("{noun} was {fact} key={} token={}", token.key.escape_ascii(), token.revision);
-        BridgeError::new(self.error_kind, text)
+        BridgeError::new(kind.error_kind(), text)
     }
 
     /// Keeps the resource, and with it the session, until one of them is lost.
@@ -157,9 +216,7 @@ impl State {
 impl Drop for State {
     fn drop(&mut self) {
         match self.resource.get_mut().take() {
-            Some(resource)
-                if *self.is_handed_over.get_mut() && each!(&resource, one => one.check()).is_ok() =>
-            {
+            Some(resource) if *self.is_handed_over.get_mut() && resource.check().is_ok() => {
                 let fact = "garbage-collected while held, and stays held until its session ends; keep a reference \
                             and release it";
                 tracing::warn!("{}", self.error(fact).message);
@@ -182,37 +239,36 @@ impl From<sdk::Claim> for Held {
 
 impl Held {
     pub(crate) fn new(resource: Resource) -> Self {
-        let (noun, error_kind) = match &resource {
-            Resource::Claim(claim) => (claim.noun(), ErrorKind::NotHeld),
-            Resource::Lock(_) => ("lock", ErrorKind::NotHeld),
-            Resource::Leadership(_) => ("leadership", ErrorKind::NotLeader),
+        let claim = match &resource {
+            Resource::Claim(claim) => Some(claim),
+            _ => None,
         };
-        let claim = if let Resource::Claim(claim) = &resource { Some(claim) } else { None };
+        let leader_run = match &resource {
+            Resource::Leadership(won) => Some(sdk::LeaderRun::of(won)),
+            _ => None,
+        };
+
         Self(Arc::new(OwnedByProcess::new(State {
             token: each!(&resource, one => one.token()),
             info: claim.map(|claim| claim.info().clone()),
             working: Lock::new(claim.and_then(|claim| claim.working())),
-            leader_run: if let Resource::Leadership(won) = &resource {
-                Some(sdk::LeaderRun::of(won))
-            } else {
-                None
-            },
+            leader_run,
+            kind: resource.kind(),
             resource: RwLock::new(Some(resource)),
-            noun,
-            error_kind,
             status: watch::Sender::new(Status::Held),
             is_handed_over: AtomicBool::new(false),
             was_lost: AtomicBool::new(false),
         })))
     }
 
+    /// Runs `work` on the resource. Fails after a loss or a release.
     fn with<T>(&self, work: impl FnOnce(&Resource) -> T) -> Result<T> {
         let state = self.0.get()?;
         ffi_call(|| match (&*state.status.borrow(), state.resource.try_read().as_deref()) {
             (Status::Held, Ok(Some(resource))) => Ok(work(resource)),
             (Status::Lost(why), Ok(Some(resource))) => {
                 // A revoked lease first shows as a deleted key. The caller must learn that it needs a new session.
-                each!(resource, one => one.check())?;
+                resource.check()?;
                 Err(why.clone())
             }
             _ => Err(state.error("already released")),
@@ -234,7 +290,7 @@ impl Held {
 
     /// Fails after a release, the end of the session, or a loss that [`Held::lost`] has seen. Sends no request.
     pub fn check(&self) -> Result<(), BridgeError> {
-        Ok(self.with(|resource| each!(resource, one => one.check()))??)
+        Ok(self.with(Resource::check)??)
     }
 
     /// Commits a transaction that is applied only while held; otherwise fails with `NOT_HELD` or `NOT_LEADER`.
@@ -282,7 +338,7 @@ impl Held {
     /// # Cancel safety
     /// The release starts with this call, and continues if the future is dropped.
     pub fn release(&self) -> impl Future<Output = Result<bool, BridgeError>> + Send + use<> {
-        self.start_release().map_ok(|was_held| was_held == Some(true))
+        self.start_release().map_ok(|found| found == Found::Held)
     }
 
     /// Returns the subject of a tick, partition or message.
@@ -315,13 +371,17 @@ impl Held {
                 Status::Released => None,
                 _ => state.resource.write().await.take(),
             };
-            match resource {
-                Some(Resource::Claim(claim)) => Ok(Some(claim.finish(error))),
-                // The work may have released a tick or partition itself. Only an acknowledgement must not fail silently.
-                _ if state.noun == "message" => Err(state.error("already acknowledged or released")),
+            if let Some(Resource::Claim(claim)) = resource {
+                return Ok(Some(claim.finish(error)));
+            }
+
+            // The work may have released a tick or partition itself. Only an acknowledgement must not fail silently.
+            match state.kind {
+                Kind::Claim(ClaimKind::Message) => Err(state.error("already acknowledged or released")),
                 _ => Ok(None),
             }
         });
+
         async move {
             let Some(finish) = started.await? else { return Ok(()) };
             Ok(finish.await?)
@@ -335,14 +395,13 @@ impl Held {
     /// As for [`Held::release`].
     pub fn leave(&self) -> impl Future<Output = Result<(), BridgeError>> + Send + use<> {
         let state = self.0.clone();
-        self.start_release().map(move |was_held| match was_held? {
-            Some(false) => Err(state.get()?.error("lost before it was released")),
-            _ => Ok(()),
+        self.start_release().map(move |found| match found? {
+            Found::Lost => Err(state.get()?.error("lost before it was released")),
+            Found::Held | Found::AlreadyReleased => Ok(()),
         })
     }
 
-    /// The future returns whether the resource was still held, or `None` after an earlier release.
-    fn start_release(&self) -> impl Future<Output = Result<Option<bool>>> + Send + use<> {
+    fn start_release(&self) -> impl Future<Output = Result<Found>> + Send + use<> {
         // The status changes at once, so that the caller's next `lock` does not find itself as the holder.
         let before = self.0.get().map(|state| {
             let before = state.status.send_replace(Status::Released);
@@ -350,22 +409,22 @@ impl Held {
             state.was_lost.fetch_or(is_lost, Ordering::Relaxed);
             before
         });
+
         let state = self.0.clone();
         detached(async move {
             if matches!(before?, Status::Released) {
-                return Ok(None);
+                return Ok(Found::AlreadyReleased);
             }
             let resource = state.get()?.resource.write().await.take();
-            let was_held = match resource {
-                Some(Resource::Lock(guard)) => guard.unlock().await,
-                Some(Resource::Leadership(leadership)) => leadership.resign().await,
-                Some(Resource::Claim(claim)) => claim.release().await,
-                None => return Ok(None),
+            let Some(resource) = resource else { return Ok(Found::AlreadyReleased) };
+
+            let was_held = resource.release().await;
+            let was_lost = match &was_held {
+                Ok(was_held) => !was_held,
+                Err(error) => error.kind() == ErrorKind::SessionLost,
             };
-            let was_lost =
-                was_held.as_ref().map_or_else(|error| error.kind() == ErrorKind::SessionLost, |held| !held);
             state.get()?.was_lost.fetch_or(was_lost, Ordering::Relaxed);
-            Ok(Some(was_held?))
+            Ok(if was_held? { Found::Held } else { Found::Lost })
         })
     }
 
@@ -378,13 +437,19 @@ impl Held {
 
     /// Keeps the lock or leadership until the session ends, without this handle and without a warning.
     pub fn detach(&self) -> Result<(), BridgeError> {
-        if !matches!(self.0.get()?.status.send_replace(Status::Released), Status::Released) {
-            let state = self.0.clone();
-            drop(detached(async move {
-                let state = state.get()?;
-                Ok(state.resource.write().await.take().map(|resource| state.keep(resource)))
-            }));
+        let before = self.0.get()?.status.send_replace(Status::Released);
+        if matches!(before, Status::Released) {
+            return Ok(());
         }
+
+        let state = self.0.clone();
+        drop(detached(async move {
+            let state = state.get()?;
+            if let Some(resource) = state.resource.write().await.take() {
+                state.keep(resource);
+            }
+            Ok(())
+        }));
         Ok(())
     }
 }
@@ -411,6 +476,7 @@ async fn until_lost(
             why = lost => lose(status, why),
         }
     }
+
     match &*status.borrow() {
         Status::Lost(why) => Some(why.clone()),
         _ => None,
