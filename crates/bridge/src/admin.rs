@@ -43,10 +43,10 @@ impl Client {
     pub async fn lease_grant(&self, ttl: Duration, id: Option<i64>) -> Result<sdk::Lease, BridgeError> {
         let client = self.sdk()?;
         ffi_future(async {
-            Ok(match id {
-                Some(id) => client.lease_grant_as(id, ttl).await?,
-                None => client.lease_grant(ttl).await?,
-            })
+            match id {
+                Some(id) => Ok(client.lease_grant_as(id, ttl).await?),
+                None => Ok(client.lease_grant(ttl).await?),
+            }
         })
         .await
     }
@@ -112,7 +112,11 @@ impl Client {
         learner: bool,
     ) -> Result<sdk::Member, BridgeError> {
         let client = self.sdk()?;
-        ffi_future(async { Ok(client.member_add(peer_urls, learner).await?.0) }).await
+        ffi_future(async {
+            let (added, _all) = client.member_add(peer_urls, learner).await?;
+            Ok(added)
+        })
+        .await
     }
 
     /// Removes a member permanently, and returns the remaining ones.
@@ -252,6 +256,7 @@ impl Auth {
                 return Err(BridgeError::argument("read", "permission must allow reads, writes or both"));
             }
         };
+
         let auth = self.0.sdk()?.auth();
         ffi_future(async { Ok(auth.role_grant(&role, keys, access).await?) }).await
     }

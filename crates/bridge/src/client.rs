@@ -13,6 +13,8 @@ use crate::error::BridgeError;
 use crate::ffi_guard::{OwnedByProcess, Result, ffi_call, ffi_future};
 use crate::held::{Held, Holders, Resource};
 
+const AUTO_SYNC_MIN: Duration = Duration::from_secs(1);
+
 /// TLS options. Each certificate or key is given either as a file or as PEM text.
 // Unlike `folkmoot_client::Tls`, this type can hold invalid combinations, so that the bridge can reject them with an
 // error that names the argument.
@@ -83,20 +85,21 @@ impl std::fmt::Debug for ConnectOptions {
 fn tls(options: TlsOptions) -> Result<sdk::Tls> {
     let TlsOptions { ca_file, ca_pem, cert_file, cert_pem, key_file, key_pem, server_name, skip_verify } =
         options;
-    let both = |what: &str| {
-        Err(BridgeError::argument(what, format!("{what} given both as a file and as text, choose one")))
-    };
     if skip_verify && (ca_file.is_some() || ca_pem.is_some()) {
         let text = "ca and skip_verify are mutually exclusive";
         return Err(BridgeError::argument("ca", text));
     }
+
     let mut tls = match (ca_file, ca_pem) {
-        (Some(_), Some(_)) => return both("ca"),
+        (Some(_), Some(_)) => {
+            return Err(BridgeError::argument("ca", "ca given both as a file and as text, choose one"));
+        }
         (Some(file), None) => sdk::Tls::from_files(file),
         (None, Some(pem)) => sdk::Tls::from_pem(pem),
         (None, None) if skip_verify => sdk::Tls::skip_verify(),
         (None, None) => sdk::Tls::system(),
     };
+
     tls = match (cert_file, key_file, cert_pem, key_pem) {
         (None, None, None, None) => tls,
         (Some(cert), Some(key), None, None) => tls.identity(cert, key),
@@ -106,10 +109,55 @@ fn tls(options: TlsOptions) -> Result<sdk::Tls> {
             return Err(BridgeError::argument("cert", text));
         }
     };
-    Ok(match server_name {
-        Some(name) => tls.server_name(name),
-        None => tls,
-    })
+
+    if let Some(name) = server_name {
+        tls = tls.server_name(name);
+    }
+    Ok(tls)
+}
+
+/// Validates the options, and passes them to a builder.
+fn builder(options: ConnectOptions) -> Result<sdk::ClientBuilder> {
+    let mut builder = sdk::Client::builder().namespace(options.namespace);
+    if let Some(endpoints) = options.endpoints {
+        builder = builder.endpoints(endpoints);
+    }
+
+    builder = match (options.user, options.password) {
+        (None, None) => builder,
+        (Some(user), Some(password)) => builder.auth(user, password),
+        (Some(_), None) => return Err(BridgeError::argument("password", "user given without a password")),
+        (None, Some(_)) => return Err(BridgeError::argument("user", "password given without a user")),
+    };
+    if let Some(options) = options.tls {
+        builder = builder.tls(tls(options)?);
+    }
+
+    if let Some(timeout) = options.connect_timeout {
+        builder = builder.connect_timeout(positive("connect_timeout", timeout)?);
+    }
+    if let Some(timeout) = options.request_timeout {
+        builder = builder.request_timeout(positive("request_timeout", timeout)?);
+    }
+
+    if let Some(interval) = options.auto_sync {
+        if interval < AUTO_SYNC_MIN {
+            let text = format!("auto_sync must be at least 1 s auto_sync={interval:?}");
+            return Err(BridgeError::argument("auto_sync", text));
+        }
+        builder = builder.auto_sync(interval);
+    }
+    if let Some(leases) = options.bind_leases {
+        builder = builder.bind_leases(leases);
+    }
+    Ok(builder)
+}
+
+fn positive(argument: &str, timeout: Duration) -> Result<Duration> {
+    if timeout.is_zero() {
+        return Err(BridgeError::argument(argument, format!("{argument} must be greater than 0")));
+    }
+    Ok(timeout)
 }
 
 #[derive(Debug)]
@@ -134,6 +182,7 @@ impl Drop for Inner {
             // the child opened are closed when it exits.
             return;
         }
+
         // SAFETY: the client is dropped only here, and not used afterwards.
         let drop = || unsafe { ManuallyDrop::drop(&mut self.client) };
         if let Err(panic) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(drop)) {
@@ -150,51 +199,11 @@ impl Client {
     /// Creates a client without connecting to the store.
     pub fn create(options: ConnectOptions) -> Result<Self, BridgeError> {
         ffi_call(|| {
-            let ConnectOptions { endpoints, user, password, .. } = options;
-            let mut builder = sdk::Client::builder().namespace(options.namespace);
-            if let Some(endpoints) = endpoints {
-                builder = builder.endpoints(endpoints);
-            }
-            builder = match (user, password) {
-                (None, None) => builder,
-                (Some(user), Some(password)) => builder.auth(user, password),
-                (Some(_), None) => {
-                    return Err(BridgeError::argument("password", "user given without a password"));
-                }
-                (None, Some(_)) => {
-                    return Err(BridgeError::argument("user", "password given without a user"));
-                }
-            };
-            if let Some(options) = options.tls {
-                builder = builder.tls(tls(options)?);
-            }
-            for (what, timeout) in
-                [("connect_timeout", options.connect_timeout), ("request_timeout", options.request_timeout)]
-            {
-                if timeout.is_some_and(|timeout| timeout.is_zero()) {
-                    return Err(BridgeError::argument(what, format!("{what} must be greater than 0")));
-                }
-            }
-            if let Some(timeout) = options.connect_timeout {
-                builder = builder.connect_timeout(timeout);
-            }
-            if let Some(timeout) = options.request_timeout {
-                builder = builder.request_timeout(timeout);
-            }
-            if let Some(interval) = options.auto_sync {
-                if interval < Duration::from_secs(1) {
-                    let text = format!("auto_sync must be at least 1 s auto_sync={interval:?}");
-                    return Err(BridgeError::argument("auto_sync", text));
-                }
-                builder = builder.auto_sync(interval);
-            }
-            if let Some(leases) = options.bind_leases {
-                builder = builder.bind_leases(leases);
-            }
+            let client = builder(options)?.connect_lazy()?;
             let holders = ArcSwap::from_pointee(OwnedByProcess::new(Holders::default()));
             let life =
                 Arc::new(Lifecycle { pid: std::process::id(), stopped: AtomicBool::new(false), holders });
-            Ok(Self::wrap(life, Vec::new(), builder.connect_lazy()?))
+            Ok(Self::wrap(life, Vec::new(), client))
         })
     }
 
@@ -248,6 +257,7 @@ impl Client {
         if holders.load().is_foreign() {
             holders.store(Arc::new(OwnedByProcess::new(Holders::default())));
         }
+
         let lock = async { Ok(Resource::Lock(self.sdk()?.lock_as(&name, mode, options).await?)) };
         let full_name = [&self.0.prefix, name.as_bytes()].concat();
         ffi_future(holders.load_full().get()?.acquire(&full_name, mode, caller, lock)).await
@@ -258,17 +268,18 @@ impl Client {
     /// # Cancel safety
     /// As for [`Client::lock`].
     pub async fn try_lock(&self, name: String, options: sdk::AcquireOptions) -> Result<Held, BridgeError> {
-        ffi_future(async { Ok(Held::new(Resource::Lock(self.sdk()?.try_lock_with(&name, options).await?))) })
-            .await
+        ffi_future(async {
+            let guard = self.sdk()?.try_lock_with(&name, options).await?;
+            Ok(Held::new(Resource::Lock(guard)))
+        })
+        .await
     }
 
     /// Returns a client that adds this prefix to all keys.
     pub fn namespace(&self, prefix: Bytes) -> Result<Self, BridgeError> {
-        Ok(Self::wrap(
-            self.0.life.clone(),
-            [&*self.0.prefix, &prefix].concat(),
-            self.sdk()?.namespace(prefix),
-        ))
+        let full_prefix = [&*self.0.prefix, &prefix].concat();
+        let client = self.sdk()?.namespace(prefix);
+        Ok(Self::wrap(self.0.life.clone(), full_prefix, client))
     }
 
     /// Returns the id of the cluster, or 0 before a member has answered.

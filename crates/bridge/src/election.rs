@@ -10,7 +10,7 @@ use futures_util::TryFutureExt as _;
 use crate::client::Client;
 use crate::error::BridgeError;
 use crate::ffi_guard::{OwnedByProcess, Result, ffi_future};
-use crate::held::{Held, Queue, Resource};
+use crate::held::{Held, NO_CALLER, Queue, Resource};
 use crate::session::Session;
 use crate::stream::{Cell, Source, stream};
 
@@ -33,6 +33,12 @@ stream! {
     LeaderStream(Leaders) -> sdk::LeaderEvent
 }
 
+impl LeaderStream {
+    fn new(observer: sdk::Observer) -> Self {
+        Self(Cell::new(Leaders(observer)))
+    }
+}
+
 impl Client {
     /// Returns the leader of the election with this name, or `None`.
     ///
@@ -49,18 +55,26 @@ impl Client {
     /// Dropping the future has no effect.
     pub async fn observe(&self, name: String) -> Result<LeaderStream, BridgeError> {
         let client = self.sdk()?;
-        ffi_future(async { Ok(LeaderStream(Cell::new(Leaders(client.observe(&name).await?)))) }).await
+        ffi_future(async { Ok(LeaderStream::new(client.observe(&name).await?)) }).await
     }
+}
+
+#[derive(Debug)]
+struct Inner {
+    election: sdk::Election,
+    queue: Queue,
 }
 
 /// A named election.
 #[derive(Clone, Debug)]
-pub struct Election(Arc<OwnedByProcess<(sdk::Election, Queue)>>);
+pub struct Election(Arc<OwnedByProcess<Inner>>);
 
 impl Session {
     /// Returns the election with this name.
     pub fn election(&self, name: String) -> Result<Election, BridgeError> {
-        Ok(Election(Arc::new(OwnedByProcess::new((self.sdk()?.election(&name), self.queue(name)?)))))
+        let election = self.sdk()?.election(&name);
+        let queue = self.queue(name)?;
+        Ok(Election(Arc::new(OwnedByProcess::new(Inner { election, queue }))))
     }
 }
 
@@ -71,9 +85,9 @@ impl Election {
     /// # Cancel safety
     /// Dropping the future withdraws the candidacy. If the campaign had just been won, the client resigns.
     pub async fn campaign(&self, value: Bytes, timeout: Option<Duration>) -> Result<Held, BridgeError> {
-        let (election, queue) = self.0.get()?;
+        let Inner { election, queue } = self.0.get()?;
         let campaign = election.campaign(value).map_ok(Resource::Leadership);
-        ffi_future(queue.acquire(0, timeout, "election not won", campaign)).await
+        ffi_future(queue.acquire(NO_CALLER, timeout, "election not won", campaign)).await
     }
 
     /// Returns the current leader, or `None`.
@@ -81,7 +95,7 @@ impl Election {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn leader(&self) -> Result<Option<sdk::Leader>, BridgeError> {
-        let (election, _) = self.0.get()?;
+        let Inner { election, .. } = self.0.get()?;
         ffi_future(async { Ok(election.leader().await?) }).await
     }
 
@@ -90,7 +104,7 @@ impl Election {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn observe(&self) -> Result<LeaderStream, BridgeError> {
-        let (election, _) = self.0.get()?;
-        ffi_future(async { Ok(LeaderStream(Cell::new(Leaders(election.observe().await?)))) }).await
+        let Inner { election, .. } = self.0.get()?;
+        ffi_future(async { Ok(LeaderStream::new(election.observe().await?)) }).await
     }
 }

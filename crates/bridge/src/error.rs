@@ -59,11 +59,13 @@ impl BridgeError {
     }
 
     pub(crate) fn panicked(panic: &(dyn Any + Send)) -> Self {
-        let text = panic
-            .downcast_ref::<&str>()
-            .map(|text| (*text).to_owned())
-            .or_else(|| panic.downcast_ref::<String>().cloned())
-            .unwrap_or_else(|| "no text".to_owned());
+        let text = if let Some(text) = panic.downcast_ref::<&str>() {
+            *text
+        } else if let Some(text) = panic.downcast_ref::<String>() {
+            text.as_str()
+        } else {
+            "no text"
+        };
         Self::new(ErrorKind::Internal, format!("panic in the client, please report this bug: {text}"))
     }
 }

@@ -35,6 +35,7 @@ impl<T, F: Future<Output = Result<T>>> Future for FfiFuture<F> {
             Ok(handle) => handle.enter(),
             Err(error) => return Poll::Ready(Err(error.clone())),
         };
+
         // After a panic, the future is dropped and never polled again.
         match catch_unwind(AssertUnwindSafe(|| this.future.as_mut().poll(cx))) {
             Ok(poll) => poll,
@@ -96,6 +97,7 @@ impl<T> Drop for OwnedByProcess<T> {
         if self.is_foreign() {
             return;
         }
+
         // Enter the runtime, because dropping the value may spawn a task, for example to release a lock.
         let entered = runtime().ok();
         let _entered = entered.as_ref().map(Handle::enter);

@@ -71,6 +71,7 @@ impl Subscriber for Listener {
         let mut text = Text::default();
         event.record(&mut text);
         let record = LogRecord { level, message: text.message + &text.fields };
+
         // Run the logger on another thread. The current thread must not block: it may be renewing leases or holding an
         // interpreter lock.
         let Ok(runtime) = runtime() else { return };
@@ -78,6 +79,7 @@ impl Subscriber for Listener {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
             return;
         }
+
         let log = self.log.clone();
         let waiting = self.waiting.clone();
         runtime.spawn_blocking(move || {

@@ -12,15 +12,22 @@ use crate::ffi_guard::{OwnedByProcess, Result, ffi_future};
 use crate::held::{Held, Queue, Resource};
 use crate::session::Session;
 
+#[derive(Debug)]
+struct Inner {
+    mutex: sdk::Mutex,
+    queue: Queue,
+}
+
 /// A named lock.
 #[derive(Clone, Debug)]
-pub struct Mutex(Arc<OwnedByProcess<(sdk::Mutex, Queue)>>);
+pub struct Mutex(Arc<OwnedByProcess<Inner>>);
 
 impl Session {
     /// Returns the lock with this name.
     pub fn mutex(&self, name: String, options: MutexOptions) -> Result<Mutex, BridgeError> {
         let mutex = self.sdk()?.mutex(&name).options(options);
-        Ok(Mutex(Arc::new(OwnedByProcess::new((mutex, self.queue(name)?)))))
+        let queue = self.queue(name)?;
+        Ok(Mutex(Arc::new(OwnedByProcess::new(Inner { mutex, queue }))))
     }
 }
 
@@ -33,9 +40,9 @@ impl Mutex {
     /// # Cancel safety
     /// Dropping the future removes the caller from the queue. If the lock had just been acquired, it is released.
     pub async fn lock(&self, timeout: Option<Duration>, caller: i64) -> Result<Held, BridgeError> {
-        let (mutex, queue) = self.0.get()?;
-        ffi_future(queue.acquire(caller, timeout, "lock not acquired", mutex.lock().map_ok(Resource::Lock)))
-            .await
+        let Inner { mutex, queue } = self.0.get()?;
+        let lock = mutex.lock().map_ok(Resource::Lock);
+        ffi_future(queue.acquire(caller, timeout, "lock not acquired", lock)).await
     }
 
     /// Acquires the lock if it is free and no other client waits for it; otherwise fails with `WOULD_BLOCK`.
@@ -43,7 +50,7 @@ impl Mutex {
     /// # Cancel safety
     /// As for [`Mutex::lock`].
     pub async fn try_lock(&self) -> Result<Held, BridgeError> {
-        let (mutex, _) = self.0.get()?;
+        let Inner { mutex, .. } = self.0.get()?;
         ffi_future(async { Ok(Held::new(Resource::Lock(mutex.try_lock().await?))) }).await
     }
 
@@ -52,7 +59,7 @@ impl Mutex {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn contenders(&self) -> Result<Vec<sdk::Contender>, BridgeError> {
-        let (mutex, _) = self.0.get()?;
+        let Inner { mutex, .. } = self.0.get()?;
         ffi_future(async { Ok(mutex.contenders().await?) }).await
     }
 }

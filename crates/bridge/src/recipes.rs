@@ -25,7 +25,8 @@ impl Client {
         options: sdk::JobOptions,
     ) -> Result<Claims, BridgeError> {
         ffi_call(|| {
-            Ok(Claims::new(Source::Work(self.sdk()?.job(&name, &schedule, options, Duration::ZERO)?)))
+            let ticks = self.sdk()?.job(&name, &schedule, options, Duration::ZERO)?;
+            Ok(Claims::new(Source::Work(ticks)))
         })
     }
 
@@ -36,17 +37,26 @@ impl Client {
         partitions: u32,
         ttl: Option<Duration>,
     ) -> Result<Claims, BridgeError> {
-        ffi_call(|| Ok(Claims::new(Source::Work(self.sdk()?.partitions(&name, partitions, ttl)?))))
+        ffi_call(|| {
+            let partitions = self.sdk()?.partitions(&name, partitions, ttl)?;
+            Ok(Claims::new(Source::Work(partitions)))
+        })
     }
 
     /// Returns the messages that this consumer will receive.
     pub fn consumer(&self, name: String, options: sdk::ReceiveOptions) -> Result<Claims, BridgeError> {
-        ffi_call(|| Ok(Claims::new(Source::Work(self.sdk()?.consumer(&name, options)?))))
+        ffi_call(|| {
+            let messages = self.sdk()?.consumer(&name, options)?;
+            Ok(Claims::new(Source::Work(messages)))
+        })
     }
 
     /// Returns the leaderships that this process will win. [`Held::should_retry`] decides whether to claim the next.
     pub fn candidate(&self, name: String, options: sdk::AcquireOptions) -> Result<Claims, BridgeError> {
-        ffi_call(|| Ok(Claims::new(Source::Election(self.sdk()?.candidate(&name, options)))))
+        ffi_call(|| {
+            let candidate = self.sdk()?.candidate(&name, options);
+            Ok(Claims::new(Source::Election(candidate)))
+        })
     }
 
     /// Returns the newest run of a job.
@@ -56,7 +66,11 @@ impl Client {
 
     /// Reads a prefix, and keeps it current.
     pub async fn view(&self, prefix: Bytes) -> Result<View, BridgeError> {
-        ffi_future(async { Ok(View(Arc::new(OwnedByProcess::new(self.sdk()?.view(prefix).await?)))) }).await
+        ffi_future(async {
+            let view = self.sdk()?.view(prefix).await?;
+            Ok(View(Arc::new(OwnedByProcess::new(view))))
+        })
+        .await
     }
 
     /// Adds to a counter, and returns the sum.
@@ -66,7 +80,9 @@ impl Client {
 
     /// Begins a transaction. See [`Stm::commit`] for the loop around its body.
     pub fn stm(&self) -> Result<Stm, BridgeError> {
-        Ok(Stm(Arc::new(OwnedByProcess::new(Some(sdk::Stm::begin(self.sdk()?)).into()))))
+        let run = sdk::Stm::begin(self.sdk()?);
+        let slot = parking_lot::Mutex::new(Some(run));
+        Ok(Stm(Arc::new(OwnedByProcess::new(slot))))
     }
 
     /// Closes a barrier. Returns false if it was closed already.
@@ -230,12 +246,14 @@ impl Stm {
 
     /// Stores a value at the commit.
     pub fn put(&self, key: Bytes, value: Bytes) -> Result<(), BridgeError> {
-        self.run().map(|run| run.put(key, value))
+        self.run()?.put(key, value);
+        Ok(())
     }
 
     /// Deletes a key at the commit.
     pub fn delete(&self, key: Bytes) -> Result<(), BridgeError> {
-        self.run().map(|run| run.delete(key))
+        self.run()?.delete(key);
+        Ok(())
     }
 
     /// Commits. After a conflict, backs off, starts anew and returns false: the body must run again.
@@ -243,6 +261,7 @@ impl Stm {
         let run = self.run()?;
         let slot = self.0.get()?;
         *slot.lock() = None;
+
         let next = ffi_future(async { Ok(run.commit().await?) }).await?;
         let is_done = next.is_none();
         *slot.lock() = next;

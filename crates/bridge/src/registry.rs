@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use folkmoot_client::recipes::registry::{
@@ -76,6 +76,12 @@ stream! {
     ServiceStream(Services) -> ServiceEvent
 }
 
+impl ServiceStream {
+    fn new(subscription: recipe::Subscription) -> Self {
+        Self(Cell::new(Services(subscription)))
+    }
+}
+
 /// The services of a namespace. It may be used in a forked child.
 #[derive(Clone, Debug)]
 pub struct Registry {
@@ -94,8 +100,11 @@ impl Client {
 
 impl Registry {
     fn sdk(&self) -> Result<recipe::Registry> {
-        let registry = self.client.sdk()?.registry(&self.namespace).zone(&self.zone);
-        Ok(self.filters.iter().cloned().fold(registry, recipe::Registry::matching))
+        let mut registry = self.client.sdk()?.registry(&self.namespace).zone(&self.zone);
+        for filter in &self.filters {
+            registry = registry.matching(filter.clone());
+        }
+        Ok(registry)
     }
 
     /// Returns a registry that finds only the instances that also pass this filter.
@@ -145,8 +154,7 @@ impl Registry {
     /// Dropping the future has no effect.
     pub async fn subscribe(&self, service: String) -> Result<ServiceStream, BridgeError> {
         let registry = self.sdk()?;
-        ffi_future(async { Ok(ServiceStream(Cell::new(Services(registry.subscribe(&service).await?)))) })
-            .await
+        ffi_future(async { Ok(ServiceStream::new(registry.subscribe(&service).await?)) }).await
     }
 
     /// Returns the sorted names of the services that have an instance.
@@ -164,7 +172,7 @@ impl Registry {
     /// Dropping the future has no effect.
     pub async fn subscribe_all(&self) -> Result<ServiceStream, BridgeError> {
         let registry = self.sdk()?;
-        ffi_future(async { Ok(ServiceStream(Cell::new(Services(registry.subscribe_all().await?)))) }).await
+        ffi_future(async { Ok(ServiceStream::new(registry.subscribe_all().await?)) }).await
     }
 
     /// Returns a balancer, which picks instances of a service for calls.
@@ -174,7 +182,8 @@ impl Registry {
     pub async fn balancer(&self, service: String, policy: Policy) -> Result<Balancer, BridgeError> {
         let registry = self.sdk()?;
         ffi_future(async {
-            Ok(Balancer(Arc::new(OwnedByProcess::new(registry.balancer(&service, policy).await?))))
+            let balancer = registry.balancer(&service, policy).await?;
+            Ok(Balancer(Arc::new(OwnedByProcess::new(balancer))))
         })
         .await
     }
@@ -186,6 +195,7 @@ async fn run_check(check: Arc<dyn HealthCheck>, is_checking: Arc<AtomicBool>) ->
     if is_checking.swap(true, Ordering::AcqRel) {
         return Health::Down;
     }
+
     let (answer, answered) = oneshot::channel();
     let probe = Probe(Lock::new(Some(answer)));
     // The check may block, for example on an interpreter lock. If it panics, the probe is dropped, which counts as
@@ -289,6 +299,7 @@ impl Registration {
         let mut over = entry.over.subscribe();
         let registration = entry.registration.lock().clone();
         let Some(registration) = registration else { return Err(BridgeError::closed("the registration")) };
+
         ffi_future(async {
             let drained = tokio::select! {
                 biased;
@@ -310,6 +321,7 @@ impl Registration {
         let entry = self.0.get()?;
         entry.over.send_replace(true);
         let Some(mut registration) = entry.registration.lock().take() else { return Ok(()) };
+
         let leaving = async move {
             let alone = loop {
                 match Arc::try_unwrap(registration) {
@@ -340,10 +352,8 @@ impl Balancer {
                 None => balancer.pick()?,
             };
             let instance = pick.instance().clone();
-            Ok(Pick(Arc::new(OwnedByProcess::new(Picked {
-                instance,
-                pick: Lock::new(Some((pick, std::time::Instant::now()))),
-            }))))
+            let picked = Picked { instance, since: Instant::now(), pick: Lock::new(Some(pick)) };
+            Ok(Pick(Arc::new(OwnedByProcess::new(picked))))
         })
     }
 
@@ -357,7 +367,9 @@ impl Balancer {
 #[derive(Debug)]
 struct Picked {
     instance: Instance,
-    pick: Lock<Option<(recipe::Pick, std::time::Instant)>>,
+    since: Instant,
+    /// `None` once the result has been reported.
+    pick: Lock<Option<recipe::Pick>>,
 }
 
 /// An instance picked for one call. Dropping the last clone without [`Pick::finish`] counts as a success.
@@ -375,9 +387,9 @@ impl Pick {
     pub fn finish(&self, success: bool, latency: Option<Duration>) -> Result<(), BridgeError> {
         let picked = self.0.get()?;
         ffi_call(|| {
-            if let Some((pick, since)) = picked.pick.lock().take() {
+            if let Some(pick) = picked.pick.lock().take() {
                 let outcome = if success { recipe::Outcome::Success } else { recipe::Outcome::Failure };
-                pick.done_with(outcome, latency.unwrap_or_else(|| since.elapsed()));
+                pick.done_with(outcome, latency.unwrap_or_else(|| picked.since.elapsed()));
             }
             Ok(())
         })

@@ -112,7 +112,8 @@ impl Session {
 
     /// Follows the state of the session.
     pub fn watch_state(&self) -> Result<StateStream, BridgeError> {
-        Ok(StateStream(Cell::new(States(self.sdk()?.watch_state()))))
+        let states = States(self.sdk()?.watch_state());
+        Ok(StateStream(Cell::new(states)))
     }
 
     /// Waits until the session is over, and returns the reason.

@@ -27,6 +27,7 @@ struct PerProcess {
 /// by another thread during the fork would stay locked forever in the child.
 static CURRENT: AtomicPtr<PerProcess> = AtomicPtr::new(std::ptr::null_mut());
 
+/// Returns the shared task of this process, and starts it if there is none.
 fn current() -> Result<&'static PerProcess> {
     let pid = std::process::id();
     let seen = CURRENT.load(Ordering::Acquire);
@@ -36,6 +37,7 @@ fn current() -> Result<&'static PerProcess> {
     {
         return Ok(current);
     }
+
     let runtime = runtime()?;
     let (arrivals, arriving) = unbounded_channel();
     let made = Box::into_raw(Box::new(PerProcess { pid, arrivals }));
@@ -87,7 +89,8 @@ impl Running {
 
 /// Runs a call on the [`runtime`].
 pub fn spawn(call: impl Future<Output = ()> + Send + 'static) -> Result<Running, BridgeError> {
-    Ok(Running(Kind::OwnTask(runtime()?.spawn(call).abort_handle())))
+    let task = runtime()?.spawn(call);
+    Ok(Running(Kind::OwnTask(task.abort_handle())))
 }
 
 /// Runs a call on the [`runtime`], in the shared task. The call must not panic and must do little work: a put is fine,

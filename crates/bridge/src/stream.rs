@@ -53,7 +53,8 @@ impl<S: Source> Clone for Cell<S> {
 
 impl<S: Source> State<S> {
     fn put(&mut self, item: Option<Result<S::Item>>) {
-        if !matches!(item, Some(Ok(_))) {
+        let ends_stream = matches!(item, None | Some(Err(_)));
+        if ends_stream {
             self.source = None;
         }
         self.slot = item;
@@ -64,6 +65,7 @@ impl<S: Source> State<S> {
         self.slot = None;
     }
 
+    /// Returns whether there is an item, or the stream has ended.
     fn is_settled(&self) -> bool {
         self.slot.is_some() || self.source.is_none()
     }
@@ -88,6 +90,7 @@ impl<S: Source> Cell<S> {
             if shared.stopped.load(Ordering::Acquire) {
                 return Ok(());
             }
+
             let wait = async {
                 let mut state = shared.state.lock().await;
                 if state.is_settled() {
@@ -115,6 +118,7 @@ impl<S: Source> Cell<S> {
                 shared.finish();
                 return Ok(None);
             }
+
             // If the lock is taken, a caller of `ready` is still waiting for the source, and there is no item.
             let Ok(mut state) = shared.state.try_lock() else { return Ok(None) };
             if S::QUICK && state.slot.is_none() {
@@ -136,15 +140,15 @@ impl<S: Source> Cell<S> {
     }
 
     pub fn stop(&self) {
-        if let Ok(shared) = self.0.get() {
-            shared.stopped.store(true, Ordering::Release);
-            shared.stop.notify_waiters();
-            // Dropping the source may need the runtime, and may panic.
-            drop(ffi_call(|| {
-                shared.finish();
-                Ok(())
-            }));
-        }
+        let Ok(shared) = self.0.get() else { return };
+        shared.stopped.store(true, Ordering::Release);
+        shared.stop.notify_waiters();
+
+        // Dropping the source may need the runtime, and may panic.
+        drop(ffi_call(|| {
+            shared.finish();
+            Ok(())
+        }));
     }
 }
 

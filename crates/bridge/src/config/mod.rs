@@ -93,7 +93,8 @@ impl Candidate {
     fn new(old: Option<&Document>, new: &Document) -> (Self, Receiver<Verdict>) {
         let (sender, verdicts) = sync_channel(1);
         let verdict_sender = Lock::new(Some(sender));
-        (Self { document: new.into(), old: old.map(Into::into), verdict_sender }, verdicts)
+        let candidate = Self { document: new.into(), old: old.map(Into::into), verdict_sender };
+        (candidate, verdicts)
     }
 
     /// Returns the new configuration. It has its attachment only in a change callback.
@@ -138,9 +139,11 @@ pub trait ConfigCheck: Send + Sync + fmt::Debug {
     fn check(&self, candidate: Candidate);
 }
 
+/// Blocks until the check has accepted or refused a configuration, and stores the attachment.
 fn consult(check: &dyn ConfigCheck, old: Option<&Document>, new: &Document) -> Result<(), recipe::Refusal> {
     let (candidate, answered) = Candidate::new(old, new);
     check.check(candidate);
+
     let refuse = |why: &str| Err(recipe::Refusal::rejected(why));
     match answered.recv_timeout(CHECK_MAX) {
         Ok(Ok(attachment)) => {
@@ -362,13 +365,10 @@ impl Config {
         rollback_on_reject: bool,
         min_readers: i64,
     ) -> Result<Vec<recipe::ReaderStatus>, BridgeError> {
-        let negative = |_| {
-            BridgeError::argument(
-                "min_readers",
-                format!("number of readers must not be negative min_readers={min_readers}"),
-            )
+        let Ok(min_readers) = min_readers.try_into() else {
+            let text = format!("number of readers must not be negative min_readers={min_readers}");
+            return Err(BridgeError::argument("min_readers", text));
         };
-        let min_readers = min_readers.try_into().map_err(negative)?;
 
         let config = self.sdk()?;
         let mut wait = config.wait(revision).rollback_on_reject(rollback_on_reject).min_readers(min_readers);
@@ -420,8 +420,9 @@ pub struct ConfigReader(Arc<ArcSwapOption<Configs>>);
 
 impl ConfigReader {
     fn copy(&self) -> Result<Configs> {
-        let copy =
-            self.0.load().as_deref().cloned().ok_or_else(|| BridgeError::closed("the configuration"))?;
+        let copy = self.0.load().as_deref().cloned();
+        let Some(copy) = copy else { return Err(BridgeError::closed("the configuration")) };
+
         if let Some(listener) = &copy.listener {
             listener.resume(&copy.watch)?;
         }
@@ -430,7 +431,8 @@ impl ConfigReader {
 
     /// Returns the last valid configuration.
     pub fn current(&self) -> Result<ConfigDocument, BridgeError> {
-        Ok((&*self.copy()?.watch.current()).into())
+        let document = self.copy()?.watch.current();
+        Ok(ConfigDocument::from(&*document))
     }
 
     /// Returns the last valid configuration and its origin.
