@@ -1,6 +1,6 @@
 //! Reads the releases of a namespace.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -120,15 +120,23 @@ pub(super) struct Snapshot {
 impl Snapshot {
     /// Returns the items of a release. Release 0 is the empty namespace.
     pub fn manifest(&self, number: i64) -> Result<Manifest<'_>> {
-        let oldest = self.head.oldest;
-        let newest = self.ledger.last();
-        if number < oldest || self.ledger.0.get(&number).map_or(number != 0, |record| record.is_partial) {
+        let is_whole = match self.ledger.0.get(&number) {
+            Some(record) => !record.is_partial,
+            None => number == 0,
+        };
+        if number < self.head.oldest || !is_whole {
+            let newest = self.ledger.last();
+            let oldest = self.head.oldest.max(1).min(newest);
             let text = "release does not exist or is no longer kept";
-            let text =
-                format!("{text} release={number} oldest={} newest={newest}", oldest.max(1).min(newest));
+            let text = format!("{text} release={number} oldest={oldest} newest={newest}");
             return Err(Error::new(ErrorKind::NotFound, text));
         }
         Ok(self.ledger.manifest(number))
+    }
+
+    /// Returns the items that the readers of the rollout receive.
+    pub fn items_with_staged(&self) -> Items {
+        ledger::changed(self.items.clone(), &self.staged)
     }
 
     pub fn secrets(&self, new_schema: Option<&Bytes>) -> Secrets {
@@ -153,12 +161,32 @@ impl Snapshot {
 }
 
 fn item_changes(old: &Items, new: &Items, secrets: &Secrets) -> Vec<ItemChange> {
-    let differing = ledger::difference(old, new).into_keys();
-    differing
-        .map(|path| {
-            secrets.change(&path, old.get(&path).map(|old| &old[..]), new.get(&path).map(|new| &new[..]))
-        })
-        .collect()
+    let mut changes = Vec::new();
+    for path in ledger::difference(old, new).into_keys() {
+        let before = old.get(&path).map(Bytes::as_ref);
+        let after = new.get(&path).map(Bytes::as_ref);
+        changes.push(secrets.change(&path, before, after));
+    }
+    changes
+}
+
+/// Returns the revision of the last put of an item, or of the last publication that changed one; 0 if there is none.
+fn last_change(ledger: &Ledger, items: &[KeyValue]) -> i64 {
+    let publications =
+        ledger.0.values().filter(|record| record.kind != ReleaseKind::Outside && !record.changes.is_empty());
+    let published = publications.map(|record| record.revision);
+    let put = items.iter().map(|kv| kv.mod_revision);
+    published.chain(put).max().unwrap_or(0)
+}
+
+/// Returns the oldest release whose state is complete, which can be later than the one that the head states.
+fn oldest_complete_release(ledger: &Ledger, head: &Head) -> i64 {
+    let last = ledger.last();
+    let stated = head.oldest.min(last);
+    // A state before a missing record may be incomplete.
+    let last_gap = (1..last).rfind(|number| !ledger.0.contains_key(number));
+    let after_gaps = last_gap.map_or(0, |gap| gap + 1);
+    stated.max(after_gaps)
 }
 
 impl Config {
@@ -237,12 +265,14 @@ impl Config {
         let snapshot = self.snapshot().await?;
         let after = after.unwrap_or(snapshot.ledger.last());
         let new = snapshot.manifest(after)?;
+
         let previous = (after - 1).max(0);
-        let is_abort = snapshot.ledger.0.get(&after).is_some_and(|record| record.kind == ReleaseKind::Abort);
+        let is_abort = snapshot.ledger.has_kind(after, ReleaseKind::Abort);
         let old = match before {
             None if !is_abort && previous >= snapshot.head.oldest => snapshot.ledger.stable(previous),
             before => snapshot.manifest(before.unwrap_or(previous))?,
         };
+
         let old = self.values(&snapshot, old).await?;
         let new = self.values(&snapshot, new).await?;
         Ok(snapshot.describe(&old, &new, None, show_secrets))
@@ -297,6 +327,7 @@ impl Config {
         let response = self.client.bounded(self.own_key("")?.as_bytes(), self.client.commit(reads)).await?;
         let [head, staged, schema, item_kvs, record_kvs]: [&[KeyValue]; 5] =
             std::array::from_fn(|index| response.get(index).map_or(&[][..], |read| &read.kvs));
+
         let bytes_max = self.client.view_bytes_max()?;
         let records_bytes: usize = record_kvs.iter().map(|kv| record_bytes(&kv.value)).sum();
         if records_bytes + item_kvs.len() * ENTRY_BYTES > bytes_max {
@@ -308,39 +339,36 @@ impl Config {
             let number: u32 = kv.key_text()[records.len()..].parse().map_err(|_| ledger::damaged(kv))?;
             ledger.0.insert(number.into(), Record { revision: kv.mod_revision, ..ledger::decode(kv)? });
         }
-        let publications = ledger
-            .0
-            .values()
-            .filter(|record| record.kind != ReleaseKind::Outside && !record.changes.is_empty());
-        let changed_revision =
-            publications.map(|record| record.revision).chain(item_kvs.iter().map(|kv| kv.mod_revision)).max();
+        let changed_revision = last_change(&ledger, item_kvs);
+
         let head_revision = head.first().map_or(0, |kv| kv.mod_revision);
-        let mut head: Head = head.first().map(ledger::decode).transpose()?.unwrap_or_default();
-        // A state before a missing record may be incomplete.
-        let last = ledger.last();
-        head.oldest = (1..last)
-            .rfind(|number| !ledger.0.contains_key(number))
-            .map_or(0, |gap| gap + 1)
-            .max(head.oldest.min(last));
+        let mut head: Head = match head.first() {
+            Some(kv) => ledger::decode(kv)?,
+            None => Head::default(),
+        };
+        head.oldest = oldest_complete_release(&ledger, &head);
+
         let revision = response.header.revision;
         let items = items_of(&self.namespace, item_kvs);
         let outside = ledger.unrecorded(&items);
         if !outside.is_empty() {
-            ledger.0.insert(last + 1, self.outside_record(&outside, revision).await);
+            let record = self.outside_record(&outside, revision).await;
+            ledger.0.insert(ledger.last() + 1, record);
         }
+
+        let staged = match staged.first() {
+            Some(kv) if head.rollout.is_some() => ledger::decode_values(kv)?,
+            _ => Changes::new(),
+        };
+        let schema = schema.first().map(|kv| kv.value.clone());
         Ok(Snapshot {
             revision,
-            staged: staged
-                .first()
-                .filter(|_| head.rollout.is_some())
-                .map(ledger::decode_values)
-                .transpose()?
-                .unwrap_or_default(),
             head,
             head_revision,
             items,
-            changed_revision: changed_revision.unwrap_or(0),
-            schema: schema.first().map(|kv| kv.value.clone()),
+            changed_revision,
+            staged,
+            schema,
             ledger,
             outside,
         })
@@ -350,17 +378,18 @@ impl Config {
         let mut authors = BTreeSet::new();
         let mut time_ms = None;
         for path in changes.keys().take(OUTSIDE_LOOKUPS_MAX) {
+            let key = items_prefix(&self.namespace) + path;
             // etcd stores neither time nor author.
-            let Ok(versions) =
-                self.client.history_at(items_prefix(&self.namespace) + path, revision, 1).await
-            else {
-                break;
-            };
+            let Ok(versions) = self.client.history_at(key, revision, 1).await else { break };
             for version in versions {
                 time_ms = time_ms.max(version.time_ms);
-                authors.extend(Some(version.author()).filter(|author| !author.is_empty()));
+                let author = version.author();
+                if !author.is_empty() {
+                    authors.insert(author);
+                }
             }
         }
+
         let author = Vec::from_iter(authors).join(" ");
         Record {
             kind: ReleaseKind::Outside,
@@ -375,7 +404,9 @@ impl Config {
     /// Reads the values of a release, as far as they differ from the current ones.
     pub(super) async fn values(&self, snapshot: &Snapshot, manifest: Manifest<'_>) -> Result<Items> {
         let mut items = Items::new();
-        let mut stored = BTreeMap::new();
+        // The values of the release `stored_in`.
+        let mut stored = Changes::new();
+        let mut stored_in = None;
         let bytes_max = self.client.view_bytes_max()? / 2;
         let mut bytes = 0;
 
@@ -385,15 +416,16 @@ impl Config {
         for (path, (digest, number)) in manifest {
             let matches = |value: &&Bytes| ledger::digest(value) == digest;
             let current = snapshot.items.get(path).filter(matches);
-            if current.is_none() && !stored.contains_key(&number) {
+            if current.is_none() && stored_in != Some(number) {
                 let response = self.client.get(self.numbered_key(VALUES, number)?).await?;
                 stored.clear();
-                stored.insert(
-                    number,
-                    response.first().map(ledger::decode_values).transpose()?.unwrap_or_default(),
-                );
+                if let Some(kv) = response.first() {
+                    stored = ledger::decode_values(kv)?;
+                }
+                stored_in = Some(number);
             }
-            let Some(value) = current.or_else(|| stored[&number].get(path)?.as_ref().filter(matches)) else {
+
+            let Some(value) = current.or_else(|| stored.get(path)?.as_ref().filter(matches)) else {
                 let text = format!(
                     "value is no longer kept, or was too large for a release release={number} path={path:?}"
                 );

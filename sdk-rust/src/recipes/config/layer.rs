@@ -34,9 +34,11 @@ pub(super) fn read(namespace: &str, view: &PrefixView, identity: Option<&Identit
     if is_plain(namespace) {
         return (0, without_folders(&items));
     }
+
     let get = |name| view.get(key_of(namespace, name).as_bytes());
     let head: Head = get(HEAD).and_then(|kv| ledger::decode(kv).ok()).unwrap_or_default();
-    if let Some((rollout, identity)) = head.rollout.zip(identity)
+    if let Some(rollout) = head.rollout
+        && let Some(identity) = identity
         && rollout.selects(namespace, &identity.id, &identity.labels)
         && let Some(Ok(staged)) = get(STAGED).map(ledger::decode_values)
     {
@@ -61,8 +63,10 @@ fn without_folders(items: &Items) -> Items {
     let has_children = |folder: String| {
         items.range(folder.clone()..).next().is_some_and(|(path, _)| path.starts_with(&folder))
     };
-    let kept = items.iter().filter(|(path, value)| {
-        !(path.is_empty() || path.ends_with('/') || value.is_empty() && has_children(format!("{path}/")))
-    });
+    let is_folder = |path: &str, value: &[u8]| {
+        path.is_empty() || path.ends_with('/') || (value.is_empty() && has_children(format!("{path}/")))
+    };
+
+    let kept = items.iter().filter(|(path, value)| !is_folder(path, value));
     kept.map(|(path, value)| (path.clone(), value.clone())).collect()
 }

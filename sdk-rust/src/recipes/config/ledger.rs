@@ -23,6 +23,9 @@ pub(super) const RECORDS: &str = "releases/";
 pub(super) const VALUES: &str = "values/";
 pub(super) const READERS: &str = "readers/";
 
+/// Length of the digest of a value, in hexadecimal digits.
+const DIGEST_CHARS: usize = 32;
+
 /// New values by path; `None` removes an item.
 pub(super) type Changes = BTreeMap<String, Option<Bytes>>;
 
@@ -53,15 +56,21 @@ impl Rollout {
     /// A reader's position depends only on its id and the namespace, so a larger percentage keeps all earlier readers.
     pub fn selects(&self, namespace: &str, id: &str, labels: &BTreeMap<String, String>) -> bool {
         let hash = Sha256::digest(format!("{namespace}:{id}"));
-        let position = u64::from_be_bytes(hash[..8].try_into().expect("eight bytes")) % 10_000 / 100;
+        let number = u64::from_be_bytes(hash[..8].try_into().expect("eight bytes"));
+        let basis_points = number % 10_000;
+        let position = (basis_points / 100).cast_signed();
+        let is_in_share = self.percent.is_none_or(|percent| position < percent);
+
         let label = |name: &str| if name == "id" { Some(id) } else { labels.get(name).map(String::as_str) };
-        self.percent.is_none_or(|percent| position.cast_signed() < percent)
-            && self.labels.iter().all(|(name, value)| label(name) == Some(value))
+        is_in_share && self.labels.iter().all(|(name, value)| label(name) == Some(value))
     }
 
     pub fn describe(&self) -> String {
-        let labels = self.labels.iter().map(|(name, value)| format!("{name}={value}"));
-        labels.chain(self.percent.map(|percent| format!("{percent}%"))).collect::<Vec<_>>().join(" ")
+        let mut parts: Vec<_> = self.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        if let Some(percent) = self.percent {
+            parts.push(format!("{percent}%"));
+        }
+        parts.join(" ")
     }
 }
 
@@ -93,6 +102,11 @@ impl Ledger {
         self.0.keys().next_back().copied().unwrap_or(0)
     }
 
+    /// Returns whether the release `number` is stored, and is of this kind.
+    pub fn has_kind(&self, number: i64, kind: ReleaseKind) -> bool {
+        self.0.get(&number).is_some_and(|record| record.kind == kind)
+    }
+
     /// Returns the content of `items/` after a release.
     pub fn stable(&self, number: i64) -> Manifest<'_> {
         fold(self.0.range(..=number).filter(|(_, record)| record.kind != ReleaseKind::Rollout))
@@ -100,22 +114,25 @@ impl Ledger {
 
     /// Returns the items that the readers of a release receive.
     pub fn manifest(&self, number: i64) -> Manifest<'_> {
-        fold(
-            self.0
-                .range(..=number)
-                .filter(|(at, record)| record.kind != ReleaseKind::Rollout || **at == number),
-        )
+        let records = self.0.range(..=number);
+        fold(records.filter(|(at, record)| record.kind != ReleaseKind::Rollout || **at == number))
     }
 
     /// Returns the changes of `items` that no release has recorded.
     pub fn unrecorded(&self, items: &Items) -> Changes {
         let known = self.stable(self.last());
-        let removed =
-            known.keys().filter(|path| !items.contains_key(**path)).map(|path| ((*path).to_owned(), None));
-        let set = items
-            .iter()
-            .filter(|(path, value)| known.get(path.as_str()).is_none_or(|(old, _)| *old != digest(value)));
-        removed.chain(set.map(|(path, value)| (path.clone(), Some(value.clone())))).collect()
+        let mut changes = Changes::new();
+        for path in known.keys().filter(|path| !items.contains_key(**path)) {
+            changes.insert((*path).to_owned(), None);
+        }
+
+        for (path, value) in items {
+            let is_recorded = known.get(path.as_str()).is_some_and(|(old, _)| *old == digest(value));
+            if !is_recorded {
+                changes.insert(path.clone(), Some(value.clone()));
+            }
+        }
+        changes
     }
 
     /// Returns the newest release from `oldest` on whose items differ from the current ones, and are not empty.
@@ -124,32 +141,40 @@ impl Ledger {
             self.stable(number).into_iter().map(|(path, (digest, _))| (path, digest)).collect::<Vec<_>>()
         };
         let current = digests(self.last());
-        let whole = self
-            .0
-            .range(oldest..)
-            .filter(|(_, record)| record.kind != ReleaseKind::Rollout && !record.is_partial);
-        whole.map(|(number, _)| *number).rfind(|number| {
-            let earlier = digests(*number);
-            !earlier.is_empty() && earlier != current
-        })
+
+        for (&number, record) in self.0.range(oldest..).rev() {
+            if record.kind == ReleaseKind::Rollout || record.is_partial {
+                continue;
+            }
+            let earlier = digests(number);
+            if !earlier.is_empty() && earlier != current {
+                return Some(number);
+            }
+        }
+        None
     }
 
     /// Returns the releases that no state from `oldest` on needs. They may be deleted in this order, in any steps.
     pub fn expired(&self, oldest: i64) -> Vec<i64> {
         let state = self.stable(oldest);
         let needed: BTreeSet<_> = state.values().map(|(_, number)| number).collect();
+
         // Items that a remaining record sets, and that would return without the record that removes them.
         let mut removed_later = BTreeSet::new();
         let mut expired = Vec::new();
         for (number, record) in self.0.range(..oldest) {
             let removes =
                 record.changes.iter().any(|(path, digest)| digest.is_none() && removed_later.contains(path));
-            if record.kind == ReleaseKind::Rollout || !(removes || needed.contains(number)) {
+            let is_needed = removes || needed.contains(number);
+            if record.kind == ReleaseKind::Rollout || !is_needed {
                 expired.push(*number);
                 continue;
             }
-            for (path, digest) in record.changes.iter().filter(|(path, _)| !state.contains_key(path.as_str()))
-            {
+
+            for (path, digest) in &record.changes {
+                if state.contains_key(path.as_str()) {
+                    continue;
+                }
                 match digest {
                     Some(_) => removed_later.insert(path),
                     None => removed_later.remove(path),
@@ -174,7 +199,7 @@ fn fold<'a>(records: impl Iterator<Item = (&'a i64, &'a Record)>) -> Manifest<'a
 }
 
 pub(super) fn digest(value: &[u8]) -> String {
-    super::cache::digest(value)[..32].to_owned()
+    super::cache::digest(value)[..DIGEST_CHARS].to_owned()
 }
 
 pub(super) fn digests(changes: &Changes) -> BTreeMap<String, Option<String>> {

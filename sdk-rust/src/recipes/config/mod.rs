@@ -100,9 +100,8 @@ fn live_keys(namespace: &str) -> Keys {
 }
 
 fn check_namespace(namespace: &str) -> Result<()> {
-    if !is_plain(namespace)
-        && (namespace.is_empty() || namespace.starts_with('.') || namespace.contains(['/', '\0']))
-    {
+    let is_malformed = namespace.is_empty() || namespace.starts_with('.') || namespace.contains(['/', '\0']);
+    if is_malformed && !is_plain(namespace) {
         let text = "configuration namespace must not be empty, contain a slash or begin with a dot";
         return Err(Error::invalid(format!("{text} namespace={namespace:?}")));
     }
@@ -137,8 +136,11 @@ impl Config {
     /// Returns whether the namespace has items or releases.
     #[doc(hidden)]
     pub async fn exists(&self) -> Result<bool> {
-        Ok(check_namespace(&self.namespace).is_ok()
-            && self.client.get(Get::new(live_keys(&self.namespace)).count_only()).await?.count > 0)
+        if check_namespace(&self.namespace).is_err() {
+            return Ok(false);
+        }
+        let live = self.client.get(Get::new(live_keys(&self.namespace)).count_only()).await?;
+        Ok(live.count > 0)
     }
 
     fn refusal(&self, why: &str) -> Error {
@@ -184,6 +186,7 @@ impl Config {
         check_namespace(&self.namespace)?;
         let prefix = items_prefix(&self.namespace);
         let response = self.client.get_bounded(Get::prefix(&prefix)).await?;
+
         let path = |key: &Bytes| String::from_utf8_lossy(&key[prefix.len()..]).into_owned();
         let items = response.kvs.into_iter().map(|kv| (path(&kv.key), kv.value)).collect();
         Ok((items, response.header.revision))

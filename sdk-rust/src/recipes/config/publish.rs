@@ -22,8 +22,12 @@ const ITEMS_MAX: usize = 120;
 /// Size of the values in one record of a change from outside. A larger value is not kept.
 const OUTSIDE_BYTES_MAX: usize = 1 << 20;
 const MESSAGE_BYTES_MAX: usize = 4096;
+/// Number of releases that a namespace keeps.
 const KEEP_DEFAULT: i64 = 100;
+const KEEP_MIN: i64 = 2;
 const KEEP_MAX: i64 = 1000;
+/// Space of an item in a release, without its path and its value.
+const ITEM_OVERHEAD_BYTES: usize = 64;
 /// Maximum number of attempts to publish. Each attempt checks the changes against the current items again.
 const ATTEMPTS_MAX: u32 = 64;
 
@@ -160,24 +164,28 @@ impl Config {
         &self,
         snapshot: &mut Snapshot,
         head: Head,
-        (number, record): (i64, Record),
+        number: i64,
+        record: Record,
         values: &Changes,
         ops: Vec<Op>,
     ) -> Result<bool> {
-        let txn = Txn::new()
+        let items = Keys::prefix(items_prefix(&self.namespace));
+        let mut txn = Txn::new()
             .when(Compare::mod_revision(self.own_key(HEAD)?, Is::Equal, snapshot.head_revision))
-            .when(Compare::mod_revision(
-                Keys::prefix(items_prefix(&self.namespace)),
-                Is::Less,
-                snapshot.revision + 1,
-            ))
+            .when(Compare::mod_revision(items, Is::Less, snapshot.revision + 1))
             .and_then(Put::new(self.own_key(HEAD)?, ledger::encode(&head)))
             .and_then(Put::new(self.numbered_key(RECORDS, number)?, ledger::encode(&record)))
             .and_then(Put::new(self.numbered_key(VALUES, number)?, ledger::encode_values(values)));
-        let response = self.client.commit(ops.into_iter().fold(txn, Txn::and_then)).await?;
+        for op in ops {
+            txn = txn.and_then(op);
+        }
+
+        let response = self.client.commit(txn).await?;
         if response.succeeded {
-            (snapshot.head, snapshot.head_revision) = (head, response.header.revision);
-            snapshot.ledger.0.insert(number, Record { revision: response.header.revision, ..record });
+            let revision = response.header.revision;
+            snapshot.head = head;
+            snapshot.head_revision = revision;
+            snapshot.ledger.0.insert(number, Record { revision, ..record });
         }
         Ok(response.succeeded)
     }
@@ -187,26 +195,20 @@ impl Config {
         let first = snapshot.ledger.last();
         let mut changes = std::mem::take(&mut snapshot.outside);
         for number in first.. {
-            let mut part = Changes::new();
-            let mut bytes = 0;
-            while let Some(next) = changes.first_entry() {
-                bytes += size_bytes(next.key(), next.get());
-                if bytes > OUTSIDE_BYTES_MAX && !part.is_empty() {
-                    break;
-                }
-                part.extend([next.remove_entry()]);
-            }
+            let mut part = take_part(&mut changes);
             if part.is_empty() {
                 break;
             }
+
             let record = Record {
                 changes: ledger::digests(&part),
                 is_partial: !changes.is_empty(),
                 ..snapshot.ledger.0[&first].clone()
             };
             part.retain(|_, value| value.as_ref().is_some_and(|value| value.len() <= OUTSIDE_BYTES_MAX));
+
             let head = Head { release: number, ..snapshot.head.clone() };
-            if !self.append(snapshot, head, (number, record), &part, Vec::new()).await? {
+            if !self.append(snapshot, head, number, record, &part, Vec::new()).await? {
                 return Ok(false);
             }
         }
@@ -214,17 +216,53 @@ impl Config {
     }
 }
 
+/// Removes and returns the first changes that fit into one record; at least one, if there are any.
+fn take_part(changes: &mut Changes) -> Changes {
+    let mut part = Changes::new();
+    let mut bytes = 0;
+    while let Some(next) = changes.first_entry() {
+        bytes += size_bytes(next.key(), next.get());
+        if bytes > OUTSIDE_BYTES_MAX && !part.is_empty() {
+            break;
+        }
+        let (path, value) = next.remove_entry();
+        part.insert(path, value);
+    }
+    part
+}
+
 /// Returns the space that an item takes in a release.
 fn size_bytes(path: &str, value: &Option<Bytes>) -> usize {
-    64 + 2 * path.len() + value.as_ref().map_or(0, Bytes::len)
+    ITEM_OVERHEAD_BYTES + 2 * path.len() + value.as_ref().map_or(0, Bytes::len)
 }
 
 /// Returns the oldest release that stays when the release `number` follows `head`; 0 if all stay.
 fn oldest_kept_release(head: &Head, number: i64, keep: Option<i64>) -> i64 {
-    let expired = number - keep.unwrap_or(KEEP_DEFAULT).clamp(2, KEEP_MAX);
-    let by_count = if expired > 0 { expired + 1 } else { 0 };
+    let keep = keep.unwrap_or(KEEP_DEFAULT).clamp(KEEP_MIN, KEEP_MAX);
+    let oldest_by_count = if number > keep { number - keep + 1 } else { 0 };
+
     // The steps of a rollout must not displace the release to which a rollback returns.
-    by_count.min(head.release).max(head.oldest)
+    let oldest_wanted = oldest_by_count.min(head.release);
+
+    // A larger `keep` cannot bring back releases that have expired.
+    oldest_wanted.max(head.oldest)
+}
+
+/// Returns a put, or a deletion for `None`.
+fn put_or_delete(key: String, value: Option<Bytes>) -> Op {
+    match value {
+        Some(value) => Put::new(key, value).into(),
+        None => Delete::new(key).into(),
+    }
+}
+
+fn check_range(name: &str, value: Option<i64>, min: i64, max: i64) -> Result<()> {
+    match value {
+        Some(value) if !(min..=max).contains(&value) => {
+            Err(Error::invalid(format!("{name} must be from {min} to {max} {name}={value}")))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn conflict() -> Error {
@@ -322,12 +360,14 @@ impl Publish {
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied.
     pub async fn commit(self) -> Result<i64> {
-        Ok(self.run().await?.0)
+        let (revision, _) = self.run().await?;
+        Ok(revision)
     }
 
     /// Like [`Publish::commit`], but returns the release; `None` if nothing has changed.
     pub async fn release(self) -> Result<Option<Release>> {
-        Ok(self.revision_and_release().await?.1)
+        let (_, release) = self.revision_and_release().await?;
+        Ok(release)
     }
 
     /// Returns the results of both [`Publish::commit`] and [`Publish::release`].
@@ -335,6 +375,7 @@ impl Publish {
     pub async fn revision_and_release(self) -> Result<(i64, Option<Release>)> {
         let (revision, release) = self.run().await?;
         let Some(mut release) = release else { return Ok((revision, None)) };
+
         // The release is published, so the call must not fail any more.
         if let Err(error) = self.config.verify_authors(std::slice::from_mut(&mut release)).await {
             tracing::debug!(%error, "author of the release could not be read");
@@ -352,7 +393,7 @@ impl Publish {
 
         // An abort changes items only for the readers of the rollout.
         let old = match plan.kind {
-            ReleaseKind::Abort => ledger::changed(snapshot.items.clone(), &snapshot.staged),
+            ReleaseKind::Abort => snapshot.items_with_staged(),
             _ => snapshot.items.clone(),
         };
         Ok(snapshot.describe(&old, &plan.items, self.schema_after(&snapshot), show_secrets))
@@ -365,20 +406,23 @@ impl Publish {
 
     async fn run(&self) -> Result<(i64, Option<Release>)> {
         self.check_arguments()?;
+
         let config = &self.config;
         let mut backoff = Backoff::default();
         for _ in 0..ATTEMPTS_MAX {
             let mut snapshot = config.snapshot().await?;
             let Some(plan) = self.plan(&snapshot).await? else { return Ok((snapshot.revision, None)) };
             let secrets = self.check(&snapshot, &plan).await?;
+
             if self.write_within_quota(&mut snapshot, &plan, &secrets).await? {
                 if let Err(error) = config.delete_expired(&snapshot).await {
                     tracing::debug!(%error, "old releases remain until the next publication");
                 }
-                let release =
-                    snapshot.ledger.0.pop_last().map(|(number, record)| Release::of(number, record));
+                let newest = snapshot.ledger.0.pop_last();
+                let release = newest.map(|(number, record)| Release::of(number, record));
                 return Ok((snapshot.head_revision, release));
             }
+
             // Another attempt would promote or take back the work of another publisher.
             if matches!(self.action, Action::Rollback(None) | Action::Promote | Action::Abort) {
                 break;
@@ -411,6 +455,7 @@ impl Publish {
                 let text = "release does not fit, and kept releases count too (a lower keep deletes them)";
                 return Err(Error::new(error.kind(), format!("{text}: {}", error.message())));
             }
+
             let fresh = self.config.snapshot().await?;
             if fresh.head_revision != snapshot.head_revision || fresh.items != snapshot.items {
                 return Ok(false);
@@ -426,18 +471,23 @@ impl Publish {
             let target = plan.restored.or_else(|| ledger.previous(head.oldest));
             return Eviction::around(snapshot, target.unwrap_or(head.release));
         }
-        let oldest = oldest_kept_release(head, ledger.last() + 1, self.options.keep.or(head.keep));
+
+        let oldest = oldest_kept_release(head, ledger.last() + 1, self.keep_after(head));
         // The release may still fail, and a rollback must then remain possible.
-        Eviction::before(snapshot, oldest.min(ledger.previous(head.oldest).unwrap_or(oldest)))
+        let rollback_target = ledger.previous(head.oldest).unwrap_or(oldest);
+        Eviction::before(snapshot, oldest.min(rollback_target))
     }
 
     fn rollout(&self) -> Option<Rollout> {
         let PublishOptions { labels, percent, .. } = &self.options;
-        (percent.is_some() || !labels.is_empty()).then(|| Rollout {
-            release: 0,
-            labels: labels.clone(),
-            percent: *percent,
-        })
+        if percent.is_none() && labels.is_empty() {
+            return None;
+        }
+        Some(Rollout { release: 0, labels: labels.clone(), percent: *percent })
+    }
+
+    fn keep_after(&self, head: &Head) -> Option<i64> {
+        self.options.keep.or(head.keep)
     }
 
     fn schema_after<'a>(&'a self, snapshot: &'a Snapshot) -> Option<&'a Bytes> {
@@ -448,22 +498,18 @@ impl Publish {
         if let Some(contradiction) = &self.contradiction {
             return Err(Error::invalid(contradiction.clone()));
         }
+
         let PublishOptions { message, replace, percent, keep, .. } = &self.options;
-        let bounds = [
-            ("percent", *percent, 1, 100),
-            ("keep", *keep, 2, KEEP_MAX),
-            ("message_bytes", Some(message.len() as i64), 0, MESSAGE_BYTES_MAX as i64),
-        ];
-        for (name, value, min, max) in bounds {
-            if let Some(value) = value.filter(|value| !(min..=max).contains(value)) {
-                return Err(Error::invalid(format!("{name} must be from {min} to {max} {name}={value}")));
-            }
-        }
+        check_range("percent", *percent, 1, 100)?;
+        check_range("keep", *keep, KEEP_MIN, KEEP_MAX)?;
+        check_range("message_bytes", Some(message.len() as i64), 0, MESSAGE_BYTES_MAX as i64)?;
+
         let has_effect =
             self.schema.is_some() || self.rollout().is_some() || !matches!(self.action, Action::Change);
         if self.changes.is_empty() && (*replace || !has_effect) {
             return Err(Error::invalid("publication must have an item count=0"));
         }
+
         // A replacement may repeat any number of unchanged items.
         if *replace { Ok(()) } else { self.check_changes(&self.changes) }
     }
@@ -481,6 +527,7 @@ impl Publish {
                  split it count={count} bytes={bytes} largest={largest:?}"
             )));
         }
+
         for (path, value) in changes {
             if let Some(value) = value {
                 self.config.key(path)?;
@@ -492,7 +539,9 @@ impl Publish {
 
     /// Returns `None` if nothing would change.
     async fn plan(&self, snapshot: &Snapshot) -> Result<Option<Plan>> {
-        if let Some(revision) = self.options.based_on.filter(|revision| *revision > snapshot.revision) {
+        if let Some(revision) = self.options.based_on
+            && revision > snapshot.revision
+        {
             let text =
                 "publication is based on a revision that the store has not reached, read the items again";
             return Err(Error::new(ErrorKind::Conflict, format!("{text} revision={revision}")));
@@ -500,26 +549,24 @@ impl Publish {
         if self.options.based_on.is_some_and(|revision| snapshot.changed_revision > revision) {
             return Err(conflict());
         }
+
         let ledger = &snapshot.ledger;
         let has_rollout = snapshot.head.rollout.is_some();
-        let end = |kind, items| Ok(Some(Plan { kind, restored: None, items, rollout: None }));
+        let is_newest = |revision| revision == snapshot.head_revision && snapshot.outside.is_empty();
+        let last_is_abort = ledger.has_kind(ledger.last(), ReleaseKind::Abort);
+        let end_rollout = |kind, items| Ok(Some(Plan { kind, restored: None, items, rollout: None }));
+
         let to = match self.action {
             Action::Change => return self.plan_change(snapshot),
-            Action::Revert(revision)
-                if revision != snapshot.head_revision || !snapshot.outside.is_empty() =>
-            {
-                return Err(conflict());
-            }
-            Action::Revert(_)
-                if ledger.0.get(&ledger.last()).is_some_and(|last| last.kind == ReleaseKind::Abort) =>
-            {
+            Action::Revert(revision) if !is_newest(revision) => return Err(conflict()),
+            Action::Revert(_) if last_is_abort => {
                 return Err(self.config.refusal("an abort cannot be taken back, start the rollout again"));
             }
             Action::Promote if has_rollout => {
-                return end(ReleaseKind::Promote, ledger::changed(snapshot.items.clone(), &snapshot.staged));
+                return end_rollout(ReleaseKind::Promote, snapshot.items_with_staged());
             }
             Action::Abort | Action::Rollback(None) | Action::Revert(_) if has_rollout => {
-                return end(ReleaseKind::Abort, snapshot.items.clone());
+                return end_rollout(ReleaseKind::Abort, snapshot.items.clone());
             }
             Action::Promote | Action::Abort => return Err(self.config.refusal("no rollout is running")),
             Action::Rollback(Some(to)) => to,
@@ -534,6 +581,7 @@ impl Publish {
                 before.map_or(0, |(number, _)| *number)
             }
         };
+
         let items = self.config.values(snapshot, snapshot.manifest(to)?).await?;
         Ok(Some(Plan { kind: ReleaseKind::Rollback, restored: Some(to), items, rollout: None }))
     }
@@ -541,24 +589,28 @@ impl Publish {
     fn plan_change(&self, snapshot: &Snapshot) -> Result<Option<Plan>> {
         let rollout = self.rollout();
         let running = &snapshot.head.rollout;
-        let base = match (self.options.replace, &rollout) {
-            (true, _) => Items::new(),
-            (false, Some(_)) => ledger::changed(snapshot.items.clone(), &snapshot.staged),
-            (false, None) => snapshot.items.clone(),
+        let base = if self.options.replace {
+            Items::new()
+        } else if rollout.is_some() {
+            snapshot.items_with_staged()
+        } else {
+            snapshot.items.clone()
         };
         let items = ledger::changed(base, &self.changes);
-        let kind = match (&rollout, items == snapshot.items) {
-            (Some(_), true) => return Err(self.config.refusal("rollout would change no item")),
-            (Some(_), false) => ReleaseKind::Rollout,
-            (None, _) if running.is_some() && !self.changes.is_empty() => {
+
+        let changes_items = items != snapshot.items;
+        let changes_schema = self.schema_after(snapshot) != snapshot.schema.as_ref();
+        let changes_keep = self.keep_after(&snapshot.head) != snapshot.head.keep;
+        let kind = match rollout {
+            Some(_) if changes_items => ReleaseKind::Rollout,
+            Some(_) => return Err(self.config.refusal("rollout would change no item")),
+            None if running.is_some() && !self.changes.is_empty() => {
                 return Err(self.config.refusal("a rollout is running, promote or abort it first"));
             }
-            (None, false) => ReleaseKind::Publish,
-            (None, true) if self.schema_after(snapshot) != snapshot.schema.as_ref() => ReleaseKind::Schema,
-            (None, true) if self.options.keep.or(snapshot.head.keep) != snapshot.head.keep => {
-                ReleaseKind::Publish
-            }
-            (None, true) => return Ok(None),
+            None if changes_items => ReleaseKind::Publish,
+            None if changes_schema => ReleaseKind::Schema,
+            None if changes_keep => ReleaseKind::Publish,
+            None => return Ok(None),
         };
         Ok(Some(Plan { kind, restored: None, items, rollout: rollout.or_else(|| running.clone()) }))
     }
@@ -567,81 +619,128 @@ impl Publish {
     async fn check(&self, snapshot: &Snapshot, plan: &Plan) -> Result<BTreeSet<String>> {
         let changes = ledger::difference(&snapshot.items, &plan.items);
         self.check_changes(&changes)?;
-        tree::check(&plan.items, &changes.keys().map(String::as_str).collect::<Vec<_>>())?;
+        let changed_paths: Vec<_> = changes.keys().map(String::as_str).collect();
+        tree::check(&plan.items, &changed_paths)?;
+
         let schema = self.schema_after(snapshot);
         // An abort must work even if a change from outside has violated the schema.
-        if let Some(schema) = schema.filter(|_| plan.kind != ReleaseKind::Abort) {
-            let mut states = Vec::new();
-            if snapshot.schema.as_ref() != Some(schema)
-                && matches!(plan.kind, ReleaseKind::Schema | ReleaseKind::Rollout)
-            {
-                states.push(snapshot.items.clone());
-                states.extend(
-                    (plan.kind == ReleaseKind::Schema)
-                        .then(|| ledger::changed(snapshot.items.clone(), &snapshot.staged)),
-                );
-                // A schema may precede the first items.
-                states.retain(|items| !items.is_empty());
-            }
-            states.extend((plan.kind != ReleaseKind::Schema).then(|| plan.items.clone()));
-            states.dedup();
-            runtime::within(&self.config.client.connections()?.handle, schema::check(schema.clone(), states))
-                .await?;
+        if let Some(schema) = schema
+            && plan.kind != ReleaseKind::Abort
+        {
+            let states = states_to_check(snapshot, plan, schema);
+            let check = schema::check(schema.clone(), states);
+            runtime::within(&self.config.client.connections()?.handle, check).await?;
         }
-        let secrets =
-            Secrets::new(snapshot.schema.iter().chain(self.schema.iter().flatten()), BTreeSet::new());
+
         snapshot.secrets(schema).check_unmasked(&changes)?;
+        let old_and_new_schema = snapshot.schema.iter().chain(self.schema.iter().flatten());
+        let secrets = Secrets::new(old_and_new_schema, BTreeSet::new());
         Ok(secrets.places(snapshot.items.iter().chain(&plan.items)))
     }
 
     async fn write(&self, snapshot: &mut Snapshot, plan: Plan, secrets: BTreeSet<String>) -> Result<bool> {
         let Plan { kind, restored, items, rollout } = plan;
+        let config = &self.config;
+        let number = snapshot.ledger.last() + 1;
+        let changes = ledger::difference(&snapshot.items, &items);
+
+        let keep = self.keep_after(&snapshot.head);
+        let oldest = oldest_kept_release(&snapshot.head, number, keep);
+        let mut head = Head { release: number, oldest, keep, rollout };
+
+        let mut ops = Vec::new();
+        match &mut head.rollout {
+            // The items stay as they are, because only the readers of the rollout receive the changes.
+            Some(rollout) if kind == ReleaseKind::Rollout => {
+                head.release = snapshot.head.release;
+                rollout.release = number;
+                ops.push(Put::new(config.own_key(STAGED)?, ledger::encode_values(&changes)).into());
+            }
+            Some(_) => {}
+            None => {
+                ops.push(Delete::new(config.own_key(STAGED)?).into());
+                for (path, value) in &changes {
+                    ops.push(put_or_delete(items_prefix(&config.namespace) + path, value.clone()));
+                }
+            }
+        }
+        if let Some(schema) = &self.schema {
+            ops.push(put_or_delete(config.own_key(SCHEMA)?, schema.clone()));
+        }
+
         let target = match restored {
             Some(number) => number.to_string(),
             None => self.rollout().as_ref().map(Rollout::describe).unwrap_or_default(),
         };
-        let config = &self.config;
-        let number = snapshot.ledger.last() + 1;
-        let changes = ledger::difference(&snapshot.items, &items);
-        let keep = self.options.keep.or(snapshot.head.keep);
-        let oldest = oldest_kept_release(&snapshot.head, number, keep);
-        let mut head = Head { release: number, oldest, keep, rollout };
-        let mut writes = Vec::new();
-        match &mut head.rollout {
-            Some(rollout) if kind == ReleaseKind::Rollout => {
-                (head.release, rollout.release) = (snapshot.head.release, number);
-                writes.push((config.own_key(STAGED)?, Some(ledger::encode_values(&changes).into())));
-            }
-            Some(_) => {}
-            None => {
-                writes.push((config.own_key(STAGED)?, None));
-                writes.extend(
-                    changes
-                        .iter()
-                        .map(|(path, value)| (items_prefix(&config.namespace) + path, value.clone())),
-                );
-            }
-        }
-        if let Some(schema) = &self.schema {
-            writes.push((config.own_key(SCHEMA)?, schema.clone()));
-        }
-        let ops = writes.into_iter().map(|(key, value)| match value {
-            Some(value) => Put::new(key, value).into(),
-            None => Delete::new(key).into(),
-        });
-        let options = &config.client.connections()?.options;
         let record = Record {
             kind,
             target,
             time_ms: UNIX_EPOCH.elapsed().ok().map(|since| since.as_millis() as i64),
-            author: options.author.clone().unwrap_or_else(|| {
-                environment::author(options.credentials.as_ref().map(|(user, _)| user.clone()))
-            }),
+            author: self.stated_author()?,
             message: self.options.message.clone(),
             changes: ledger::digests(&changes),
             secrets,
             ..Record::default()
         };
-        config.append(snapshot, head, (number, record), &changes, ops.collect()).await
+        config.append(snapshot, head, number, record, &changes, ops).await
+    }
+
+    fn stated_author(&self) -> Result<String> {
+        let options = &self.config.client.connections()?.options;
+        if let Some(author) = &options.author {
+            return Ok(author.clone());
+        }
+        let user = options.credentials.as_ref().map(|(user, _)| user.clone());
+        Ok(environment::author(user))
+    }
+}
+
+/// Returns the sets of items that must match `schema`.
+fn states_to_check(snapshot: &Snapshot, plan: &Plan, schema: &Bytes) -> Vec<Items> {
+    let is_new_schema = snapshot.schema.as_ref() != Some(schema);
+    let mut states = match plan.kind {
+        ReleaseKind::Schema if is_new_schema => vec![snapshot.items.clone(), snapshot.items_with_staged()],
+        ReleaseKind::Rollout if is_new_schema => vec![snapshot.items.clone()],
+        _ => Vec::new(),
+    };
+    // A schema may precede the first items.
+    states.retain(|items| !items.is_empty());
+
+    if plan.kind != ReleaseKind::Schema {
+        states.push(plan.items.clone());
+    }
+    states.dedup();
+    states
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn head(release: i64, oldest: i64) -> Head {
+        Head { release, oldest, ..Head::default() }
+    }
+
+    #[test]
+    fn the_newest_releases_are_kept() {
+        assert_eq!(oldest_kept_release(&head(99, 0), 100, None), 0);
+        assert_eq!(oldest_kept_release(&head(100, 0), 101, None), 2);
+        assert_eq!(oldest_kept_release(&head(9, 0), 10, Some(3)), 8);
+    }
+
+    #[test]
+    fn a_stored_keep_outside_its_limits_counts_as_the_limit() {
+        assert_eq!(oldest_kept_release(&head(20, 0), 10, Some(0)), 9);
+        assert_eq!(oldest_kept_release(&head(1999, 0), 2000, Some(i64::MAX)), 1001);
+    }
+
+    #[test]
+    fn the_steps_of_a_rollout_do_not_expire_the_running_release() {
+        assert_eq!(oldest_kept_release(&head(4, 0), 10, Some(3)), 4);
+    }
+
+    #[test]
+    fn a_larger_keep_does_not_bring_back_expired_releases() {
+        assert_eq!(oldest_kept_release(&head(9, 7), 10, Some(100)), 7);
     }
 }

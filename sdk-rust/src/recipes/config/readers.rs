@@ -100,14 +100,9 @@ impl Config {
     pub(super) async fn reports(&self) -> Result<Vec<(KeyValue, ReaderStatus)>> {
         let prefix = self.own_key(READERS)?;
         let revision = self.last_put().await?;
-<<<<<<< /tmp/next/sdk-rust/src/recipes/config/readers.rs
-        let reports = Arc::new(Reports(prefix.len()));
-        let table = scan::read(&self.client, &Keys::prefix(prefix), Some(reports), 0).await?;
-=======
         let reports = Arc::new(Reports { prefix_bytes: prefix.len() });
-        let table = selection::get(&self.client, &Keys::prefix(prefix), Some(reports), 0).await?;
+        let table = scan::read(&self.client, &Keys::prefix(prefix), Some(reports), 0).await?;
 
->>>>>>> /tmp/cfgmine
         let kvs: Vec<_> = table.values().cloned().collect();
         let readers = self.verified_reports(&kvs, revision).await?;
         Ok(readers.into_iter().map(|(kv, reader)| (kv.clone(), reader)).collect())

@@ -41,11 +41,11 @@ impl Eviction {
     /// May also delete the values of later releases, unless `target` or a running release needs them.
     pub fn around(snapshot: &Snapshot, target: i64) -> Self {
         let Snapshot { ledger, head, .. } = snapshot;
-        let running =
-            [head.release, head.rollout.as_ref().map_or(0, |rollout| rollout.release), ledger.last()];
-        let items =
-            running.into_iter().chain([target]).flat_map(|number| ledger.manifest(number).into_values());
-        let needed: BTreeSet<_> = items.map(|(_, number)| number).collect();
+        let rollout = head.rollout.as_ref().map_or(0, |rollout| rollout.release);
+        let mut needed = BTreeSet::new();
+        for release in [head.release, rollout, ledger.last(), target] {
+            needed.extend(ledger.manifest(release).into_values().map(|(_, stored_in)| stored_in));
+        }
 
         let optional = ledger.0.keys().copied().filter(|number| *number > target && !needed.contains(number));
         Self { optional: optional.collect(), ..Self::before(snapshot, target) }
@@ -61,11 +61,13 @@ impl Eviction {
             config.expire_before(snapshot, self.oldest).await?;
             return Ok(true);
         }
+
         if self.optional.is_empty() {
             return Ok(false);
         }
 
-        let releases: Vec<_> = self.optional.drain(..self.step.min(self.optional.len())).collect();
+        let count = self.step.min(self.optional.len());
+        let releases: Vec<_> = self.optional.drain(..count).collect();
         self.step *= 2;
         tracing::warn!(namespace, ?releases, "quota is full, deleting the values of replaced releases");
         config.delete_releases(snapshot, &releases, &[VALUES]).await?;
@@ -110,6 +112,7 @@ impl Config {
         for prefix in [items_prefix(&self.namespace), self.own_key(RECORDS)?, self.own_key(VALUES)?] {
             txn = txn.and_then(Delete::new(Keys::prefix(prefix)));
         }
+
         if !self.client.commit(txn).await?.succeeded {
             let text = "namespace has just received a release or a reader, and was not deleted";
             return Err(self.refusal(text).with_kind(ErrorKind::Conflict));
@@ -118,8 +121,8 @@ impl Config {
     }
 
     pub(super) async fn delete_expired(&self, snapshot: &Snapshot) -> Result<()> {
-        self.delete_releases(snapshot, &snapshot.ledger.expired(snapshot.head.oldest), &[RECORDS, VALUES])
-            .await
+        let expired = snapshot.ledger.expired(snapshot.head.oldest);
+        self.delete_releases(snapshot, &expired, &[RECORDS, VALUES]).await
     }
 
     /// Makes `oldest` the oldest kept release, and updates the snapshot's head.
@@ -134,6 +137,7 @@ impl Config {
             Err(error) if exceeds_quota(&error) => return Ok(()),
             response => response?,
         };
+
         if response.succeeded {
             snapshot.head = head;
             snapshot.head_revision = response.header.revision;

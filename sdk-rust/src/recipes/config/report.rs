@@ -30,11 +30,13 @@ const REJECTION_CHARS_MAX: usize = 2500;
 
 /// Selects the reports below a prefix of this length.
 #[derive(Debug)]
-pub(super) struct Reports(pub usize);
+pub(super) struct Reports {
+    pub prefix_bytes: usize,
+}
 
 impl Selection for Reports {
     fn prefix_bytes(&self) -> usize {
-        self.0
+        self.prefix_bytes
     }
 
     fn judge(&self, kv: &KeyValue) -> Verdict {
@@ -237,6 +239,7 @@ impl Reporter {
             if now.is_withdrawn {
                 break;
             }
+
             if now.turn != self.turn || now.phase != Phase::Waiting {
                 self.turn = now.turn;
                 self.standing = Standing::Waiting;
@@ -250,11 +253,15 @@ impl Reporter {
                 Ok(_) => {}
                 Err(_) => self.requeue(),
             }
-            let turns =
-                self.turns.filter(|_| now.phase == Phase::Waiting && self.standing != Standing::Granted);
-            wait = turns.map(|turns| {
-                wait.take().unwrap_or_else(|| TurnWait::new(self.client.clone(), turns, self.notice))
-            });
+
+            let needs_turn = now.phase == Phase::Waiting && self.standing != Standing::Granted;
+            if !needs_turn {
+                wait = None;
+            } else if wait.is_none()
+                && let Some(turns) = self.turns
+            {
+                wait = Some(TurnWait::new(self.client.clone(), turns, self.notice));
+            }
 
             tokio::select! {
                 changed = progress.changed() => if changed.is_err() { break },
@@ -305,6 +312,7 @@ impl Reporter {
             Some(standing) = next => standing,
             else => std::future::pending().await,
         };
+
         if let Standing::Stopped { id, reason } = &standing
             && standing != self.standing
         {
@@ -325,6 +333,7 @@ impl Reporter {
             // If the write fails, the turn ends at its limit.
             let _ = self.report(&Progress { phase: Phase::Settled, ..last }).await;
         }
+
         if let Some(session) = self.session {
             // If the revocation fails, the lease expires.
             let _ = session.close().await;
@@ -361,6 +370,7 @@ impl Reporter {
     /// Writes the reports. Returns the place of the one that counts for turns, if the reader may write it.
     async fn report(&mut self, progress: &Progress) -> Result<Option<Position>> {
         let Some(own) = self.namespaces.iter().rposition(|name| !is_plain(name)) else { return Ok(None) };
+
         if self.session.take_if(|session| session.check().is_err()).is_some() {
             self.requeue();
         }
@@ -397,7 +407,10 @@ impl Reporter {
                 Err(error) => return Err(error),
             }
         }
-        self.session.take_if(|_| !is_permitted);
+
+        if !is_permitted {
+            self.session = None;
+        }
         Ok(position)
     }
 }

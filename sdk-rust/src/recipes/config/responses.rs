@@ -114,14 +114,17 @@ impl Responses {
 pub(super) fn names(readers: &[ReaderStatus]) -> Vec<String> {
     let states =
         [("rejected", ReaderState::Rejected), ("lagging", ReaderState::Lagging), ("gone", ReaderState::Gone)];
-    let lists = states.into_iter().filter_map(|(name, state)| {
+    let mut lists = Vec::new();
+    for (name, state) in states {
         let ids: Vec<_> =
             readers.iter().filter(|reader| reader.state == state).map(|reader| &reader.id).collect();
+        if ids.is_empty() {
+            continue;
+        }
         let (shown, rest) = ids.split_at(ids.len().min(NAMES_MAX));
         let more = if rest.is_empty() { String::new() } else { format!("+{}", rest.len()) };
-        (!ids.is_empty()).then(|| format!("{name}={shown:?}{more}"))
-    });
-    let mut lists: Vec<_> = lists.collect();
+        lists.push(format!("{name}={shown:?}{more}"));
+    }
 
     // A reader states its id, so only the user shows whose report it is.
     let named =

@@ -71,13 +71,15 @@ impl TurnWait {
                 "reader cannot report, so it takes no turn and applies the change after a random delay; delay={delay:.1?}"
             ));
         }
-        sleep_until(*self.delayed_until.get_or_insert(Instant::now() + delay)).await;
+        let until = *self.delayed_until.get_or_insert(Instant::now() + delay);
+        sleep_until(until).await;
         Standing::Granted
     }
 
     /// Shows the first reason for this wait.
     pub fn announce(&mut self, reason: &str) {
-        if !std::mem::replace(&mut self.is_announced, true) {
+        if !self.is_announced {
+            self.is_announced = true;
             (self.notice)(reason);
         }
     }
@@ -85,7 +87,7 @@ impl TurnWait {
     async fn follow(&mut self, version: &str, position: &Position, reported: &Standing) -> Result<Standing> {
         if self.view.is_none() {
             let prefix = key_of(&position.namespace, READERS);
-            let reports = Arc::new(Reports(prefix.len()));
+            let reports = Arc::new(Reports { prefix_bytes: prefix.len() });
             let view = PrefixView::of_selection(&self.client, Keys::prefix(prefix), Some(reports)).await?;
             view.values().for_each(|kv| self.queue.put(kv));
             self.view = Some(view);
@@ -95,8 +97,11 @@ impl TurnWait {
             self.judge_objections(version).await;
 
             let now = Instant::now();
-            if self.view.as_ref().is_some_and(|view| !view.is_stale() && view.revision() >= position.revision)
-            {
+            let has_caught_up = self
+                .view
+                .as_ref()
+                .is_some_and(|view| !view.is_stale() && view.revision() >= position.revision);
+            if has_caught_up {
                 match self.queue.standing(version, position.revision, self.turns.percent, now) {
                     // A stopped reader has left the queue.
                     Standing::Granted if *reported != Standing::Waiting => return Ok(Standing::Waiting),
