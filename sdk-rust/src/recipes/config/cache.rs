@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,6 +14,8 @@ use sha2::{Digest as _, Sha256};
 use super::tree::Items;
 
 const FORMAT: u32 = 2;
+/// Length of the hash in the name of a file, in hexadecimal digits.
+const NAME_HASH_CHARS: usize = 16;
 
 /// Identifies a cached configuration. Several programs may share the directory, so a cache file is used only if its
 /// namespaces and key prefix match.
@@ -71,6 +73,27 @@ struct Content {
     layers: BTreeMap<String, BTreeMap<String, String>>,
 }
 
+/// A valid file of this configuration.
+struct Found {
+    cached: Cached,
+    modified: std::time::SystemTime,
+    lists_own_endpoint: bool,
+}
+
+/// Writes the file `temporary`, readable only by this user, and renames it to `path` in the same `folder`.
+fn write_and_rename(file: &File, temporary: &Path, path: &Path, folder: &Path) -> std::io::Result<()> {
+    let mut options = fs::OpenOptions::new();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let mut out = options.write(true).create_new(true).open(temporary)?;
+    out.write_all(&serde_json::to_vec_pretty(file).expect("texts are JSON"))?;
+    out.sync_all()?;
+
+    fs::rename(temporary, path)?;
+    // Windows cannot open a directory as a file.
+    if cfg!(unix) { fs::File::open(folder)?.sync_all() } else { Ok(()) }
+}
+
 pub(super) fn digest(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -84,19 +107,22 @@ impl Content {
 impl Cache {
     /// Returns the file name: the last namespace, plus a hash if there are other namespaces, profiles or a key prefix.
     fn file_name(&self) -> String {
-        let name = self.namespaces.last().expect("there is at least one");
-        let (name, is_plain) = if super::is_plain(name) { ("keys", true) } else { (&**name, false) };
+        let namespace = self.namespaces.last().expect("there is at least one");
+        let is_plain = super::is_plain(namespace);
         if self.prefix.is_empty() && self.namespaces.len() == 1 && self.profiles.is_empty() && !is_plain {
-            return format!("{name}.json");
+            return format!("{namespace}.json");
         }
-        let mut what = self.namespaces.join("/").into_bytes();
-        what.push(b'/');
-        what.extend_from_slice(&self.prefix);
+
+        let mut identity = self.namespaces.join("/").into_bytes();
+        identity.push(b'/');
+        identity.extend_from_slice(&self.prefix);
         for profile in &self.profiles {
-            what.push(0);
-            what.extend_from_slice(profile.as_bytes());
+            identity.push(0);
+            identity.extend_from_slice(profile.as_bytes());
         }
-        format!("{name}@{}.json", &digest(&what)[..16])
+
+        let name = if is_plain { "keys" } else { namespace.as_str() };
+        format!("{name}@{}.json", &digest(&identity)[..NAME_HASH_CHARS])
     }
 
     /// Writes the file atomically, readable only by this user.
@@ -116,25 +142,17 @@ impl Cache {
             releases: cached.releases.clone(),
             rejected: cached.rejected.clone(),
         };
+
         let folder = self.dir.join(&file.cluster_id);
         let path = folder.join(self.file_name());
         fs::create_dir_all(&folder)?;
+
         // Use a unique temporary name, because several writers may share the directory.
-        let new = path.with_extension(format!("{}.new", super::super::registry::unique()));
-        let written = (|| {
-            let mut options = fs::OpenOptions::new();
-            #[cfg(unix)]
-            std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-            let mut out = options.write(true).create_new(true).open(&new)?;
-            out.write_all(&serde_json::to_vec_pretty(&file).expect("texts are JSON"))?;
-            out.sync_all()?;
-            fs::rename(&new, &path)?;
-            // Windows cannot open a directory as a file.
-            if cfg!(unix) { fs::File::open(&folder)?.sync_all() } else { Ok(()) }
-        })();
+        let temporary = path.with_extension(format!("{}.new", super::super::registry::unique()));
+        let written = write_and_rename(&file, &temporary, &path, &folder);
         if written.is_err() {
             // Best-effort cleanup: the temporary file might not exist, and the caller needs the original error.
-            let _ = fs::remove_file(&new);
+            let _ = fs::remove_file(&temporary);
         }
         written
     }
@@ -144,30 +162,26 @@ impl Cache {
     /// If there are several files, only those that list one of this client's endpoints are considered.
     pub fn read(&self) -> Option<Cached> {
         let name = self.file_name();
-        let mut found: Vec<_> = fs::read_dir(&self.dir)
-            .ok()?
-            .filter_map(|entry| {
-                let path = entry.ok()?.path().join(&name);
-                let written = fs::metadata(&path).ok()?.modified().ok()?;
-                let (cached, is_near) = self.decode(&fs::read(path).ok()?)?;
-                Some((written, cached, is_near))
-            })
-            .collect();
-        if found.len() > 1 {
-            found.retain(|(_, _, is_near)| *is_near);
+        let folders = fs::read_dir(&self.dir).ok()?.flatten();
+        let mut files: Vec<_> = folders.filter_map(|folder| self.load(&folder.path().join(&name))).collect();
+        if files.len() > 1 {
+            files.retain(|file| file.lists_own_endpoint);
         }
-        found.into_iter().max_by_key(|(written, ..)| *written).map(|(_, cached, _)| cached)
+
+        let newest = files.into_iter().max_by_key(|file| file.modified)?;
+        Some(newest.cached)
     }
 
-    /// Decodes a cache file if it is valid and belongs to this configuration. Also returns whether the file lists one
-    /// of this client's endpoints.
-    fn decode(&self, bytes: &[u8]) -> Option<(Cached, bool)> {
+    /// Reads a cache file if it is valid and belongs to this configuration.
+    fn load(&self, path: &Path) -> Option<Found> {
+        let modified = fs::metadata(path).ok()?.modified().ok()?;
+        let bytes = fs::read(path).ok()?;
         let File { format, cluster_id, revision, sha256, content, releases, rejected } =
-            serde_json::from_slice(bytes).ok()?;
+            serde_json::from_slice(&bytes).ok()?;
         if format != FORMAT || sha256 != content.digest() || !self.is_ours(&content) {
             return None;
         }
-        let is_near = content.endpoints.iter().any(|endpoint| self.endpoints.contains(endpoint));
+
         let mut layers = BTreeMap::new();
         for (name, items) in content.layers {
             let mut decoded = Items::new();
@@ -176,8 +190,11 @@ impl Cache {
             }
             layers.insert(name, decoded);
         }
+
         let cluster_id = u64::from_str_radix(&cluster_id, 16).ok()?;
-        Some((Cached { cluster_id, revision, layers, releases, rejected }, is_near))
+        let cached = Cached { cluster_id, revision, layers, releases, rejected };
+        let lists_own_endpoint = content.endpoints.iter().any(|endpoint| self.endpoints.contains(endpoint));
+        Some(Found { cached, modified, lists_own_endpoint })
     }
 
     fn is_ours(&self, content: &Content) -> bool {

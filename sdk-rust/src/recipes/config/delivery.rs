@@ -49,6 +49,13 @@ struct Failure {
     blames_release: bool,
 }
 
+/// Whether this reader has just received its turn.
+#[derive(Clone, Copy, PartialEq)]
+enum Turn {
+    Granted,
+    NotGranted,
+}
+
 pub(super) struct Delivery<T> {
     task: ConfigTask<T>,
     state: watch::Sender<State<T>>,
@@ -83,6 +90,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         let is_stale = received.is_none();
         let (state, states) =
             watch::channel(State { loaded: first.loaded.clone(), returns: 0, rejected: None, is_stale });
+
         let progress = watch::Sender::default();
         let (grant, grants) = watch::channel(0);
         let (stop, stops) = watch::channel(String::new());
@@ -90,12 +98,16 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         let (call, calls) = mpsc::channel(1);
 
         let (started, reported) = oneshot::channel();
-        if let Some(identity) = task.identity.clone().filter(|_| !task.is_once) {
+        if !task.is_once
+            && let Some(identity) = task.identity.clone()
+        {
             let reporter = Reporter::new(&task, identity, grant, stop);
             handle.spawn(reporter.run(progress.subscribe(), (!is_stale).then_some(started)));
         }
 
         let is_on_trial = task.confirms_manually;
+        let condition =
+            if is_on_trial { Condition::OnTrial { was_failing: false } } else { Condition::Working };
         let delivery = Self {
             state,
             current,
@@ -104,11 +116,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             target: None,
             rejection: rejection.map(|reason| Failure { reason, blames_release: true }),
             is_too_large: false,
-            condition: if is_on_trial {
-                Condition::OnTrial { was_failing: false }
-            } else {
-                Condition::Working
-            },
+            condition,
             accepted: (!is_on_trial).then(|| first.clone()),
             may_fall_back: first.loaded.source != Source::Fallback,
             delivered: first,
@@ -128,7 +136,9 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     ) {
         // The stream keeps an unfinished update while a call is served.
         let mut updates = pin!(stream::unfold(feed, |mut feed| async { Some((feed.next().await?, feed)) }));
-        if let Some(received) = self.newest.clone().filter(|_| !self.task.is_once) {
+        if !self.task.is_once
+            && let Some(received) = self.newest.clone()
+        {
             self.receive(received).await;
         }
 
@@ -152,7 +162,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
                 }
                 Ok(()) = grants.changed() => {
                     let is_granted = *grants.borrow_and_update() == self.turn;
-                    self.advance(is_granted);
+                    self.advance(if is_granted { Turn::Granted } else { Turn::NotGranted });
                 }
             }
         }
@@ -173,6 +183,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
 
         let target = self.validate(&received).await;
         let was_too_large = std::mem::take(&mut self.is_too_large);
+
         let is_announced = has_same_items && !was_too_large && matches!(self.target, Some(Err(_)));
         match &target {
             Ok(_) => _ = self.state.send_if_modified(|state| state.rejected.take().is_some()),
@@ -183,7 +194,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         let is_stale = received.is_stale;
         self.target = Some(target.map_err(|error| error.message().to_owned()));
         self.newest = Some(received);
-        self.advance(false);
+        self.advance(Turn::NotGranted);
         self.announce_stale(is_stale);
     }
 
@@ -216,7 +227,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     }
 
     /// Delivers the target if it is due.
-    fn advance(&mut self, has_turn: bool) {
+    fn advance(&mut self, turn: Turn) {
         let Some(target) = self.usable_target().cloned() else { return };
         let is_unchanged = self.has_target_values(&self.delivered);
         if is_unchanged && self.delivered.loaded.source == Source::Live {
@@ -233,7 +244,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             // Only a rollback interrupts a trial. Readers that start together are all on trial, without a turn.
             !is_unchanged && self.accepted.as_ref().is_some_and(|accepted| self.has_target_values(accepted))
         } else {
-            is_unchanged || has_turn || self.task.turns.is_none()
+            is_unchanged || turn == Turn::Granted || self.task.turns.is_none()
         };
         if is_due {
             self.deliver(target);
@@ -269,7 +280,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             Request::Confirm(_, Ok(())) => self.accept(),
             Request::Confirm(_, Err(reason)) => is_replaced = self.fail(reason).await,
         }
-        self.advance(false);
+
+        self.advance(Turn::NotGranted);
         // The program may withdraw as soon as it has the reply.
         self.report();
         is_replaced
@@ -280,11 +292,13 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         if self.accepted.is_none() && matches!(self.condition, Condition::Failing(_)) {
             self.set_rejection(None);
         }
+
         let is_renumbered =
             self.accepted.as_ref().is_some_and(|before| before.releases != self.delivered.releases);
         if is_renumbered || !self.is_delivered_accepted() {
             self.task.store(&self.delivered, self.rejected_release());
         }
+
         self.accepted = Some(self.delivered.clone());
         self.condition = Condition::Working;
     }
@@ -400,8 +414,11 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     fn proven_releases(&self) -> Vec<i64> {
         // A cache or a fallback has passed an earlier trial, and a deployment may replace all readers during this one.
         let has_worked = self.is_on_trial() && self.delivered.loaded.source != Source::Live;
-        let proven = self.accepted.as_ref().or(has_worked.then_some(&self.delivered));
-        let Some(Candidate { loaded, releases }) = proven else { return Vec::new() };
+        let Candidate { loaded, releases } = match &self.accepted {
+            Some(accepted) => accepted,
+            None if has_worked => &self.delivered,
+            None => return Vec::new(),
+        };
 
         let releases = releases.iter().zip(&self.task.namespaces).map(|(&release, namespace)| {
             let is_empty = loaded.layers.get(namespace).is_some_and(|items| items.is_empty());
@@ -413,27 +430,28 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     fn report(&self) {
         let Some(newest) = &self.newest else { return };
         let response = self.response();
+
         let phase = match response {
             _ if self.is_on_trial() => Phase::Trial,
             Response::Pending => Phase::Waiting,
             _ => Phase::Settled,
         };
+        let releases = self.accepted.as_ref().map(|accepted| accepted.releases.clone()).unwrap_or_default();
+
         self.progress.send_if_modified(|progress| {
             let next = Progress {
                 revisions: newest.revisions.clone(),
                 version: newest.version.clone(),
-                releases: self
-                    .accepted
-                    .as_ref()
-                    .map(|accepted| accepted.releases.clone())
-                    .unwrap_or_default(),
+                releases,
                 proven: self.proven_releases(),
                 response,
                 phase,
                 turn: self.turn,
                 is_withdrawn: progress.is_withdrawn,
             };
-            std::mem::replace(progress, next) != *progress
+            let has_changed = *progress != next;
+            *progress = next;
+            has_changed
         });
     }
 
@@ -451,7 +469,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     }
 
     fn announce_too_large(&mut self, error: Error) {
-        if !std::mem::replace(&mut self.is_too_large, true) {
+        if !self.is_too_large {
+            self.is_too_large = true;
             // The revision that made it too large is unknown.
             self.announce_rejection(self.delivered.loaded.revision, error);
         }

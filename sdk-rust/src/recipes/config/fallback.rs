@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::history::ReleaseKind;
+use super::history::{ReleaseKind, Snapshot};
 use super::report::Report;
 use super::tree::Items;
 use super::{is_plain, ledger};
@@ -21,6 +21,9 @@ pub(super) struct Fallback {
     pub revision: i64,
 }
 
+/// The namespaces that have releases, by their index among those of the reader.
+type Snapshots = BTreeMap<usize, Snapshot>;
+
 /// Returns the newest releases that one other reader runs, and whose items differ from the rejected ones.
 ///
 /// A report supplies only a number. The values come from the history, which readers cannot write.
@@ -29,15 +32,33 @@ pub(super) async fn find(
     namespaces: &[String],
     rejected: &BTreeMap<String, Items>,
 ) -> Result<Option<Fallback>> {
-    let mut snapshots = BTreeMap::new();
+    let (candidates, snapshots) = running_releases(client, namespaces).await?;
+    for releases in candidates.into_iter().rev().take(CANDIDATES_MAX) {
+        if let Some(fallback) = load(client, namespaces, &snapshots, releases, rejected).await?
+            && fallback.layers != *rejected
+        {
+            return Ok(Some(fallback));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the combinations of releases that other readers run, each with one release for each namespace.
+async fn running_releases(client: &Client, namespaces: &[String]) -> Result<(BTreeSet<Vec<i64>>, Snapshots)> {
+    let mut snapshots = Snapshots::new();
     let mut by_reader = BTreeMap::new();
-    for (index, namespace) in namespaces.iter().enumerate().rev().filter(|(_, name)| !is_plain(name)) {
+    for (index, namespace) in namespaces.iter().enumerate().rev() {
+        if is_plain(namespace) {
+            continue;
+        }
+        let is_own_namespace = snapshots.is_empty();
+
         let config = client.config(namespace);
         let snapshot = config.snapshot().await?;
         for (kv, reader) in config.reports().await? {
             let instance = (reader.id, reader.process);
             // Other services also read a base namespace, and prove nothing about this one.
-            if snapshots.is_empty() {
+            if is_own_namespace {
                 let report = ledger::decode::<Report>(&kv).ok();
                 let proven = report.and_then(|report| report.proven?.releases_of(namespaces));
                 let releases = by_reader.entry(instance.clone()).or_insert_with(|| vec![0; namespaces.len()]);
@@ -45,7 +66,9 @@ pub(super) async fn find(
                     *releases = proven;
                 }
             }
-            if let Some(releases) = by_reader.get_mut(&instance).filter(|_| reader.release > 0) {
+            if reader.release > 0
+                && let Some(releases) = by_reader.get_mut(&instance)
+            {
                 releases[index] = reader.release;
             }
         }
@@ -59,36 +82,47 @@ pub(super) async fn find(
         }
         snapshots.insert(index, snapshot);
     }
+    Ok((by_reader.into_values().collect(), snapshots))
+}
 
-    let candidates: BTreeSet<_> = by_reader.into_values().collect();
-    'candidates: for mut releases in candidates.into_iter().rev().take(CANDIDATES_MAX) {
-        let mut layers = rejected.clone();
-        let mut revision = 0;
-        for (&index, snapshot) in snapshots.iter().filter(|(index, _)| releases[**index] > 0) {
-            let Ok(manifest) = snapshot.manifest(releases[index]) else { continue 'candidates };
-            let items = match client.config(&namespaces[index]).values(snapshot, manifest).await {
-                Err(error) if error.kind() == ErrorKind::NotFound => continue 'candidates,
-                items => items?,
-            };
-            layers.insert(namespaces[index].clone(), items);
-            revision = revision.max(snapshot.ledger.0[&releases[index]].revision);
+/// Replaces the `rejected` items by those of `releases`. Returns `None` if a reader cannot start with these releases.
+async fn load(
+    client: &Client,
+    namespaces: &[String],
+    snapshots: &Snapshots,
+    mut releases: Vec<i64>,
+    rejected: &BTreeMap<String, Items>,
+) -> Result<Option<Fallback>> {
+    let mut layers = rejected.clone();
+    let mut revision = 0;
+    for (&index, snapshot) in snapshots {
+        let release = releases[index];
+        if release <= 0 {
+            continue;
         }
 
-        for (index, release) in
-            releases.iter_mut().enumerate().filter(|(_, release)| **release == UNPUBLISHED)
-        {
-            *release = 0;
-            if snapshots.contains_key(&index) {
-                layers.insert(namespaces[index].clone(), Items::new());
-            }
-            // A report alone must not start a program without any configuration.
-            if layers.values().all(Items::is_empty) {
-                continue 'candidates;
-            }
+        let Ok(manifest) = snapshot.manifest(release) else { return Ok(None) };
+        let items = match client.config(&namespaces[index]).values(snapshot, manifest).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            items => items?,
+        };
+        layers.insert(namespaces[index].clone(), items);
+        revision = revision.max(snapshot.ledger.0[&release].revision);
+    }
+
+    for (index, release) in releases.iter_mut().enumerate() {
+        if *release != UNPUBLISHED {
+            continue;
         }
-        if layers != *rejected {
-            return Ok(Some(Fallback { layers, releases, revision }));
+
+        *release = 0;
+        if snapshots.contains_key(&index) {
+            layers.insert(namespaces[index].clone(), Items::new());
+        }
+        // A report alone must not start a program without any configuration.
+        if layers.values().all(Items::is_empty) {
+            return Ok(None);
         }
     }
-    Ok(None)
+    Ok(Some(Fallback { layers, releases, revision }))
 }

@@ -79,6 +79,7 @@ impl Feed {
                 view => views.push(view?),
             }
         }
+
         self.views = views;
         self.backoff.reset();
         Ok(self.received())
@@ -95,6 +96,7 @@ impl Feed {
             received.revisions.push(view.revision());
             received.is_stale |= view.is_stale();
         }
+
         received.version = ledger::digest(&ledger::encode(&writes));
         received
     }
@@ -137,13 +139,16 @@ impl Feed {
 
     async fn event(&mut self) -> Result<ViewEvent> {
         let events: Vec<_> = self.views.iter_mut().map(|view| Box::pin(view.next())).collect();
-        select_all(events).await.0
+        let (event, ..) = select_all(events).await;
+        event
     }
 
     /// Waits until no change has arrived for one debounce period.
     async fn settle(&mut self) {
         let until = Instant::now() + self.debounce * DEBOUNCES_MAX;
-        // An error can be ignored here, because the next event repeats it if the problem persists.
-        while Instant::now() < until && matches!(timeout(self.debounce, self.event()).await, Ok(Ok(_))) {}
+        while Instant::now() < until {
+            // An error can be ignored here, because the next event repeats it if the problem persists.
+            let Ok(Ok(_)) = timeout(self.debounce, self.event()).await else { return };
+        }
     }
 }

@@ -13,6 +13,7 @@ use super::report::Progress;
 use super::tree::{self, Items};
 use super::watcher::{ConfigChange, ConfigEvent, Rejection, Source};
 use crate::error::{Error, Result};
+use crate::recipes::wait_queue::WITHDRAWAL_MAX;
 use crate::runtime;
 
 pub(super) struct Loaded<T> {
@@ -153,26 +154,13 @@ impl<T> ConfigWatch<T> {
     /// Ends the reports of this reader and its clones, and waits until the last one is deleted. Call it before the
     /// process exits: otherwise publishers wait up to 10 s for this reader.
     pub async fn withdraw(&self) {
-<<<<<<< /tmp/next/sdk-rust/src/recipes/config/reader.rs
-        if let Ok(progress) = self.follower().map(|follower| follower.progress.clone()) {
-            progress.send_modify(|progress| progress.is_withdrawn = true);
-            if let Ok(handle) = runtime::private() {
-                // If the store is unreachable, the lease expires.
-                let _ = runtime::within(&handle, async {
-                    tokio::time::timeout(crate::recipes::wait_queue::WITHDRAWAL_MAX, progress.closed()).await
-                })
-                .await;
-            }
-        }
-=======
         let Ok(progress) = self.follower().map(|follower| follower.progress.clone()) else { return };
         progress.send_modify(|progress| progress.is_withdrawn = true);
 
         let Ok(handle) = runtime::private() else { return };
-        let ended = async { tokio::time::timeout(crate::WITHDRAWAL_MAX, progress.closed()).await };
+        let ended = async { tokio::time::timeout(WITHDRAWAL_MAX, progress.closed()).await };
         // If the store is unreachable, the lease expires.
         let _ = runtime::within(&handle, ended).await;
->>>>>>> /tmp/cfgmine
     }
 
     /// Waits for the next event. The first one is the current configuration.

@@ -103,7 +103,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             Err(Error::new(ErrorKind::Unavailable, text).at(&endpoints))
         });
 
-        if let Some(reason) = connected.as_ref().ok().and_then(|received| self.remembered(received))
+        if let Ok(received) = &connected
+            && let Some(reason) = self.remembered(received)
             && let Some(first) = self.load_cached().await
         {
             (self.notice)(&format!(
@@ -130,6 +131,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             Ok(first) => first,
             Err(error) => self.substitute(&error, received.as_ref()).await.ok_or(error)?,
         };
+
         if !self.confirms_manually {
             self.store(&first, None);
         }
@@ -167,16 +169,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             let text = format!("{} namespace={namespace:?} revision={revision}", error.message());
             Error::new(error.kind(), text)
         };
-        for (namespace, items) in &layers {
-            if items.is_empty() && old.is_none_or(|old| old.layers.get(namespace) != Some(items)) {
-                let text = "configuration namespace has no items, check its name";
-                if namespace == self.namespace() {
-                    tracing::warn!(namespace, "{text}");
-                } else {
-                    (self.notice)(&format!("{text} namespace={namespace:?}"));
-                }
-            }
-        }
+        self.warn_of_empty_namespaces(&layers, old);
+
         let ordered: Vec<_> = self.namespaces.iter().filter_map(|name| layers.get_key_value(name)).collect();
         let (mut tree, alternative) = self.selection.trees(&ordered, locate)?;
         let value = model::accept(&mut tree, &alternative, old, self.validate.as_ref()).await;
@@ -184,15 +178,50 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         Ok(Loaded { value, tree, revision, source, layers })
     }
 
+    /// Warns of each namespace without items, unless it had none in `old` either.
+    fn warn_of_empty_namespaces(&self, layers: &BTreeMap<String, Items>, old: Option<&Loaded<T>>) {
+        for (namespace, items) in layers {
+            let was_empty = old.and_then(|old| old.layers.get(namespace)).is_some_and(Items::is_empty);
+            if !items.is_empty() || was_empty {
+                continue;
+            }
+
+            let text = "configuration namespace has no items, check its name";
+            if namespace == self.namespace() {
+                tracing::warn!(namespace, "{text}");
+            } else {
+                (self.notice)(&format!("{text} namespace={namespace:?}"));
+            }
+        }
+    }
+
     /// Builds the newest release that another reader runs, other than the `rejected` items.
     pub async fn load_fallback(&self, rejected: &BTreeMap<String, Items>) -> Option<Candidate<T>> {
         if self.is_once || self.identity.is_none() {
             return None;
         }
-        let note_failure = |why: &dyn std::fmt::Display| {
-            (self.notice)(&format!("cannot start with the release of another reader: {why}"));
+
+        let (loaded, releases) = match self.find_fallback(rejected).await {
+            Ok(found) => found?,
+            Err(why) => {
+                (self.notice)(&format!("cannot start with the release of another reader: {why}"));
+                return None;
+            }
         };
 
+        (self.notice)(&format!(
+            "newest release rejected, starting with an older release that another reader runs; \
+             correct it or roll it back; namespaces={:?} releases={releases:?}",
+            self.namespaces
+        ));
+        Some(Candidate { loaded: Arc::new(loaded), releases })
+    }
+
+    /// Returns the configuration of another reader and its releases, if there is one; or the reason for a failure.
+    async fn find_fallback(
+        &self,
+        rejected: &BTreeMap<String, Items>,
+    ) -> Result<Option<(Loaded<T>, Vec<i64>)>, String> {
         let search = Box::pin(async {
             let mut backoff = Backoff::default();
             loop {
@@ -202,22 +231,24 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
                 }
             }
         });
-        let found = timeout(FALLBACK_TIME_MAX, search).await.inspect_err(|why| note_failure(why)).ok()?;
-        let found = found.inspect_err(|why| note_failure(why)).ok()??;
-        let loaded = self.decode(found.layers, found.revision, Source::Fallback, None).await;
-        let loaded = loaded.inspect_err(|why| note_failure(why)).ok()?;
+        let found = match timeout(FALLBACK_TIME_MAX, search).await {
+            Ok(Ok(Some(found))) => found,
+            Ok(Ok(None)) => return Ok(None),
+            Ok(Err(error)) => return Err(error.to_string()),
+            Err(elapsed) => return Err(elapsed.to_string()),
+        };
 
-        (self.notice)(&format!(
-            "newest release rejected, starting with an older release that another reader runs; \
-             correct it or roll it back; namespaces={:?} releases={:?}",
-            self.namespaces, found.releases
-        ));
-        Some(Candidate { loaded: Arc::new(loaded), releases: found.releases })
+        match self.decode(found.layers, found.revision, Source::Fallback, None).await {
+            Ok(loaded) => Ok(Some((loaded, found.releases))),
+            Err(error) => Err(error.to_string()),
+        }
     }
 
     fn cached(&self) -> Option<Cached> {
-        let known = self.client.cluster_id();
-        self.cache.as_ref()?.read().filter(|cached| known == 0 || known == cached.cluster_id)
+        let cluster_id = self.client.cluster_id();
+        let cached = self.cache.as_ref()?.read()?;
+        // The id is 0 until the store has responded.
+        (cluster_id == 0 || cluster_id == cached.cluster_id).then_some(cached)
     }
 
     pub async fn load_cached(&self) -> Option<Candidate<T>> {
@@ -232,6 +263,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         if self.cache.is_none() || loaded.source == Source::DiskCache {
             return;
         }
+
         if let Some(before) = self.cached()
             && loaded.source == Source::Live
             && before.revision > loaded.revision
@@ -243,6 +275,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
                 "store is older than the cached configuration, it was restored from a backup"
             );
         }
+
         let cluster_id = self.client.cluster_id();
         self.write(&Cached {
             cluster_id,
@@ -255,7 +288,10 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
 
     /// Records in the cache which release the next process must not start with.
     pub fn remember(&self, rejected: Option<RejectedRelease>) {
-        if let Some(cached) = self.cached().filter(|cached| cached.rejected != rejected && !self.is_once) {
+        if let Some(cached) = self.cached()
+            && cached.rejected != rejected
+            && !self.is_once
+        {
             self.write(&Cached { rejected, ..cached });
         }
     }

@@ -114,7 +114,8 @@ impl TurnQueue {
         }
 
         self.peers.retain(|_, peer| !peer.has_vanished || instance_of(&peer.report) != instance_of(&report));
-        if report.revision > 0 && report.rejection.is_none() {
+        let has_accepted = report.revision > 0 && report.rejection.is_none();
+        if has_accepted {
             self.stop
                 .take_if(|stop| stop.identity.id == report.identity.id && stop.version == report.version);
         }
@@ -134,9 +135,11 @@ impl TurnQueue {
     }
 
     pub fn delete(&mut self, key: &Bytes) {
-        let Some(peer) = self.peers.remove(key).filter(|peer| peer.report.phase == Phase::Trial) else {
+        let Some(peer) = self.peers.remove(key) else { return };
+        if peer.report.phase != Phase::Trial {
             return;
-        };
+        }
+
         let has_new_lease =
             self.peers.values().any(|other| instance_of(&other.report) == instance_of(&peer.report));
         let vanished = self.peers.values().filter(|peer| peer.has_vanished).count();
@@ -168,16 +171,8 @@ impl TurnQueue {
     /// Returns the standing of the reader that has reported at the revision `position` that it waits for `version`.
     /// The queue must have received all reports up to that revision.
     pub fn standing(&mut self, version: &str, position: i64, percent: u8, now: Instant) -> Standing {
-        // After an outage, a reader can have two reports for a while.
-        let takers = self.peers.values().filter(|peer| peer.report.turns.is_some() && !peer.has_vanished);
-        let instances: BTreeSet<_> = takers.map(|peer| instance_of(&peer.report)).collect();
-        let slots = slots(instances.len(), percent);
-
-        for peer in self.peers.values_mut().filter(|peer| peer.is_starting && peer.deadline.is_none()) {
-            let Some(terms) = peer.report.turns else { continue };
-            let shared = *self.starts_deadline.get_or_insert(now + terms.limit_with_return());
-            peer.deadline = Some(shared.min(now + terms.limit()));
-        }
+        let slots = slots(self.readers_in_turns(), percent);
+        self.limit_starts(now);
 
         let mut ahead: Vec<_> = self.peers.values_mut().filter(|peer| peer.is_ahead(position, now)).collect();
         ahead.sort_by_key(|peer| (peer.report.phase != Phase::Trial, peer.written_at));
@@ -195,6 +190,23 @@ impl TurnQueue {
         }
 
         if ahead.len() < slots || percent >= ALL_PERCENT { Standing::Granted } else { Standing::Waiting }
+    }
+
+    /// Returns the number of readers that take turns.
+    fn readers_in_turns(&self) -> usize {
+        let takers = self.peers.values().filter(|peer| peer.report.turns.is_some() && !peer.has_vanished);
+        // After an outage, a reader can have two reports for a while.
+        let instances: BTreeSet<_> = takers.map(|peer| instance_of(&peer.report)).collect();
+        instances.len()
+    }
+
+    /// Gives a deadline to each new process that has none.
+    fn limit_starts(&mut self, now: Instant) {
+        for peer in self.peers.values_mut().filter(|peer| peer.is_starting && peer.deadline.is_none()) {
+            let Some(terms) = peer.report.turns else { continue };
+            let shared = *self.starts_deadline.get_or_insert(now + terms.limit_with_return());
+            peer.deadline = Some(shared.min(now + terms.limit()));
+        }
     }
 
     /// Returns the time at which [`Self::standing`] can change without a new report.

@@ -267,7 +267,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         let name = name.into();
         let value = value.into();
-        if self.options.labels.insert(name.clone(), value.clone()).is_some_and(|before| before != value) {
+        let earlier = self.options.labels.insert(name.clone(), value.clone());
+        if earlier.is_some_and(|earlier| earlier != value) {
             self.ambiguous_label = Some(name);
         }
         self
@@ -329,10 +330,37 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn open(self) -> Result<ConfigWatch<T>> {
+        let initial_timeout = self.options.initial_timeout.unwrap_or(INITIAL_TIMEOUT);
+        let task = self.into_task()?;
+        let handle = task.client.connections()?.handle.clone();
+
+        let start = runtime::within(&handle, Box::pin(task.start(initial_timeout))).await?;
+        let current = Arc::new(ArcSwap::new(start.first.loaded.clone()));
+        let (follower, reported) = Delivery::spawn(task.clone(), start, current.clone())?;
+
+        let last = current.clone();
+        let restart = Box::new(move || {
+            let start = task.resume(last.load_full());
+            let (follower, _) = Delivery::spawn(task.clone(), start, last.clone())?;
+            Ok(follower)
+        });
+
+        // A publisher that waits for the readers must find this one from now on.
+        let first_report = async { tokio::time::timeout(FIRST_REPORT_MAX, reported).await };
+        let _ = runtime::within(&handle, first_report).await;
+
+        let follower = ArcSwap::from_pointee(follower);
+        Ok(ConfigWatch::new(Shared { current, follower, restart }))
+    }
+
+    /// Checks the options, and completes them with their defaults.
+    fn into_task(self) -> Result<ConfigTask<T>> {
         if let Some(name) = &self.ambiguous_label {
             return Err(Error::invalid(format!("label has two values, give it one label={name:?}")));
         }
-        if let Some(Turns { percent, .. }) = self.turns.filter(|turns| !(1..=100).contains(&turns.percent)) {
+        if let Some(Turns { percent, .. }) = self.turns
+            && !(1..=100).contains(&percent)
+        {
             return Err(Error::invalid(format!("share of a turn must be from 1 to 100 percent={percent}")));
         }
 
@@ -344,12 +372,14 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
             self.reading
         };
         let selection = Selection::new(reading, self.options.profiles.clone())?;
-        let ConfigOptions { extends, cache_dir, initial_timeout, debounce, id, labels, .. } = self.options;
+
+        let ConfigOptions { extends, cache_dir, debounce, id, labels, .. } = self.options;
         let mut namespaces: Vec<String> = extends.into_iter().rev().collect();
         namespaces.push(self.namespace.clone());
         for namespace in &namespaces {
             super::check_namespace(namespace)?;
         }
+
         let connections = self.client.connections()?;
         let cache = cache_dir.map(|dir| Cache {
             dir,
@@ -358,7 +388,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
             profiles: self.options.profiles,
             endpoints: connections.options.endpoints.iter().map(ConfiguredEndpoint::name).collect(),
         });
-        let turns = self.turns.filter(|_| !self.is_passive);
+
+        let turns = if self.is_passive { None } else { self.turns };
         let has_releases = !namespaces.iter().all(|name| is_plain(name));
         if !has_releases && (id.is_some() || !labels.is_empty()) {
             (self.notice)(
@@ -366,8 +397,10 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
             );
         }
         let reports = turns.is_some() || (has_releases && !self.is_passive);
-        let task = ConfigTask {
-            identity: reports.then(|| Identity::new(id, labels)).transpose()?,
+        let identity = if reports { Some(Identity::new(id, labels)?) } else { None };
+
+        Ok(ConfigTask {
+            identity,
             confirms_manually: self.confirms_manually,
             turns,
             is_once: self.is_once,
@@ -379,23 +412,6 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
             validate: self.validate,
             cache,
             debounce: debounce.unwrap_or(DEBOUNCE),
-        };
-
-        let start = Box::pin(task.start(initial_timeout.unwrap_or(INITIAL_TIMEOUT)));
-        let start = runtime::within(&connections.handle, start).await?;
-        let current = Arc::new(ArcSwap::new(start.first.loaded.clone()));
-        let (follower, reported) = Delivery::spawn(task.clone(), start, current.clone())?;
-        let last = current.clone();
-        let restart = Box::new(move || {
-            Ok(Delivery::spawn(task.clone(), task.resume(last.load_full()), last.clone())?.0)
-        });
-
-        // A publisher that waits for the readers must find this one from now on.
-        let _ = runtime::within(&connections.handle, async {
-            tokio::time::timeout(FIRST_REPORT_MAX, reported).await
         })
-        .await;
-        let follower = ArcSwap::from_pointee(follower);
-        Ok(ConfigWatch::new(Shared { current, follower, restart }))
     }
 }
