@@ -71,6 +71,7 @@ impl Item {
         if self.documents.is_empty() {
             return Value::Null;
         }
+
         let mut merged = Map::new();
         for document in self.documents.iter().filter(|document| document.settings.applies(active)) {
             let mut map = match document.value.clone() {
@@ -157,7 +158,9 @@ impl<'de> Visitor<'de> for StrictVisitor {
 /// Returns the line and the column of a byte offset, for an error.
 fn position(text: &str, offset: usize) -> String {
     let mut lines = text.get(..offset).unwrap_or(text).split('\n');
-    format!("line={} column={}", lines.clone().count(), lines.next_back().map_or(0, str::len) + 1)
+    let line = lines.clone().count();
+    let column = lines.next_back().map_or(0, str::len) + 1;
+    format!("line={line} column={column}")
 }
 
 /// Returns the positions of the numbers in valid JSON.
@@ -214,7 +217,8 @@ fn json(text: &str, reading: Reading) -> Result<Value, String> {
 
 fn toml(text: &str, reading: Reading) -> Result<Value, String> {
     let table = DeTable::parse(text).map_err(|error| {
-        format!("{} {}", error.message(), position(text, error.span().map_or(0, |span| span.start)))
+        let offset = error.span().map_or(0, |span| span.start);
+        format!("{} {}", error.message(), position(text, offset))
     })?;
     toml_table(table.get_ref(), text, reading)
 }
@@ -249,6 +253,7 @@ pub(super) fn parse(path: &str, bytes: &[u8], reading: Reading) -> Result<Item> 
     if path.split('/').count() > DEPTH_MAX {
         return Err(refuse(format!("path has more than {DEPTH_MAX} levels")));
     }
+
     let whole = std::str::from_utf8(bytes).map_err(|error| {
         refuse(format!("item is not UTF-8, convert it as with `iconv -f latin1 -t utf-8`: {error}"))
     })?;
@@ -268,8 +273,12 @@ pub(super) fn parse(path: &str, bytes: &[u8], reading: Reading) -> Result<Item> 
         _ => {
             place = path;
             // `echo` and editors end a single line with a line break.
-            let line = text.lines().next().filter(|_| text.lines().count() == 1);
-            Ok(single(scalars::plain(line.unwrap_or(text), reading)))
+            let mut lines = text.lines();
+            let value = match (lines.next(), lines.next()) {
+                (Some(only_line), None) => only_line,
+                _ => text,
+            };
+            Ok(single(scalars::plain(value, reading)))
         }
     };
     let contents = contents.map_err(refuse)?;
@@ -284,8 +293,10 @@ pub(super) fn parse(path: &str, bytes: &[u8], reading: Reading) -> Result<Item> 
             let why = "only mappings can be merged, publish this document as an item of its own";
             return Err(refuse(format!("{why} document={number}")));
         }
+
         let settings = Settings::of(&settings).map_err(|why| refuse(format!("{why} document={number}")))?;
-        if reading == Reading::Spring && (value.is_object() || value.get(0).is_some()) {
+        let has_properties = value.is_object() || value.get(0).is_some();
+        if reading == Reading::Spring && has_properties {
             let mut properties = Map::new();
             spring::flatten("", &value, spell, &mut properties);
             value = properties.into();

@@ -30,6 +30,7 @@ pub(super) fn check_document(text: &str, openers: &str) -> Result<(), String> {
     if text.len() > CHANGE_BYTES_MAX {
         return Err(format!("document is too large, split it bytes={} limit={CHANGE_BYTES_MAX}", text.len()));
     }
+
     let count = text.bytes().filter(|byte| openers.as_bytes().contains(byte)).count();
     if count > OPENERS_MAX {
         return Err(format!(
@@ -80,6 +81,7 @@ impl TreeSize {
         let weight = documents.len().div_ceil(DOCUMENTS_PER_COUNT);
         let parsed_bytes =
             documents.map(|value| expanded_bytes(value, path.len())).fold(0, usize::saturating_add);
+
         // Comments take no memory, but time.
         let item_bytes = parsed_bytes.saturating_mul(weight).max(stored.len());
         self.bytes = self.bytes.saturating_add(place_bytes).saturating_add(item_bytes);

@@ -36,7 +36,8 @@ pub(super) fn mark(written: &mut Value, typed: &Value) {
         Value::Object(map) => map.iter_mut().for_each(|(name, value)| mark(value, &typed[name])),
         Value::Array(list) => list.iter_mut().enumerate().for_each(|(at, value)| mark(value, &typed[at])),
         Value::String(text) => {
-            *text = Marked { text, is_literal: typed.is_number() || typed.is_boolean() }.encode()
+            let is_literal = typed.is_number() || typed.is_boolean();
+            *text = Marked { text, is_literal }.encode();
         }
         _ => {}
     }

@@ -16,6 +16,8 @@ const VALIDATE_MAX: Duration = Duration::from_secs(5);
 /// Time for trying other readings. Each attempt may mend a single value, and converts all of them.
 const READINGS_TIME_MAX: Duration = Duration::from_secs(10);
 const UNUSED_NAMES_MAX: usize = 100;
+/// Most lines of a refusal that an error repeats.
+const FAULTS_MAX: usize = 10;
 const PATH_MARK: &str = " path=\"";
 
 /// Why the callback of a language binding rejected a configuration. That callback both builds the typed value and
@@ -51,6 +53,7 @@ pub(super) async fn accept<T: DeserializeOwned>(
     let hide = |why: &str, tree: &Value| {
         redact(why, [tree, alternative].into_iter().chain(old.map(|old| &old.tree)))
     };
+
     let start = tokio::time::Instant::now();
     loop {
         let why = match attempt(tree, old.map(|old| old.value.clone()), validate).await {
@@ -61,10 +64,11 @@ pub(super) async fn accept<T: DeserializeOwned>(
                 return Err(Error::new(ErrorKind::Rejected, text));
             }
         };
-        let paths = why.lines().filter_map(split_path);
+
+        let paths = why.lines().filter_map(split_path).map(|(_, path)| path);
         let is_late = start.elapsed() > READINGS_TIME_MAX;
-        if is_late || paths.filter(|(_, path)| tree::copy_value(tree, alternative, path)).count() == 0 {
-            let faults = why.lines().take(10).map(|line| match split_path(line) {
+        if is_late || !tree::copy_values(tree, alternative, paths) {
+            let faults = why.lines().take(FAULTS_MAX).map(|line| match split_path(line) {
                 Some((fault, path)) => format!("{} path={path:?}", hide(fault, tree)),
                 None => hide(line, tree),
             });
@@ -72,6 +76,7 @@ pub(super) async fn accept<T: DeserializeOwned>(
                 format!("configuration does not fit its type: {}", faults.collect::<Vec<_>>().join("; "));
             return Err(Error::new(ErrorKind::InvalidConfig, text));
         }
+
         // This thread also renews leases.
         tokio::task::yield_now().await;
     }
@@ -93,6 +98,7 @@ async fn attempt<T: DeserializeOwned>(
         .map_err(|error| {
             Refusal::Misfit(format!("{}{PATH_MARK}{}\"", error.inner(), place_of(error.path())))
         })?;
+
     unused.truncate(UNUSED_NAMES_MAX);
     if !unused.is_empty() {
         tracing::warn!(
@@ -100,17 +106,17 @@ async fn attempt<T: DeserializeOwned>(
             "the model has no field for these items; to put a file at the root, name it _ as in _.yaml"
         );
     }
-    if let Some(validate) = validate {
-        let mut check = validate(old, value.clone());
-        match tokio::time::timeout(VALIDATE_MAX, &mut check).await {
-            Ok(verdict) => verdict.map_err(|_| Refusal::rejected("validator panicked"))??,
-            Err(_) => {
-                check.abort();
-                return Err(Refusal::rejected("validator timed out after 5 s"));
-            }
+
+    let Some(validate) = validate else { return Ok(value) };
+    let mut check = validate(old, value.clone());
+    match tokio::time::timeout(VALIDATE_MAX, &mut check).await {
+        Ok(Ok(verdict)) => verdict.map(|()| value),
+        Ok(Err(_)) => Err(Refusal::rejected("validator panicked")),
+        Err(_) => {
+            check.abort();
+            Err(Refusal::rejected("validator timed out after 5 s"))
         }
     }
-    Ok(value)
 }
 
 /// Formats the location of a deserialization error as a slash-separated path, such as `limits/rps`.

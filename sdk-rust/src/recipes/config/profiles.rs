@@ -15,6 +15,8 @@ const CONDITION_BYTES_MAX: usize = 512;
 const COMBINED_MAX: usize = 8;
 /// Most sets of profiles that a publisher checks.
 const CHOICES_MAX: usize = 128;
+/// Number of segments in `spring.profiles.group`.
+const GROUP_PREFIX_SEGMENTS: usize = 3;
 
 /// Names of profiles.
 pub(super) type Profiles = BTreeSet<String>;
@@ -57,7 +59,9 @@ impl Expression {
             operands.push(operand);
             rest = after;
         }
-        Some((if operator == '&' { Self::All(operands) } else { Self::Any(operands) }, rest))
+
+        let expression = if operator == '&' { Self::All(operands) } else { Self::Any(operands) };
+        Some((expression, rest))
     }
 
     fn parse_operand(text: &str) -> Option<(Self, &str)> {
@@ -65,12 +69,16 @@ impl Expression {
         if let Some(negated) = text.strip_prefix('!') {
             let (operand, rest) = Self::parse_operand(negated)?;
             // Spring extends a double negation to the operands after it.
-            return (!matches!(operand, Self::Not(_))).then(|| (Self::Not(operand.into()), rest));
+            if matches!(operand, Self::Not(_)) {
+                return None;
+            }
+            return Some((Self::Not(operand.into()), rest));
         }
         if let Some(inner) = text.strip_prefix('(') {
             let (expression, rest) = Self::parse(inner)?;
             return Some((expression, rest.strip_prefix(')')?.trim_start()));
         }
+
         let (name, rest) = text.split_at(text.find(OPERATORS).unwrap_or(text.len()));
         (!name.is_empty()).then(|| (Self::Profile(name.trim_end().to_owned()), rest))
     }
@@ -106,8 +114,9 @@ impl Expression {
             chosen.map(|(_, name)| name.clone()).collect()
         };
         // The empty set would activate the profiles that the items name.
-        let candidates =
-            std::iter::once([DEFAULT.to_owned()].into()).chain((1..1 << names.len()).map(subset));
+        let only_default = Profiles::from([DEFAULT.to_owned()]);
+        let subsets = (1..1 << names.len()).map(subset);
+        let candidates = std::iter::once(only_default).chain(subsets);
         Ok(candidates.filter(|profiles| self.matches(profiles)).min_by_key(Profiles::len))
     }
 }
@@ -134,43 +143,46 @@ impl Settings {
         for (name, value) in &properties {
             let text = value.as_str().unwrap_or_default();
             let is_element = spring::segments(name).last().and_then(Segment::index).is_some();
-            let name = name.rsplit_once('[').filter(|_| is_element).map_or(name.as_str(), |(list, _)| list);
+
+            let name = match name.rsplit_once('[') {
+                Some((list, _)) if is_element => list,
+                _ => name.as_str(),
+            };
             let list = match spring::uniform(name).as_str() {
                 "spring/config/activate/onprofile/" => &mut conditions,
                 "spring/profiles/active/" => settings.active.get_or_insert_default(),
                 "spring/profiles/default/" => settings.default.get_or_insert_default(),
                 "spring/profiles/include/" => &mut settings.include,
                 form if form.starts_with("spring/profiles/group/") => {
-                    let group: Vec<_> = spring::segments(name).skip(3).map(|segment| segment.text).collect();
+                    let after_prefix = spring::segments(name).skip(GROUP_PREFIX_SEGMENTS);
+                    let group: Vec<_> = after_prefix.map(|segment| segment.text).collect();
                     settings.groups.entry(group.join(".")).or_default()
                 }
-                form => match refusal(form).filter(|_| !text.is_empty()) {
-                    Some(why) => return Err(why.to_owned()),
-                    None => continue,
+                form => match refusal(form) {
+                    Some(why) if !text.is_empty() => return Err(why.to_owned()),
+                    _ => continue,
                 },
             };
+
             let elements = text.split(|next| next == ',' && !is_element).map(str::trim);
-            list.extend(
-                elements.filter(|element| !element.is_empty()).take(CHOICES_MAX + 1).map(str::to_owned),
-            );
+            let names = elements.filter(|element| !element.is_empty());
+            list.extend(names.take(CHOICES_MAX + 1).map(str::to_owned));
             if list.len() > CHOICES_MAX {
                 return Err(format!("list has more than {CHOICES_MAX} profiles, remove some"));
             }
         }
 
         settings.conditions = parse_conditions(&conditions)?;
-        let activates = settings.active.is_some()
-            || settings.default.is_some()
-            || !settings.include.is_empty()
-            || !settings.groups.is_empty();
-        if activates && settings.is_conditional() {
-            return Err(
-                "a document with on-profile cannot activate profiles; move spring.profiles.* to a document \
-                        without it, and write an include as spring.profiles.group.PROFILE"
-                    .to_owned(),
-            );
+        if settings.activates_profiles() && settings.is_conditional() {
+            let why = "a document with on-profile cannot activate profiles; move spring.profiles.* to a document \
+                       without it, and write an include as spring.profiles.group.PROFILE";
+            return Err(why.to_owned());
         }
         Ok(settings)
+    }
+
+    fn activates_profiles(&self) -> bool {
+        self.active.is_some() || self.default.is_some() || !self.include.is_empty() || !self.groups.is_empty()
     }
 
     pub fn is_conditional(&self) -> bool {
@@ -202,16 +214,19 @@ fn parse_conditions(texts: &[String]) -> Result<Vec<Expression>, String> {
     if texts.iter().map(String::len).sum::<usize>() > CONDITION_BYTES_MAX {
         return Err(format!("on-profile exceeds {CONDITION_BYTES_MAX} bytes, use spring.profiles.group"));
     }
-    let parse = |text: &String| match Expression::parse(text) {
-        _ if has_placeholder(text) => {
-            Err("on-profile has a placeholder, write the name of the profile".to_owned())
-        }
+    texts.iter().map(|text| parse_condition(text)).collect()
+}
+
+fn parse_condition(text: &str) -> Result<Expression, String> {
+    if has_placeholder(text) {
+        return Err("on-profile has a placeholder, write the name of the profile".to_owned());
+    }
+    match Expression::parse(text) {
         Some((expression, "")) => Ok(expression),
         _ => {
             Err("on-profile is malformed; mix operators only with parentheses, as in (a & !b) | c".to_owned())
         }
-    };
-    texts.iter().map(parse).collect()
+    }
 }
 
 /// Returns the active profiles of a reader that has named some or none. Later documents take precedence.
@@ -236,13 +251,13 @@ pub(super) fn activate(named: &Profiles, documents: &[&Settings]) -> Result<Prof
     let mut active = Profiles::new();
     while let Some(name) = pending.pop() {
         if has_placeholder(&name) {
-            return Err(
-                "placeholders in spring.profiles are not expanded; name the profiles in the reader, as with \
-                        --profile, and remove placeholders from include and group"
-                    .to_owned(),
-            );
+            let why = "placeholders in spring.profiles are not expanded; name the profiles in the reader, as with \
+                       --profile, and remove placeholders from include and group";
+            return Err(why.to_owned());
         }
-        pending.extend(groups.remove(&name).into_iter().flatten().cloned());
+        if let Some(members) = groups.remove(&name) {
+            pending.extend_from_slice(members);
+        }
         active.insert(name);
     }
     Ok(active)

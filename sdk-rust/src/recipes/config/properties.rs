@@ -10,6 +10,8 @@ use super::scalars::plain;
 use super::{profiles, spring};
 
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
+/// Number of hexadecimal digits after `\u`.
+const UNICODE_ESCAPE_DIGITS: usize = 4;
 
 /// A logical line. Its value still has its escapes.
 struct Property {
@@ -35,6 +37,7 @@ fn split_documents(text: &str) -> Result<Vec<Vec<Property>>, String> {
         let mut part = whole.trim_start_matches(BLANKS);
         let previous_mark = comment_mark.take();
         let Some(first) = part.chars().next() else { continue };
+
         if matches!(first, '#' | '!') {
             let is_separator = matches!(whole.trim_end_matches(BLANKS), "#---" | "!---");
             if is_separator && previous_mark != Some(first) {
@@ -43,10 +46,13 @@ fn split_documents(text: &str) -> Result<Vec<Vec<Property>>, String> {
                     return Err(format!("{why} line={number}"));
                 }
                 comment_mark = previous_mark;
-                documents.extend((!current.is_empty()).then(|| std::mem::take(&mut current)));
+                if !current.is_empty() {
+                    documents.push(std::mem::take(&mut current));
+                }
                 check_document_count(documents.len())?;
                 continue;
             }
+
             if current.is_empty() {
                 current = documents.pop().unwrap_or_default();
             }
@@ -55,7 +61,7 @@ fn split_documents(text: &str) -> Result<Vec<Vec<Property>>, String> {
         }
 
         let mut line = String::new();
-        while (part.len() - part.trim_end_matches('\\').len()) % 2 == 1 {
+        while is_continued(part) {
             line += &part[..part.len() - 1];
             part = lines.next().map_or("", |(part, _)| part.trim_start_matches(BLANKS));
         }
@@ -66,13 +72,20 @@ fn split_documents(text: &str) -> Result<Vec<Vec<Property>>, String> {
     Ok(documents)
 }
 
+/// Returns whether a line ends with a backslash that is not escaped.
+fn is_continued(line: &str) -> bool {
+    let backslashes = line.len() - line.trim_end_matches('\\').len();
+    backslashes % 2 == 1
+}
+
 fn invalid_escape(line: usize) -> String {
     format!("invalid \\u escape, write a backslash as \\\\ line={line}")
 }
 
 impl Property {
     fn new(text: &str, line: usize) -> Result<Self, String> {
-        let (key, rest) = text.split_at(find_unescaped(text, "=: \t\x0c").unwrap_or(text.len()));
+        let key_end = find_unescaped(text, "=: \t\x0c").unwrap_or(text.len());
+        let (key, rest) = text.split_at(key_end);
         let key = unescape(key).ok_or_else(|| invalid_escape(line))?;
         let key = key.trim_matches(|next| next <= ' ');
         if key.is_empty() {
@@ -142,6 +155,7 @@ impl<'a> Branch<'a> {
                 "key has more than {DEPTH_MAX} levels, write a name with dots as a[b.c] line={line}"
             ));
         }
+
         let mut branch = self;
         for segment in spring::segments(name) {
             let new = || Box::new(Self { first_line: line, index: segment.index(), ..Self::default() });
@@ -164,6 +178,7 @@ impl<'a> Branch<'a> {
         if let Some(value) = self.value.take() {
             return Ok(value);
         }
+
         let length = self.children.len();
         let is_element = |child: &Self| child.index.is_some_and(|index| index < length) && !child.is_mixed();
         if !self.children.values().all(|child| is_element(child)) {
@@ -191,6 +206,7 @@ impl<'a> Branch<'a> {
                 Some(value) => (value, child.into_object()?),
                 None => (child.into_value()?, Map::new()),
             };
+
             let below = below.into_iter().map(|(key, value)| (format!("{name}.{key}"), value));
             for (key, value) in std::iter::once((name.to_owned(), value)).chain(below) {
                 if map.insert(key, value).is_some() {
@@ -216,17 +232,20 @@ fn unescape(text: &str) -> Option<String> {
     let mut units = Vec::new();
     let mut rest = text.chars();
     while let Some(next) = rest.next() {
-        let plain = match (next == '\\').then(|| rest.next()).flatten() {
+        let escaped = if next == '\\' { rest.next() } else { None };
+        let plain = match escaped {
             Some('u') => {
-                units.push(u16::from_str_radix(rest.as_str().get(..4)?, 16).ok()?);
-                rest.nth(3);
+                let digits = rest.as_str().get(..UNICODE_ESCAPE_DIGITS)?;
+                units.push(u16::from_str_radix(digits, 16).ok()?);
+                rest.nth(UNICODE_ESCAPE_DIGITS - 1);
                 continue;
             }
             Some('n') => '\n',
             Some('r') => '\r',
             Some('t') => '\t',
             Some('f') => '\x0c',
-            other => other.unwrap_or(next),
+            Some(other) => other,
+            None => next,
         };
         units.extend_from_slice(plain.encode_utf16(&mut [0; 2]));
     }
@@ -238,7 +257,10 @@ pub(super) fn dotenv(text: &str, reading: Reading) -> Result<Value, String> {
     let mut variables = Map::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
-        let refuse = |why| format!("{why} line={}", text[..text.len() - rest.len()].split('\n').count());
+        let refuse = |why| {
+            let parsed = &text[..text.len() - rest.len()];
+            format!("{why} line={}", parsed.split('\n').count())
+        };
         if !rest.starts_with('#') {
             let (name, value, after) = variable(rest, reading).ok_or_else(|| {
                 refuse("expected NAME=value, with matching quotes; end a plain item's name with .txt")
@@ -256,8 +278,11 @@ pub(super) fn dotenv(text: &str, reading: Reading) -> Result<Value, String> {
 /// Returns the name and the value of the first variable, and the text after them.
 fn variable(text: &str, reading: Reading) -> Option<(&str, Value, &str)> {
     let (name, rest) = text.strip_prefix("export ").unwrap_or(text).split_once('=')?;
-    let name = Some(name.trim_matches(BLANKS))
-        .filter(|name| !name.is_empty() && !name.contains(char::is_whitespace))?;
+    let name = name.trim_matches(BLANKS);
+    if name.is_empty() || name.contains(char::is_whitespace) {
+        return None;
+    }
+
     let (value, after) = match rest.trim_start_matches(BLANKS).split_at_checked(1) {
         Some(("'", quoted)) => quoted.split_once('\'').map(|(value, after)| (value.into(), after))?,
         Some(("\"", quoted)) => {
@@ -268,10 +293,12 @@ fn variable(text: &str, reading: Reading) -> Option<(&str, Value, &str)> {
         }
         _ => {
             let line = rest.lines().next().unwrap_or_default();
-            let end = [" #", "\t#"].iter().filter_map(|mark| line.find(mark)).min().unwrap_or(line.len());
+            let comment = [" #", "\t#"].iter().filter_map(|mark| line.find(mark)).min();
+            let end = comment.unwrap_or(line.len());
             (plain(line[..end].trim_matches(BLANKS), reading), &rest[end..])
         }
     };
+
     let trailer = after.lines().next().unwrap_or_default().trim_start();
     (trailer.is_empty() || trailer.starts_with('#')).then_some((name, value, after))
 }

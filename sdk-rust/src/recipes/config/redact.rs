@@ -13,12 +13,8 @@ const MESSAGE_CHARS_MAX: usize = 2000;
 pub fn redact<'a>(message: &str, trees: impl IntoIterator<Item = &'a Value>) -> String {
     let message: String = message.chars().take(MESSAGE_CHARS_MAX).collect();
     let lowercase = message.to_ascii_lowercase();
-    let bytes = lowercase.as_bytes();
-    let is_word =
-        |at: usize| bytes.get(at).is_some_and(|byte| byte.is_ascii_alphanumeric() || !byte.is_ascii());
-    let splits_word = |at: usize| at > 0 && is_word(at - 1) && is_word(at);
-    let mut hidden = vec![false; bytes.len()];
-    let mut harmless: HashSet<_> = bytes.windows(FRAGMENT_BYTES).collect();
+    let mut mask = Mask::new(&lowercase);
+
     let mut pending: Vec<_> = trees.into_iter().collect();
     while let Some(value) = pending.pop() {
         match value {
@@ -29,43 +25,93 @@ pub fn redact<'a>(message: &str, trees: impl IntoIterator<Item = &'a Value>) -> 
                 let plain = value.as_str().unwrap_or_default();
                 let decoded = percent_decode_str(plain).decode_utf8_lossy();
                 for text in [value.to_string().trim_matches('"'), plain, &decoded] {
-                    let text = text.to_ascii_lowercase();
-                    for fragment in text.as_bytes().windows(FRAGMENT_BYTES) {
-                        harmless.remove(fragment);
-                    }
-                    for (at, _) in lowercase.match_indices(&text).take_while(|_| !text.is_empty()) {
-                        if !splits_word(at) && !splits_word(at + text.len()) {
-                            hidden[at..at + text.len()].fill(true);
-                        }
-                    }
+                    mask.hide_value(&text.to_ascii_lowercase());
                 }
             }
         }
     }
-    for (at, _) in bytes.windows(FRAGMENT_BYTES).enumerate().filter(|(_, part)| !harmless.contains(*part)) {
-        hidden[at..at + FRAGMENT_BYTES].fill(true);
+
+    mask.hide_fragments();
+    mask.hide_escapes();
+    mask.apply(&message)
+}
+
+/// The bytes of a message that must be hidden.
+struct Mask<'a> {
+    /// The message in lowercase.
+    message: &'a str,
+    /// One for each byte.
+    hidden: Vec<bool>,
+    /// The fragments of the message that no value has contained so far.
+    harmless: HashSet<&'a [u8]>,
+}
+
+impl<'a> Mask<'a> {
+    fn new(message: &'a str) -> Self {
+        let harmless = message.as_bytes().windows(FRAGMENT_BYTES).collect();
+        Self { message, hidden: vec![false; message.len()], harmless }
     }
-    // An escape hides which value a text comes from, so all of it up to the next spaces is removed.
-    let mut at = 0;
-    for run in bytes.split(|byte| *byte == b' ') {
-        if run.windows(2).any(
-            |pair| matches!(pair, [b'\\', b'u' | b'x' | b'0'..=b'7'] | [b'%', b'0'..=b'9' | b'a'..=b'f']),
-        ) {
-            hidden[at..at + run.len()].fill(true);
+
+    fn splits_word(&self, at: usize) -> bool {
+        let bytes = self.message.as_bytes();
+        let is_word =
+            |at: usize| bytes.get(at).is_some_and(|byte| byte.is_ascii_alphanumeric() || !byte.is_ascii());
+        at > 0 && is_word(at - 1) && is_word(at)
+    }
+
+    /// Hides a lowercase value where it stands as whole words, and records its fragments.
+    fn hide_value(&mut self, value: &str) {
+        if value.is_empty() {
+            return;
         }
-        at += run.len() + 1;
-    }
-    let mut redacted = String::new();
-    let mut start = 0;
-    for end in (1..=bytes.len()).filter(|end| !splits_word(*end)) {
-        if !hidden[start..end].contains(&true) {
-            redacted += &message[start..end];
-        } else if !redacted.ends_with("***") {
-            redacted += "***";
+        for fragment in value.as_bytes().windows(FRAGMENT_BYTES) {
+            self.harmless.remove(fragment);
         }
-        start = end;
+
+        for (start, _) in self.message.match_indices(value) {
+            let end = start + value.len();
+            if !self.splits_word(start) && !self.splits_word(end) {
+                self.hidden[start..end].fill(true);
+            }
+        }
     }
-    redacted
+
+    /// Hides the fragments that any value has contained.
+    fn hide_fragments(&mut self) {
+        for (at, fragment) in self.message.as_bytes().windows(FRAGMENT_BYTES).enumerate() {
+            if !self.harmless.contains(fragment) {
+                self.hidden[at..at + FRAGMENT_BYTES].fill(true);
+            }
+        }
+    }
+
+    /// An escape hides which value a text comes from, so all of it up to the next spaces is removed.
+    fn hide_escapes(&mut self) {
+        let is_escape = |pair: &[u8]| matches!(pair, [b'\\', b'u' | b'x' | b'0'..=b'7'] | [b'%', b'0'..=b'9' | b'a'..=b'f']);
+
+        let mut at = 0;
+        for run in self.message.split(' ') {
+            if run.as_bytes().windows(2).any(is_escape) {
+                self.hidden[at..at + run.len()].fill(true);
+            }
+            at += run.len() + 1;
+        }
+    }
+
+    /// Returns the message in its `original` case, without the words that have a hidden byte.
+    fn apply(&self, original: &str) -> String {
+        let mut redacted = String::new();
+        let mut start = 0;
+        for end in (1..=original.len()).filter(|end| !self.splits_word(*end)) {
+            if !self.hidden[start..end].contains(&true) {
+                redacted += &original[start..end];
+            } else if !redacted.ends_with("***") {
+                redacted += "***";
+            }
+            start = end;
+        }
+        redacted
+    }
 }
 
 #[cfg(test)]

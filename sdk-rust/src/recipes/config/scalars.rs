@@ -89,14 +89,16 @@ pub(super) fn yaml_1_2(text: &str) -> Result<Value, &'static str> {
         "false" | "False" | "FALSE" => return Ok(false.into()),
         _ => {}
     }
+
     let (sign, unsigned) = split_sign(text);
     if matches!(unsigned, ".inf" | ".Inf" | ".INF" | ".nan" | ".NaN" | ".NAN") {
         return Err(NOT_FINITE);
     }
 
     let (radix, digits) = split_radix(unsigned);
-    let is_grouped = !digits.starts_with('0') || radix != 10;
-    if digits.split('_').all(|group| has_only_digits(group, radix)) && (is_grouped || !digits.contains('_')) {
+    let may_be_grouped = !digits.starts_with('0') || radix != 10;
+    let has_only_groups = digits.split('_').all(|group| has_only_digits(group, radix));
+    if has_only_groups && (may_be_grouped || !digits.contains('_')) {
         return integer(&format!("{sign}{}", digits.replace('_', "")), radix);
     }
     if starts_as_number(unsigned) && text.parse::<f64>().is_ok() {
@@ -128,6 +130,7 @@ pub(super) fn yaml_1_1(text: &str) -> Option<String> {
         }
         _ => {}
     }
+
     let (sign, unsigned) = split_sign(text);
     if !starts_as_number(unsigned) || unsigned.starts_with("0o") {
         return None;
@@ -140,6 +143,7 @@ pub(super) fn yaml_1_1(text: &str) -> Option<String> {
         (10, digits) if digits.len() > 1 && digits.starts_with('0') => (8, &digits[1..]),
         other => other,
     };
+
     let digits = digits.replace('_', "");
     if has_only_digits(&digits, radix) {
         return Some(i128::from_str_radix(&format!("{sign}{digits}"), radix).ok()?.to_string());
@@ -149,7 +153,8 @@ pub(super) fn yaml_1_1(text: &str) -> Option<String> {
     if !mantissa.contains('.') && exponent.is_empty() {
         return None;
     }
-    format!("{sign}{}{exponent}", mantissa.replace('_', "")).parse().ok().map(java_double)
+    let number = format!("{sign}{}{exponent}", mantissa.replace('_', ""));
+    number.parse().ok().map(java_double)
 }
 
 /// Reads a number such as `1:30`, which is 90.
@@ -160,17 +165,23 @@ fn base_60(sign: &str, unsigned: &str) -> Option<String> {
 
     let mut value: i32 = first.replace('_', "").parse().ok()?;
     for part in rest.split(':') {
-        let is_digit = |digit: &i32| *digit < BASE && part.len() <= 2 && has_only_digits(part, 10);
+        let digit: i32 = part.parse().ok()?;
+        if digit >= BASE || part.len() > 2 || !has_only_digits(part, 10) {
+            return None;
+        }
         // Spring's parser computes with Java's `int`.
-        value = value.wrapping_mul(BASE).wrapping_add(part.parse().ok().filter(is_digit)?);
+        value = value.wrapping_mul(BASE).wrapping_add(digit);
     }
 
     if fraction.is_empty() {
         let signed = if sign == "-" { value.wrapping_neg() } else { value };
         return (!first.starts_with('0')).then(|| signed.to_string());
     }
-    let number = format!("{sign}{value}{}", fraction.replace('_', "")).parse().ok();
-    number.filter(|_| !fraction.contains(['e', 'E'])).map(java_double)
+    if fraction.contains(['e', 'E']) {
+        return None;
+    }
+    let number = format!("{sign}{value}{}", fraction.replace('_', ""));
+    number.parse().ok().map(java_double)
 }
 
 /// Prints a number as Java's `Double.toString` does.

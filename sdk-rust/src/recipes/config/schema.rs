@@ -44,27 +44,33 @@ pub(super) fn parse(text: &[u8]) -> Result<Value> {
     }
     let schema: Value = serde_json::from_slice(text)
         .map_err(|error| Error::invalid(format!("schema is not JSON: {error}")))?;
+
     let mut pending = vec![&schema];
     while let Some(value) = pending.pop() {
         pending.extend(value.as_array().into_iter().flatten());
         for (keyword, inner) in value.as_object().into_iter().flatten() {
-            let is_local = match (&**keyword, inner.as_str()) {
-                ("$ref", Some(to)) => resolve(&schema, to).is_some(),
-                ("$id", Some(id)) => std::ptr::eq(value, &schema) || id.starts_with('#'),
-                ("$dynamicRef" | "$recursiveRef", Some(_)) => false,
-                _ => true,
-            };
-            if !is_local {
+            if !is_local(&schema, value, keyword, inner) {
                 let text = "schema may refer only to its own parts, as in #/$defs/name";
                 return Err(Error::invalid(format!("{text} {keyword}={inner}")));
             }
             pending.push(inner);
         }
     }
+
     if count_patterns(&schema) > PATTERNS_MAX {
         return Err(too_slow());
     }
     Ok(schema)
+}
+
+/// Returns whether a keyword of `subschema`, with its `argument`, refers to nothing outside of `root`.
+fn is_local(root: &Value, subschema: &Value, keyword: &str, argument: &Value) -> bool {
+    match (keyword, argument.as_str()) {
+        ("$ref", Some(to)) => resolve(root, to).is_some(),
+        ("$id", Some(id)) => std::ptr::eq(subschema, root) || id.starts_with('#'),
+        ("$dynamicRef" | "$recursiveRef", Some(_)) => false,
+        _ => true,
+    }
 }
 
 /// Counts the patterns of a schema. Each counted repetition, as in `.{5000}`, may be compiled on its own.
@@ -80,7 +86,8 @@ fn count_patterns(schema: &Value) -> usize {
 
 /// Returns the memory that each pattern of a schema may take.
 fn pattern_bytes_max(schema: &Value) -> usize {
-    PATTERN_BYTES_MAX.min(PATTERNS_BYTES_MAX / count_patterns(schema).max(1))
+    let share = PATTERNS_BYTES_MAX / count_patterns(schema).max(1);
+    share.min(PATTERN_BYTES_MAX)
 }
 
 /// Returns about the memory of the faults of one subschema, if the value at `at` violates all of it.
@@ -120,6 +127,7 @@ pub(super) async fn check(schema: Bytes, states: Vec<Items>) -> Result<()> {
     let thread = std::thread::Builder::new().name("folkmoot-schema".into()).stack_size(STACK_BYTES);
     let started = thread.spawn(move || result.send(check_now(&schema, &states)));
     started.map_err(|error| Error::internal(format!("no thread for the schema: {error}")))?;
+
     let received = tokio::time::timeout(TIME_MAX, receiver).await.map_err(|_| too_slow())?;
     received.map_err(|_| Error::internal("evaluation of the schema panicked"))?
 }
@@ -128,12 +136,15 @@ fn check_now(schema: &[u8], states: &[Items]) -> Result<()> {
     let schema = parse(schema)?;
     Walk::default().secrets(&schema, &json!({}))?;
     let validator = compile(&schema, pattern_bytes_max(&schema))?;
+
     let start = Instant::now();
     for items in states {
         let parsed = Parsed::new(items, Reading::Default)?;
         let alternative = Parsed::new(items, Reading::Alternative)?;
         parsed.check_profiles(|named| {
-            check_tree(&schema, &validator, parsed.tree(named, None)?, &alternative.tree(named, None)?, start)
+            let tree = parsed.tree(named, None)?;
+            let alternative = alternative.tree(named, None)?;
+            check_tree(&schema, &validator, tree, &alternative, start)
         })?;
     }
     Ok(())
@@ -153,20 +164,28 @@ fn check_tree(
             "configuration violates the schema, and is too large to list its faults; validate it locally";
         return Err(Error::new(ErrorKind::InvalidConfig, text));
     }
+
     loop {
         if start.elapsed() > TIME_MAX {
             return Err(too_slow());
         }
+
         let mut faults = BTreeSet::new();
         let mut mistyped = Vec::new();
-        validator.iter_errors(&tree).for_each(|error| collect(&error, &secrets, &mut faults, &mut mistyped));
+        for error in validator.iter_errors(&tree) {
+            collect(&error, &secrets, &mut faults, &mut mistyped);
+        }
         if faults.is_empty() {
             return Ok(());
         }
+
         // As for the model of a reader, `123` may be a text and `0.50` a number (CF-11).
-        if mistyped.iter().filter(|path| tree::copy_value(&mut tree, alternative, path)).count() == 0 {
-            let more = (faults.len() > FAULTS_MAX).then(|| format!("and {} more", faults.len() - FAULTS_MAX));
-            let faults: Vec<_> = faults.into_iter().take(FAULTS_MAX).chain(more).collect();
+        if !tree::copy_values(&mut tree, alternative, mistyped.iter().map(String::as_str)) {
+            let count = faults.len();
+            let mut faults: Vec<_> = faults.into_iter().take(FAULTS_MAX).collect();
+            if count > FAULTS_MAX {
+                faults.push(format!("and {} more", count - FAULTS_MAX));
+            }
             let text = format!("configuration violates the schema: {}", faults.join("; "));
             return Err(Error::new(ErrorKind::InvalidConfig, text));
         }
@@ -201,14 +220,16 @@ fn collect(
         let is_other_type = |inner: &ValidationError<'_>| {
             matches!(inner.kind(), Kind::Type { .. }) && inner.instance_path() == error.instance_path()
         };
-        if let Some(nearest) = context
-            .iter()
-            .filter(|branch| !branch.is_empty())
-            .min_by_key(|branch| (branch.iter().any(is_other_type), branch.len()))
-        {
-            return nearest.iter().for_each(|inner| collect(inner, secrets, faults, mistyped));
+        let failed = context.iter().filter(|branch| !branch.is_empty());
+        let nearest = failed.min_by_key(|branch| (branch.iter().any(is_other_type), branch.len()));
+        if let Some(nearest) = nearest {
+            for inner in nearest {
+                collect(inner, secrets, faults, mistyped);
+            }
+            return;
         }
     }
+
     let is_other_type = |choice: &Value| choice.is_string() != error.instance().is_string();
     let may_fit = match error.kind() {
         Kind::Type { .. } => true,
@@ -216,15 +237,21 @@ fn collect(
         Kind::Enum { options } => options.as_array().is_some_and(|options| options.iter().any(is_other_type)),
         _ => false,
     };
-    mistyped.extend(may_fit.then(|| path_of(error)));
+    if may_fit {
+        mistyped.push(path_of(error));
+    }
+
     // The names within a secret are secret too, as in a map of tokens.
-    let at =
-        format!("{}{}", error.instance_path().as_str(), if error.instance().is_object() { "/" } else { "" });
-    let secret = at.match_indices('/').map(|(end, _)| &at[..end]).find(|parent| secrets.contains(*parent));
-    faults.insert(match secret {
+    let mut at = error.instance_path().as_str().to_owned();
+    if error.instance().is_object() {
+        at.push('/');
+    }
+    let mut parents = at.match_indices('/').map(|(end, _)| &at[..end]);
+    let fault = match parents.find(|parent| secrets.contains(*parent)) {
         Some(secret) => format!("a part of the secret is invalid path={:?}", secret.trim_start_matches('/')),
         None => describe(error),
-    });
+    };
+    faults.insert(fault);
 }
 
 /// Returns whether a subschema marks its value as a secret.
@@ -261,66 +288,92 @@ impl Walk {
         if depth > DEPTH_MAX {
             return Err(too_slow());
         }
+
         if self.fault_bytes <= FAULTS_BYTES_MAX {
             self.fault_bytes = self.fault_bytes.saturating_add(fault_bytes(schema, at));
         }
         if is_secret(schema) {
             self.found.insert(at.to_owned());
         }
+
         // A validator evaluates the subschemas again to find the unevaluated values.
-        let passes = 1 + ["unevaluatedProperties", "unevaluatedItems"]
-            .iter()
-            .filter_map(|name| schema.get(name))
-            .count();
-        for (keyword, inner) in std::iter::repeat_n(schema.as_object(), passes).flatten().flatten() {
-            let in_place = match (&**keyword, inner) {
-                ("$ref", Value::String(to)) => Vec::from_iter(resolve(root, to)),
-                ("allOf" | "anyOf" | "oneOf", Value::Array(branches)) => branches.iter().collect(),
-                ("dependentSchemas" | "dependencies", Value::Object(branches)) => branches.values().collect(),
-                ("if" | "then" | "else" | "not", _) => vec![inner],
-                _ => Vec::new(),
-            };
-            in_place.into_iter().try_for_each(|inner| self.visit(root, inner, value, at, depth + 1))?;
+        let passes = 1 + present(schema, &["unevaluatedProperties", "unevaluatedItems"]).count();
+        for _ in 0..passes {
+            for (keyword, argument) in schema.as_object().into_iter().flatten() {
+                for inner in subschemas_in_place(root, keyword, argument) {
+                    self.visit(root, inner, value, at, depth + 1)?;
+                }
+            }
         }
+
         for (name, value) in value.as_object().into_iter().flatten() {
             self.step()?;
-            let mut inner = Vec::from_iter(schema["properties"].get(name));
-            for (pattern, matching) in schema["patternProperties"].as_object().into_iter().flatten() {
-                self.step()?;
-                let pattern = self
-                    .patterns
-                    .entry(pattern.clone())
-                    .or_insert_with(|| compile(&json!({ "pattern": pattern }), pattern_bytes_max(root)).ok());
-                inner.extend(
-                    pattern.as_ref().is_none_or(|pattern| pattern.is_valid(&json!(name))).then_some(matching),
-                );
-            }
-            if inner.is_empty() {
-                inner.extend(
-                    ["additionalProperties", "unevaluatedProperties"]
-                        .iter()
-                        .filter_map(|name| schema.get(name)),
-                );
-            }
-            for inner in inner.into_iter().chain(schema.get("propertyNames")) {
+            for inner in self.subschemas_of_property(root, schema, name)? {
                 self.visit(root, inner, value, &pointer(at, name), depth + 1)?;
             }
         }
+
         for (index, value) in value.as_array().into_iter().flatten().enumerate() {
             self.step()?;
-            let rest = || {
-                ["items", "additionalItems", "unevaluatedItems"]
-                    .iter()
-                    .map(|name| &schema[name])
-                    .find(|inner| inner.is_object())
-            };
-            let inner = schema["prefixItems"].get(index).or(schema["items"].get(index)).or_else(rest);
-            for inner in inner.into_iter().chain(schema.get("contains")) {
+            for inner in subschemas_of_element(schema, index) {
                 self.visit(root, inner, value, &format!("{at}/{index}"), depth + 1)?;
             }
         }
         Ok(())
     }
+
+    /// Returns the subschemas that may apply to the property `name` of an object.
+    fn subschemas_of_property<'a>(
+        &mut self,
+        root: &Value,
+        schema: &'a Value,
+        name: &str,
+    ) -> Result<Vec<&'a Value>> {
+        let mut subschemas = Vec::from_iter(schema["properties"].get(name));
+        for (pattern, subschema) in schema["patternProperties"].as_object().into_iter().flatten() {
+            self.step()?;
+            if self.may_match(root, pattern, name) {
+                subschemas.push(subschema);
+            }
+        }
+
+        if subschemas.is_empty() {
+            subschemas.extend(present(schema, &["additionalProperties", "unevaluatedProperties"]));
+        }
+        subschemas.extend(schema.get("propertyNames"));
+        Ok(subschemas)
+    }
+
+    /// A pattern that cannot be compiled may match any name.
+    fn may_match(&mut self, root: &Value, pattern: &str, name: &str) -> bool {
+        let compile = || compile(&json!({ "pattern": pattern }), pattern_bytes_max(root)).ok();
+        let compiled = self.patterns.entry(pattern.to_owned()).or_insert_with(compile);
+        compiled.as_ref().is_none_or(|compiled| compiled.is_valid(&json!(name)))
+    }
+}
+
+/// Returns the arguments of those `keywords` that the schema has.
+fn present<'a>(schema: &'a Value, keywords: &'static [&'static str]) -> impl Iterator<Item = &'a Value> {
+    keywords.iter().filter_map(|keyword| schema.get(keyword))
+}
+
+/// Returns the subschemas of a keyword that apply to the same value as the keyword's schema.
+fn subschemas_in_place<'a>(root: &'a Value, keyword: &str, argument: &'a Value) -> Vec<&'a Value> {
+    match (keyword, argument) {
+        ("$ref", Value::String(to)) => Vec::from_iter(resolve(root, to)),
+        ("allOf" | "anyOf" | "oneOf", Value::Array(branches)) => branches.iter().collect(),
+        ("dependentSchemas" | "dependencies", Value::Object(branches)) => branches.values().collect(),
+        ("if" | "then" | "else" | "not", _) => vec![argument],
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the subschemas that may apply to the element at `index` of a list.
+fn subschemas_of_element(schema: &Value, index: usize) -> impl Iterator<Item = &Value> {
+    let by_position = schema["prefixItems"].get(index).or(schema["items"].get(index));
+    let for_the_rest =
+        || present(schema, &["items", "additionalItems", "unevaluatedItems"]).find(|inner| inner.is_object());
+    by_position.or_else(for_the_rest).into_iter().chain(schema.get("contains"))
 }
 
 /// Appends a name to a JSON pointer.

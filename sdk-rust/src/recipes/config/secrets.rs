@@ -86,6 +86,7 @@ impl Config {
         if !is_plain(&self.namespace) {
             return Ok(self.snapshot().await?.secrets(None));
         }
+
         // Plain keys may be the stored form of namespaces, where the secrets have other places.
         let covered = match self.namespace.strip_prefix("config/").and_then(|rest| rest.split('/').next()) {
             None => Vec::new(),
@@ -136,6 +137,7 @@ impl Secrets {
             found.extend(self.known.iter().filter(|at| tree.pointer(at).is_some()).cloned());
             found.extend(self.marked(tree)?);
         }
+
         let names: BTreeSet<_> = found.iter().map(|at| uniform(at)).collect();
         let is_secret = |name: &str| names.contains(name) || self.known_names.contains(name);
 
@@ -143,10 +145,13 @@ impl Secrets {
         while let Some((at, name, value)) = pending.pop() {
             let form = uniform(&at);
             let mut parents = form.match_indices('/').take(LEVELS_MAX).map(|(end, _)| &form[..=end]);
-            if parents.any(is_secret) || at.contains(['.', '[']) && self.marks_name(&name)? {
+            let has_secret_parent = parents.any(is_secret);
+            let has_compound_key = at.contains(['.', '[']);
+            if has_secret_parent || (has_compound_key && self.marks_name(&name)?) {
                 found.insert(at);
                 continue;
             }
+
             for (key, inner) in value.as_object().into_iter().flatten() {
                 pending.push((schema::pointer(&at, key), spring::join(&name, key), inner));
             }
@@ -176,6 +181,7 @@ impl Secrets {
     }
 
     fn hide_trees(&self, trees: &mut [Value]) -> bool {
+        // The empty pointer hides the whole tree.
         let found = self.find(trees).unwrap_or_else(|| [String::new()].into());
         for pointer in &found {
             for value in trees.iter_mut().filter_map(|tree| tree.pointer_mut(pointer)) {
@@ -198,10 +204,13 @@ impl Secrets {
     pub fn change(&self, path: &str, before: Option<&[u8]>, after: Option<&[u8]>) -> ItemChange {
         let versions = [before, after].map(|value| value.map(|value| (value, self.hide_item(path, value))));
         let has_secret = versions.iter().flatten().any(|(_, hidden)| hidden.is_some());
+
         // The other version is shown as JSON too, because it may have the secret in a comment.
-        let plain = |value| match has_secret.then(|| Placed::new(path, value)).flatten() {
-            Some(item) => item.text(),
-            None => String::from_utf8_lossy(value).into_owned(),
+        let plain = |value| {
+            if has_secret && let Some(item) = Placed::new(path, value) {
+                return item.text();
+            }
+            String::from_utf8_lossy(value).into_owned()
         };
         let [before, after] =
             versions.map(|version| version.map(|(value, hidden)| hidden.unwrap_or_else(|| plain(value))));
@@ -213,21 +222,32 @@ impl Secrets {
         &self,
         items: impl Iterator<Item = (&'a String, &'a Bytes)>,
     ) -> BTreeSet<String> {
-        let items: BTreeSet<_> = items.filter(|_| !self.is_empty()).collect();
-        items
-            .into_iter()
-            .filter_map(|(path, value)| self.find(&Placed::new(path, value)?.trees))
-            .flatten()
-            .collect()
+        if self.is_empty() {
+            return BTreeSet::new();
+        }
+
+        let distinct: BTreeSet<_> = items.collect();
+        let mut places = BTreeSet::new();
+        for (path, value) in distinct {
+            if let Some(item) = Placed::new(path, value)
+                && let Some(found) = self.find(&item.trees)
+            {
+                places.extend(found);
+            }
+        }
+        places
     }
 
     /// Refuses to replace a secret by its mask, as an edit of the output would.
     pub(super) fn check_unmasked(&self, changes: &Changes) -> Result<()> {
-        for item in changes
-            .iter()
-            .filter(|_| !self.is_empty())
-            .filter_map(|(path, value)| Placed::new(path, value.as_ref()?))
-        {
+        if self.is_empty() {
+            return Ok(());
+        }
+
+        for (path, value) in changes {
+            let Some(value) = value else { continue };
+            let Some(item) = Placed::new(path, value) else { continue };
+
             let is_masked = |at: &String| {
                 item.trees.iter().filter_map(|tree| tree.pointer(at)).any(|value| value == MASK)
             };
@@ -275,7 +295,8 @@ mod tests {
             let mut value = json!({ "a": value });
             for _ in 0..folders {
                 if let Some(inner) = value.get("a").cloned() {
-                    (path, value) = (path + "a/", inner);
+                    path += "a/";
+                    value = inner;
                 }
             }
             let shown = secrets.hide_item(&(path + "_.json"), &value.to_string().as_bytes()[cut..]);

@@ -16,7 +16,9 @@ pub(super) struct Segment<'a> {
 
 impl Segment<'_> {
     pub fn index(self) -> Option<usize> {
-        self.text.parse().ok().filter(|index: &usize| self.is_bracketed && index.to_string() == self.text)
+        let index: usize = self.text.parse().ok()?;
+        let is_index = self.is_bracketed && index.to_string() == self.text;
+        is_index.then_some(index)
     }
 }
 
@@ -55,7 +57,8 @@ pub(super) fn uniform(name: &str) -> String {
 /// Returns a key of a format that Spring does not read. Outside brackets, Spring would drop its special characters.
 pub(super) fn protect(key: &str) -> String {
     let is_safe = |next: char| next.is_ascii_alphanumeric() || "-._".contains(next);
-    if key.chars().take_while(|next| *next != '[').all(is_safe) { key.to_owned() } else { format!("[{key}]") }
+    let mut before_brackets = key.chars().take_while(|next| *next != '[');
+    if before_brackets.all(is_safe) { key.to_owned() } else { format!("[{key}]") }
 }
 
 /// Adds the values of a tree as texts, with names such as `a.b[0]`. `spell` converts each key.
@@ -105,8 +108,11 @@ pub(super) fn retain(
 fn list_of(name: &str) -> Option<(String, usize)> {
     name.match_indices('[').find_map(|(start, _)| {
         let rest = &name[start + 1..];
-        let after = rest.trim_start_matches(|next: char| next.is_ascii_digit());
-        let index = rest[..rest.len() - after.len()].parse().ok().filter(|_| after.starts_with(']'))?;
+        let (digits, _) = rest.split_once(|next: char| !next.is_ascii_digit())?;
+        if !rest[digits.len()..].starts_with(']') {
+            return None;
+        }
+        let index = digits.parse().ok()?;
         Some((uniform(&name[..start]), index))
     })
 }
@@ -115,10 +121,19 @@ fn list_of(name: &str) -> Option<(String, usize)> {
 fn indexed_lists(map: &mut Map<String, Value>) -> HashSet<String> {
     let mut lists = HashSet::new();
     retain(map, "", &mut |name, _| {
-        lists.extend(list_of(name).filter(|(_, index)| *index == 0).map(|(list, _)| list));
+        if let Some((list, 0)) = list_of(name) {
+            lists.insert(list);
+        }
         true
     });
     lists
+}
+
+/// The new value of a property.
+struct Replacement {
+    value: Value,
+    /// Number of spellings that have received it.
+    uses: usize,
 }
 
 /// Sets the values of `base` that `over` has under any spelling, and removes the lists that `over` replaces. Returns the
@@ -126,10 +141,11 @@ fn indexed_lists(map: &mut Map<String, Value>) -> HashSet<String> {
 fn update(base: &mut Map<String, Value>, over: &mut Map<String, Value>) -> HashSet<String> {
     let old_lists = indexed_lists(base);
     let new_lists = indexed_lists(over);
+
     let mut values = HashMap::new();
     let mut spellings = HashMap::new();
     retain(over, "", &mut |name, value| {
-        values.insert(name.to_owned(), (value.clone(), 0));
+        values.insert(name.to_owned(), Replacement { value: value.clone(), uses: 0 });
         spellings.entry(uniform(name)).or_insert_with(|| name.to_owned());
         true
     });
@@ -141,18 +157,20 @@ fn update(base: &mut Map<String, Value>, over: &mut Map<String, Value>) -> HashS
         {
             return false;
         }
+
         let form = uniform(name);
         let Some(first) = spellings.get(&form) else { return !new_lists.contains(&form) };
         let spelling = if values.contains_key(name) { name } else { first };
-        let (new, uses) = values.get_mut(spelling).expect("each spelling has a value");
-        if *uses == SPELLINGS_MAX {
+        let replacement = values.get_mut(spelling).expect("each spelling has a value");
+        if replacement.uses == SPELLINGS_MAX {
             return false;
         }
-        *uses += 1;
-        value.clone_from(new);
+        replacement.uses += 1;
+        value.clone_from(&replacement.value);
         true
     });
-    values.into_iter().filter(|(_, (_, uses))| *uses > 0).map(|(name, _)| name).collect()
+
+    values.into_iter().filter(|(_, replacement)| replacement.uses > 0).map(|(name, _)| name).collect()
 }
 
 /// Overrides flat properties. Both spellings of a name remain, because a placeholder may need the exact one.
@@ -169,20 +187,27 @@ pub(super) fn override_tree(base: &mut Map<String, Value>, mut over: Map<String,
         let used = update(base, &mut over);
         retain(&mut over, "", &mut |name, _| !used.contains(name));
     }
-    over.into_iter().for_each(|(key, value)| add(base, key, value));
+    add_all(base, over);
+}
+
+fn add_all(map: &mut Map<String, Value>, new: Map<String, Value>) {
+    for (key, value) in new {
+        add(map, key, value);
+    }
 }
 
 /// Adds a value without discarding another. If `a` has both a value and the key `b` below it, that key becomes `a.b`.
 fn add(map: &mut Map<String, Value>, key: String, value: Value) {
     let below = match (map.entry(key.clone()).or_insert(Value::Null), value) {
-        (Value::Object(old), Value::Object(new)) => {
-            return new.into_iter().for_each(|(key, value)| add(old, key, value));
-        }
+        (Value::Object(old), Value::Object(new)) => return add_all(old, new),
         (Value::Object(_), Value::Null) => return,
         (old, new @ Value::Object(_)) if !old.is_null() => new,
         (old, new) => std::mem::replace(old, new),
     };
+
     if let Value::Object(below) = below {
-        below.into_iter().for_each(|(inner, value)| add(map, join(&key, &inner), value));
+        for (inner, value) in below {
+            add(map, join(&key, &inner), value);
+        }
     }
 }

@@ -37,13 +37,22 @@ fn overrides(base: &Value, over: &Value) -> bool {
         (Value::Object(base), Value::Object(over)) => {
             // One large item may be compared with thousands of small ones.
             let smaller = if base.len() < over.len() { base } else { over };
-            smaller
-                .keys()
-                .filter_map(|key| base.get(key).zip(over.get(key)))
-                .any(|(base, over)| overrides(base, over))
+            smaller.keys().any(|key| match (base.get(key), over.get(key)) {
+                (Some(base), Some(over)) => overrides(base, over),
+                _ => false,
+            })
         }
         _ => !base.is_null(),
     }
+}
+
+/// Calls [`copy_value`] for all `paths`. Returns whether any call changed `tree`.
+pub(super) fn copy_values<'a>(tree: &mut Value, other: &Value, paths: impl Iterator<Item = &'a str>) -> bool {
+    let mut has_changed = false;
+    for path in paths {
+        has_changed |= copy_value(tree, other, path);
+    }
+    has_changed
 }
 
 /// Copies the single value at `path` from `other`, which has the same shape. Returns whether that changed `tree`.
@@ -51,7 +60,9 @@ pub(crate) fn copy_value(tree: &mut Value, other: &Value, path: &str) -> bool {
     let pointer = format!("/{}", path.replace('~', "~0"));
     match (tree.pointer_mut(&pointer), other.pointer(&pointer)) {
         (Some(value), Some(other)) if !other.is_object() && !other.is_array() => {
-            std::mem::replace(value, other.clone()) != *other
+            let has_changed = *value != *other;
+            *value = other.clone();
+            has_changed
         }
         _ => false,
     }
@@ -65,6 +76,7 @@ fn place(root: &mut Value, place: &str, value: Value) -> bool {
     if is_folder {
         names.pop();
     }
+
     let mut at = root;
     for name in &names {
         let Some(folder) = at.as_object_mut() else { return false };
@@ -73,6 +85,7 @@ fn place(root: &mut Value, place: &str, value: Value) -> bool {
             *at = Value::Object(Map::new());
         }
     }
+
     let is_new = !is_folder && at.as_object().is_some_and(Map::is_empty) && !names.is_empty();
     match (&*at, &value) {
         _ if is_new => *at = value,
@@ -106,37 +119,46 @@ impl ItemConflict {
     }
 }
 
-/// Parsed items: path, place in the tree and value.
-type Placed<'a> = Vec<(&'a str, &'a str, Value)>;
+/// The value of an item for one reader.
+struct Placed<'a> {
+    path: &'a str,
+    /// Its place in the tree.
+    place: &'a str,
+    value: Value,
+}
 
-/// Returns the tree that has only this item; `None` if the item is invalid by itself.
-fn alone(at: &str, value: &Value) -> Option<Value> {
-    let mut tree = Value::Object(Map::new());
-    place(&mut tree, at, value.clone()).then_some(tree)
+impl Placed<'_> {
+    /// Returns the tree that has only this item; `None` if the item is invalid by itself.
+    fn alone(&self) -> Option<Value> {
+        let mut tree = Value::Object(Map::new());
+        place(&mut tree, self.place, self.value.clone()).then_some(tree)
+    }
 }
 
 /// Fails at the first conflict, or with `changed` at the first that involves one of those items.
-fn assemble(items: &Placed<'_>, changed: Option<&[&str]>) -> Result<Value, ItemConflict> {
+fn assemble(items: &[Placed<'_>], changed: Option<&[&str]>) -> Result<Value, ItemConflict> {
     let mut root = Value::Object(Map::new());
     let mut changed_trees = Vec::new();
-    for (index, (path, at, value)) in items.iter().enumerate() {
-        let is_changed = changed.is_some_and(|changed| changed.contains(path));
-        if place(&mut root, at, value.clone()) {
-            if is_changed {
-                changed_trees.extend(alone(at, value).map(|tree| (*path, tree)));
+    for (index, item) in items.iter().enumerate() {
+        let is_changed = changed.is_some_and(|changed| changed.contains(&item.path));
+        if place(&mut root, item.place, item.value.clone()) {
+            if is_changed && let Some(tree) = item.alone() {
+                changed_trees.push((item.path, tree));
             }
             continue;
         }
 
-        let own = alone(at, value);
+        let own = item.alone();
         let contradicts = |other: &Value| own.as_ref().is_some_and(|own| overrides(other, own));
-        let conflict =
-            |other: Option<&str>| ItemConflict { path: (*path).to_owned(), other: other.map(str::to_owned) };
+        let conflict = |other: Option<&str>| ItemConflict {
+            path: item.path.to_owned(),
+            other: other.map(str::to_owned),
+        };
+
         if changed.is_none() || is_changed {
-            let other = items[..index]
-                .iter()
-                .find(|(_, at, value)| alone(at, value).as_ref().is_some_and(contradicts));
-            return Err(conflict(other.map(|(other, ..)| *other)));
+            let earlier = &items[..index];
+            let other = earlier.iter().find(|other| other.alone().as_ref().is_some_and(contradicts));
+            return Err(conflict(other.map(|other| other.path)));
         }
         if let Some((other, _)) = changed_trees.iter().find(|(_, tree)| contradicts(tree)) {
             return Err(conflict(Some(other)));
@@ -179,13 +201,13 @@ impl<'a> Parsed<'a> {
 
         let has_profiles = choices.iter().any(|named| !named.is_empty());
         for named in &choices {
-            check(named).map_err(|error| match has_profiles {
-                true => Error::new(
-                    error.kind(),
-                    format!("{} profiles={:?}", error.message(), Vec::from_iter(named)),
-                ),
-                false => error,
-            })?;
+            match check(named) {
+                Err(error) if has_profiles => {
+                    let text = format!("{} profiles={:?}", error.message(), Vec::from_iter(named));
+                    return Err(Error::new(error.kind(), text));
+                }
+                result => result?,
+            }
         }
         Ok(())
     }
@@ -196,17 +218,18 @@ impl<'a> Parsed<'a> {
 
     /// Selects the documents for a reader that names these profiles. The files at the root of all its namespaces
     /// configure one application, so they share the settings `root`. Any other file has only its own.
-    fn select(&self, named: &Profiles, root: &[&Settings]) -> Result<Placed<'_>> {
+    fn select(&self, named: &Profiles, root: &[&Settings]) -> Result<Vec<Placed<'_>>> {
         let at_root = profiles::activate(named, root).map_err(invalid)?;
-        let mut placed = Placed::new();
+        let mut placed = Vec::new();
         for (path, item) in &self.items {
             let value = if item.names().is_empty() {
                 item.value(&at_root)
             } else {
-                let active = profiles::activate(named, &Vec::from_iter(item.settings()));
-                item.value(&active.map_err(|why| invalid(format!("{why} path={path:?}")))?)
+                let active = profiles::activate(named, &Vec::from_iter(item.settings()))
+                    .map_err(|why| invalid(format!("{why} path={path:?}")))?;
+                item.value(&active)
             };
-            placed.push((path, &item.place, value));
+            placed.push(Placed { path, place: &item.place, value });
         }
         Ok(placed)
     }
@@ -218,13 +241,13 @@ impl<'a> Parsed<'a> {
     }
 
     /// Joins the selected values of [`Reading::Spring`].
-    fn properties(&self, placed: &Placed<'_>) -> Result<Map<String, Value>> {
+    fn properties(&self, placed: &[Placed<'_>]) -> Result<Map<String, Value>> {
         let mut all = Map::new();
-        for ((path, item), (.., value)) in self.items.iter().zip(placed) {
-            let prefix = item
-                .names()
-                .iter()
-                .fold(String::new(), |parent, name| spring::join(&parent, &spring::protect(name)));
+        for ((path, item), Placed { value, .. }) in self.items.iter().zip(placed) {
+            let mut prefix = String::new();
+            for name in item.names() {
+                prefix = spring::join(&prefix, &spring::protect(name));
+            }
             let mut own = Map::new();
             spring::flatten(&prefix, value, str::to_owned, &mut own);
 
@@ -299,7 +322,8 @@ impl Selection {
                     spring::override_properties(properties, layer.properties(&placed).map_err(locate)?);
                 }
                 tree => {
-                    overlay(tree, assemble(&placed, None).map_err(|conflict| locate(conflict.into_error()))?)
+                    let own = assemble(&placed, None).map_err(|conflict| locate(conflict.into_error()))?;
+                    overlay(tree, own);
                 }
             }
         }

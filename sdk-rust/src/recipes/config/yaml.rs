@@ -12,6 +12,8 @@ use super::{profiles, scalars};
 
 /// Most levels of a document, with its aliases expanded.
 const LEVELS_MAX: usize = 64;
+/// The parser's anchor for a node that has none.
+const NO_ANCHOR: usize = 0;
 
 type Entries = Vec<(Scalar, Rc<Node>)>;
 
@@ -34,11 +36,14 @@ impl Scalar {
     }
 
     fn as_key(&self, reading: Reading) -> String {
-        let is_typed = self.is_plain && reading == Reading::Spring;
-        match is_typed.then(|| scalars::yaml_1_1(&self.text)).flatten() {
-            Some(typed) if !typed.is_empty() => format!("[{typed}]"),
-            _ => self.text.clone(),
+        if self.is_plain
+            && reading == Reading::Spring
+            && let Some(typed) = scalars::yaml_1_1(&self.text)
+            && !typed.is_empty()
+        {
+            return format!("[{typed}]");
         }
+        self.text.clone()
     }
 }
 
@@ -54,13 +59,11 @@ impl Node {
 
     fn read_entries(&self, reading: Reading, is_wanted: fn(&str) -> bool) -> Result<Value, String> {
         let mut map = Map::new();
-        if let Self::Mapping(entries) = self {
-            for (key, node) in entries.iter().filter(|(key, _)| is_wanted(&key.text)) {
-                if map.insert(key.as_key(reading), node.read(reading)?).is_some() {
-                    return Err(
-                        "two keys are the same number or boolean for Spring, put them in quotes".into()
-                    );
-                }
+        let Self::Mapping(entries) = self else { return Ok(map.into()) };
+
+        for (key, node) in entries.iter().filter(|(key, _)| is_wanted(&key.text)) {
+            if map.insert(key.as_key(reading), node.read(reading)?).is_some() {
+                return Err("two keys are the same number or boolean for Spring, put them in quotes".into());
             }
         }
         Ok(map.into())
@@ -80,6 +83,7 @@ pub(super) fn parse(text: &str, reading: Reading) -> Result<Vec<Content>, String
         if matches!(&*root, Node::Scalar(_)) && root.read(Reading::Default)?.is_null() {
             continue;
         }
+
         let value = root.read(reading)?;
         let settings = root.read_entries(Reading::Spring, profiles::may_be_setting)?;
         documents.push(Content { value, settings });
@@ -141,7 +145,7 @@ impl<'a> Loader<'a> {
         };
 
         let node = Rc::new(node);
-        if anchor != 0 {
+        if anchor != NO_ANCHOR {
             self.anchors.insert(anchor, node.clone());
         }
         Ok(Some(node))
@@ -176,7 +180,8 @@ impl<'a> Loader<'a> {
             if !key.is_merge_key() && !names.insert(key.text.clone()) {
                 return Err("duplicate key, remove one of the two".into());
             }
-            entries.push((key.clone(), self.value(level + 1)?.ok_or("key has no value")?));
+            let value = self.value(level + 1)?.ok_or("key has no value")?;
+            entries.push((key.clone(), value));
         }
         merge(entries).map(Node::Mapping)
     }
@@ -224,6 +229,7 @@ fn merge(entries: Entries) -> Result<Entries, String> {
             add(key, node, true);
             continue;
         }
+
         let sources = match &**node {
             Node::Sequence(sources) => sources.as_slice(),
             _ => std::slice::from_ref(node),
@@ -232,7 +238,9 @@ fn merge(entries: Entries) -> Result<Entries, String> {
             let Node::Mapping(inherited) = &**source else {
                 return Err("key << needs a mapping or a list of mappings".into());
             };
-            inherited.iter().for_each(|(key, node)| add(key, node, false));
+            for (key, node) in inherited {
+                add(key, node, false);
+            }
         }
     }
     Ok(merged)
@@ -257,7 +265,10 @@ fn scalar(text: String, style: ScalarStyle, tag: Option<&Tag>) -> Result<Scalar,
 
 /// Accepts only the tag that the node would have anyway.
 fn check_tag(tag: Option<&Tag>, implied: &str) -> Result<(), String> {
-    let Some(tag) = tag.filter(|tag| !tag.is_yaml_core_schema_tag(implied)) else { return Ok(()) };
+    let Some(tag) = tag else { return Ok(()) };
+    if tag.is_yaml_core_schema_tag(implied) {
+        return Ok(());
+    }
 
     // An unquoted password that begins with `!` is a tag, too.
     let common = ["!include", "!import", "!env", "!ref", "!secret", "!vault"];
