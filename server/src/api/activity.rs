@@ -37,10 +37,12 @@ impl pb::activity_server::Activity for Activity {
                 "measurement must not exceed a minute duration_ms={duration_ms}"
             )));
         }
+
         let budgets = self.node.budgets();
         let limit = limit.min(ROWS_MAX) as usize;
         let busy = || Status::resource_exhausted("too many measurements are running, retry later");
         let measurement = budgets.prefixes.measure().ok_or_else(busy)?;
+
         let mut before = HashMap::new();
         let mut prefixes = Vec::new();
         if duration_ms > 0 {
@@ -48,11 +50,13 @@ impl pb::activity_server::Activity for Activity {
             tokio::time::sleep(Duration::from_millis(duration_ms.into())).await;
             prefixes = measurement.busiest(limit);
         }
+
         let clients = budgets.connections.busiest(usize::MAX).into_iter().map(|(name, now)| {
             let before = before.get(&name).copied().unwrap_or_default();
+            let (address, user) = name;
             pb::ClientActivity {
-                address: name.0.map(|address| address.to_canonical().to_string()).unwrap_or_default(),
-                user: name.1.as_deref().unwrap_or_default().to_owned(),
+                address: address.map(|address| address.to_canonical().to_string()).unwrap_or_default(),
+                user: user.as_deref().unwrap_or_default().to_owned(),
                 // The counts of a connection move to another name when it logs in.
                 calls: now.calls.saturating_sub(before.calls),
                 received_bytes: now.received_bytes.saturating_sub(before.received_bytes),
@@ -61,6 +65,7 @@ impl pb::activity_server::Activity for Activity {
                 watches: now.watches as u64,
             }
         });
+
         let mut clients: Vec<_> = clients.filter(|client| client.calls + client.connections > 0).collect();
         clients.sort_by_key(|client| Reverse((client.calls, client.sent_bytes)));
         clients.truncate(limit);

@@ -53,9 +53,10 @@ impl Auth {
         let node = self.node.clone();
         let caller = caller.clone();
         despite_cancellation(async move {
-            let alone =
-                tokio::time::timeout(node.settings().request_timeout, node.budgets().auth_change.lock());
-            let _alone = alone.await.map_err(|_| Error::TooManyRequests)?;
+            let lock = node.budgets().auth_change.lock();
+            let locked = tokio::time::timeout(node.settings().request_timeout, lock).await;
+            let _guard = locked.map_err(|_| Error::TooManyRequests)?;
+
             let memory_bytes = usize::try_from(node.limits().memory_bytes).unwrap_or(usize::MAX);
             auth_size::check(&node.authenticator().load(), &command, memory_bytes)?;
             node.propose(&caller, command).await
@@ -76,16 +77,18 @@ impl Auth {
         // Check the permission first: unauthorized clients must not occupy the hashing threads, which logins need.
         self.node.read_index().await.map_err(status)?;
         authenticator.check_early(method, caller, &Call::Administer).map_err(status)?;
+
         let hash = authenticator.passwords().hash(password).await.map_err(status)?;
         Ok(STANDARD.encode(hash))
     }
 
-    /// Checks a password and returns a token.
+    /// Checks a password. Returns a token and the revision. Starts again if users or roles change meanwhile.
     async fn log_in(&self, user: String, password: String) -> Result<(String, i64), CallError> {
         let authenticator = self.node.authenticator();
         let password = Secret::new(password);
         let address = Client::current().and_then(|client| client.peer()).map(|peer| peer.ip());
         self.node.read_index().await?;
+
         loop {
             let state = authenticator.load();
             let hash = match state.password(&user) {
@@ -94,10 +97,12 @@ impl Auth {
                 Err(error) => return Err(error.into()),
             };
             let checked_at = state.revision();
+
             // Count failed logins for an overlong name under the empty name, so that the long name is not kept in
             // memory. No real user can have such a name.
             let name = if user.len() <= USER_NAME_BYTES_MAX { &user } else { "" };
             authenticator.passwords().check(name, &password, hash, address).await?;
+
             match authenticator.new_token(&user, &state)? {
                 // The password may have changed since it was read.
                 NewToken::Signed(token) if authenticator.load().is_valid_login(&user, checked_at) => {
@@ -146,12 +151,14 @@ macro_rules! service {
             ) -> Answer<pb::AuthenticateResponse> {
                 let pb::AuthenticateRequest { name, password } = request.into_inner();
                 let result = self.log_in(name.clone(), password).await.map_err(status);
+
                 if let Some(audit) = self.node.authenticator().audit() {
                     let outcome = result.as_ref().map(|(_, revision)| *revision);
                     let outcome = outcome.map_err(|error| error.message().to_owned());
                     let decision = Decision::new("Authenticate").about_user(&name);
                     audit.record(&Caller::Anonymous, decision.with_outcome(outcome));
                 }
+
                 let (token, revision) = result?;
                 Ok(Response::new(pb::AuthenticateResponse { header: self.node.header(revision), token }))
             }
@@ -164,6 +171,7 @@ macro_rules! service {
                 if has_password {
                     request.hashed_password = self.hash("UserAdd", &caller, password).await?;
                 }
+
                 let header = self.change(&caller, codec::auth::user_add(request)).await?;
                 Ok(Response::new(pb::AuthUserAddResponse { header }))
             }
@@ -179,6 +187,7 @@ macro_rules! service {
                 if !password.is_empty() {
                     request.hashed_password = self.hash("UserChangePassword", &caller, password).await?;
                 }
+
                 let header = self.change(&caller, codec::auth::user_change_password(request)).await?;
                 Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))
             }

@@ -10,31 +10,38 @@ use crate::wire::CallError;
 
 /// Estimated memory of a user, a role or a permission, without its names and keys.
 const ENTRY_BYTES: usize = 64;
+/// The memory limit is divided by this to give the bound.
+const MEMORY_DIVISOR: usize = 64;
+/// Each distinct set of roles that a user has keeps its own copies of their ranges: for reading and for writing.
+const COPIES_PER_ROLE_SET: usize = 2;
 /// The bound under a small memory limit. It holds the default numbers of users and roles, with short names.
 const BYTES_MIN: usize = 6 << 20;
 
 /// Rejects a change that would let `state` take more than a 64th of `memory_bytes`. Deletions always pass.
 pub(super) fn check(state: &Auth, command: &Command, memory_bytes: usize) -> Result<(), CallError> {
-    let bytes_max = (memory_bytes / 64).max(BYTES_MIN);
-    let (bytes_max, is_permission) = match command.kind {
-        Kind::UserAdd | Kind::UserGrantRole | Kind::RoleAdd => (bytes_max, false),
-        Kind::RoleGrantPermission => (bytes_max, true),
+    let usual_bytes_max = (memory_bytes / MEMORY_DIVISOR).max(BYTES_MIN);
+    let bytes_max = match command.kind {
+        Kind::UserAdd | Kind::UserGrantRole | Kind::RoleAdd | Kind::RoleGrantPermission => usual_bytes_max,
         // These can grow the state too, but an operator needs them when it is full.
-        Kind::UserRevokeRole | Kind::UserChangePassword => (2 * bytes_max, false),
+        Kind::UserRevokeRole | Kind::UserChangePassword => 2 * usual_bytes_max,
         _ => return Ok(()),
     };
-    // Each set of roles has its own copy of their ranges, for reading and for writing.
-    let sets: BTreeSet<_> = state.users().map(|(_, user)| &user.roles).collect();
-    let copies = if is_permission { 1 + 2 * sets.len() } else { 1 };
+
+    let role_sets: BTreeSet<_> = state.users().map(|(_, user)| &user.roles).collect();
+    let is_permission = matches!(command.kind, Kind::RoleGrantPermission);
+    let copies = if is_permission { 1 + COPIES_PER_ROLE_SET * role_sets.len() } else { 1 };
+    let added_bytes = copies * (ENTRY_BYTES + command.body.len());
+
     let roles: HashMap<_, _> = state.roles().map(|(name, role)| (name, role_bytes(role))).collect();
-    let mut bytes = copies * (ENTRY_BYTES + command.body.len());
-    bytes += 2 * sets.into_iter().flatten().filter_map(|name| roles.get(name)).sum::<usize>();
+    let role_sets_bytes: usize = role_sets.into_iter().flatten().filter_map(|name| roles.get(name)).sum();
+    let mut bytes = COPIES_PER_ROLE_SET * role_sets_bytes;
     bytes += roles.iter().map(|(name, bytes)| ENTRY_BYTES + name.len() + bytes).sum::<usize>();
     for (name, user) in state.users() {
         let role_names: usize = user.roles.iter().map(|role| ENTRY_BYTES + role.len()).sum();
         bytes += ENTRY_BYTES + name.len() + user.password.0.len() + role_names;
     }
-    if bytes > bytes_max { Err(exceeded(Limit::Memory, memory_bytes)) } else { Ok(()) }
+
+    if bytes + added_bytes > bytes_max { Err(exceeded(Limit::Memory, memory_bytes)) } else { Ok(()) }
 }
 
 fn role_bytes(role: &Role) -> usize {

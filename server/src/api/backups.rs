@@ -24,6 +24,7 @@ impl Backups {
 impl pb::backups_server::Backups for Backups {
     async fn back_up(&self, request: Request<pb::BackUpRequest>) -> Answer<pb::BackUpResponse> {
         self.node.authenticator().check("BackUp", &caller_of(&request), &Call::Maintain).map_err(status)?;
-        crate::backup::request(&self.node).await.map(Response::new).map_err(Status::failed_precondition)
+        let response = crate::backup::request(&self.node).await.map_err(Status::failed_precondition)?;
+        Ok(Response::new(response))
     }
 }

@@ -31,6 +31,7 @@ pub fn check_call(
     if node.status().learner() && !method.is_some_and(Method::is_served_by_learners) {
         return Err(status(Error::NotSupportedForLearner));
     }
+
     let version = metadata.get(CLIENT_API_VERSION);
     if version.is_some_and(|version| std::str::from_utf8(version.as_bytes()).is_err()) {
         return Err(status(Error::InvalidClientApiVersion));
@@ -38,6 +39,7 @@ pub fn check_call(
     if let Some(method) = method {
         node.metrics().client_request(method, version);
     }
+
     if requires_leader(metadata) && node.status().leader().is_none() {
         return Err(status(Error::NoLeader));
     }
@@ -60,10 +62,12 @@ pub const LEASE_COST_BYTES: u64 = 64;
 pub async fn check_quota(node: &NodeHandle, caller: &Caller, cost: u64) -> Result<(), CallError> {
     let size = node.status().engine_total_bytes().saturating_add(cost);
     let is_over_quota = node.settings().quota_bytes.is_some_and(|quota| size >= quota);
-    let is_full = node.status().disk_low() || (is_over_quota && node.space().is_none_or(Space::is_full));
+    let cannot_reclaim = || node.space().is_none_or(Space::is_full);
+    let is_full = node.status().disk_low() || (is_over_quota && cannot_reclaim());
     if cost == 0 || !is_full {
         return Ok(());
     }
+
     // The alarm blocks writes for all clients, so an unauthenticated caller must not be able to raise it.
     if node.authenticator().check_user(caller).is_ok() {
         // The request is rejected either way. If raising the alarm fails, the next request tries again.

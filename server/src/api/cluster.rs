@@ -66,13 +66,19 @@ impl Cluster {
 /// Checks and sorts peer URLs. Like etcd, it accepts only scheme, host and port. Rejects URLs that peers cannot dial,
 /// because the member would become unreachable after its next disconnect.
 fn peer_urls(texts: &[String]) -> Result<Vec<String>, Error> {
-    let urls = texts.iter().take(MemberInfo::URLS_MAX + 1).map(|text| {
-        let url = ServiceUrl::parse(text).ok()?.to_string();
-        PeerUrl::parse(&url).is_ok().then_some(url)
-    });
-    let mut urls = urls.collect::<Option<Vec<_>>>().ok_or(Error::MemberBadUrls)?;
+    if texts.is_empty() || texts.len() > MemberInfo::URLS_MAX {
+        return Err(Error::MemberBadUrls);
+    }
+
+    let mut urls = Vec::new();
+    for text in texts {
+        let url = ServiceUrl::parse(text).map_err(|_| Error::MemberBadUrls)?.to_string();
+        PeerUrl::parse(&url).map_err(|_| Error::MemberBadUrls)?;
+        urls.push(url);
+    }
+
     let bytes: usize = urls.iter().map(String::len).sum();
-    if urls.is_empty() || urls.len() > MemberInfo::URLS_MAX || bytes > MemberInfo::TEXT_BYTES_MAX {
+    if bytes > MemberInfo::TEXT_BYTES_MAX {
         return Err(Error::MemberBadUrls);
     }
     urls.sort();
@@ -90,6 +96,7 @@ impl cluster_server::Cluster for Cluster {
         let request = request.into_inner();
         let urls = peer_urls(&request.peer_urls).map_err(status)?;
         check_cluster_rows("members", self.node.status().members().len())?;
+
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let member = Member {
             id: identity::of_added_member(&urls, now),
@@ -98,6 +105,7 @@ impl cluster_server::Cluster for Cluster {
             observer: request.is_observer,
             ..Member::default()
         };
+
         let members = self.change(&caller, codec::cluster::member_add(&member)).await?;
         Ok(Response::new(pb::MemberAddResponse {
             header: self.header(),

@@ -1,6 +1,8 @@
 //! The `Election` service. Each candidate creates a key under the election's name; the oldest key is the leader's,
 //! and its value is what the leader proclaims.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use folkmoot_core::auth::Call;
 use folkmoot_core::codec;
@@ -47,10 +49,10 @@ async fn proclaim(
 ) -> Result<pb::TxnResponse, Status> {
     let put = pb::PutRequest { key: key.clone(), value, lease, ..pb::PutRequest::default() };
     let response = recipe.if_created_at(key, created, vec![Op::RequestPut(put)], Vec::new()).await?;
-    match response.succeeded {
-        true => Ok(response),
-        false => Err(Status::unknown("election: not leader")),
+    if !response.succeeded {
+        return Err(Status::unknown("election: not leader"));
     }
+    Ok(response)
 }
 
 fn no_leader_key() -> Status {
@@ -65,6 +67,7 @@ impl election_server::Election for Election {
         let lease = recipe.lease(request.lease).await?;
         let prefix = queue_prefix(&request.name);
         let key = queue_key(&prefix, lease);
+
         let put = pb::PutRequest {
             key: key.clone(),
             value: request.value.clone(),
@@ -75,6 +78,7 @@ impl election_server::Election for Election {
         let (joined, new_entry) =
             recipe.join_queue(&key, vec![Op::RequestPut(put)], vec![Op::RequestRange(own)]).await?;
         let entry = new_entry.unwrap_or_else(|| QueueEntry::new(recipe.clone(), key.clone()));
+
         let mut created = revision_of(&joined);
         if !joined.succeeded
             && let Some(kv) = first_of(&joined, 0)
@@ -84,6 +88,7 @@ impl election_server::Election for Election {
                 proclaim(&recipe, &key, created, lease, request.value).await?;
             }
         }
+
         recipe.wait_until_first(&prefix, created).await?;
         entry.keep();
         let leader = LeaderKey { name: request.name, key, rev: created, lease };
@@ -100,7 +105,8 @@ impl election_server::Election for Election {
 
     async fn leader(&self, request: Request<LeaderRequest>) -> Answer<LeaderResponse> {
         let recipe = self.recipe.of(&request);
-        let response = recipe.range(first_under(&queue_prefix(&request.into_inner().name))).await?;
+        let prefix = queue_prefix(&request.get_ref().name);
+        let response = recipe.range(first_under(&prefix)).await?;
         match response.kvs.into_iter().next() {
             Some(kv) => Ok(Response::new(LeaderResponse { header: response.header, kv: Some(kv) })),
             None => Err(Status::unknown("election: no leader")),
@@ -122,6 +128,7 @@ impl election_server::Election for Election {
         let leaders: Self::ObserveStream = Box::pin(unfold(observer, |mut observer| async move {
             observer.next().await.map(|response| (Ok(response), observer))
         }));
+
         // As in etcd, errors end the stream with an OK status. Only a permission revoked mid-stream is reported as an
         // error.
         if node.read_index().await.is_err()
@@ -152,40 +159,45 @@ struct Observer {
 /// A watch on the leader's key, with the events that have yet to be sent to the client.
 struct LeaderWatch {
     stream: WatchStream,
-    pending: std::collections::VecDeque<LeaderResponse>,
-    gone: bool,
+    pending: VecDeque<LeaderResponse>,
+    is_deleted: bool,
+}
+
+impl LeaderWatch {
+    /// Waits for the next events of the key and queues them. Returns `None` if the watch has ended.
+    async fn receive(&mut self, node: &NodeHandle) -> Option<()> {
+        let frame = self.stream.next().await.filter(|frame| !frame.canceled)?;
+        for (event, _) in frame.events() {
+            if event.kind == EventKind::Delete {
+                self.is_deleted = true;
+                break;
+            }
+            self.pending.push_back(LeaderResponse {
+                header: node.header(frame.revision),
+                kv: Some(codec::event::key_value_to_wire(event.kv.clone())),
+            });
+        }
+        Some(())
+    }
 }
 
 impl Observer {
     async fn next(&mut self) -> Option<LeaderResponse> {
         loop {
-            match &mut self.following {
-                None => {
-                    let (response, key, revision) = self.find_leader().await?;
-                    let stream = self.watch(key, Bytes::new(), revision + 1);
-                    self.following = Some(LeaderWatch { stream, pending: Default::default(), gone: false });
-                    return Some(response);
-                }
-                Some(following) => {
-                    if let Some(response) = following.pending.pop_front() {
-                        return Some(response);
-                    }
-                    if following.gone {
-                        self.following = None;
-                        continue;
-                    }
-                    let frame = following.stream.next().await.filter(|frame| !frame.canceled)?;
-                    for (event, _) in frame.events() {
-                        if event.kind == EventKind::Delete {
-                            following.gone = true;
-                            break;
-                        }
-                        following.pending.push_back(LeaderResponse {
-                            header: self.recipe.node().header(frame.revision),
-                            kv: Some(codec::event::key_value_to_wire(event.kv.clone())),
-                        });
-                    }
-                }
+            let Some(following) = &mut self.following else {
+                let (response, key, revision) = self.find_leader().await?;
+                let stream = self.watch(key, Bytes::new(), revision + 1);
+                self.following = Some(LeaderWatch { stream, pending: VecDeque::new(), is_deleted: false });
+                return Some(response);
+            };
+
+            if let Some(response) = following.pending.pop_front() {
+                return Some(response);
+            }
+            if following.is_deleted {
+                self.following = None;
+            } else {
+                following.receive(self.recipe.node()).await?;
             }
         }
     }
@@ -198,6 +210,7 @@ impl Observer {
             let key = kv.key.clone();
             return Some((LeaderResponse { header: reply.header, kv: Some(kv) }, key, now));
         }
+
         let mut stream = self.watch(self.prefix.clone(), prefix_end(&self.prefix), now);
         loop {
             let frame = stream.next().await.filter(|frame| !frame.canceled)?;

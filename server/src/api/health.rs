@@ -37,6 +37,7 @@ impl health_server::Health for Health {
         let known = request.into_inner().service.is_empty();
         let serving = if known { ServingStatus::Serving } else { ServingStatus::ServiceUnknown };
         let now = stream::once(async move { Ok(HealthCheckResponse { status: serving as i32 }) });
+
         let mut stopping = self.node.stopping();
         // The status does not change until the server stops, which ends the stream.
         let end = stream::once(async move {

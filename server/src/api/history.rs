@@ -35,6 +35,7 @@ impl History {
         let node = &self.node;
         validate::check_range(&range).map_err(status)?;
         node.read_index().await.map_err(status)?;
+
         let read = |_| async {
             read_in_background(WorkLength::Long, node.reader(), work)
                 .await
@@ -56,11 +57,13 @@ impl History {
         let newest = if max_revision > 0 { max_revision } else { i64::MAX };
         let count = if limit > 0 { VERSIONS_MAX.min(limit as usize) } else { VERSIONS_MAX };
         let range = KeyRange::One(key.clone());
+
         let read = self.read("Versions", caller, one_key(key.clone()), move |reader| {
             let revision = reader.revision();
             Ok((revision, reader.versions(&key, newest.min(revision), count, VERSIONS_BYTES_MAX)?))
         });
         let (revision, (versions, more)) = read.await?;
+
         let auth = self.node.authenticator().load();
         let versions = versions.into_iter().map(|version| to_wire(version, &range, &auth)).collect();
         Ok(pb::VersionsResponse { header: self.node.header(revision), versions, more })
@@ -75,6 +78,7 @@ impl History {
         let pb::WritersRequest { key, range_end, mut puts } = request;
         puts.truncate(VERSIONS_MAX);
         puts.shrink_to_fit();
+
         let permitted = KeyRange::from_wire(key.clone(), range_end.clone());
         if let Some(index) = puts.iter().position(|put| !permitted.contains(&put.key)) {
             return Err(Status::invalid_argument(format!(
@@ -101,16 +105,17 @@ impl History {
                 revision,
                 clock_step_revision: clock_step.unwrap_or(0),
             }),
-            RevisionAt::TooEarly { oldest_ms } => {
-                let oldest =
-                    oldest_ms.and_then(|time| jiff::Timestamp::from_millisecond(time.cast_signed()).ok());
-                Err(Status::failed_precondition(format!(
-                    "history at this time is compacted or has no times, choose a later time oldest={}",
-                    oldest.map_or_else(|| "none".to_owned(), |time| time.to_string())
-                )))
-            }
+            RevisionAt::TooEarly { oldest_ms } => Err(too_early(oldest_ms)),
         }
     }
+}
+
+fn too_early(oldest_ms: Option<u64>) -> Status {
+    let oldest = oldest_ms.and_then(|time| jiff::Timestamp::from_millisecond(time.cast_signed()).ok());
+    let oldest = oldest.map_or_else(|| "none".to_owned(), |time| time.to_string());
+    Status::failed_precondition(format!(
+        "history at this time is compacted or has no times, choose a later time oldest={oldest}"
+    ))
 }
 
 fn one_key(key: Bytes) -> RangeRequest {
@@ -125,9 +130,12 @@ fn users(reader: &Reader, puts: &[pb::KeyRevision]) -> Result<Vec<String>, Failu
         let newest = put.revision.clamp(0, reader.revision());
         let (mut versions, _) = reader.versions(&put.key, newest, 1, VERSIONS_BYTES_MAX)?;
         let version = versions.pop();
-        // The stamp of a deletion can be in the row of another key, which has any size.
-        read_bytes +=
-            version.as_ref().map_or(0, |found| found.value.as_ref().map_or(VERSIONS_BYTES_MAX, Bytes::len));
+        read_bytes += match &version {
+            Some(KeyVersion { value: Some(value), .. }) => value.len(),
+            // The stamp of a deletion can be in the row of another key, which has any size.
+            Some(KeyVersion { value: None, .. }) => VERSIONS_BYTES_MAX,
+            None => 0,
+        };
 
         let user = version.filter(|found| found.revision == put.revision).and_then(|found| found.stamp?.user);
         let user = user.as_deref().unwrap_or_default();

@@ -1,12 +1,13 @@
 //! The `KV` service.
 
-use folkmoot_core::auth::{Call, Caller};
+use bytes::Bytes;
+use folkmoot_core::auth::{Auth, Call, Caller};
 use folkmoot_core::codec;
 use folkmoot_core::command::{Command, Kind};
 use folkmoot_core::error::{Error, Failure};
 use folkmoot_core::limits::{RESPONSE_BYTES_LIGHT, RESPONSE_BYTES_MAX};
 use folkmoot_core::mvcc::{
-    self, LazyDeleteRange, LazyResponse, LazyTxn, RangeRequest, RequestOp, TxnRequest, validate,
+    self, LazyDeleteRange, LazyResponse, LazyTxn, RangeRequest, RequestOp, TxnRequest, TxnResponse, validate,
 };
 use folkmoot_core::node::Reply;
 use folkmoot_proto::etcdserverpb as pb;
@@ -38,10 +39,11 @@ impl Kv {
         request: pb::RangeRequest,
     ) -> Result<pb::RangeResponse, Status> {
         let request = self.checked_range(request).await?;
+
         let read = |request| read::range(&self.node, request);
-        let response =
-            self.node.authenticator().read("Range", caller, request, |range| Call::Range(range), read);
-        let response = response.await.map_err(status)?;
+        let authenticator = self.node.authenticator();
+        let reading = authenticator.read("Range", caller, request, |range| Call::Range(range), read);
+        let response = reading.await.map_err(status)?;
         Ok(codec::kv::range_to_wire(response, self.node.bare_header()))
     }
 
@@ -57,22 +59,19 @@ impl Kv {
             let success = vec![RequestOp::Range(request.clone())];
             self.check_range_bytes(caller, &TxnRequest { success, ..TxnRequest::default() }).await?;
         }
-        let kept = request.clone();
+
+        let may_read = read_check(request.clone());
         let read = |request| read::range_or_pieces(&self.node, request);
-        let response = self
-            .node
-            .authenticator()
-            .read("Range", caller, request, |range| Call::Range(range), read)
-            .await?;
+        let authenticator = self.node.authenticator();
+        let response = authenticator.read("Range", caller, request, |range| Call::Range(range), read).await?;
         measured.succeeded();
+
         Ok(match response {
             RangeOutput::Whole(response) => {
                 RangeOutput::Whole(codec::kv::range_to_wire(response, self.node.bare_header()))
             }
             RangeOutput::Pieces(pieces) => {
-                RangeOutput::Pieces(while_permitted(&self.node, caller, pieces, move |state, caller| {
-                    state.check(caller, &Call::Range(&kept))
-                }))
+                RangeOutput::Pieces(while_permitted(&self.node, caller, pieces, may_read))
             }
         })
     }
@@ -84,20 +83,20 @@ impl Kv {
         request: pb::RangeRequest,
     ) -> Result<ResponseStream<pb::RangeStreamResponse>, Status> {
         let request = self.checked_range(request).await?;
-        let kept = request.clone();
+
+        let may_read = read_check(request.clone());
         let read = |request| read::range_stream(self.node.clone(), request);
         let authenticator = self.node.authenticator();
         let stream =
             authenticator.read("RangeStream", caller, request, |range| Call::Range(range), read).await?;
-        Ok(while_permitted(&self.node, caller, stream, move |state, caller| {
-            state.check(caller, &Call::Range(&kept))
-        }))
+        Ok(while_permitted(&self.node, caller, stream, may_read))
     }
 
     /// Validates a range request, and waits until this member can serve it at the requested consistency.
     async fn checked_range(&self, request: pb::RangeRequest) -> Result<RangeRequest, Status> {
         let request = codec::kv::range_from_wire(request);
         validate::check_range(&request).map_err(status)?;
+
         self.node.budgets().prefixes.count(&request.key, None);
         self.start_read(request.serializable).await.map_err(status)?;
         Ok(request)
@@ -112,6 +111,7 @@ impl Kv {
         let put = codec::kv::put_from_wire(request.message);
         check_quota(&self.node, caller, validate::quota_cost_put(&put)).await.map_err(status)?;
         validate::check_put(&put).map_err(status)?;
+
         self.node.budgets().prefixes.count(&put.key, Some(request.encoded.len()));
         let estimated_bytes = self.node.reader().put_work_bytes(&put);
         let work = Work { estimated_bytes, needs_allowance: put.ignore_value };
@@ -130,18 +130,20 @@ impl Kv {
     ) -> Result<pb::DeleteRangeResponse, Status> {
         let delete = codec::kv::delete_range_from_wire(request.message);
         validate::check_delete_range(&delete).map_err(status)?;
+
         self.node.budgets().prefixes.count(&delete.key, Some(request.encoded.len()));
         if delete.prev_kv {
             let success = vec![RequestOp::DeleteRange(delete.clone())];
-            self.check_reads(caller, &TxnRequest { success, ..TxnRequest::default() }, RESPONSE_BYTES_MAX)
-                .await
-                .map_err(status)?;
+            let as_txn = TxnRequest { success, ..TxnRequest::default() };
+            self.check_reads(caller, &as_txn, RESPONSE_BYTES_MAX).await.map_err(status)?;
         }
+
         let command = Command::new(Kind::DeleteRange, request.encoded);
         let reply = match self.node.propose_for_key(caller, &delete.key, Work::default(), command).await? {
             Reply::DeleteRange(reply) => reply,
             other => unreachable!("unexpected reply to a deletion: {other:?}"),
         };
+
         let response = self.complete(reply, LazyDeleteRange::complete).await.map_err(status)?;
         Ok(codec::kv::delete_range_to_wire(response, self.node.bare_header()))
     }
@@ -155,41 +157,61 @@ impl Kv {
         let txn = codec::kv::txn_from_wire(request.message);
         check_quota(&self.node, caller, validate::quota_cost_txn(&txn)).await.map_err(status)?;
         self.check_txn(&txn).map_err(status)?;
+
         let read_only = validate::is_read_only(&txn);
+        let has_several_ops = txn.success.len() > 1 || txn.failure.len() > 1;
         // A read-only transaction with one range has a higher limit, which `read::txn` checks.
-        if !read_only || txn.success.len().max(txn.failure.len()) > 1 {
+        if !read_only || has_several_ops {
             self.check_reads(caller, &txn, RESPONSE_BYTES_MAX).await.map_err(status)?;
         }
         self.check_range_bytes(caller, &txn).await?;
+
         let response = if read_only {
-            let measured = self.node.metrics().read(Operation::ReadonlyTxn);
-            if let Some(RequestOp::Range(first)) = txn.success.first() {
-                self.node.budgets().prefixes.count(&first.key, None);
-            }
-            self.start_read(validate::is_serializable(&txn)).await.map_err(status)?;
-            let read = |txn| read::txn(&self.node, txn);
-            let reply = self.node.authenticator().read("Txn", caller, txn, |txn| Call::Txn(txn), read);
-            let response = reply.await.map_err(status)?;
-            measured.succeeded();
-            response
+            self.read_txn(caller, txn).await?
         } else {
-            let key = first_written_key(&txn).cloned().unwrap_or_default();
-            self.node.budgets().prefixes.count(&key, Some(request.encoded.len()));
-            let command = Command::new(Kind::Txn, request.encoded);
-            let estimated_bytes = match self.node.reader().txn_work_bytes(&txn) {
-                bytes @ 1.. if self.node.authenticator().may_use_keys(caller, &txn) => bytes,
-                _ => 0,
-            };
-            let work = Work { estimated_bytes, needs_allowance: mvcc::work::needs_allowance(&txn) };
-            // Free the decoded transaction before waiting on Raft: it can be much larger than the encoded message.
-            drop(txn);
-            let reply = match self.node.propose_for_key(caller, &key, work, command).await? {
-                Reply::Txn(reply) => reply,
-                other => unreachable!("unexpected reply to a transaction: {other:?}"),
-            };
-            self.complete(reply, LazyTxn::complete).await.map_err(status)?
+            self.propose_txn(caller, txn, request.encoded).await?
         };
         Ok(codec::kv::txn_to_wire(response, self.node.bare_header()))
+    }
+
+    /// Runs a read-only transaction on this member.
+    async fn read_txn(&self, caller: &Caller, txn: TxnRequest) -> Result<TxnResponse, Status> {
+        let measured = self.node.metrics().read(Operation::ReadonlyTxn);
+        if let Some(RequestOp::Range(first)) = txn.success.first() {
+            self.node.budgets().prefixes.count(&first.key, None);
+        }
+        self.start_read(validate::is_serializable(&txn)).await.map_err(status)?;
+
+        let read = |txn| read::txn(&self.node, txn);
+        let reading = self.node.authenticator().read("Txn", caller, txn, |txn| Call::Txn(txn), read);
+        let response = reading.await.map_err(status)?;
+        measured.succeeded();
+        Ok(response)
+    }
+
+    /// Sends a transaction that may write through the log. `encoded` is the message that `txn` was decoded from.
+    async fn propose_txn(
+        &self,
+        caller: &Caller,
+        txn: TxnRequest,
+        encoded: Bytes,
+    ) -> Result<TxnResponse, Status> {
+        let key = first_written_key(&txn).cloned().unwrap_or_default();
+        self.node.budgets().prefixes.count(&key, Some(encoded.len()));
+
+        let command = Command::new(Kind::Txn, encoded);
+        let work_bytes = self.node.reader().txn_work_bytes(&txn);
+        let does_work = work_bytes > 0 && self.node.authenticator().may_use_keys(caller, &txn);
+        let estimated_bytes = if does_work { work_bytes } else { 0 };
+        let work = Work { estimated_bytes, needs_allowance: mvcc::work::needs_allowance(&txn) };
+        // Free the decoded transaction before waiting on Raft: it can be much larger than the encoded message.
+        drop(txn);
+
+        let reply = match self.node.propose_for_key(caller, &key, work, command).await? {
+            Reply::Txn(reply) => reply,
+            other => unreachable!("unexpected reply to a transaction: {other:?}"),
+        };
+        self.complete(reply, LazyTxn::complete).await.map_err(status)
     }
 
     /// Compacts the history.
@@ -208,6 +230,7 @@ impl Kv {
                 Err(_) => {}
             }
         }
+
         match result? {
             Reply::Compact { revision } => Ok(pb::CompactionResponse { header: self.node.header(revision) }),
             other => unreachable!("unexpected reply to a compaction: {other:?}"),
@@ -229,6 +252,7 @@ impl Kv {
             limited(Limit::TxnDepth);
             return Err(Error::TooManyOps);
         }
+
         let checked = validate::check_txn(txn, self.node.settings().config.max_txn_ops);
         if checked == Err(Error::TooManyOps) {
             limited(Limit::TxnOps);
@@ -242,6 +266,7 @@ impl Kv {
         if bytes_max == 0 {
             return Ok(());
         }
+
         Box::pin(self.check_reads(caller, reads, bytes_max)).await.map_err(|error| match error {
             CallError::Request(Error::ResponseTooLarge) => exceeded(Limit::RangeBytes, bytes_max),
             other => other,
@@ -263,6 +288,7 @@ impl Kv {
         if mvcc::reads_little(request, self.node.settings().config.max_request_bytes, bytes_max) {
             return Ok(());
         }
+
         let reader = self.node.reader();
         let result = match reader.check_txn_reads(request, RESPONSE_BYTES_LIGHT.min(bytes_max)) {
             Err(Failure::Request(Error::ResponseTooLarge)) => {
@@ -287,18 +313,25 @@ impl Kv {
         if reply.is_light() {
             return complete(reply).map_err(failed);
         }
+
         if let Some(small) = reply.within(read::LIGHT_BYTES_MAX) {
             match in_background(WorkLength::Long, move || complete(small)).await {
                 Err(Failure::Request(Error::AppliedWithoutResponse)) => {}
                 result => return result.map_err(failed),
             }
         }
+
         self.node.budgets().large_response(RESPONSE_BYTES_MAX).await;
         in_background(WorkLength::Long, move || complete(reply)).await.map_err(failed)
     }
 }
 
-fn first_written_key(txn: &TxnRequest) -> Option<&bytes::Bytes> {
+/// Returns a closure that checks whether a caller may read `range`.
+fn read_check(range: RangeRequest) -> impl Fn(&Auth, &Caller) -> Result<(), Error> {
+    move |state, caller| state.check(caller, &Call::Range(&range))
+}
+
+fn first_written_key(txn: &TxnRequest) -> Option<&Bytes> {
     txn.success.iter().chain(&txn.failure).find_map(|op| match op {
         RequestOp::Put(put) => Some(&put.key),
         RequestOp::DeleteRange(delete) => Some(&delete.key),

@@ -17,7 +17,7 @@ use super::lease_binding::BoundLeases;
 use super::response_stream::respond_in_order;
 use crate::limits::{WorkLength, in_background};
 use crate::member::NodeHandle;
-use crate::wire::{ResponseStream, status};
+use crate::wire::{CallError, ResponseStream, status};
 
 /// The `Lease` service.
 pub struct Lease {
@@ -37,17 +37,20 @@ pub fn random_lease_id() -> i64 {
     id.max(1)
 }
 
-/// Grants a lease. Returns its id, its time to live in seconds, and the revision.
-pub async fn grant(
-    node: &NodeHandle,
-    caller: &Caller,
-    id: i64,
-    ttl: i64,
-) -> Result<(LeaseId, i64, i64), crate::wire::CallError> {
+/// A lease that was just granted.
+pub struct Granted {
+    pub id: LeaseId,
+    /// Time to live, in seconds.
+    pub ttl: i64,
+    pub revision: i64,
+}
+
+/// Grants a lease. The server chooses the id if `id` is 0.
+pub async fn grant(node: &NodeHandle, caller: &Caller, id: i64, ttl: i64) -> Result<Granted, CallError> {
     check_quota(node, caller, LEASE_COST_BYTES).await?;
     let id = if id == 0 { random_lease_id() } else { id };
     match node.propose(caller, codec::lease::grant(id, ttl)).await? {
-        Reply::LeaseGrant { id, ttl, revision } => Ok((id, ttl, revision)),
+        Reply::LeaseGrant { id, ttl, revision } => Ok(Granted { id, ttl, revision }),
         other => unreachable!("unexpected reply to a lease grant: {other:?}"),
     }
 }
@@ -68,8 +71,12 @@ async fn keep_alive(
     let renewed = match LeaseId::from_wire(request.id) {
         Some(id) => node.lease_renew(caller, id).await.map_err(status)?,
         // No such lease can exist, but still require authentication, because the response header reveals cluster state.
-        None => node.authenticator().check_user(caller).map(|()| None).map_err(status)?,
+        None => {
+            node.authenticator().check_user(caller).map_err(status)?;
+            None
+        }
     };
+
     let (ttl, renewal) = renewed.unzip();
     Ok((pb::LeaseKeepAliveResponse { header, id: request.id, ttl: ttl.unwrap_or(0) }, renewal))
 }
@@ -83,6 +90,7 @@ pub async fn time_to_live(
     if let Some(lease) = LeaseId::from_wire(id) {
         return Ok(node.lease_time_to_live(caller, lease, keys).await?);
     }
+
     node.authenticator().check_user(caller).map_err(status)?;
     Ok(pb::LeaseTimeToLiveResponse { header: node.header_now(), id, ttl: -1, ..Default::default() })
 }
@@ -92,7 +100,7 @@ impl lease_server::Lease for Lease {
     async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Answer<pb::LeaseGrantResponse> {
         let caller = caller_of(&request);
         let pb::LeaseGrantRequest { ttl, id } = request.into_inner();
-        let (id, ttl, revision) = grant(&self.node, &caller, id, ttl).await.map_err(status)?;
+        let Granted { id, ttl, revision } = grant(&self.node, &caller, id, ttl).await.map_err(status)?;
         Ok(Response::new(pb::LeaseGrantResponse {
             header: self.node.header(revision),
             id: id.get(),
@@ -124,19 +132,22 @@ impl lease_server::Lease for Lease {
         let node = self.node.clone();
         let caller = caller_of(&request);
         let mut bound = BoundLeases::requested_by(&request, &node);
+
         let responses = respond_in_order(&self.node, request.into_inner(), move |request| {
             let node = node.clone();
             let caller = caller.clone();
             async move { keep_alive(&node, &caller, request).await }
         });
-        Ok(Response::new(Box::pin(responses.map_ok(move |(response, renewal)| {
-            if let (Some(bound), Some(id), Some(renewal)) =
-                (&mut bound, LeaseId::from_wire(response.id), renewal)
+        let responses = responses.map_ok(move |(response, renewal)| {
+            if let Some(bound) = &mut bound
+                && let Some(id) = LeaseId::from_wire(response.id)
+                && let Some(renewal) = renewal
             {
                 bound.renewed(id, renewal);
             }
             response
-        }))))
+        });
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn lease_time_to_live(

@@ -31,7 +31,11 @@ impl BoundLeases {
         let stated: SocketAddr = request.metadata().get(BIND_HEADER)?.to_str().ok()?.parse().ok()?;
         let usage = current_usage();
         let canonical = |address: SocketAddr| (address.ip().to_canonical(), address.port());
-        (canonical(stated) == canonical(usage.peer?)).then(|| Self {
+        if canonical(stated) != canonical(usage.peer?) {
+            return None;
+        }
+
+        Some(Self {
             node: node.clone(),
             caller: caller_of(request),
             last_renewed: HashMap::new(),

@@ -29,19 +29,18 @@ impl lock_server::Lock for Lock {
         let lease = recipe.lease(request.lease).await?;
         let prefix = queue_prefix(&request.name);
         let key = queue_key(&prefix, lease);
+
         let put = pb::PutRequest { key: key.clone(), lease, ..pb::PutRequest::default() };
         let own = pb::RangeRequest { key: key.clone(), ..pb::RangeRequest::default() };
-        let (joined, new_entry) = recipe
-            .join_queue(
-                &key,
-                vec![Op::RequestPut(put), Op::RequestRange(first_under(&prefix))],
-                vec![Op::RequestRange(own.clone()), Op::RequestRange(first_under(&prefix))],
-            )
-            .await?;
-        let created = match joined.succeeded {
-            true => revision_of(&joined),
-            false => first_of(&joined, 0).map_or(0, |kv| kv.create_revision),
+        let if_new = vec![Op::RequestPut(put), Op::RequestRange(first_under(&prefix))];
+        let if_queued = vec![Op::RequestRange(own.clone()), Op::RequestRange(first_under(&prefix))];
+        let (joined, new_entry) = recipe.join_queue(&key, if_new, if_queued).await?;
+        let created = if joined.succeeded {
+            revision_of(&joined)
+        } else {
+            first_of(&joined, 0).map_or(0, |kv| kv.create_revision)
         };
+
         let holder = first_of(&joined, 1);
         if holder.is_none_or(|holder| holder.create_revision == created) {
             if let Some(entry) = new_entry {
@@ -49,6 +48,7 @@ impl lock_server::Lock for Lock {
             }
             return Ok(Response::new(LockResponse { header: joined.header, key }));
         }
+
         // Deletes the key if the wait fails or the client disconnects.
         let entry = new_entry.unwrap_or_else(|| QueueEntry::new(recipe.clone(), key.clone()));
         recipe.wait_until_first(&prefix, created).await?;

@@ -7,6 +7,8 @@ use folkmoot_core::node::Reply;
 use folkmoot_core::types::MemberId;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::maintenance_server;
+use pb::alarm_request::AlarmAction;
+use pb::downgrade_request::DowngradeAction;
 use tonic::{Request, Response, Status};
 
 use super::Answer;
@@ -18,6 +20,11 @@ use crate::member::NodeHandle;
 use crate::upkeep::{defragment, hash_all, hash_kv};
 use crate::version::{CLUSTER_VERSION, ETCD_VERSION, major_minor};
 use crate::wire::{ResponseStream, status};
+
+/// Metadata that requests Folkmoot's own version, and the vitals, in the status.
+const REAL_VERSION_HEADER: &str = "folkmoot-real-version";
+/// Metadata that selects the format of a snapshot.
+const SNAPSHOT_FORMAT_HEADER: &str = "folkmoot-snapshot-format";
 
 /// The `Maintenance` service.
 pub struct Maintenance {
@@ -45,6 +52,7 @@ impl Maintenance {
         for alarm in published.alarms().iter() {
             errors.push(format!("memberID:{} alarm:{} ", alarm.member.0, alarm.kind.name()));
         }
+
         let bytes = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
         pb::StatusResponse {
             header: self.node.header_now(),
@@ -70,15 +78,15 @@ impl Maintenance {
     }
 
     async fn downgrade(&self, request: pb::DowngradeRequest) -> Result<pb::DowngradeResponse, Status> {
-        use pb::downgrade_request::DowngradeAction;
         let cluster = self.node.status().cluster_version();
         let (major, minor) = major_minor(&cluster).unwrap_or_default();
         match DowngradeAction::try_from(request.action) {
             Ok(DowngradeAction::Validate) => {
-                let target = major_minor(&request.version)
+                let (target_major, target_minor) = major_minor(&request.version)
                     .ok_or_else(|| status(Error::WrongDowngradeVersionFormat))?;
                 self.node.read_index().await.map_err(status)?;
-                if target.0 != major || target.1.checked_add(1) != Some(minor) {
+                let is_previous_minor = target_major == major && target_minor.checked_add(1) == Some(minor);
+                if !is_previous_minor {
                     return Err(status(Error::InvalidDowngradeTargetVersion));
                 }
             }
@@ -98,16 +106,17 @@ impl maintenance_server::Maintenance for Maintenance {
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Answer<pb::AlarmResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();
-        if pb::alarm_request::AlarmAction::try_from(request.action).is_err() {
+        if AlarmAction::try_from(request.action).is_err() {
             // etcd crashes on an unknown action.
             return Err(Status::invalid_argument(format!(
                 "etcdserver: unknown alarm action {}",
                 request.action
             )));
         }
-        if request.action() == pb::alarm_request::AlarmAction::Activate {
+        if request.action() == AlarmAction::Activate {
             check_cluster_rows("alarms", self.node.status().alarms().len())?;
         }
+
         match self.node.propose(&caller, codec::cluster::alarm(&request)).await? {
             Reply::Alarm { alarms, revision } => Ok(Response::new(pb::AlarmResponse {
                 header: self.node.header(revision),
@@ -121,7 +130,7 @@ impl maintenance_server::Maintenance for Maintenance {
         self.node.authenticator().check("Status", &caller_of(&request), &Call::Inspect).map_err(status)?;
         let mut response = self.status_now();
         // etcd's clients choose features by the version, so the real one is sent only on request.
-        if request.metadata().contains_key("folkmoot-real-version") {
+        if request.metadata().contains_key(REAL_VERSION_HEADER) {
             response.version = env!("CARGO_PKG_VERSION").into();
             response.vitals = Some(super::vitals(&self.node));
             let unusable = self.node.counters().next_start.unusable();
@@ -159,9 +168,12 @@ impl maintenance_server::Maintenance for Maintenance {
 
     async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Answer<Self::SnapshotStream> {
         self.check_root("Snapshot", &request)?;
-        let is_archive =
-            request.metadata().get("folkmoot-snapshot-format").is_some_and(|format| format == "archive");
-        let stream = snapshot::stream(&self.node, is_archive).await?;
+        let format = match request.metadata().get(SNAPSHOT_FORMAT_HEADER) {
+            Some(name) if name == "archive" => snapshot::Format::Archive,
+            _ => snapshot::Format::Etcd,
+        };
+
+        let stream = snapshot::stream(&self.node, format).await?;
         let check = |state: &Auth, caller: &Caller| state.check(caller, &Call::Maintain);
         Ok(Response::new(while_permitted(&self.node, &caller_of(&request), stream, check)))
     }

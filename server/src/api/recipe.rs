@@ -25,6 +25,8 @@ use crate::wire::{Received, without_code};
 
 /// Wire number of the watch filter that drops put events.
 const FILTER_NO_PUT: i32 = 0;
+/// The create revision that a comparison sees for a missing key.
+const NOT_CREATED: i64 = 0;
 
 /// The building blocks of locks and elections: KV, lease and watch calls made on this member on behalf of one caller.
 #[derive(Clone)]
@@ -88,7 +90,7 @@ impl Recipe {
         let recipe = self.clone();
         let key = key.clone();
         let join = async move {
-            let joined = recipe.if_created_at(&key, 0, then, otherwise).await?;
+            let joined = recipe.if_created_at(&key, NOT_CREATED, then, otherwise).await?;
             let entry = joined.succeeded.then(|| QueueEntry::new(recipe, key));
             Ok((joined, entry))
         };
@@ -113,9 +115,9 @@ impl Recipe {
         if lease != 0 {
             return Ok(lease);
         }
-        let (id, ..) =
+        let granted =
             super::lease::grant(&self.node, &self.caller, 0, TTL_SECONDS).await.map_err(without_code)?;
-        Ok(id.get())
+        Ok(granted.id.get())
     }
 
     /// Waits until no key under the prefix is older than `created`. Watches only the caller's immediate predecessor, so
@@ -131,6 +133,7 @@ impl Recipe {
             };
             let response = self.range(last_before).await?;
             let Some(before) = response.kvs.into_iter().next() else { return Ok(()) };
+
             let revision = response.header.map_or(0, |header| header.revision);
             let check = Self::read_check(prefix);
             tokio::select! {
@@ -153,6 +156,7 @@ impl Recipe {
         };
         // No permission check is needed: the range request that found the key has passed one.
         stream.create(request, None);
+
         loop {
             let frame = stream.next().await.ok_or_else(|| without_code(Error::Stopped))?;
             if frame.events().any(|(event, _)| event.kind == EventKind::Delete) {

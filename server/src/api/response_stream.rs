@@ -40,7 +40,8 @@ where
         end: None,
     };
     Box::pin(try_unfold(call, |mut call| async move {
-        call.next().await.map(|response| response.map(|response| (response, call))).transpose()
+        let response = call.next().await?;
+        Ok(response.map(|response| (response, call)))
     }))
 }
 
@@ -58,7 +59,8 @@ pub fn while_permitted<A: Send + 'static>(
             next = responses.next() => check(&node.authenticator().load(), &caller).map(|()| next),
             error = node.authenticator().until_denied(|state| check(state, &caller)) => Err(error),
         };
-        Ok(next.map_err(status)?.transpose()?.map(|response| (response, (node, caller, responses, check))))
+        let Some(response) = next.map_err(status)? else { return Ok(None) };
+        Ok(Some((response?, (node, caller, responses, check))))
     }))
 }
 
@@ -78,18 +80,21 @@ where
     F: Fn(Q) -> W,
     W: Future<Output = Result<A, Status>>,
 {
-    async fn next(&mut self) -> Option<Result<A, Status>> {
+    /// Returns the next response, or `None` at the end of the stream.
+    async fn next(&mut self) -> Result<Option<A>, Status> {
         loop {
             self.charge.set(self.in_flight.len() * size_of::<W>());
-            if self.end.is_some() && self.in_flight.is_empty() {
-                return self.end.replace(Ok(()))?.err().map(Err);
+            if self.in_flight.is_empty()
+                && let Some(end) = &mut self.end
+            {
+                return std::mem::replace(end, Ok(())).map(|()| None);
             }
+
+            let accepts_requests = self.end.is_none() && self.in_flight.len() < IN_FLIGHT_MAX;
             tokio::select! {
                 biased;
-                Some(response) = self.in_flight.next(), if !self.in_flight.is_empty() => return Some(response),
-                request = self.requests.message(),
-                    if self.end.is_none() && self.in_flight.len() < IN_FLIGHT_MAX => match request
-                {
+                Some(response) = self.in_flight.next(), if !self.in_flight.is_empty() => return response.map(Some),
+                request = self.requests.message(), if accepts_requests => match request {
                     Ok(Some(request)) => self.in_flight.push_back((self.respond)(request)),
                     Ok(None) => self.end = Some(Ok(())),
                     Err(failure) => self.end = Some(Err(stream_status(failure))),
@@ -110,9 +115,9 @@ const TONIC_TOO_LARGE: [&str; 3] =
 pub fn in_etcds_words(status: &Status) -> Option<Status> {
     match status.code() {
         tonic::Code::OutOfRange => {
-            let numbers =
-                status.message().strip_prefix(TONIC_TOO_LARGE[0])?.strip_suffix(TONIC_TOO_LARGE[2])?;
-            let (length, limit) = numbers.split_once(TONIC_TOO_LARGE[1])?;
+            let [before, between, after] = TONIC_TOO_LARGE;
+            let numbers = status.message().strip_prefix(before)?.strip_suffix(after)?;
+            let (length, limit) = numbers.split_once(between)?;
             Some(too_large(length.parse().ok()?, limit.parse().ok()?))
         }
         tonic::Code::Internal => {

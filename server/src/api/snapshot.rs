@@ -24,43 +24,55 @@ use crate::wire::{ResponseStream, status};
 const BLOB_BYTES: usize = 32 * 1024;
 const WRITE_BUFFER_BYTES: usize = 1 << 20;
 
-/// Streams the store as an archive or else in etcd's format, followed by its SHA-256. It is a consistent copy taken
-/// after the call starts. If too many such copies already exist, waits for a permit first.
+/// The file format of a snapshot.
+#[derive(Clone, Copy)]
+pub enum Format {
+    /// Folkmoot's own archive.
+    Archive,
+    /// The database file of etcd.
+    Etcd,
+}
+
+/// Streams the store, followed by its SHA-256. It is a consistent copy taken after the call starts. If too many such
+/// copies already exist, waits for a permit first.
 pub async fn stream(
     node: &NodeHandle,
-    is_archive: bool,
+    format: Format,
 ) -> Result<ResponseStream<pb::SnapshotResponse>, Status> {
     acquire_permit().await;
     let permit = node.budgets().copies.permit().await;
     // Every acknowledged write is already in the storage queue, so it reaches the engine before `run` returns.
     let engine = node.storage().run(Arc::clone).await.map_err(status)?;
+
     let path = node.data_dir().temp_path("snapshot");
     let member_id = node.member_id();
     let expected_bytes = node.status().engine_live_bytes();
     let start = Instant::now();
+    // The writer stops when this is dropped, which happens early if the call is cancelled.
     let waiting = Arc::new(());
     let waited_for = Arc::downgrade(&waiting);
-    let archive = in_background(WorkLength::Long, move || {
+    let writing = in_background(WorkLength::Long, move || {
         let file = File::options().read(true).write(true).create_new(true).open(&path)?;
         // Unlink the file now, so that its space is freed when the stream ends or the process dies.
         std::fs::remove_file(&path)?;
+
         let writer = CopyWriter::new(&file, waited_for, expected_bytes)?;
-        let sha256 = if is_archive {
-            archive(&*engine, writer, member_id)?.sha256
-        } else {
-            let start = etcd::export(&*engine.view(), BufWriter::with_capacity(WRITE_BUFFER_BYTES, writer))?;
-            file.write_all_at(&start, 0)?;
-            etcd::digest(&file, file.metadata()?.len())?
+        let sha256 = match format {
+            Format::Archive => archive(&*engine, writer, member_id)?.sha256,
+            Format::Etcd => {
+                let head =
+                    etcd::export(&*engine.view(), BufWriter::with_capacity(WRITE_BUFFER_BYTES, writer))?;
+                file.write_all_at(&head, 0)?;
+                etcd::digest(&file, file.metadata()?.len())?
+            }
         };
         Ok::<_, SnapshotError>((file.metadata()?.len(), sha256, file, permit))
     });
-    let (total_bytes, sha256, file, permit) = archive.await.map_err(|error| match error.is_no_space() {
-        true => Status::resource_exhausted(format!("folkmoot: {error}")),
-        false => Status::internal(format!("folkmoot: cannot create the snapshot: {error}")),
-    })?;
+    let (total_bytes, sha256, file, permit) = writing.await.map_err(SnapshotError::into_status)?;
     drop(waiting);
     node.counters().engine.snapshots.observe(start.elapsed());
     tracing::info!("total-bytes" = total_bytes, "sending database snapshot to client");
+
     let copy = node.budgets().copies.finished(file, permit);
     let parts = Parts { node: node.clone(), copy, offset: 0, total_bytes, sha256 };
     Ok(Box::pin(try_unfold(Some(parts), |parts| async move {
@@ -80,6 +92,14 @@ enum SnapshotError {
 }
 
 impl SnapshotError {
+    fn into_status(self) -> Status {
+        if self.is_no_space() {
+            Status::resource_exhausted(format!("folkmoot: {self}"))
+        } else {
+            Status::internal(format!("folkmoot: cannot create the snapshot: {self}"))
+        }
+    }
+
     fn is_no_space(&self) -> bool {
         matches!(self, Self::Io(error) if error.kind() == io::ErrorKind::StorageFull)
             || matches!(self, Self::Storage(StorageError::NoSpace { .. }))
@@ -102,6 +122,7 @@ fn archive(
     Ok(write_archive(&*view, &mut BufWriter::with_capacity(WRITE_BUFFER_BYTES, file), &header)?)
 }
 
+/// The part of a snapshot that is still to be sent.
 struct Parts {
     node: NodeHandle,
     copy: Arc<StoreCopy>,
@@ -111,10 +132,12 @@ struct Parts {
 }
 
 impl Parts {
+    /// Returns the next message, and the remainder unless that message is the last.
     async fn next(mut self) -> Result<(pb::SnapshotResponse, Option<Self>), Status> {
         if *self.node.stopping().borrow() {
             return Err(status(Error::Stopped));
         }
+
         let message = |blob: Bytes, remaining_bytes| pb::SnapshotResponse {
             header: None,
             remaining_bytes,
@@ -127,18 +150,19 @@ impl Parts {
             tracing::info!("successfully sent database snapshot to client");
             return Ok((message(Bytes::copy_from_slice(&self.sha256), 0), None));
         }
+
         let length = usize::try_from(left).map_or(BLOB_BYTES, |left| left.min(BLOB_BYTES));
         // The file was written just before, so it is mostly in the page cache.
         let copy = Arc::clone(&self.copy);
         let offset = self.offset;
-        let blob =
-            in_background(WorkLength::Short, move || copy.read(offset, length)).await.ok_or_else(|| {
-                Status::aborted(
-                    "folkmoot: snapshot aborted, the client stopped reading while other calls waited; retry",
-                )
-            })?;
+        let Some(blob) = in_background(WorkLength::Short, move || copy.read(offset, length)).await else {
+            return Err(Status::aborted(
+                "folkmoot: snapshot aborted, the client stopped reading while other calls waited; retry",
+            ));
+        };
         let blob =
             blob.map_err(|error| Status::internal(format!("folkmoot: cannot read the snapshot: {error}")))?;
+
         self.offset += length as u64;
         let left = self.total_bytes - self.offset;
         Ok((message(blob.into(), left), Some(self)))

@@ -18,10 +18,10 @@ pub fn vitals(node: &NodeHandle) -> Vitals {
     let disconnected = others.filter(|id| !node.peers().is_reachable(*id));
 
     let disk = DiskSpace::of(node.data_dir().path()).ok();
-    let tls =
-        node.counters().tls.iter().map(|(purpose, acceptor, connector)| {
-            tls_status(purpose, acceptor.state().worst(connector.state()))
-        });
+    let tls = node.counters().tls.iter().map(|(purpose, acceptor, connector)| {
+        let state = acceptor.state().worst(connector.state());
+        tls_status(purpose, state)
+    });
 
     Vitals {
         time_ms: jiff::Timestamp::now().as_millisecond(),

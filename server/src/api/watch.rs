@@ -103,39 +103,41 @@ impl Responses {
                 Poll::Ready(Some(Ok(request))) => self.follow(request),
             }
         }
+
         cx.waker().wake_by_ref();
         Ok(())
     }
 
     fn follow(&mut self, request: pb::WatchRequest) {
         match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => {
-                // Copy the keys, so that the watch does not pin the whole request buffer in memory.
-                let [key, range_end] =
-                    [&create.key, &create.range_end].map(|key| Bytes::copy_from_slice(key));
-                let denied = self.access.request(&key, &range_end);
-                let denied = self.permits.request(&self.node, key.len() + range_end.len(), denied);
-                let request = CreateRequest {
-                    key,
-                    range_end,
-                    start_revision: create.start_revision,
-                    watch_id: create.watch_id,
-                    prev_kv: create.prev_kv,
-                    progress_notify: create.progress_notify,
-                    fragment: create.fragment,
-                    // A request can repeat its filters millions of times.
-                    filters: [FilterType::Noput, FilterType::Nodelete]
-                        .into_iter()
-                        .map(i32::from)
-                        .filter(|filter| create.filters.contains(filter))
-                        .collect(),
-                };
-                self.stream.create(request, denied);
-            }
+            Some(RequestUnion::CreateRequest(create)) => self.create(&create),
             Some(RequestUnion::CancelRequest(cancel)) => self.stream.cancel(cancel.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => self.stream.progress(),
             None => tracing::debug!("ignored an empty watch request"),
         }
+    }
+
+    fn create(&mut self, create: &pb::WatchCreateRequest) {
+        // Copy the keys, so that the watch does not pin the whole request buffer in memory.
+        let key = Bytes::copy_from_slice(&create.key);
+        let range_end = Bytes::copy_from_slice(&create.range_end);
+        let denied = self.access.request(&key, &range_end);
+        let denied = self.permits.request(&self.node, key.len() + range_end.len(), denied);
+
+        // A request can repeat its filters millions of times.
+        let known_filters = [FilterType::Noput, FilterType::Nodelete].map(i32::from);
+        let filters = known_filters.into_iter().filter(|filter| create.filters.contains(filter)).collect();
+        let request = CreateRequest {
+            key,
+            range_end,
+            start_revision: create.start_revision,
+            watch_id: create.watch_id,
+            prev_kv: create.prev_kv,
+            progress_notify: create.progress_notify,
+            fragment: create.fragment,
+            filters,
+        };
+        self.stream.create(request, denied);
     }
 
     fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Result<Framed, Status>> {
@@ -144,6 +146,7 @@ impl Responses {
             let frame = self.stream.poll_frame(cx);
             self.access.follow_changes(cx, &self.stream)?;
             let Some(frame) = ready!(frame) else { return Poll::Ready(Err(status(Error::Stopped))) };
+
             self.permits.follow(&frame);
             if let Some(frame) = self.access.pass(frame, &self.stream) {
                 self.node.metrics().events.add(frame.event_count() as u64);
@@ -207,6 +210,7 @@ impl Encoder for FrameEncoder {
             fragment: frame.fragment,
             events: Vec::new(),
         };
+
         out.reserve(own.encoded_len() + events.as_ref().map_or(0, Bytes::len));
         own.encode(out).map_err(|error| Status::internal(error.to_string()))?;
         if let Some(events) = events {

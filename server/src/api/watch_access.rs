@@ -64,20 +64,22 @@ impl WatchAccess {
     /// Checks a request to create a watch. If it is denied, returns the cancel reason that etcd would send.
     pub fn request(&mut self, key: &Bytes, range_end: &Bytes) -> Option<String> {
         // Interpret the range as the watch itself does: an empty key means the smallest key.
-        let first = Bytes::from_static(b"\0");
-        let range = KeyRange::from_wire(if key.is_empty() { first } else { key.clone() }, range_end.clone());
+        let start = if key.is_empty() { Bytes::from_static(b"\0") } else { key.clone() };
+        let range = KeyRange::from_wire(start, range_end.clone());
+
         let authenticator = self.node.authenticator();
-        let error = match self.refusal.filter(|_| authenticator.is_enabled()) {
-            Some(error) => Some(error),
-            None => step_of_stream(self.client.as_ref(), || {
+        let error = match self.refusal {
+            Some(error) if authenticator.is_enabled() => Some(error),
+            _ => step_of_stream(self.client.as_ref(), || {
                 authenticator.check("Watch", &self.caller, &Call::Watch(&range)).err()
             }),
         };
+
         // Anonymous watches need no later check: their stream ends when authentication is switched on.
         if matches!(self.caller, Caller::User(_)) {
             self.requested.push_back(range);
         }
-        Some(cancel_reason(&status(error?)))
+        error.map(|error| cancel_reason(&status(error)))
     }
 
     /// Cancels the watches whose permission was revoked. Call this between taking a frame (a watch response) from
@@ -87,15 +89,21 @@ impl WatchAccess {
     /// # Errors
     /// Fails if the caller's login is no longer valid, with a status that makes clients open a new stream.
     pub fn follow_changes(&mut self, cx: &mut Context<'_>, stream: &WatchStream) -> Result<(), Status> {
+        // Poll until `Pending`, so that the next change wakes this task.
         while let Poll::Ready(Some(())) = Pin::new(&mut self.changes).poll_next(cx) {}
+
         let authenticator = self.node.authenticator();
         let version = authenticator.version();
-        if std::mem::replace(&mut self.version, version) == version || !authenticator.is_enabled() {
+        let has_changed = version != self.version;
+        self.version = version;
+        if !has_changed || !authenticator.is_enabled() {
             return Ok(());
         }
+
         authenticator.check_user(&self.caller).map_err(|error| {
             Status::unavailable(format!("{error}; the login of this watch stream has ended"))
         })?;
+
         let lost: Vec<i64> = self
             .watched
             .iter()
@@ -112,7 +120,9 @@ impl WatchAccess {
     /// Updates the tracked watches from `frame` before it is sent. Returns `None` for events of a revoked watch.
     pub fn pass(&mut self, mut frame: WatchFrame, stream: &WatchStream) -> Option<WatchFrame> {
         if frame.created {
-            if let Some(range) = self.requested.pop_front().filter(|_| !frame.canceled) {
+            if let Some(range) = self.requested.pop_front()
+                && !frame.canceled
+            {
                 // The permission may have been revoked since the request.
                 if self.may_watch(&range) {
                     self.watched.insert(frame.watch_id, range);

@@ -9,6 +9,9 @@ use crate::limits::{Usage, WatchPermit, current_usage, limited_for};
 use crate::member::NodeHandle;
 use crate::wire::{CallError, cancel_reason, status};
 
+/// Maximum number of create requests of one stream that wait for their response.
+const UNANSWERED_MAX: usize = 256;
+
 /// The permits of one stream's watches.
 pub struct WatchPermits {
     usage: Arc<Usage>,
@@ -29,24 +32,31 @@ impl WatchPermits {
             self.requested.push_back(None);
             return denied;
         }
-        let permit = node.budgets().connections.admit_watch(&self.usage, key_bytes);
-        let exceeded = permit.as_ref().err().copied();
-        self.requested.push_back(permit.ok());
-        let (limit, value) = exceeded?;
-        limited_for(limit, self.usage.peer);
-        Some(cancel_reason(&status(CallError::Limited(limit.flag(), value))))
+
+        match node.budgets().connections.admit_watch(&self.usage, key_bytes) {
+            Ok(permit) => {
+                self.requested.push_back(Some(permit));
+                None
+            }
+            Err((limit, value)) => {
+                self.requested.push_back(None);
+                limited_for(limit, self.usage.peer);
+                Some(cancel_reason(&status(CallError::Limited(limit.flag(), value))))
+            }
+        }
     }
 
     /// Returns false while too many create requests are pending, which happens if the client is not reading responses.
     pub fn accepts_requests(&self) -> bool {
-        const UNANSWERED_MAX: usize = 256;
         self.requested.len() < UNANSWERED_MAX
     }
 
     /// Updates the permits from an outgoing watch response. A watch that is rejected or cancelled releases its permit.
     pub fn follow(&mut self, frame: &WatchFrame) {
         if frame.created {
-            if let Some(permit) = self.requested.pop_front().flatten().filter(|_| !frame.canceled) {
+            if let Some(Some(permit)) = self.requested.pop_front()
+                && !frame.canceled
+            {
                 self.by_watch_id.insert(frame.watch_id, permit);
             }
         } else if frame.canceled && frame.compact_revision == 0 {
