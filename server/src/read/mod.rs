@@ -32,6 +32,8 @@ const LIGHT_KEYS_MAX: usize = 256;
 pub const LIGHT_BYTES_MAX: usize = 4 << 20;
 /// Memory that a sort by value takes for excerpts of the values.
 const VALUE_SORT_BYTES: usize = 8 << 20;
+/// The memory limit is divided by this to give the largest response to a read-only transaction.
+const TXN_MEMORY_DIVISOR: usize = 16;
 
 /// Reads a range.
 pub async fn range(node: &NodeHandle, request: RangeRequest) -> Result<RangeResponse, CallError> {
@@ -39,6 +41,7 @@ pub async fn range(node: &NodeHandle, request: RangeRequest) -> Result<RangeResp
     if is_light(node, &request) {
         return node.reader().range(&request).map_err(|failure| node.failed(failure));
     }
+
     let length = admit(node, &request).await;
     let result = read_in_background(length, node.reader(), move |reader| reader.range(&request)).await;
     result.map_err(|failure| node.failed(failure))
@@ -53,19 +56,26 @@ async fn admit(node: &NodeHandle, request: &RangeRequest) -> WorkLength {
     let is_past = is_past(node, request);
     let in_key_order = request.is_in_key_order();
     let key_count = node.reader().records_examined(request);
-    let listed_count = match usize::try_from(request.limit) {
-        _ if request.count_only || (in_key_order && !is_past) => 0,
-        Ok(limit @ 1..) if in_key_order => limit,
+    let limit = usize::try_from(request.limit).unwrap_or(0);
+    let listed_count = if request.count_only || (in_key_order && !is_past) {
+        0
+    } else if in_key_order && limit > 0 {
+        limit
+    } else if is_past {
         // An old revision may have had far more keys.
-        _ if is_past => usize::MAX,
-        _ => key_count,
+        usize::MAX
+    } else {
+        key_count
     };
+
     // Sorting by value reads all values.
     let sorts_values = request.sort_target == sort_target::VALUE;
     if sorts_values || WorkLength::of_walk(listed_count) == WorkLength::Long {
-        let bytes = listed_count.saturating_mul(RESPONSE_KEY_BYTES).min(RESPONSE_BYTES_MAX);
-        node.budgets().large_response(bytes + if sorts_values { VALUE_SORT_BYTES } else { 0 }).await;
+        let list_bytes = listed_count.saturating_mul(RESPONSE_KEY_BYTES).min(RESPONSE_BYTES_MAX);
+        let sort_bytes = if sorts_values { VALUE_SORT_BYTES } else { 0 };
+        node.budgets().large_response(list_bytes + sort_bytes).await;
     }
+
     if is_past || sorts_values { WorkLength::Long } else { WorkLength::of_walk(key_count) }
 }
 
@@ -98,6 +108,7 @@ pub async fn range_or_pieces(
         prefetch::with_other_gets(node.reader(), &request.key).await;
     }
     wait_for_response_capacity().await;
+
     let start = Instant::now();
     let response = read_range(node, request).await;
     node.metrics().range(start, response.is_ok());
@@ -109,11 +120,10 @@ async fn read_range(node: &NodeHandle, request: RangeRequest) -> Result<RangeOut
         let response = node.reader().range(&request).map_err(|failure| status(node.failed(failure)))?;
         return Ok(RangeOutput::Whole(response));
     }
+
     let length = admit(node, &request).await;
-    match read_in_background(length, node.reader(), move |reader| read(reader, &request))
-        .await
-        .map_err(|failure| status(node.failed(failure)))?
-    {
+    let result = read_in_background(length, node.reader(), move |reader| read(reader, &request)).await;
+    match result.map_err(|failure| status(node.failed(failure)))? {
         RangeOutput::Whole(response) => Ok(RangeOutput::Whole(response)),
         RangeOutput::Pieces(listing) => listing.into_pieces(node).map(RangeOutput::Pieces),
     }
@@ -128,50 +138,43 @@ fn read(
         Some(listing) => listing.whole(reader),
         None => reader.range(request),
     };
-    match whole {
+    let response = match whole {
         // A compaction removed a value after the keys were listed, so retry against the current state.
-        Err(Failure::Request(Error::Compacted)) => reader.range(request),
-        whole => whole,
-    }
-    .map(RangeOutput::Whole)
+        Err(Failure::Request(Error::Compacted)) => reader.range(request)?,
+        whole => whole?,
+    };
+    Ok(RangeOutput::Whole(response))
 }
 
 /// Runs a read-only transaction.
 pub async fn txn(node: &NodeHandle, request: TxnRequest) -> Result<TxnResponse, CallError> {
     wait_for_response_capacity().await;
     node.metrics().txn_ranges.add(request.success.len().max(request.failure.len()) as u64);
-    let light = request.success.iter().chain(&request.failure).all(|op| match op {
-        RequestOp::Range(range) => is_light(node, range),
-        _ => true,
-    });
-    // A compare over a key range also scans keys.
-    let light = light && request.compare.iter().all(|compare| is_light(node, &interval_of(compare)));
+
     let too_large = |result: &Result<_, _>| matches!(result, Err(Failure::Request(Error::ResponseTooLarge)));
-    let has_few_keys = |op: &RequestOp| match op {
-        RequestOp::Range(range) => {
-            !is_past(node, range)
-                && node.reader().records_examined(range) * RESPONSE_KEY_BYTES <= LIGHT_BYTES_MAX
-        }
-        _ => true,
-    };
     let in_background = |bytes_max| {
         let request = request.clone();
         read_in_background(WorkLength::Long, node.reader(), move |reader| {
             reader.txn_read_within(&request, bytes_max)
         })
     };
-    if light || request.success.iter().chain(&request.failure).all(has_few_keys) {
-        let result = match light {
-            true => node.reader().txn_read_within(&request, LIGHT_BYTES_MAX),
-            false => in_background(LIGHT_BYTES_MAX).await,
+
+    // A response that may be small is tried first without a turn for memory.
+    let light = is_light_txn(node, &request);
+    if light || ranges_of(&request).all(|range| has_few_keys(node, range)) {
+        let result = if light {
+            node.reader().txn_read_within(&request, LIGHT_BYTES_MAX)
+        } else {
+            in_background(LIGHT_BYTES_MAX).await
         };
         if !too_large(&result) {
             return result.map_err(|failure| node.failed(failure));
         }
     }
+
     // Unlike that of a range, this response is built and encoded as a whole.
     let memory_bytes = usize::try_from(node.limits().memory_bytes).unwrap_or(usize::MAX);
-    let bytes_max = RESPONSE_BYTES_MAX.max(memory_bytes / 16);
+    let bytes_max = RESPONSE_BYTES_MAX.max(memory_bytes / TXN_MEMORY_DIVISOR);
     node.budgets().large_response(bytes_max / 2).await;
     let result = in_background(bytes_max).await;
     if too_large(&result) {
@@ -187,10 +190,29 @@ async fn wait_for_response_capacity() {
     }
 }
 
+/// Returns the ranges in both branches of a transaction, without those of nested transactions.
+fn ranges_of(txn: &TxnRequest) -> impl Iterator<Item = &RangeRequest> {
+    txn.success.iter().chain(&txn.failure).filter_map(|op| match op {
+        RequestOp::Range(range) => Some(range),
+        _ => None,
+    })
+}
+
+fn has_few_keys(node: &NodeHandle, range: &RangeRequest) -> bool {
+    !is_past(node, range) && node.reader().records_examined(range) * RESPONSE_KEY_BYTES <= LIGHT_BYTES_MAX
+}
+
+fn is_light_txn(node: &NodeHandle, txn: &TxnRequest) -> bool {
+    let has_light_ranges = ranges_of(txn).all(|range| is_light(node, range));
+    // A compare over a key range also scans keys.
+    has_light_ranges && txn.compare.iter().all(|compare| is_light(node, &interval_of(compare)))
+}
+
 fn interval_of(compare: &Compare) -> RangeRequest {
     RangeRequest { key: compare.key.clone(), range_end: compare.range_end.clone(), ..RangeRequest::default() }
 }
 
+/// Returns whether a range may run directly on the runtime.
 fn is_light(node: &NodeHandle, request: &RangeRequest) -> bool {
     if request.range_end.is_empty() {
         return true;

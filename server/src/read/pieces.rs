@@ -40,6 +40,7 @@ impl SizedListing {
             records_bytes += codec::kv::record_wire_bytes(kv, bytes);
             record_count += 1;
         });
+
         Self { memory_bytes: listing_bytes(request, &listing), listing, records_bytes, record_count }
     }
 
@@ -70,6 +71,7 @@ impl SizedListing {
             kvs: Vec::new(),
         };
         let first = frame_head(&head, head.encoded_len() + records_bytes)?;
+
         let call = OngoingCall::current();
         let charge = current_usage().charge(self.memory_bytes);
         let rest = Remainder { node: node.clone(), call, listing, charge, records_bytes };
@@ -86,23 +88,31 @@ pub async fn frame_lease_keys(mut response: pb::LeaseTimeToLiveResponse) -> Resu
     if message_bytes <= PIECE_BYTES {
         return Ok(ResponseBody::Message(frame_message(&response)));
     }
+
     // The list keeps its keys in memory even after they are deleted.
     let charge = current_usage().charge(message_bytes + size_of_val(&response.keys[..]));
     acquire_permit().await;
+
     let mut keys = std::mem::take(&mut response.keys).into_iter();
     let rest = std::iter::from_fn(move || {
         let _charge = &charge;
-        let mut piece = pb::LeaseTimeToLiveResponse::default();
-        let mut bytes = 0;
-        while bytes < PIECE_BYTES
-            && let Some(key) = keys.next()
-        {
-            bytes += RESPONSE_KEY_BYTES + key.len();
-            piece.keys.push(key);
-        }
-        (bytes > 0).then(|| Ok(piece.encode_to_vec().into()))
+        encode_next_lease_keys(&mut keys).map(Ok)
     });
-    Ok(ResponseBody::Pieces(Box::pin(iter([Ok(frame_head(&response, message_bytes)?)]).chain(iter(rest)))))
+    let first = frame_head(&response, message_bytes)?;
+    Ok(ResponseBody::Pieces(Box::pin(iter([Ok(first)]).chain(iter(rest)))))
+}
+
+/// Encodes the next piece of a lease's keys. Returns `None` if no key is left.
+fn encode_next_lease_keys(keys: &mut impl Iterator<Item = Bytes>) -> Option<Bytes> {
+    let mut piece = pb::LeaseTimeToLiveResponse::default();
+    let mut bytes = 0;
+    while bytes < PIECE_BYTES
+        && let Some(key) = keys.next()
+    {
+        bytes += RESPONSE_KEY_BYTES + key.len();
+        piece.keys.push(key);
+    }
+    (bytes > 0).then(|| piece.encode_to_vec().into())
 }
 
 /// Returns the first piece of a message of `message_bytes`: the gRPC prefix and `head`.
@@ -112,9 +122,11 @@ fn frame_head(head: &impl Message, message_bytes: usize) -> Result<Bytes, Status
             "folkmoot: response too large for one message, read it in pages: bytes={message_bytes}"
         ))
     })?;
-    Ok([&[0][..], &length.to_be_bytes(), &head.encode_to_vec()].concat().into())
+    let not_compressed: &[u8] = &[0];
+    Ok([not_compressed, &length.to_be_bytes(), &head.encode_to_vec()].concat().into())
 }
 
+/// The records of a response that are still to be sent.
 struct Remainder {
     node: NodeHandle,
     call: OngoingCall,
@@ -134,6 +146,7 @@ impl Remainder {
         // Run this in the call's context, so that each piece uses the call's permit.
         let (listing, piece) = call.run(read).await;
         let piece = piece.map_err(|failure| node.failed(failure))?;
+
         match records_bytes.checked_sub(piece.len()) {
             Some(0) if piece.is_empty() => Ok(None),
             Some(records_bytes) if !piece.is_empty() => {

@@ -44,17 +44,25 @@ async fn in_batch(key: &Bytes, prefetch: impl Fn(&[Bytes])) {
     }
 
     let _batch = Batch(prefetch);
-    let mut has_capacity = WAITING.with_borrow_mut(|keys| {
+    let has_capacity = WAITING.with_borrow_mut(|keys| {
         keys.push(key.clone());
         keys.len() < BATCH_KEYS_MAX
     });
-    // Unlike tokio's `yield_now`, this makes no system call when no other task is ready.
-    std::future::poll_fn(|cx| match std::mem::take(&mut has_capacity) {
-        true => {
-            cx.waker().wake_by_ref();
-            Poll::Pending
+    if has_capacity {
+        yield_once().await;
+    }
+}
+
+/// Lets the ready tasks run. Unlike tokio's `yield_now`, this makes no system call when no other task is ready.
+async fn yield_once() {
+    let mut has_yielded = false;
+    std::future::poll_fn(|cx| {
+        if has_yielded {
+            return Poll::Ready(());
         }
-        false => Poll::Ready(()),
+        has_yielded = true;
+        cx.waker().wake_by_ref();
+        Poll::Pending
     })
     .await;
 }

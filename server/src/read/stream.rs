@@ -3,8 +3,9 @@
 //! All parts are read at the same revision. A part is read only after the client has consumed the previous one.
 
 use folkmoot_core::codec;
+use folkmoot_core::error::Failure;
 use folkmoot_core::limits::RESPONSE_KEY_BYTES;
-use folkmoot_core::mvcc::{Listing, RangeRequest, RangeResponse};
+use folkmoot_core::mvcc::{Listing, RangeRequest, RangeResponse, Reader};
 use folkmoot_core::types::KeyValue;
 use folkmoot_proto::etcdserverpb as pb;
 use futures_util::stream::{iter, unfold};
@@ -12,7 +13,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
 use super::pieces::PIECE_BYTES;
-use super::{admit, is_past, listing_bytes};
+use super::{RangeOutput, admit, is_past, listing_bytes};
 use crate::limits::{
     Charge, Client, DropInBackground, WorkLength, call_of_stream, current_usage, read_in_background,
 };
@@ -28,29 +29,43 @@ pub async fn range_stream(
     request: RangeRequest,
 ) -> Result<ResponseStream<pb::RangeStreamResponse>, Status> {
     // A read at a past revision, or one not sorted by key, keeps its whole result list in memory, so it needs a permit.
-    let is_past = is_past(&node, &request);
-    let permit = match Client::current().filter(|_| is_past || !request.is_in_key_order()) {
+    let needs_permit = is_past(&node, &request) || !request.is_in_key_order();
+    let permit = match Client::current().filter(|_| needs_permit) {
         Some(client) => Some(client.list_permit().await),
         None => None,
     };
+
     let length = admit(&node, &request).await;
-    let read = read_in_background(length, node.reader(), move |reader| match reader.list(&request)? {
-        Some(listing) => Ok((listing_bytes(&request, &listing), Ok(listing))),
-        None => reader.range(&request).map(|response| {
-            let record_bytes = |kv: &KeyValue| RESPONSE_KEY_BYTES + kv.key.len() + kv.value.len();
-            (response.kvs.iter().map(record_bytes).sum(), Err(response))
-        }),
-    });
-    let (bytes, list) = read.await.map_err(|failure| status(node.failed(failure)))?;
-    let held = (permit, current_usage().charge(bytes));
-    Ok(match list {
-        Ok(listing) => listed(node, listing, held),
-        Err(response) => split(node, response, held),
+    let read = read_in_background(length, node.reader(), move |reader| list(reader, &request));
+    let (output, bytes) = read.await.map_err(|failure| status(node.failed(failure)))?;
+
+    let held = Held { _permit: permit, _charge: current_usage().charge(bytes) };
+    Ok(match output {
+        RangeOutput::Pieces(listing) => listed(node, listing, held),
+        RangeOutput::Whole(response) => split(node, response, held),
     })
 }
 
+/// Lists a range, or reads it in full if it cannot be listed. Also returns the memory of the result, in bytes.
+fn list(
+    reader: &Reader,
+    request: &RangeRequest,
+) -> Result<(RangeOutput<RangeResponse, Listing>, usize), Failure> {
+    if let Some(listing) = reader.list(request)? {
+        let bytes = listing_bytes(request, &listing);
+        return Ok((RangeOutput::Pieces(listing), bytes));
+    }
+
+    let response = reader.range(request)?;
+    let bytes = response.kvs.iter().map(|kv| RESPONSE_KEY_BYTES + kv.key.len() + kv.value.len()).sum();
+    Ok((RangeOutput::Whole(response), bytes))
+}
+
 /// The permit and the charge for a list, which last as long as its stream.
-type Held = (Option<OwnedSemaphorePermit>, Charge);
+struct Held {
+    _permit: Option<OwnedSemaphorePermit>,
+    _charge: Charge,
+}
 
 /// Part size, in bytes, for a client with many unread responses. Small parts limit memory use even with thousands of
 /// streams. Pausing the streams instead could deadlock a client that reads them one after another.
@@ -63,6 +78,7 @@ fn part_bytes(node: &NodeHandle) -> usize {
     node.settings().config.max_request_bytes.min(bytes)
 }
 
+/// Streams a listing, and reads the values of each part when the client is ready for it.
 fn listed(node: NodeHandle, listing: Listing, held: Held) -> ResponseStream<pb::RangeStreamResponse> {
     Box::pin(unfold(Some((node, DropInBackground::new(listing), held)), |state| async move {
         let (node, mut listing, held) = state?;
@@ -74,6 +90,7 @@ fn listed(node: NodeHandle, listing: Listing, held: Held) -> ResponseStream<pb::
         // Take a permit per part, not per stream. Otherwise unread streams could hold all the permits and block the one
         // that the client is reading.
         let (listing, kvs) = call_of_stream(Client::current(), read).await;
+
         match kvs {
             Err(failure) => Some((Err(status(node.failed(failure))), None)),
             Ok(kvs) if listing.is_finished() => {
@@ -98,17 +115,21 @@ fn split(node: NodeHandle, response: RangeResponse, held: Held) -> ResponseStrea
         if is_finished {
             return None;
         }
+
         let mut kvs = Vec::new();
         let mut bytes = 0;
         while let Some(kv) = left.next_if(|_| bytes < bytes_max) {
             bytes += kv.key.len() + kv.value.len();
             kvs.push(kv);
         }
+
         is_finished = left.peek().is_none();
-        Some(Ok(match is_finished {
-            true => last_part(&node, RangeResponse { revision, kvs, more, count }),
-            false => part(&node, kvs),
-        }))
+        let message = if is_finished {
+            last_part(&node, RangeResponse { revision, kvs, more, count })
+        } else {
+            part(&node, kvs)
+        };
+        Some(Ok(message))
     })))
 }
 
