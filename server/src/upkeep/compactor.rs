@@ -17,7 +17,7 @@ use crate::member::NodeHandle;
 use crate::wire::CallError;
 
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
-const NOTES_PER_INTERVAL: u32 = 10;
+const SAMPLES_PER_INTERVAL: u32 = 10;
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Runs automatic compaction forever. Returns immediately if it is disabled.
@@ -31,10 +31,10 @@ pub async fn compact_from_time_to_time(node: NodeHandle) {
 
 async fn by_time(node: &NodeHandle, period: Duration) {
     let mut window = Window::new(period);
-    let mut ticker = tokio::time::interval(window.note_every());
+    let mut ticker = tokio::time::interval(window.sample_interval());
     ticker.tick().await;
     loop {
-        window.note(node.reader().revision());
+        window.sample(node.reader().revision());
         ticker.tick().await;
         if let Some(revision) = window.due()
             && compact(node, revision, "periodic").await
@@ -62,6 +62,7 @@ async fn compact(node: &NodeHandle, revision: i64, mode: &str) -> bool {
     if node.status().leader() != Some(node.member_id()) {
         return false;
     }
+
     tracing::info!(revision, "starting auto {mode} compaction");
     let command = codec::kv::compact(&CompactionRequest { revision, physical: false });
     match node.propose(&Caller::Member, command).await {
@@ -78,40 +79,48 @@ async fn compact(node: &NodeHandle, revision: i64, mode: &str) -> bool {
 
 /// Revisions recorded during one period.
 struct Window {
+    /// Time between compactions.
     interval: Duration,
-    notes: VecDeque<i64>,
-    notes_max: usize,
-    ticks_since: u32,
+    samples: VecDeque<i64>,
+    /// Number of samples that span the period.
+    samples_max: usize,
+    samples_since_compaction: u32,
 }
 
 impl Window {
     fn new(period: Duration) -> Self {
         let interval = period.min(INTERVAL_MAX);
-        let notes_max =
-            (period.as_secs_f64() / (interval / NOTES_PER_INTERVAL).as_secs_f64()).round() as usize;
-        Self { interval, notes: VecDeque::new(), notes_max: notes_max.max(1), ticks_since: u32::MAX }
-    }
-
-    fn note_every(&self) -> Duration {
-        (self.interval / NOTES_PER_INTERVAL).max(Duration::from_millis(1))
-    }
-
-    fn note(&mut self, revision: i64) {
-        self.notes.push_back(revision);
-        if self.notes.len() > self.notes_max {
-            self.notes.pop_front();
+        let sample_interval = interval / SAMPLES_PER_INTERVAL;
+        let samples_per_period = (period.as_secs_f64() / sample_interval.as_secs_f64()).round() as usize;
+        Self {
+            interval,
+            samples: VecDeque::new(),
+            samples_max: samples_per_period.max(1),
+            samples_since_compaction: u32::MAX,
         }
-        self.ticks_since = self.ticks_since.saturating_add(1);
+    }
+
+    fn sample_interval(&self) -> Duration {
+        (self.interval / SAMPLES_PER_INTERVAL).max(Duration::from_millis(1))
+    }
+
+    fn sample(&mut self, revision: i64) {
+        self.samples.push_back(revision);
+        if self.samples.len() > self.samples_max {
+            self.samples.pop_front();
+        }
+        self.samples_since_compaction = self.samples_since_compaction.saturating_add(1);
     }
 
     /// Returns the revision to compact to, if a compaction is due.
     fn due(&self) -> Option<i64> {
-        let whole = self.notes.len() >= self.notes_max;
-        (whole && self.ticks_since >= NOTES_PER_INTERVAL).then(|| self.notes[0])
+        let spans_period = self.samples.len() >= self.samples_max;
+        let interval_has_passed = self.samples_since_compaction >= SAMPLES_PER_INTERVAL;
+        (spans_period && interval_has_passed).then(|| self.samples[0])
     }
 
     fn compacted(&mut self) {
-        self.ticks_since = 0;
+        self.samples_since_compaction = 0;
     }
 }
 
@@ -122,19 +131,19 @@ mod tests {
     #[test]
     fn compaction_retains_a_full_period_and_advances_one_interval_at_a_time() {
         let mut window = Window::new(Duration::from_secs(7200));
-        assert_eq!(window.note_every(), Duration::from_secs(360));
+        assert_eq!(window.sample_interval(), Duration::from_secs(360));
         for revision in 1..=19 {
-            window.note(revision);
+            window.sample(revision);
             assert_eq!(window.due(), None);
         }
-        window.note(20);
+        window.sample(20);
         assert_eq!(window.due(), Some(1));
         window.compacted();
         for revision in 21..=29 {
-            window.note(revision);
+            window.sample(revision);
             assert_eq!(window.due(), None);
         }
-        window.note(30);
+        window.sample(30);
         assert_eq!(window.due(), Some(11));
     }
 }

@@ -24,6 +24,8 @@ use crate::wire::CallError;
 
 /// Member id used in the alarm when the corrupt member cannot be identified, as in etcd.
 const UNKNOWN: MemberId = MemberId(0);
+/// Other members may have slower disks, so the leader waits for this multiple of the time that its own hash took.
+const SLOWER_PEER_FACTOR: u32 = 3;
 
 /// Runs the checks while this member is the leader, and answers the leader's checks otherwise. Never returns.
 pub async fn check_for_corruption(node: NodeHandle, mut messages: Receiver<(MemberId, HashMessage)>) {
@@ -31,6 +33,7 @@ pub async fn check_for_corruption(node: NodeHandle, mut messages: Receiver<(Memb
     let mut periodic = Box::pin(sleep(config.corrupt_check_time));
     let mut after_compaction = Box::pin(sleep(config.compact_hash_check_time));
     let mut compacted = node.reader().compact_revision();
+
     loop {
         tokio::select! {
             message = messages.recv() => match message {
@@ -78,10 +81,12 @@ async fn compare(node: &NodeHandle, messages: &mut Receiver<(MemberId, HashMessa
     if node.status().leader() != Some(me) || members.len() < 2 {
         return;
     }
+
     let Some(hashes) = collect(node, &members, check, messages).await else {
         tracing::warn!("skipped {name}: a compaction or an election interrupted it");
         return;
     };
+
     let voters: Vec<MemberId> =
         members.iter().filter(|member| !member.learner).map(|member| member.id).collect();
     for member in corrupt(&hashes, &voters) {
@@ -110,14 +115,15 @@ async fn collect(
     let revision = node.reader().revision();
     let is_compacted = || node.reader().compact_revision() >= revision;
     let was_compacted = is_compacted();
+
     for member in members.iter().filter(|member| member.id != node.member_id()) {
         HashMessage { check, step: Step::Request { revision } }.send(node.peers(), member.id);
     }
     let own = hash_kv(node, revision).await.ok()?;
+
     let mut hashes = BTreeMap::from([(node.member_id(), own.hash)]);
     let mut missing = members.len() - 1;
-    // Other members may have slower disks.
-    let deadline = Instant::now() + 3 * start.elapsed() + node.settings().request_timeout;
+    let deadline = Instant::now() + SLOWER_PEER_FACTOR * start.elapsed() + node.settings().request_timeout;
     while missing > 0
         && let Ok(Some((from, message))) = timeout_at(deadline, messages.recv()).await
     {
@@ -125,9 +131,12 @@ async fn collect(
             && message.check == check
         {
             missing -= 1;
-            hashes.extend((compact_revision == own.compact_revision).then_some((from, hash)));
+            if compact_revision == own.compact_revision {
+                hashes.insert(from, hash);
+            }
         }
     }
+
     // Discard the hashes if this exact revision was compacted during the check. Compacting at a revision can change
     // that revision's hash (decision 14), and a false alarm would stop all writes.
     node.read_index().await.ok()?;
@@ -138,7 +147,8 @@ async fn collect(
 fn corrupt(hashes: &BTreeMap<MemberId, u32>, voters: &[MemberId]) -> Vec<MemberId> {
     let is_trusted = |hash: &&u32| {
         let votes = voters.iter().filter(|voter| hashes.get(voter) == Some(hash)).count();
-        votes > voters.len() / 2 || hashes.values().all(|other| other == *hash)
+        let has_quorum = votes > voters.len() / 2;
+        has_quorum || hashes.values().all(|other| other == *hash)
     };
     match hashes.values().find(is_trusted) {
         Some(trusted) => {
@@ -152,6 +162,7 @@ fn corrupt(hashes: &BTreeMap<MemberId, u32>, voters: &[MemberId]) -> Vec<MemberI
 pub async fn hash_all(node: &NodeHandle) -> Result<(u32, i64), CallError> {
     // Waits until all applied rows are written.
     node.storage().run(|_| ()).await?;
+
     let revision = node.reader().revision();
     let start = Instant::now();
     let hash = read_whole_store(node, Reader::hash_all).await;
@@ -176,6 +187,7 @@ pub(super) async fn read_whole_store<T: Send + 'static>(
 ) -> T {
     acquire_permit().await;
     let permit = node.lock_whole_store().await;
+
     let read = move |reader: &Reader| {
         let _permit = permit;
         read(reader)

@@ -13,6 +13,8 @@ use crate::member::NodeHandle;
 
 /// Longest interval between checks. Writes cause further checks, so that no burst uses up the reserve in between.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum number of check intervals that [`settle_disk`] waits.
+const SETTLE_CHECKS_MAX: usize = 20;
 
 /// After a defragmentation of a nearly full disk: lets the log delete segments, and waits up to two seconds until the
 /// free space is detected. Otherwise the first write after `alarm disarm` would raise the alarm again.
@@ -20,7 +22,10 @@ pub async fn settle_disk(node: &NodeHandle) {
     if node.status().disk_low() {
         node.storage().flush_and_report();
     }
-    for _ in (0..20).take_while(|_| node.status().disk_low()) {
+    for _ in 0..SETTLE_CHECKS_MAX {
+        if !node.status().disk_low() {
+            break;
+        }
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
@@ -29,53 +34,45 @@ pub async fn settle_disk(node: &NodeHandle) {
 pub async fn watch_the_disk(node: NodeHandle) {
     let mut ticker = tokio::time::interval(CHECK_INTERVAL);
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut file = BallastFile::new(node.data_dir().temp_path("room"));
+    let mut ballast = BallastFile::new(node.data_dir().temp_path("room"));
     load_disk_alarm(&node);
-    let mut is_to_flush = false;
+    let mut needs_flush = false;
+
     loop {
         let backlog = node.storage().backlog();
         tokio::select! {
             _ = ticker.tick() => {}
             () = backlog.grown() => {}
         }
+
         check_state_memory(&node);
         clear_alarms_of_removed_members(&node).await;
+
         let backlog_bytes = backlog.size_bytes();
-        let rewrite_bytes = || node.engine().current().rewrite_bytes();
-        let before = rewrite_bytes();
+        let rewrite_bytes_before = node.engine().current().rewrite_bytes();
         // Skip the check if the free space cannot be read. Writes will still fail once the disk is full.
         let Ok(space) = DiskSpace::of(node.data_dir().path()) else { continue };
-        let held_bytes = file.held_bytes();
-        match file.follow(space, node.storage().waits_for_space()) {
-            Ok(false) => {}
-            Ok(true) => tracing::error!(
-                "free-bytes" = space.free_bytes,
-                "disk is full, released the space reserved for this case; free some"
-            ),
-            Err(error) => tracing::debug!(%error, "cannot reserve disk space"),
-        }
-        let free_bytes = space.free_bytes.saturating_add(held_bytes).saturating_sub(backlog_bytes);
-        let space = DiskSpace { free_bytes, ..space };
+        let ballast_bytes = ballast.held_bytes();
+        adjust_ballast(&node, &mut ballast, space);
+        let free_bytes = space.free_bytes.saturating_add(ballast_bytes).saturating_sub(backlog_bytes);
+        let mut space = DiskSpace { free_bytes, ..space };
+
         // During a rewrite, the free space says little about the time after it: the alarm may begin, but not end.
-        let rewrite_bytes = before.and(rewrite_bytes());
+        let rewrite_bytes = rewrite_bytes_before.and(node.engine().current().rewrite_bytes());
         if rewrite_bytes.is_none() && !space.is_low() {
             continue;
         }
-        let space =
-            DiskSpace { free_bytes: space.free_bytes.saturating_sub(rewrite_bytes.unwrap_or(0)), ..space };
+        space.free_bytes = space.free_bytes.saturating_sub(rewrite_bytes.unwrap_or(0));
+
         let was_low = node.status().disk_low();
         node.status().set_disk_low(space.is_low());
         if !space.is_low() {
-            let size_bytes = node.status().engine_total_bytes();
-            let is_within_quota = match node.space() {
-                Some(space) => !space.is_full(),
-                None => node.settings().quota_bytes.is_none_or(|quota| size_bytes < quota),
-            };
-            if is_within_quota && space.free_bytes > space.reserved_bytes() / 8 * 9 {
+            if is_within_quota(&node) && has_margin(space) {
                 clear_disk_alarm(&node).await;
             }
             continue;
         }
+
         if !was_low {
             tracing::warn!(
                 "free-bytes" = space.free_bytes,
@@ -83,13 +80,39 @@ pub async fn watch_the_disk(node: NodeHandle) {
                 "needed-bytes" = space.reserved_bytes(),
                 "disk is nearly full, rejecting writes that need space; free some"
             );
-            is_to_flush = true;
+            needs_flush = true;
         }
+
         // Fails without a leader; the next check retries.
-        if raise_space_alarm(&node).await.is_ok() && std::mem::take(&mut is_to_flush) {
+        if raise_space_alarm(&node).await.is_ok() && needs_flush {
             // The alarm has stopped large writes. This flush shortens the replay at the next start and
             // lets the log delete segments.
             node.storage().flush_and_report();
+            needs_flush = false;
         }
     }
+}
+
+fn adjust_ballast(node: &NodeHandle, ballast: &mut BallastFile, space: DiskSpace) {
+    match ballast.follow(space, node.storage().waits_for_space()) {
+        Ok(false) => {}
+        Ok(true) => tracing::error!(
+            "free-bytes" = space.free_bytes,
+            "disk is full, released the space reserved for this case; free some"
+        ),
+        Err(error) => tracing::debug!(%error, "cannot reserve disk space"),
+    }
+}
+
+fn is_within_quota(node: &NodeHandle) -> bool {
+    let size_bytes = node.status().engine_total_bytes();
+    match node.space() {
+        Some(space) => !space.is_full(),
+        None => node.settings().quota_bytes.is_none_or(|quota| size_bytes < quota),
+    }
+}
+
+/// Returns whether the free space exceeds the reserve by an eighth, so that a cleared alarm does not return at once.
+fn has_margin(space: DiskSpace) -> bool {
+    space.free_bytes > space.reserved_bytes() / 8 * 9
 }

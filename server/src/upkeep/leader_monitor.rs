@@ -10,6 +10,7 @@ use tokio::sync::watch;
 
 use crate::member::NodeHandle;
 
+/// Consecutive checks without a leader, after which streams that require one are closed.
 const CHECKS: u32 = 3;
 
 /// Checks for a leader and sets `leaderless`; never returns.
@@ -20,8 +21,13 @@ pub async fn watch_for_a_leader(node: NodeHandle, leaderless: watch::Sender<bool
     loop {
         ticker.tick().await;
         missed = missed_after(missed, node.status().leader().is_some());
-        leaderless
-            .send_if_modified(|before| std::mem::replace(before, missed >= CHECKS) != (missed >= CHECKS));
+
+        let is_leaderless = missed >= CHECKS;
+        leaderless.send_if_modified(|published| {
+            let has_changed = *published != is_leaderless;
+            *published = is_leaderless;
+            has_changed
+        });
     }
 }
 

@@ -18,23 +18,33 @@ const LEASE_BYTES: usize = 256;
 const DELETION_BYTES: usize = 210;
 /// Memory of the caches and buffers that do not shrink with the limit.
 const BUFFER_BYTES: u64 = 200 << 20;
+/// Index memory per key above which names count as long.
+const LONG_NAME_BYTES: usize = 4096;
+/// While the engine writes and compacts names of many kilobytes, it has several copies of them.
+const LONG_NAME_COPIES: usize = 3;
+/// The part of the memory limit for keys and leases, in eighths.
+const STEADY_EIGHTHS: u64 = 6;
+/// The part while one request deletes all keys. It may briefly use half of the default margin above the limit.
+const PEAK_EIGHTHS: u64 = 9;
+/// The part that keys and leases get even if the buffers leave less.
+const EIGHTHS_MIN: u64 = 2;
 
 /// Returns the percentage of their part of `--max-memory-bytes` that keys and leases take, rounded up.
 pub fn state_memory_percent(node: &NodeHandle) -> u64 {
     let eighth = node.limits().memory_bytes / 8;
     let percent = |bytes: usize, eighths| {
-        let bytes_max = eighth.saturating_mul(eighths).saturating_sub(BUFFER_BYTES).max(2 * eighth);
+        let bytes_max = eighth.saturating_mul(eighths).saturating_sub(BUFFER_BYTES).max(EIGHTHS_MIN * eighth);
         (bytes as u64).saturating_mul(100).div_ceil(bytes_max.max(1))
     };
 
     let index_bytes = node.reader().counts().index_bytes;
-    let bytes = index_bytes + node.status().counts().leases * LEASE_BYTES;
-    // One request can delete all keys. It may briefly use half of the default margin above the limit.
+    let steady_bytes = index_bytes + node.status().counts().leases * LEASE_BYTES;
+
     let key_count = node.reader().key_count();
-    // While the engine writes and compacts names of many kilobytes, it has several copies of them.
-    let long_name_bytes = index_bytes.saturating_sub(key_count * 4096);
-    let peak_bytes = bytes + key_count * DELETION_BYTES + 3 * long_name_bytes;
-    percent(bytes, 6).max(percent(peak_bytes, 9))
+    let long_name_bytes = index_bytes.saturating_sub(key_count * LONG_NAME_BYTES);
+    let peak_bytes = steady_bytes + key_count * DELETION_BYTES + LONG_NAME_COPIES * long_name_bytes;
+
+    percent(steady_bytes, STEADY_EIGHTHS).max(percent(peak_bytes, PEAK_EIGHTHS))
 }
 
 /// Publishes whether keys and leases have used up their part of `--max-memory-bytes`. No closed connection frees them,
@@ -57,6 +67,7 @@ pub async fn watch_the_quota(node: NodeHandle) {
     let Some(quota) = node.settings().quota_bytes else { return };
     let mut ticker = tokio::time::interval(CHECK_INTERVAL);
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     let mut last_checked = node.status().growths();
     loop {
         let growths = node.status().growths();
@@ -65,6 +76,7 @@ pub async fn watch_the_quota(node: NodeHandle) {
         if growths == last_checked {
             continue;
         }
+
         match node.storage().measure().await {
             Ok(()) => {}
             // The next check retries. Meanwhile `watch_the_disk` has raised the alarm.
@@ -72,6 +84,7 @@ pub async fn watch_the_quota(node: NodeHandle) {
             // The server is stopping.
             Err(_) => return,
         }
+
         let is_full = node.status().engine_total_bytes() >= quota;
         if is_full && node.space().is_some_and(|space| !space.is_full()) {
             // The excess may be history. The next check sees whether reclaiming it has helped.

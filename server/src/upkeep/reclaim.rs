@@ -118,6 +118,14 @@ async fn repeat(interval: Duration, step: impl Fn()) {
     }
 }
 
+/// The inputs of a round. While they stay the same, no further round runs.
+#[derive(Clone, Copy, PartialEq)]
+struct RoundInputs {
+    revision: i64,
+    compact_revision: i64,
+    growths: u64,
+}
+
 struct Reclaimer<'a> {
     node: &'a NodeHandle,
     space: &'a Space,
@@ -141,10 +149,15 @@ impl Reclaimer<'_> {
             if !self.is_due() {
                 continue;
             }
+
             // A survey sees only the rows that the engine has.
             let revision = reader.stored_revision();
-            let state = (revision, reader.compact_revision(), self.node.status().growths());
-            if last_round == Some(state) {
+            let inputs = RoundInputs {
+                revision,
+                compact_revision: reader.compact_revision(),
+                growths: self.node.status().growths(),
+            };
+            if last_round == Some(inputs) {
                 self.space.settle(revision);
                 continue;
             }
@@ -152,7 +165,7 @@ impl Reclaimer<'_> {
             let began = Instant::now();
             let was_full = self.space.is_full();
             match self.round().await {
-                Ok(()) => last_round = Some(state),
+                Ok(()) => last_round = Some(inputs),
                 Err(error) => {
                     tracing::warn!(error = error.message(), "cannot reclaim space near the quota, retrying");
                     sleep(RETRY_PAUSE + began.elapsed()).await;
@@ -224,8 +237,8 @@ impl Reclaimer<'_> {
     async fn compact(&self, measured: &Measurement) -> Result<(), CallError> {
         let live_bytes = measured.live_bytes() + self.other_bytes;
         let kept_bytes = Thresholds { live_bytes, ..self.thresholds }.kept_bytes();
-        let revision = measured.rows.revision_to_keep((kept_bytes as f64 / measured.overhead()) as u64);
-        let Some(revision) = revision else { return Ok(()) };
+        let kept_row_bytes = (kept_bytes as f64 / measured.overhead()) as u64;
+        let Some(revision) = measured.rows.revision_to_keep(kept_row_bytes) else { return Ok(()) };
 
         let command = codec::kv::compact(&CompactionRequest { revision, physical: false });
         match self.node.propose(&Caller::Member, command).await {

@@ -24,6 +24,7 @@ pub async fn raise_space_alarm(node: &NodeHandle) -> Result<(), CallError> {
     if node.status().alarms().contains(&alarm) {
         return Ok(());
     }
+
     let is_disk_low = node.status().disk_low();
     if is_disk_low || node.space().is_some() {
         record_disk_alarm(node, true).await;
@@ -61,6 +62,7 @@ pub(super) async fn clear_alarms_of_removed_members(node: &NodeHandle) {
     if node.status().leader() != Some(node.member_id()) {
         return;
     }
+
     let alarms = node.status().alarms();
     let is_orphaned =
         |alarm: &&Alarm| alarm.kind == AlarmKind::NoSpace && node.status().removed().contains(&alarm.member);
@@ -74,6 +76,7 @@ async fn record_disk_alarm(node: &NodeHandle, is_disk_alarm: bool) {
     if node.status().swap_disk_alarm(is_disk_alarm) == is_disk_alarm {
         return;
     }
+
     let node = node.clone();
     let write = move || node.data_dir().set_marker(Marker::DiskAlarm, is_disk_alarm);
     if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
