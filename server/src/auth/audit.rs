@@ -43,6 +43,8 @@ const OLD_FILES_MAX: usize = 9;
 const KEYS_MAX: usize = 16;
 /// Length in bytes at which a key or name is truncated.
 const TEXT_BYTES_MAX: usize = 256;
+/// Maximum number of lines per minute about denials that a client can trigger at any rate.
+const DENIALS_PER_MINUTE_MAX: usize = 1000;
 /// Field with the id of the member that a change of members concerns.
 const ABOUT_MEMBER: &str = "about-member";
 
@@ -96,7 +98,9 @@ impl Backlog {
 
     fn release(&mut self, owner: &Owner, units: usize) {
         self.units -= units;
-        (0..units).for_each(|_| self.shares.release(owner));
+        for _ in 0..units {
+            self.shares.release(owner);
+        }
     }
 }
 
@@ -140,28 +144,32 @@ impl Decision {
     /// Describes a command before it is proposed.
     pub fn of_command(command: &Command) -> Self {
         let method = format!("{:?}", command.kind);
+        Self::of_body(&method, command).unwrap_or_else(|| Self::new(method))
+    }
+
+    /// Describes a command by its body. Returns `None` if its kind has no target, or the body cannot be decoded.
+    fn of_body(method: &str, command: &Command) -> Option<Self> {
         let body = command.body.clone();
-        let described = match command.kind {
-            Kind::Put => codec::kv::decode_put(body).ok().map(|put| Self::of_call(&method, &Call::Put(&put))),
-            Kind::DeleteRange => codec::kv::decode_delete_range(body)
-                .ok()
-                .map(|delete| Self::of_call(&method, &Call::DeleteRange(&delete))),
-            Kind::Txn => codec::kv::decode_txn(body).ok().map(|txn| Self::of_call(&method, &Call::Txn(&txn))),
-            Kind::LeaseRevoke => codec::lease::decode_revoke(body)
-                .ok()
-                .map(|id| Self::of_call(&method, &Call::LeaseRevoke(id))),
+        Some(match command.kind {
+            Kind::Put => Self::of_call(method, &Call::Put(&codec::kv::decode_put(body).ok()?)),
+            Kind::DeleteRange => {
+                let delete = codec::kv::decode_delete_range(body).ok()?;
+                Self::of_call(method, &Call::DeleteRange(&delete))
+            }
+            Kind::Txn => Self::of_call(method, &Call::Txn(&codec::kv::decode_txn(body).ok()?)),
+            Kind::LeaseRevoke => {
+                let id = codec::lease::decode_revoke(body).ok()?;
+                Self::of_call(method, &Call::LeaseRevoke(id))
+            }
             Kind::MemberAdd | Kind::MemberUpdate => {
-                codec::cluster::decode_member(body).ok().map(|member| Self::of_member(&method, &member))
+                Self::of_member(method, &codec::cluster::decode_member(body).ok()?)
             }
             Kind::MemberRemove | Kind::MemberPromote => {
-                codec::cluster::decode_member_id(body).ok().map(|id| Self::new(&method).about_member(id))
+                let id = codec::cluster::decode_member_id(body).ok()?;
+                Self::new(method).about_member(id)
             }
-            kind => {
-                codec::auth::decode_change(kind, body).ok().map(|change| Self::of_change(&method, &change))
-            }
-        };
-        // Other commands, and bodies that cannot be decoded, are described by their method only.
-        described.unwrap_or_else(|| Self::new(method))
+            kind => Self::of_change(method, &codec::auth::decode_change(kind, body).ok()?),
+        })
     }
 
     fn of_member(method: &str, member: &Member) -> Self {
@@ -237,7 +245,8 @@ impl Decision {
     /// Adds the outcome: either an error or a revision. Revision 0 means that there is none to record.
     pub fn with_outcome(self, outcome: Result<i64, String>) -> Self {
         match outcome {
-            Ok(revision) => Self { revision: Some(revision).filter(|revision| *revision != 0), ..self },
+            Ok(0) => Self { revision: None, ..self },
+            Ok(revision) => Self { revision: Some(revision), ..self },
             Err(error) => Self { error: Some(error), ..self },
         }
     }
@@ -285,8 +294,10 @@ fn show_range(range: &KeyRange) -> Value {
 /// Returns a key or a name as text. Unprintable bytes are escaped as in Rust's byte strings, and long input is
 /// truncated.
 fn show(bytes: &[u8]) -> String {
+    if bytes.len() > TEXT_BYTES_MAX {
+        return format!("{}...", bytes[..TEXT_BYTES_MAX].escape_ascii());
+    }
     match std::str::from_utf8(bytes) {
-        _ if bytes.len() > TEXT_BYTES_MAX => format!("{}...", bytes[..TEXT_BYTES_MAX].escape_ascii()),
         Ok(text) => text.to_owned(),
         Err(_) => bytes.escape_ascii().to_string(),
     }
@@ -300,13 +311,15 @@ impl Audit {
     pub fn open(path: &Path) -> io::Result<Self> {
         let rotation = LogRotation { max_backups: Some(OLD_FILES_MAX), ..LogRotation::default() };
         let file = RotatedFile::open_with(path, rotation, keep_shares)?;
+
         let (lines, queue) = unbounded();
         let counters = Arc::new(Counters::default());
         let shared = Arc::clone(&counters);
         std::thread::Builder::new()
             .name("audit".into())
             .spawn(move || write_lines(&file, &queue, &shared))?;
-        let denials = LogThrottle::new(1000, Duration::from_secs(60));
+
+        let denials = LogThrottle::new(DENIALS_PER_MINUTE_MAX, Duration::from_secs(60));
         Ok(Self { lines, counters, denials, denial_shares: Mutex::default() })
     }
 
@@ -319,6 +332,7 @@ impl Audit {
             // The member's other internal requests are not audited.
             Caller::Member => return,
         };
+
         let owner = match caller {
             Caller::User(identity) => Owner::User(Arc::clone(&identity.name)),
             Caller::Anonymous | Caller::Member => Owner::current(),
@@ -328,10 +342,12 @@ impl Audit {
             self.count_dropped(&owner, 1);
             return;
         }
+
         let client = Client::current();
         let address = client.as_ref().and_then(|client| client.peer()).map(|peer| peer.to_string());
         let certificate = client.as_ref().and_then(|client| client.certificate());
         let certificate = certificate.map(|certificate| show(certificate.subject().as_bytes()));
+
         let Decision { method, about: mut fields, error, is_uncertain, revision } = decision;
         for (name, value) in [
             ("time", Some(timestamp(SystemTime::now()).into())),
@@ -344,7 +360,9 @@ impl Audit {
             ("error", error.map(Value::from)),
             ("revision", revision.map(Value::from)),
         ] {
-            fields.extend(value.map(|value| (name.to_owned(), value)));
+            if let Some(value) = value {
+                fields.insert(name.to_owned(), value);
+            }
         }
         self.write(owner, fields);
     }
@@ -382,7 +400,7 @@ impl Audit {
 
 /// Writes lines until the log is dropped.
 fn write_lines(file: &RotatedFile, queue: &Receiver<Line>, counters: &Counters) {
-    let mut fails = false;
+    let mut was_failing = false;
     while let Ok(first) = queue.recv() {
         let mut batch = String::new();
         let mut count = 0;
@@ -395,11 +413,11 @@ fn write_lines(file: &RotatedFile, queue: &Receiver<Line>, counters: &Counters) 
         let result = file.write(batch.as_bytes());
         if let Err(error) = &result {
             counters.dropped.fetch_add(count, Ordering::Relaxed);
-            if !fails {
+            if !was_failing {
                 tracing::error!(%error, "cannot write the audit log, dropping lines");
             }
         }
-        fails = result.is_err();
+        was_failing = result.is_err();
     }
 }
 

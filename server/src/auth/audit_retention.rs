@@ -113,7 +113,10 @@ fn kept_path(log: &Path) -> PathBuf {
 
 /// Replaces `kept` atomically, by way of `draft`.
 fn merge(kept: &Path, draft: &Path, expired: &[PathBuf], capacity_bytes: usize) -> io::Result<()> {
-    let mut sources = Vec::from_iter(kept.try_exists()?.then_some(kept));
+    let mut sources = Vec::new();
+    if kept.try_exists()? {
+        sources.push(kept);
+    }
     sources.extend(expired.iter().map(PathBuf::as_path));
 
     let mut sizes = Sizes::default();
@@ -139,7 +142,9 @@ fn merge(kept: &Path, draft: &Path, expired: &[PathBuf], capacity_bytes: usize) 
     output.into_inner()?.sync_all()?;
     fs::rename(draft, kept)?;
 
-    if let Some(busiest) = busiest.filter(|_| removed_lines > 0) {
+    if removed_lines > 0
+        && let Some(busiest) = busiest
+    {
         tracing::info!(
             removed_lines,
             share_bytes,

@@ -22,6 +22,7 @@ pub fn preferably_when_idle<T: Send + 'static>(
     if LATE.lock().as_ref().is_some_and(|thread| !thread.is_finished()) {
         return work();
     }
+
     let (sender, result) = mpsc::channel();
     let attempt = work.clone();
     // If no thread can be started, the sender is dropped, which ends the wait below.
@@ -29,10 +30,12 @@ pub fn preferably_when_idle<T: Send + 'static>(
         crate::os::set_thread_idle();
         let _ = sender.send(attempt());
     });
-    result.recv_timeout(timeout).unwrap_or_else(|_| {
-        *LATE.lock() = thread.ok();
-        work()
-    })
+
+    if let Ok(result) = result.recv_timeout(timeout) {
+        return result;
+    }
+    *LATE.lock() = thread.ok();
+    work()
 }
 
 #[cfg(test)]

@@ -39,6 +39,15 @@ const KEYS_MAX: usize = 8;
 const VERIFIED_MAX: usize = 4096;
 /// Interval at which the key files are read again.
 const READ_EVERY: Duration = if cfg!(test) { Duration::from_millis(10) } else { Duration::from_secs(1) };
+/// Bytes of a key's hash that form its `kid`.
+const KEY_ID_BYTES: usize = 9;
+
+const ASN1_INTEGER: u8 = 0x02;
+const ASN1_SEQUENCE: u8 = 0x30;
+/// Largest length that ASN.1 writes as a single byte.
+const ASN1_SHORT_LENGTH_MAX: usize = 0x7f;
+/// Prefix of a length from 128 to 255.
+const ASN1_LONG_LENGTH: u8 = 0x81;
 
 macro_rules! algorithms {
     ($($name:ident $text:literal)*) => {
@@ -155,28 +164,18 @@ impl Jwt {
     pub fn load(options: JwtOptions) -> Result<Self, AuthTokenError> {
         let algorithm = options.algorithm;
         let ttl = options.ttl;
-        let mut own = Keys::read_own(&options)?;
+        let own = Keys::read_own(&options)?;
         let (keys, outcome) = own.with_more(&options);
         outcome?;
+
         let keys = Arc::new(RwLock::new(Arc::new(keys)));
         let current = Arc::clone(&keys);
         let (alive, ended) = mpsc::channel::<()>();
         let jwt =
             Self { algorithm, ttl, options: options.clone(), cluster: String::new(), keys, _alive: alive };
-        let follow = move || {
-            let mut failure = String::new();
-            while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(READ_EVERY) {
-                let own_outcome = Keys::read_own(&options).map(|keys| own = keys);
-                let (keys, outcome) = own.with_more(&options);
-                *current.write() = Arc::new(keys);
-                let error = own_outcome.and(outcome).err().map(|error| error.to_string()).unwrap_or_default();
-                if !error.is_empty() && error != failure {
-                    tracing::warn!(%error, "a key file for tokens cannot be used");
-                }
-                failure = error;
-            }
-        };
-        let thread = std::thread::Builder::new().name("token-keys".into()).spawn(follow);
+
+        let reload = move || reload_keys(&options, own, &current, &ended);
+        let thread = std::thread::Builder::new().name("token-keys".into()).spawn(reload);
         thread.map_err(AuthTokenError::Thread)?;
         Ok(jwt)
     }
@@ -205,11 +204,13 @@ impl Jwt {
     pub fn sign(&self, user: &str, revision: u64, password_id: Option<u32>) -> Result<String, Error> {
         let keys = self.keys.read().clone();
         let signer = keys.signer.as_ref().ok_or(Error::SigningKeyMissing)?;
+
         let header = json!({ "alg": self.algorithm.name(), "kid": keys.verifiers[0].id(), "typ": "JWT" });
         let expires = now_seconds() + self.ttl.as_secs();
         let claims = json!({
             "cluster": self.cluster, "exp": expires, "pwid": password_id, "revision": revision, "username": user
         });
+
         let text = format!("{}.{}", encode(header.to_string()), encode(claims.to_string()));
         let signature = signer.sign(self.algorithm, text.as_bytes()).ok_or(Error::SigningKeyMissing)?;
         Ok(format!("{text}.{}", encode(signature)))
@@ -221,27 +222,57 @@ impl Jwt {
             let password_id = claims["pwid"].as_u64().and_then(|id| id.try_into().ok());
             Some((identity_of(claims, now_seconds())?, password_id))
         };
+
         let keys = self.keys.read().clone();
         if let Some(claims) = keys.verified.read().get(token) {
             return login_of(claims);
         }
+
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
         let header = decode_json(header).filter(|header| header["alg"] == self.algorithm.name())?;
         let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
+
         let named = keys.verifiers.iter().find(|key| header["kid"] == key.id());
         let candidates = named.map_or(&keys.verifiers[..], std::slice::from_ref);
         if !candidates.iter().any(|key| key.verifies(self.algorithm, signed.as_bytes(), &signature)) {
             return None;
         }
-        let claims = decode_json(claims)
-            .filter(|claims| claims.get("cluster").is_none_or(|id| *id == self.cluster))?;
+
+        let claims = decode_json(claims)?;
+        if claims.get("cluster").is_some_and(|id| *id != self.cluster) {
+            return None;
+        }
         let login = login_of(&claims)?;
+
         let mut verified = keys.verified.write();
         if verified.len() < VERIFIED_MAX {
             verified.insert(token.to_owned(), claims);
         }
         Some(login)
+    }
+}
+
+/// Reads the key files into `current` again and again, until the sender of `ended` is dropped. `own` has the last valid
+/// `priv-key` and `pub-key`.
+fn reload_keys(options: &JwtOptions, mut own: Keys, current: &RwLock<Arc<Keys>>, ended: &mpsc::Receiver<()>) {
+    let mut last_error = None;
+    while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(READ_EVERY) {
+        let mut own_error = None;
+        match Keys::read_own(options) {
+            Ok(keys) => own = keys,
+            Err(error) => own_error = Some(error),
+        }
+        let (keys, outcome) = own.with_more(options);
+        *current.write() = Arc::new(keys);
+
+        let error = own_error.or(outcome.err()).map(|error| error.to_string());
+        if error != last_error
+            && let Some(error) = &error
+        {
+            tracing::warn!(%error, "a key file for tokens cannot be used");
+        }
+        last_error = error;
     }
 }
 
@@ -253,7 +284,8 @@ fn identity_of(claims: &Value, now: u64) -> Option<Identity> {
         value.as_u64().or_else(|| value.as_f64().filter(|value| *value >= 0.0).map(|value| value as u64))
     };
     let is_valid = number("exp")? > now && number("nbf").is_none_or(|start| start <= now);
-    is_valid.then_some(Identity { name: name.into(), revision: number("revision")?.max(1) })
+    let revision = number("revision")?.max(1);
+    is_valid.then_some(Identity { name: name.into(), revision })
 }
 
 impl Keys {
@@ -266,7 +298,10 @@ impl Keys {
             keys.signer = Some(signer);
             keys.verifiers.push(verifier);
         }
-        if let Some(path) = options.public_key.as_ref().filter(|_| algorithm.of_secret().is_none()) {
+
+        if let Some(path) = &options.public_key
+            && algorithm.of_secret().is_none()
+        {
             let verifier = read_verifier(algorithm, path)?;
             if keys.verifiers.pop().is_some_and(|own| own.id() != verifier.id()) {
                 return Err(refused(
@@ -284,11 +319,7 @@ impl Keys {
         let mut verifiers = self.verifiers.clone();
         let mut outcome = Ok(());
         if let Some(folder) = &options.more_keys {
-            let entries = fs::read_dir(folder).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-            let entries = entries.inspect_err(|error| outcome = Err(refused(folder, error.to_string())));
-            for path in entries.iter().flatten().map(fs::DirEntry::path).filter(|path| path.is_file()) {
-                outcome = outcome.and(read_verifier(options.algorithm, &path).map(|key| verifiers.push(key)));
-            }
+            outcome = read_verifiers(options.algorithm, folder, &mut verifiers);
             if verifiers.len() > KEYS_MAX {
                 verifiers.truncate(KEYS_MAX);
                 outcome = Err(refused(folder, format!("more than {KEYS_MAX} keys, remove those not in use")));
@@ -313,15 +344,38 @@ fn read_private(algorithm: Algorithm, path: &Path) -> Result<(Signer, Verifier),
         let key = secret(algorithm, &bytes);
         return Ok((Signer::Secret(key.clone()), Verifier::Secret(key)));
     };
+
     let wanted = format!("expected a private key (PEM) for {}", algorithm.name());
     let key = folkmoot_trust::private_key(&bytes, &default_provider()).ok_or_else(|| {
         refused(path, format!("{wanted}, not encrypted, for RSA with 2048, 3072 or 4096 bits"))
     })?;
+
     let public = key.public_key().map(|public| SubjectPublicKeyInfoDer::from(public.as_ref().to_vec()));
-    match public.filter(|_| key.choose_scheme(&[scheme]).is_some()) {
-        Some(public) => Ok((Signer::Private(key), Verifier::Public(public))),
-        None => Err(refused(path, format!("{wanted}: the key is for another algorithm"))),
+    match public {
+        Some(public) if key.choose_scheme(&[scheme]).is_some() => {
+            Ok((Signer::Private(key), Verifier::Public(public)))
+        }
+        _ => Err(refused(path, format!("{wanted}: the key is for another algorithm"))),
     }
+}
+
+/// Appends each usable key in `folder` to `verifiers`, and returns the first error.
+fn read_verifiers(
+    algorithm: Algorithm,
+    folder: &Path,
+    verifiers: &mut Vec<Verifier>,
+) -> Result<(), AuthTokenError> {
+    let entries = fs::read_dir(folder).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let entries = entries.map_err(|error| refused(folder, error.to_string()))?;
+
+    let mut outcome = Ok(());
+    for path in entries.iter().map(fs::DirEntry::path).filter(|path| path.is_file()) {
+        match read_verifier(algorithm, &path) {
+            Ok(key) => verifiers.push(key),
+            Err(error) => outcome = outcome.and(Err(error)),
+        }
+    }
+    outcome
 }
 
 fn read_verifier(algorithm: Algorithm, path: &Path) -> Result<Verifier, AuthTokenError> {
@@ -329,9 +383,11 @@ fn read_verifier(algorithm: Algorithm, path: &Path) -> Result<Verifier, AuthToke
     let Some((_, verification)) = algorithm.of_key_pair() else {
         return Ok(Verifier::Secret(secret(algorithm, &bytes)));
     };
+
     let wanted = format!("expected a public key or a certificate (PEM) for {}", algorithm.name());
     let key = folkmoot_trust::public_key(&bytes)
         .ok_or_else(|| refused(path, format!("{wanted}, for RSA with 2048 to 8192 bits")))?;
+
     // The type of the key is checked before the signature.
     let probe =
         RawPublicKeyEntity::try_from(&key).and_then(|key| key.verify_signature(verification, &[], &[]));
@@ -350,7 +406,8 @@ impl Signer {
         match self {
             Self::Secret(key) => Some(hmac::sign(key, message).as_ref().to_vec()),
             Self::Private(key) => {
-                let signer = key.choose_scheme(&[algorithm.of_key_pair()?.0])?;
+                let (scheme, _) = algorithm.of_key_pair()?;
+                let signer = key.choose_scheme(&[scheme])?;
                 let signature = signer.sign(message).ok()?;
                 match algorithm.curve_bytes() {
                     Some(bytes) => from_asn1(&signature, bytes),
@@ -365,8 +422,8 @@ impl Verifier {
     /// Returns the `kid` of the key.
     fn id(&self) -> String {
         match self {
-            Self::Secret(key) => encode(&hmac::sign(key, b"kid").as_ref()[..9]),
-            Self::Public(key) => encode(&digest::digest(&digest::SHA256, key).as_ref()[..9]),
+            Self::Secret(key) => encode(&hmac::sign(key, b"kid").as_ref()[..KEY_ID_BYTES]),
+            Self::Public(key) => encode(&digest::digest(&digest::SHA256, key).as_ref()[..KEY_ID_BYTES]),
         }
     }
 
@@ -375,9 +432,10 @@ impl Verifier {
             Self::Secret(key) => hmac::verify(key, message, signature).is_ok(),
             Self::Public(key) => {
                 let Some((_, verification)) = algorithm.of_key_pair() else { return false };
-                let converted = algorithm
-                    .curve_bytes()
-                    .map_or_else(|| Some(signature.to_vec()), |bytes| to_asn1(signature, bytes));
+                let converted = match algorithm.curve_bytes() {
+                    Some(bytes) => to_asn1(signature, bytes),
+                    None => Some(signature.to_vec()),
+                };
                 let Some(signature) = &converted else { return false };
                 RawPublicKeyEntity::try_from(key)
                     .is_ok_and(|key| key.verify_signature(verification, message, signature).is_ok())
@@ -391,31 +449,38 @@ fn to_asn1(signature: &[u8], bytes: usize) -> Option<Vec<u8>> {
     if signature.len() != 2 * bytes {
         return None;
     }
+
     let mut body = Vec::with_capacity(2 * bytes + 6);
     for number in signature.chunks(bytes) {
         let first = number.iter().position(|byte| *byte != 0).unwrap_or(bytes - 1);
         let number = &number[first..];
         // A leading zero keeps the number positive.
-        let pad = number[0] >= 0x80;
-        body.extend([2, (number.len() + usize::from(pad)) as u8]);
-        body.extend(pad.then_some(0));
+        let padding: &[u8] = if number[0] >= 0x80 { &[0] } else { &[] };
+        body.extend([ASN1_INTEGER, (padding.len() + number.len()) as u8]);
+        body.extend(padding);
         body.extend(number);
     }
-    // A length from 128 to 255 has a prefix.
-    let head: &[u8] = if body.len() < 0x80 { &[0x30] } else { &[0x30, 0x81] };
+
+    let is_short = body.len() <= ASN1_SHORT_LENGTH_MAX;
+    let head: &[u8] = if is_short { &[ASN1_SEQUENCE] } else { &[ASN1_SEQUENCE, ASN1_LONG_LENGTH] };
     Some([head, &[body.len() as u8], &body].concat())
 }
 
 /// Converts an ECDSA signature from an ASN.1 sequence of two integers to concatenated `r` and `s`.
 fn from_asn1(signature: &[u8], bytes: usize) -> Option<Vec<u8>> {
-    let ([0x30, 0x81, _, integers @ ..] | [0x30, _, integers @ ..]) = signature else { return None };
+    let integers = match signature {
+        [ASN1_SEQUENCE, ASN1_LONG_LENGTH, _, integers @ ..] | [ASN1_SEQUENCE, _, integers @ ..] => integers,
+        _ => return None,
+    };
+
     let mut rest = integers;
     let mut numbers = Vec::with_capacity(2 * bytes);
     for _ in 0..2 {
-        let [2, length, tail @ ..] = rest else { return None };
+        let [ASN1_INTEGER, length, tail @ ..] = rest else { return None };
         let (number, tail) = tail.split_at_checked(usize::from(*length))?;
         let number = number.strip_prefix(&[0]).unwrap_or(number);
-        numbers.resize(numbers.len() + bytes.checked_sub(number.len())?, 0);
+        let leading_zeros = bytes.checked_sub(number.len())?;
+        numbers.resize(numbers.len() + leading_zeros, 0);
         numbers.extend(number);
         rest = tail;
     }

@@ -95,10 +95,12 @@ impl Authenticator {
             TokenOptions::Simple => Provider::Simple(Tokens::new(config.auth_token_ttl)),
             TokenOptions::Jwt(options) => Provider::Jwt(Jwt::load(options)?.of_cluster(cluster)),
         };
+
         let open = |path: &Path| {
             Audit::open(path).map_err(|source| AuthTokenError::Audit { path: path.into(), source })
         };
         let audit = config.audit_log.as_deref().map(open).transpose()?;
+
         Ok(Self {
             auth,
             provider,
@@ -171,6 +173,7 @@ impl Authenticator {
         if let Some(token) = token_of(headers) {
             return self.identity(read_index, token).await.map(Caller::User);
         }
+
         // As in etcd, ignore the certificate of a gateway request: it could belong to a proxy (CVE-2018-16886).
         if self.by_certificate
             && !is_gateway
@@ -195,6 +198,7 @@ impl Authenticator {
             Provider::Simple(tokens) => tokens,
             Provider::Jwt(jwt) => return self.signed_identity(read_index, jwt, token).await,
         };
+
         let identity = match tokens.find(token) {
             Some(identity) => identity,
             None => {
@@ -203,11 +207,12 @@ impl Authenticator {
                 tokens.find(token).ok_or(Error::InvalidAuthToken)?
             }
         };
+
         // Changing a password invalidates the user's tokens. Expired and unknown tokens get the same error.
-        match self.auth.load().is_valid_login(&identity.name, identity.revision) {
-            true => Ok(identity),
-            false => Err(Error::InvalidAuthToken.into()),
+        if !self.auth.load().is_valid_login(&identity.name, identity.revision) {
+            return Err(Error::InvalidAuthToken.into());
         }
+        Ok(identity)
     }
 
     async fn signed_identity<F: Future<Output = Result<(), CallError>>>(
@@ -216,16 +221,20 @@ impl Authenticator {
         jwt: &Jwt,
         token: &str,
     ) -> Result<Identity, CallError> {
-        if let Some(client) = Client::current().filter(|_| !jwt.remembers(token)) {
+        if let Some(client) = Client::current()
+            && !jwt.remembers(token)
+        {
             client.yield_to_others().await;
         }
         let (identity, password) = jwt.verify(token).ok_or(Error::InvalidAuthToken)?;
+
         // Auth revisions repeat in a cluster that has lost its latest changes, so they cannot show this alone.
         let is_current = |state: &Auth| password.is_none() || password == password_id(state, &identity.name);
         let state = self.load();
         if is_current(&state) {
             return Ok(identity);
         }
+
         if identity.revision > state.revision() {
             // The client may have logged in on another member, with a password that this member has not applied yet.
             read_index().await?;
@@ -233,6 +242,7 @@ impl Authenticator {
                 return Ok(identity);
             }
         }
+
         // The permission check rejects this identity, with the error that etcd's clients expect for an old token.
         Ok(Identity { revision: REVISION_BEFORE_USERS, ..identity })
     }
@@ -326,9 +336,11 @@ impl Authenticator {
             // retry.
             return if self.is_enabled() { Err(denied(Error::UserEmpty)) } else { Ok(response) };
         }
+
         let before = self.check(method, caller, &call(&request)).map_err(denied)?;
         let kept = request.clone();
         let response = read(request).await?;
+
         let after = self.load();
         if !Arc::ptr_eq(&before, &after) {
             after.check(caller, &call(&kept)).map_err(denied)?;

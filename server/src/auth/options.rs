@@ -69,29 +69,32 @@ pub(super) fn parse(value: &str) -> Result<TokenOptions, AuthTokenError> {
     let invalid = |reason: String| AuthTokenError::Options { value: value.to_owned(), reason };
     let (kind, rest) = value.split_once(',').unwrap_or((value, ""));
     match kind {
-        "" | "simple" if rest.is_empty() => return Ok(TokenOptions::Simple),
-        "jwt" => {}
-        _ => return Err(invalid("expected simple, or jwt with options".into())),
+        "" | "simple" if rest.is_empty() => Ok(TokenOptions::Simple),
+        "jwt" => parse_jwt(rest).map(TokenOptions::Jwt).map_err(invalid),
+        _ => Err(invalid("expected simple, or jwt with options".into())),
     }
+}
+
+/// Parses the options after `jwt,`. The error is the reason why they are invalid.
+fn parse_jwt(options: &str) -> Result<JwtOptions, String> {
     let mut algorithm = None;
     let mut ttl = None;
     let mut public_key = None;
     let mut private_key = None;
     let mut more_keys = None;
-    for option in rest.split(',').filter(|option| !option.is_empty()) {
-        let (name, text) =
-            option.split_once('=').ok_or_else(|| invalid(format!("{option:?} is not NAME=VALUE")))?;
+    for option in options.split(',').filter(|option| !option.is_empty()) {
+        let (name, text) = option.split_once('=').ok_or_else(|| format!("{option:?} is not NAME=VALUE"))?;
         let is_repeated = match name {
             "sign-method" => {
                 let known = Algorithm::parse(text)
-                    .ok_or_else(|| invalid(format!("sign-method must be one of {}", Algorithm::names())))?;
+                    .ok_or_else(|| format!("sign-method must be one of {}", Algorithm::names()))?;
                 algorithm.replace(known).is_some()
             }
             // As in etcd, an empty value counts as unset.
             "ttl" | "pub-key" | "priv-key" | "keys" if text.is_empty() => false,
             "ttl" => {
                 let time = parse_duration(text).filter(|time| !time.is_zero());
-                let time = time.ok_or_else(|| invalid("ttl must be a duration such as 10m".into()))?;
+                let time = time.ok_or("ttl must be a duration such as 10m")?;
                 ttl.replace(time).is_some()
             }
             "pub-key" => public_key.replace(PathBuf::from(text)).is_some(),
@@ -103,19 +106,21 @@ pub(super) fn parse(value: &str) -> Result<TokenOptions, AuthTokenError> {
             }
         };
         if is_repeated {
-            return Err(invalid(format!("{name} is given twice")));
+            return Err(format!("{name} is given twice"));
         }
     }
+
     let algorithm =
-        algorithm.ok_or_else(|| invalid(format!("sign-method is missing, one of {}", Algorithm::names())))?;
+        algorithm.ok_or_else(|| format!("sign-method is missing, one of {}", Algorithm::names()))?;
     if public_key.is_none() && private_key.is_none() && more_keys.is_none() {
-        return Err(invalid("priv-key, pub-key or keys is missing".into()));
+        return Err("priv-key, pub-key or keys is missing".into());
     }
     if algorithm.of_secret().is_some() && private_key.is_none() && more_keys.is_none() {
-        return Err(invalid("priv-key with the secret is missing".into()));
+        return Err("priv-key with the secret is missing".into());
     }
+
     let ttl = ttl.unwrap_or(TTL_DEFAULT);
-    Ok(TokenOptions::Jwt(JwtOptions { algorithm, public_key, private_key, more_keys, ttl }))
+    Ok(JwtOptions { algorithm, public_key, private_key, more_keys, ttl })
 }
 
 #[cfg(test)]

@@ -32,6 +32,10 @@ const KNOWN_FACTOR: usize = 100;
 const FAILURES_WITHIN: Duration = Duration::from_secs(60);
 /// Maximum number of sources (pairs of address and user) for which failed logins are tracked.
 const SOURCES_MAX: usize = 10_000;
+/// Maximum number of hashing threads unless `--password-hash-threads` is set.
+const DEFAULT_THREADS_MAX: usize = 4;
+/// Time for each round of bcrypt at idle priority, in microseconds: about three times its usual duration.
+const IDLE_ROUND_MICROS: u64 = 200;
 
 /// Longest password that bcrypt hashes completely.
 pub const PASSWORD_BYTES_MAX: usize = 72;
@@ -68,7 +72,10 @@ impl Passwords {
     /// Creates a hasher with this bcrypt cost.
     pub fn new(cost: u32, limits: &ClientLimits) -> Self {
         let threads = match limits.password_threads {
-            0 => (std::thread::available_parallelism().map_or(1, usize::from) / 2).clamp(1, 4),
+            0 => {
+                let processors = std::thread::available_parallelism().map_or(1, usize::from);
+                (processors / 2).clamp(1, DEFAULT_THREADS_MAX)
+            }
             count => count,
         };
         Self {
@@ -89,8 +96,10 @@ impl Passwords {
         if password.0.len() > PASSWORD_BYTES_MAX {
             return Err(Error::PasswordTooLong);
         }
+
         let cost = self.cost;
-        self.run(move || bcrypt::hash(password.0.as_bytes(), cost)).await?.map_err(|_| Error::PasswordTooLong)
+        let hashed = self.run(move || bcrypt::hash(password.0.as_bytes(), cost)).await?;
+        hashed.map_err(|_| Error::PasswordTooLong)
     }
 
     /// Checks the password of a login from `address`. `hash` is `None` for a user that does not exist; the check then
@@ -106,20 +115,23 @@ impl Passwords {
         hash: Option<&PasswordHash>,
         address: Option<IpAddr>,
     ) -> Result<(), Error> {
-        let source = (address, Some(user.to_owned()));
+        let source = Source { address, user: Some(user.to_owned()) };
         let fingerprint = hash.map(|hash| self.fingerprint(user, password, hash));
         let of_user = self.failures.of(&source);
         let of_address = self.failures.of(&all_users_of(address));
+
         if let Some(fingerprint) = fingerprint {
             let may_look_up = of_user.lookups < self.failures_max * KNOWN_FACTOR;
-            if may_look_up && self.known.lock().contains(&(fingerprint, Some(address))) {
+            if may_look_up && self.known.lock().contains(&(fingerprint, SentFrom::Address(address))) {
                 return Ok(());
             }
             self.failures.update(source.clone(), |counts| counts.lookups += 1);
         }
+
         if of_user.wrong >= self.failures_max || of_address.wrong >= self.failures_max * ADDRESS_FACTOR {
             return Err(too_many(Limit::LoginFailures));
         }
+
         // As in etcd, a hash that cannot be read matches no password.
         let hash = hash.map(|hash| String::from_utf8_lossy(&hash.0).into_owned());
         let hash = hash.filter(|hash| hash.parse::<bcrypt::HashParts>().is_ok());
@@ -128,25 +140,22 @@ impl Passwords {
         let failures = Arc::clone(&self.failures);
         let known = Arc::clone(&self.known);
         let check = move || {
-            let is_known = fingerprint.is_some_and(|fingerprint| known.lock().contains(&(fingerprint, None)));
-            let verify = move || match &hash {
-                Some(hash) => bcrypt::verify(password.0.as_bytes(), hash).unwrap_or(false),
-                None => {
-                    // Takes the same time as the check for a user that exists.
-                    let _ = std::hint::black_box(bcrypt::hash(password.0.as_bytes(), cost));
-                    false
-                }
-            };
-            // The timeout is about three times the duration of a hash. Each increment of `cost` doubles that duration.
-            let is_right = is_known || preferably_when_idle(Duration::from_micros(200u64 << cost), verify);
+            let is_known = fingerprint
+                .is_some_and(|fingerprint| known.lock().contains(&(fingerprint, SentFrom::Anywhere)));
+            let verify = move || matches_hash(&password, hash.as_deref(), cost);
+            // Each increment of `cost` doubles the number of rounds.
+            let idle_timeout = Duration::from_micros(IDLE_ROUND_MICROS << cost);
+            let is_right = is_known || preferably_when_idle(idle_timeout, verify);
+
             // Record the result on this thread, so that the attempt counts even if the client cancels its call.
             failures.add(source, is_right);
             let fingerprint = fingerprint.filter(|_| is_right).ok_or(Error::AuthFailed)?;
+
             let mut known = known.lock();
             if known.len() >= KNOWN_MAX {
                 known.clear();
             }
-            known.extend([(fingerprint, None), (fingerprint, Some(address))]);
+            known.extend([(fingerprint, SentFrom::Anywhere), (fingerprint, SentFrom::Address(address))]);
             Ok(())
         };
         self.run(check).await?
@@ -156,6 +165,7 @@ impl Passwords {
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         let mut turn = self.queue.enter(&[], 0).ok_or_else(|| too_many(Limit::PendingLogins))?;
         tokio::time::timeout(WAIT_MAX, turn.started()).await.map_err(|_| too_many(Limit::PendingLogins))?;
+
         let work = tokio::task::spawn_blocking(move || {
             // Hold the turn until the work finishes, even if the call is cancelled.
             let _held = turn;
@@ -177,11 +187,31 @@ impl Passwords {
     }
 }
 
-/// The address and user that failed logins are counted under. A user of `None` holds the total for the address.
-type Source = (Option<IpAddr>, Option<String>);
+/// Verifies a password with bcrypt. Without a hash, it fails in the same time as the check for a user that exists.
+fn matches_hash(password: &Secret, hash: Option<&str>, cost: u32) -> bool {
+    let Some(hash) = hash else {
+        let _ = std::hint::black_box(bcrypt::hash(password.0.as_bytes(), cost));
+        return false;
+    };
+    bcrypt::verify(password.0.as_bytes(), hash).unwrap_or(false)
+}
 
-/// Fingerprint of a correct password, and the address that has sent it; `None` stands for any address.
-type VerifiedPassword = ([u8; 32], Option<Option<IpAddr>>);
+/// The address and user that failed logins are counted under.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Source {
+    address: Option<IpAddr>,
+    /// `None` for the total of the address.
+    user: Option<String>,
+}
+
+/// Fingerprint of a correct password, and the origin of the login that has sent it.
+type VerifiedPassword = ([u8; 32], SentFrom);
+
+#[derive(PartialEq, Eq, Hash)]
+enum SentFrom {
+    Anywhere,
+    Address(Option<IpAddr>),
+}
 
 /// Failed attempts of one source within [`FAILURES_WITHIN`].
 #[derive(Clone, Copy, Default)]
@@ -198,14 +228,15 @@ struct Failures(Mutex<HashMap<Source, (Counts, Instant)>>);
 
 /// Returns the key under which an address's failures are summed across all user names.
 fn all_users_of(address: Option<IpAddr>) -> Source {
-    (address.map(network_of), None)
+    Source { address: address.map(network_of), user: None }
 }
 
 impl Failures {
     fn of(&self, source: &Source) -> Counts {
-        let recent =
-            self.0.lock().get(source).copied().filter(|(_, since)| since.elapsed() < FAILURES_WITHIN);
-        recent.map(|(counts, _)| counts).unwrap_or_default()
+        match self.0.lock().get(source) {
+            Some((counts, since)) if since.elapsed() < FAILURES_WITHIN => *counts,
+            _ => Counts::default(),
+        }
     }
 
     /// Records a login attempt. A wrong password adds to the failure counts; a correct one clears those of `source`.
@@ -214,7 +245,7 @@ impl Failures {
             self.0.lock().remove(&source);
             return;
         }
-        for source in [all_users_of(source.0), source] {
+        for source in [all_users_of(source.address), source] {
             self.update(source, |counts| counts.wrong += 1);
         }
     }
@@ -228,12 +259,14 @@ impl Failures {
                 failures.clear();
             }
         }
-        let fresh = (Counts::default(), Instant::now());
-        let entry = failures.entry(source).or_insert(fresh);
-        if entry.1.elapsed() >= FAILURES_WITHIN {
-            *entry = fresh;
+
+        let now = Instant::now();
+        let (counts, since) = failures.entry(source).or_insert((Counts::default(), now));
+        if since.elapsed() >= FAILURES_WITHIN {
+            *counts = Counts::default();
+            *since = now;
         }
-        change(&mut entry.0);
+        change(counts);
     }
 }
 

@@ -67,8 +67,7 @@ impl Tokens {
 
     /// Returns the user of a token and extends its life; `None` if the token is unknown or expired.
     pub fn find(&self, token: &str) -> Option<Identity> {
-        let deadline = || token.rsplit_once('.')?.1.parse::<u128>().ok();
-        let is_fresh = || deadline().is_some_and(|deadline| now_millis() < deadline);
+        let is_fresh = || deadline_millis(token).is_some_and(|deadline| now_millis() < deadline);
         self.find_at(&Sha256::digest(token).into(), Instant::now(), is_fresh)
     }
 
@@ -76,19 +75,28 @@ impl Tokens {
     fn find_at(&self, hash: &TokenHash, now: Instant, is_fresh: impl Fn() -> bool) -> Option<Identity> {
         let is_live =
             |entry: &Entry| now.duration_since(entry.used) < self.ttl && (entry.was_presented || is_fresh());
+
         let mut tables = self.tables.lock();
         if let Some(entry) = tables.recent.get_mut(hash) {
             if !is_live(entry) {
                 tables.recent.remove(hash);
                 return None;
             }
-            (entry.used, entry.was_presented) = (now, true);
+            entry.used = now;
+            entry.was_presented = true;
             return Some(entry.identity.clone());
         }
+
         let identity = tables.older.remove(hash).filter(is_live)?.identity;
         tables.insert(*hash, Entry { identity: identity.clone(), used: now, was_presented: true }, self.ttl);
         Some(identity)
     }
+}
+
+/// Returns the deadline for the first use of a token.
+fn deadline_millis(token: &str) -> Option<u128> {
+    let (_, deadline) = token.rsplit_once('.')?;
+    deadline.parse().ok()
 }
 
 fn now_millis() -> u128 {
