@@ -49,8 +49,12 @@ impl Backups {
         if self.restore_if_empty && self.to.is_empty() {
             return refuse("--restore-if-empty has no backups to restore: set --backup-to".to_owned());
         }
-        let url = (!self.to.is_empty()).then(|| self.to.parse()).transpose();
-        url.or_else(|reason| refuse(format!("invalid --backup-to: {reason}")))
+        if self.to.is_empty() {
+            return Ok(None);
+        }
+
+        let url = self.to.parse().map_err(|reason| ConfigError(format!("invalid --backup-to: {reason}")))?;
+        Ok(Some(url))
     }
 }
 
@@ -76,6 +80,7 @@ impl FromStr for BackupUrl {
         if let Some(path) = text.strip_prefix("file://").filter(|path| path.starts_with('/')) {
             return Ok(Self::Directory(path.into()));
         }
+
         let rest = text.strip_prefix("s3://").ok_or("expected file:///DIRECTORY or s3://BUCKET/PREFIX")?;
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let is_name = bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
@@ -104,19 +109,27 @@ pub(crate) struct Period {
     pub unit_ms: Option<i64>,
 }
 
+impl Period {
+    /// Parses a positive number with an optional unit, such as `24h` or `5`.
+    fn parse(text: &str) -> Option<Self> {
+        const UNIT_SECONDS: [(char, i64); 5] =
+            [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400), ('w', 604_800)];
+        let positive = |count: &str| count.parse().ok().filter(|count| *count > 0);
+
+        for (unit, seconds) in UNIT_SECONDS {
+            if let Some(count) = text.strip_suffix(unit) {
+                return Some(Self { count: positive(count)?, unit_ms: Some(seconds * 1000) });
+            }
+        }
+        Some(Self { count: positive(text)?, unit_ms: None })
+    }
+}
+
 impl FromStr for Retention {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const UNITS: [(char, i64); 5] = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400), ('w', 604_800)];
-        let period = |text: &str| {
-            let timed = UNITS
-                .iter()
-                .find_map(|(unit, seconds)| Some((text.strip_suffix(*unit)?, Some(seconds * 1000))));
-            let (count, unit_ms) = timed.unwrap_or((text, None));
-            Some(Period { count: count.parse().ok().filter(|count| *count > 0)?, unit_ms })
-        };
-        let periods: Option<Vec<_>> = text.split(',').map(str::trim).map(period).collect();
+        let periods: Option<Vec<_>> = text.split(',').map(str::trim).map(Period::parse).collect();
         let mut periods = periods.ok_or("expected periods such as 24h,7d,4w, or a number of full backups")?;
         Ok(Self { all: periods.remove(0), thinned: periods })
     }

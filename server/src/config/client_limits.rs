@@ -6,6 +6,11 @@ use folkmoot_core::limits;
 
 use super::validate::{ConfigError, refuse};
 
+/// Smallest value of `--max-memory-bytes`, other than 0.
+const MEMORY_BYTES_MIN: u64 = 64 << 20;
+/// Longest value of the timeouts for requests.
+const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
+
 /// Client limits that have no equivalent in etcd. Each member enforces them locally, before a request enters the log.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientLimits {
@@ -98,12 +103,16 @@ impl Default for ClientLimits {
 impl ClientLimits {
     /// Returns how many bytes may wait for the engine, or for the watch hub, before new writes wait.
     pub(crate) fn backlog_bytes(&self) -> usize {
-        (self.memory_bytes / 16).clamp(16 << 20, folkmoot_core::limits::UNSTORED_BYTES_MAX as u64) as usize
+        const MEMORY_DIVISOR: u64 = 16;
+        const BYTES_MIN: u64 = 16 << 20;
+        (self.memory_bytes / MEMORY_DIVISOR).clamp(BYTES_MIN, limits::UNSTORED_BYTES_MAX as u64) as usize
     }
 
     /// Returns the largest size of a key that may be written. RocksDB's memory is a large multiple of its longest keys.
     pub(crate) fn key_bytes(&self) -> usize {
-        usize::try_from(self.memory_bytes >> 14).unwrap_or(usize::MAX).max(16 << 10)
+        const MEMORY_DIVISOR: u64 = 16_384;
+        const BYTES_MIN: usize = 16 << 10;
+        usize::try_from(self.memory_bytes / MEMORY_DIVISOR).unwrap_or(usize::MAX).max(BYTES_MIN)
     }
 
     /// Checks that each limit is in the range in which a member can work.
@@ -134,15 +143,18 @@ impl ClientLimits {
                 return refuse(format!("--{flag} must be {allowed} (set to {value})"));
             }
         }
-        if (1..64 << 20).contains(&self.memory_bytes) {
-            let min = 64 << 20;
+
+        if (1..MEMORY_BYTES_MIN).contains(&self.memory_bytes) {
             let bytes = self.memory_bytes;
-            return refuse(format!("--max-memory-bytes must be 0 or at least {min} (set to {bytes})"));
+            return refuse(format!(
+                "--max-memory-bytes must be 0 or at least {MEMORY_BYTES_MIN} (set to {bytes})"
+            ));
         }
+
         for (flag, time) in
             [("request-header-timeout", self.header_timeout), ("request-idle-timeout", self.idle_timeout)]
         {
-            if time.is_zero() || time > Duration::from_secs(24 * 3600) {
+            if time.is_zero() || time > TIMEOUT_MAX {
                 return refuse(format!("--{flag} must be above 0 and at most 24h (set to {time:?})"));
             }
         }

@@ -28,17 +28,34 @@ pub enum Gate {
     PriorityRequest,
 }
 
-/// Each gate with its name, stage and default.
-const GATES: [(Gate, &str, &str, bool); 9] = [
-    (Gate::StopGrpcServiceOnDefrag, "StopGRPCServiceOnDefrag", "ALPHA", false),
-    (Gate::InitialCorruptCheck, "InitialCorruptCheck", "ALPHA", false),
-    (Gate::CompactHashCheck, "CompactHashCheck", "ALPHA", false),
-    (Gate::TxnModeWriteWithSharedBuffer, "TxnModeWriteWithSharedBuffer", "BETA", true),
-    (Gate::LeaseCheckpoint, "LeaseCheckpoint", "ALPHA", false),
-    (Gate::LeaseCheckpointPersist, "LeaseCheckpointPersist", "ALPHA", false),
-    (Gate::SetMemberLocalAddr, "SetMemberLocalAddr", "ALPHA", false),
-    (Gate::FastLeaseKeepAlive, "FastLeaseKeepAlive", "BETA", true),
-    (Gate::PriorityRequest, "PriorityRequest", "ALPHA", false),
+/// A gate as etcd defines it.
+struct Definition {
+    gate: Gate,
+    name: &'static str,
+    stage: &'static str,
+    default: bool,
+}
+
+impl Definition {
+    const fn alpha(gate: Gate, name: &'static str) -> Self {
+        Self { gate, name, stage: "ALPHA", default: false }
+    }
+
+    const fn beta(gate: Gate, name: &'static str) -> Self {
+        Self { gate, name, stage: "BETA", default: true }
+    }
+}
+
+const GATES: [Definition; 9] = [
+    Definition::alpha(Gate::StopGrpcServiceOnDefrag, "StopGRPCServiceOnDefrag"),
+    Definition::alpha(Gate::InitialCorruptCheck, "InitialCorruptCheck"),
+    Definition::alpha(Gate::CompactHashCheck, "CompactHashCheck"),
+    Definition::beta(Gate::TxnModeWriteWithSharedBuffer, "TxnModeWriteWithSharedBuffer"),
+    Definition::alpha(Gate::LeaseCheckpoint, "LeaseCheckpoint"),
+    Definition::alpha(Gate::LeaseCheckpointPersist, "LeaseCheckpointPersist"),
+    Definition::alpha(Gate::SetMemberLocalAddr, "SetMemberLocalAddr"),
+    Definition::beta(Gate::FastLeaseKeepAlive, "FastLeaseKeepAlive"),
+    Definition::alpha(Gate::PriorityRequest, "PriorityRequest"),
 ];
 /// Group names that set every gate of a stage at once. A gate that is set individually keeps its own value.
 const STAGES: [(&str, &str); 2] = [("AllAlpha", "ALPHA"), ("AllBeta", "BETA")];
@@ -69,14 +86,15 @@ impl FeatureGates {
             })?;
             named.insert(name, on);
         }
+
         let mut set = BTreeMap::new();
         for (name, on) in named {
-            if let Some((gate, ..)) = GATES.iter().find(|(_, known, ..)| *known == name) {
-                set.insert(*gate, on);
+            if let Some(known) = GATES.iter().find(|known| known.name == name) {
+                set.insert(known.gate, on);
             } else if let Some((_, stage)) = STAGES.iter().find(|(known, _)| *known == name) {
-                for (gate, ..) in GATES.iter().filter(|(.., of, _)| of == stage) {
+                for known in GATES.iter().filter(|known| known.stage == *stage) {
                     // Stage names sort before gate names, so an individual setting is applied later and wins.
-                    set.insert(*gate, on);
+                    set.insert(known.gate, on);
                 }
             } else {
                 return Err(format!("unrecognized feature gate: {name}"));
@@ -109,10 +127,12 @@ impl FeatureGates {
     /// # Errors
     /// Returns etcd's error message, which names the conflicting flags.
     pub(super) fn check_spellings(&self) -> Result<(), String> {
-        let twice =
-            GATES.iter().find(|(gate, ..)| self.set.contains_key(gate) && self.former.contains_key(gate));
-        let Some((gate, name, ..)) = twice else { return Ok(()) };
-        let flag = self.former[gate].0;
+        let is_set_twice = |gate| self.set.contains_key(&gate) && self.former.contains_key(&gate);
+        let Some(Definition { gate, name, .. }) = GATES.iter().find(|known| is_set_twice(known.gate)) else {
+            return Ok(());
+        };
+
+        let (flag, _) = self.former[gate];
         Err(format!(
             "cannot specify both flags: --{flag}=(true|false) and --feature-gates={name}=(true|false) at the same \
              time, please just use --feature-gates={name}=(true|false)"
@@ -122,7 +142,7 @@ impl FeatureGates {
     /// Returns `(name, stage, enabled)` for every gate, sorted by name. As in etcd, the list includes `AllAlpha` and
     /// `AllBeta`, which always show as disabled.
     pub fn states(&self) -> Vec<(&'static str, &'static str, bool)> {
-        let gates = GATES.iter().map(|(gate, name, stage, _)| (*name, *stage, self.is_on(*gate)));
+        let gates = GATES.iter().map(|known| (known.name, known.stage, self.is_on(known.gate)));
         let stages = STAGES.iter().map(|(name, stage)| (*name, *stage, false));
         let mut states: Vec<_> = stages.chain(gates).collect();
         states.sort_unstable();
@@ -131,7 +151,7 @@ impl FeatureGates {
 
     /// Returns whether a gate is enabled.
     pub fn is_on(&self, gate: Gate) -> bool {
-        let default = GATES.iter().any(|(known, _, _, on)| *known == gate && *on);
+        let default = GATES.iter().any(|known| known.gate == gate && known.default);
         self.given(gate).unwrap_or(default)
     }
 }
@@ -199,7 +219,7 @@ mod tests {
 
     #[test]
     fn all_gates_and_no_others_are_known() {
-        for (gate, name, _, default) in GATES {
+        for Definition { gate, name, default, .. } in GATES {
             assert_eq!(FeatureGates::default().is_on(gate), default, "{name}");
             let gates = FeatureGates::parse(&format!("{name}={}", !default)).expect(name);
             assert_eq!(gates.is_on(gate), !default, "{name}");

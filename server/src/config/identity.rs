@@ -47,10 +47,12 @@ pub fn of_new_cluster(
         })
         .collect();
     members.sort_by_key(|member| member.id);
+
     let ids: Vec<_> = members.iter().map(|member| member.id).collect();
     if ids.iter().collect::<BTreeSet<_>>().len() < ids.len() {
         return Err(ConfigError(format!("member exists with identical ID: initial cluster {cluster}")));
     }
+
     let own = members.iter().find(|member| member.name == own_name).ok_or_else(|| {
         ConfigError(format!("couldn't find local name {own_name:?} in the initial cluster configuration"))
     })?;

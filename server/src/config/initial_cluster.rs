@@ -37,15 +37,14 @@ impl InitialCluster {
 
     /// Parses `name=url,name=url`. A repeated name adds another URL.
     fn parse(text: &str) -> Result<Self, ConfigError> {
-        let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-        let pairs = parts.map(|part| {
+        let mut pairs = Vec::new();
+        for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             let (name, url) = part.split_once('=').unwrap_or((part, ""));
-            match ServiceUrl::parse(url) {
-                Ok(url) => Ok((name.trim().to_owned(), url.to_string())),
-                Err(error) => Err(ConfigError(format!("error setting up initial cluster: {error}"))),
-            }
-        });
-        Ok(Self::from_pairs(pairs.collect::<Result<_, _>>()?))
+            let url = ServiceUrl::parse(url)
+                .map_err(|error| ConfigError(format!("error setting up initial cluster: {error}")))?;
+            pairs.push((name.trim().to_owned(), url.to_string()));
+        }
+        Ok(Self::from_pairs(pairs))
     }
 
     fn from_pairs(pairs: Vec<(String, String)>) -> Self {
@@ -53,6 +52,7 @@ impl InitialCluster {
         for (name, url) in pairs {
             by_name.entry(name).or_default().push(url);
         }
+
         let members = by_name.into_iter().map(|(name, mut peer_urls)| {
             peer_urls.sort();
             InitialMember { name, peer_urls }
@@ -79,9 +79,12 @@ impl InitialCluster {
         if state != ClusterState::Existing {
             check_own_urls(own, advertise_peer)?;
         }
+
         let mut seen = BTreeSet::new();
-        if !self.members.iter().flat_map(|member| &member.peer_urls).all(|url| seen.insert(url)) {
-            return Err(ConfigError(format!("initial cluster {self} has duplicate url")));
+        for url in self.members.iter().flat_map(|member| &member.peer_urls) {
+            if !seen.insert(url) {
+                return Err(ConfigError(format!("initial cluster {self} has duplicate url")));
+            }
         }
         Ok(())
     }
@@ -103,6 +106,7 @@ impl Settings {
                     .into(),
             ));
         }
+
         let cluster = match initial_cluster.as_str() {
             "" => InitialCluster::alone(name, &self.advertise_peer),
             text => InitialCluster::parse(text)?,
@@ -151,27 +155,30 @@ fn check_own_urls(own: &InitialMember, advertise_peer: &[String]) -> Result<(), 
     if advertised == *listed {
         return Ok(());
     }
-    let difference = difference(&advertised, listed);
-    // Lists the URLs that are in `from` but not in `to`, each once.
-    let missing = |from: &[String], to: &[String], name: &str| -> Option<String> {
-        let urls: BTreeSet<_> = from.iter().filter(|url| !to.contains(url)).collect();
-        let texts: Vec<_> = urls.into_iter().map(|url| format!("{name}{url}")).collect();
-        (!texts.is_empty()).then(|| texts.join(","))
-    };
+
     // As in etcd, the error message shows the advertised URLs as the value of `--initial-cluster`.
     let as_advertised = InitialCluster::alone(&own.name, &advertised);
     let joined = advertised.join(",");
-    Err(ConfigError(if let Some(missing) = missing(listed, &advertised, &format!("{}=", own.name)) {
+    let difference = difference(&advertised, listed);
+    let message = if let Some(missing) = missing_urls(listed, &advertised, &format!("{}=", own.name)) {
         format!(
             "--initial-cluster has {missing} but missing from --initial-advertise-peer-urls={joined} ({difference})"
         )
-    } else if let Some(missing) = missing(&advertised, listed, "") {
+    } else if let Some(missing) = missing_urls(&advertised, listed, "") {
         format!(
             "--initial-advertise-peer-urls has {missing} but missing from --initial-cluster={as_advertised}"
         )
     } else {
         format!("failed to resolve {joined} to match --initial-cluster={as_advertised} ({difference})")
-    }))
+    };
+    Err(ConfigError(message))
+}
+
+/// Lists the URLs that are in `from` but not in `to`, each once and after `prefix`. Returns `None` if there are none.
+fn missing_urls(from: &[String], to: &[String], prefix: &str) -> Option<String> {
+    let urls: BTreeSet<_> = from.iter().filter(|url| !to.contains(url)).collect();
+    let texts: Vec<_> = urls.into_iter().map(|url| format!("{prefix}{url}")).collect();
+    (!texts.is_empty()).then(|| texts.join(","))
 }
 
 /// Describes the first difference between two sorted lists.

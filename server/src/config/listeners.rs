@@ -19,6 +19,7 @@ impl Settings {
         if let Some((flag, _)) = required.into_iter().find(|(_, urls)| urls.is_empty()) {
             return refuse(format!("{flag} must name at least one URL"));
         }
+
         if let Some(url) = self.listen_peer.iter().find(|url| url.is_unix()) {
             return refuse(format!("--listen-peer-urls supports only http and https: url={url}"));
         }
@@ -29,6 +30,7 @@ impl Settings {
                  --peer-key-file)"
             ));
         }
+
         let lacks_certificate = |url: &&ServiceUrl| url.is_secure() && !client_tls.is_on();
         let mut for_requests = self.listen_client.iter().chain(&self.listen_client_http);
         if let Some(url) = for_requests.find(lacks_certificate) {
@@ -41,6 +43,7 @@ impl Settings {
                 "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url {url}"
             ));
         }
+
         let is_shared = |url: &&ServiceUrl| self.listen_client.iter().any(|other| other.shares_address(url));
         if let Some(url) = self.listen_client_http.iter().find(is_shared) {
             return refuse(format!(
@@ -66,7 +69,8 @@ mod tests {
     }
 
     fn serve_at(config: &mut Config, url: &str) {
-        (config.listen_client_urls, config.advertise_client_urls) = (urls(url), urls(url));
+        config.listen_client_urls = urls(url);
+        config.advertise_client_urls = urls(url);
     }
 
     #[test]

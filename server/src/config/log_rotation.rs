@@ -44,6 +44,7 @@ impl LogRotation {
     pub fn parse(text: &str) -> Result<Self, String> {
         let value: Value = serde_json::from_str(text).map_err(|error| format!("expected JSON: {error}"))?;
         let object = value.as_object().ok_or("expected a JSON object")?;
+
         let mut rotation = Self::default();
         for (key, value) in object {
             let number = || {
@@ -53,9 +54,13 @@ impl LogRotation {
             };
             let switch =
                 || value.as_bool().ok_or_else(|| format!("{key} must be true or false; value={value}"));
+
             match key.as_str() {
                 "maxsize" => {
-                    let mib = Some(number()?).filter(|mib| *mib > 0).unwrap_or(MAX_MIB_DEFAULT);
+                    let mib = match number()? {
+                        0 => MAX_MIB_DEFAULT,
+                        mib => mib,
+                    };
                     rotation.max_bytes = mib.saturating_mul(MIB);
                 }
                 "maxage" => {

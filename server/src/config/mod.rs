@@ -25,6 +25,7 @@ use folkmoot_core::limits;
 use folkmoot_storage::EngineKind;
 use folkmoot_tls::{TlsOptions, TlsProtocol};
 
+pub(crate) use backups::Period;
 pub use backups::{BackupUrl, Backups, Retention};
 pub use client_limits::ClientLimits;
 pub use discovery::Discovery;

@@ -58,9 +58,11 @@ impl ServiceUrl {
         if matches!(scheme, Scheme::Unix | Scheme::Unixs) {
             return Ok(Self { scheme, host: rest.to_owned(), port: 0 });
         }
+
         if rest.contains(['/', '?', '#']) {
             return Err(UrlError(format!("URL must not contain a path: {text}")));
         }
+
         let no_port = || UrlError(format!("URL address does not have the form \"host:port\": {text}"));
         let (host, port) = rest.rsplit_once(':').ok_or_else(no_port)?;
         let host = match host.strip_prefix('[') {
@@ -87,12 +89,13 @@ impl ServiceUrl {
 
     /// Returns whether both URLs have the same address, so that one listener can serve them.
     pub fn shares_address(&self, other: &Self) -> bool {
-        let is_wildcard = |url: &Self| url.bind_ip().is_some_and(|ip| ip.is_unspecified());
-        match self.is_unix() || other.is_unix() {
-            true => self.is_unix() == other.is_unix() && self.host == other.host,
-            false if is_wildcard(self) && is_wildcard(other) => self.port == other.port,
-            false => (self.bind_ip(), self.port) == (other.bind_ip(), other.port),
+        if self.is_unix() || other.is_unix() {
+            return self.is_unix() && other.is_unix() && self.host == other.host;
         }
+
+        let is_wildcard = |url: &Self| url.bind_ip().is_some_and(|ip| ip.is_unspecified());
+        let shares_ip = self.bind_ip() == other.bind_ip() || (is_wildcard(self) && is_wildcard(other));
+        shares_ip && self.port == other.port
     }
 
     /// Returns the IP address to bind. `localhost` maps to 127.0.0.1, and an empty host to 0.0.0.0. Returns `None` for

@@ -20,6 +20,14 @@ pub struct ConfigError(pub String);
 
 /// Longest election timeout, as in etcd.
 const ELECTION_MS_MAX: u64 = 50_000;
+/// Fewest heartbeats per election timeout, as in etcd.
+const HEARTBEATS_PER_ELECTION_MIN: u64 = 5;
+/// The timeout of a request is this plus two election timeouts, as in etcd.
+const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
+/// Value of `--warning-apply-duration` if it is zero.
+const WARNING_APPLY_DURATION_DEFAULT: Duration = Duration::from_millis(100);
+/// Most threads that serve clients, even if more are requested.
+const RUNTIME_THREADS_MAX: usize = 64;
 /// Values of `--log-outputs` that are not files. Under systemd, standard error is connected to the journal.
 pub(crate) const STREAM_OUTPUTS: [&str; 4] = ["default", "stderr", "stdout", "systemd/journal"];
 /// Upper bound of `--max-request-bytes`. A log segment must have room for two of the largest requests.
@@ -37,12 +45,14 @@ impl Config {
     pub fn validate(&self) -> Result<Settings, ConfigError> {
         self.feature_gates.check_spellings().map_err(ConfigError)?;
         self.check_log_outputs()?;
+
         let listen_peer = bindable("--listen-peer-urls", &self.listen_peer_urls)?;
         let listen_client = bindable("--listen-client-urls", &self.listen_client_urls)?;
         let listen_client_http = bindable("--listen-client-http-urls", &self.listen_client_http_urls)?;
         let listen_metrics = bindable("--listen-metrics-urls", &self.listen_metrics_urls)?;
         let advertise_peer = self.advertised_peer_urls()?;
         let advertise_client = self.advertised_client_urls()?;
+
         let cluster_state = match self.initial_cluster_state.as_str() {
             "new" => ClusterState::New,
             "existing" => ClusterState::Existing,
@@ -58,6 +68,7 @@ impl Config {
         self.limits.check()?;
         self.tracing.check()?;
         self.backups.url()?;
+
         let settings = Settings {
             listen_client,
             listen_client_http,
@@ -73,13 +84,13 @@ impl Config {
                 bytes => u64::try_from(bytes).ok(),
             },
             warning_apply_duration: match self.warning_apply_duration {
-                Duration::ZERO => Duration::from_millis(100),
+                Duration::ZERO => WARNING_APPLY_DURATION_DEFAULT,
                 duration => duration,
             },
-            request_timeout: Duration::from_secs(5) + 2 * Duration::from_millis(self.election_ms),
+            request_timeout: REQUEST_TIMEOUT_BASE + 2 * Duration::from_millis(self.election_ms),
             runtime_threads: match self.runtime_threads {
                 0 => runtime_threads_default(),
-                count => count.min(64),
+                count => count.min(RUNTIME_THREADS_MAX),
             },
             config: self.clone(),
         };
@@ -107,6 +118,7 @@ impl Config {
             }
             return Ok(Vec::new());
         }
+
         let form = r#"in the format "host:port", "unix:/path/to/socket" or "unixs:/path/to/socket""#;
         advertised(flag, &self.advertise_client_urls, form)
     }
@@ -120,7 +132,7 @@ impl Config {
         if election == 0 {
             return refuse(format!("--election-timeout must be >0 (set to {election}ms)"));
         }
-        if heartbeat.saturating_mul(5) > election {
+        if heartbeat.saturating_mul(HEARTBEATS_PER_ELECTION_MIN) > election {
             return refuse(format!(
                 "--election-timeout[{election}ms] should be at least as 5 times as --heartbeat-interval[{heartbeat}ms]"
             ));
@@ -135,41 +147,29 @@ impl Config {
 
     fn read_auto_compaction(&self) -> Result<AutoCompaction, ConfigError> {
         let retention = self.auto_compaction_retention.trim();
-        let count = retention.parse::<i64>();
         match self.auto_compaction_mode.as_str() {
-            "revision" => match count {
+            "revision" => match retention.parse::<i64>() {
                 Ok(count) if count > 0 => Ok(AutoCompaction::Revision(count)),
                 Ok(_) => Ok(AutoCompaction::Off),
                 Err(_) => refuse(format!("error parsing CompactionRetention: invalid number {retention:?}")),
             },
-            "periodic" => {
-                let hours =
-                    |count: i64| u64::try_from(count).ok()?.checked_mul(3600).map(Duration::from_secs);
-                let period = match count {
-                    Ok(count) if count <= 0 => return Ok(AutoCompaction::Off),
-                    Ok(count) => hours(count),
-                    Err(_) if retention.is_empty() => return Ok(AutoCompaction::Off),
-                    Err(_) => parse_duration(retention),
-                };
-                match period {
-                    Some(Duration::ZERO) => Ok(AutoCompaction::Off),
-                    Some(period) => Ok(AutoCompaction::Periodic(period)),
-                    None => {
-                        refuse(format!("error parsing CompactionRetention: invalid duration {retention:?}"))
-                    }
-                }
-            }
+            "periodic" => match parse_period(retention) {
+                Some(Duration::ZERO) => Ok(AutoCompaction::Off),
+                Some(period) => Ok(AutoCompaction::Periodic(period)),
+                None => refuse(format!("error parsing CompactionRetention: invalid duration {retention:?}")),
+            },
             "" => refuse("undefined auto-compaction-mode"),
             other => refuse(format!("unknown auto-compaction-mode {other:?}")),
         }
     }
 
     fn check_log_outputs(&self) -> Result<(), ConfigError> {
-        let is_stream = |name: &String| STREAM_OUTPUTS.contains(&name.as_str());
         if self.log_outputs.len() > 1 && self.log_outputs.iter().any(|name| name == "default") {
             return refuse("multi logoutput for \"default\" is not supported yet");
         }
-        if self.enable_log_rotation && self.log_outputs.iter().filter(|name| !is_stream(name)).count() != 1 {
+
+        let files = self.log_outputs.iter().filter(|name| !STREAM_OUTPUTS.contains(&name.as_str()));
+        if self.enable_log_rotation && files.count() != 1 {
             return refuse(
                 "--log-outputs requires a single file path when --log-rotate-config-json is defined",
             );
@@ -186,6 +186,7 @@ impl Config {
                  \"discovery-endpoints\" or \"discovery-srv\"",
             );
         }
+
         if token.is_empty() != endpoints.is_empty() {
             return refuse("both --discovery-token and --discovery-endpoints must be set");
         }
@@ -230,6 +231,17 @@ impl Config {
     }
 }
 
+/// Parses a retention period: a duration, or a number of hours. An empty text and a negative number mean zero.
+fn parse_period(text: &str) -> Option<Duration> {
+    const HOUR_SECONDS: u64 = 3600;
+    match text.parse::<i64>() {
+        Ok(hours) if hours <= 0 => Some(Duration::ZERO),
+        Ok(hours) => hours.cast_unsigned().checked_mul(HOUR_SECONDS).map(Duration::from_secs),
+        Err(_) if text.is_empty() => Some(Duration::ZERO),
+        Err(_) => parse_duration(text),
+    }
+}
+
 fn parse_url(flag: &str, text: &str) -> Result<ServiceUrl, ConfigError> {
     ServiceUrl::parse(text)
         .or_else(|error| refuse(format!("invalid value \"{text}\" for flag {flag}: {error}")))
@@ -260,7 +272,9 @@ fn bindable(flag: &str, urls: &[String]) -> Result<Vec<ServiceUrl>, ConfigError>
 /// reads. The cap is 16: the single core (Raft) thread cannot keep more threads busy, and extra threads would only
 /// shrink the batches.
 fn runtime_threads_default() -> usize {
-    2 * std::thread::available_parallelism().map_or(1, usize::from).min(8)
+    const THREADS_MAX: usize = 16;
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    (2 * processors).min(THREADS_MAX)
 }
 
 #[cfg(test)]
@@ -449,7 +463,8 @@ mod tests {
     #[test]
     fn conflicting_or_incomplete_discovery_flags_are_refused() {
         let store = |c: &mut Config| {
-            (c.discovery.token, c.discovery.endpoints) = ("t".into(), vec!["a:1".into()]);
+            c.discovery.token = "t".into();
+            c.discovery.endpoints = vec!["a:1".into()];
         };
         let mut config = Config::default();
         store(&mut config);
