@@ -26,7 +26,9 @@ pub(crate) fn begin_history(
     unchecked_revision: Option<i64>,
 ) -> std::result::Result<(), EngineError> {
     let mut row = rand::random::<u64>().to_le_bytes().to_vec();
-    row.extend(unchecked_revision.into_iter().flat_map(i64::to_le_bytes));
+    if let Some(revision) = unchecked_revision {
+        row.extend(revision.to_le_bytes());
+    }
 
     let mut batch = WriteBatch::new();
     batch.put(Family::Meta, FORCED, &row);
@@ -47,9 +49,10 @@ pub(crate) fn unchecked_revision(view: &dyn RowSource) -> Result<Option<i64>> {
 /// Returns the numbers by which a cluster recognises its history. They follow from the random ids of the members'
 /// disks, which every bootstrap and restore replaces.
 pub(crate) fn marks(view: &dyn RowSource, members: &[Member]) -> Result<Vec<u64>> {
-    let forced = view.meta()?.get(Family::Meta, FORCED)?.and_then(|row| row.first_chunk().copied());
+    let row = view.meta()?.get(Family::Meta, FORCED)?;
+    let forced = row.and_then(|row| row.first_chunk().copied()).map_or(0, u64::from_le_bytes);
     let disks = members.iter().map(|member| member.disk_id).filter(|id| *id != 0);
-    Ok(disks.map(|id| id ^ forced.map_or(0, u64::from_le_bytes)).collect())
+    Ok(disks.map(|id| id ^ forced).collect())
 }
 
 /// Hashes the first row of a revision, which has its time, with the key. A leader continues a backup only if it gets
@@ -60,7 +63,9 @@ pub(super) fn fingerprint(view: &dyn RowSource, revision: i64, key: Option<&Key>
     let half = |hash: hmac::Context| {
         u64::from(u32::from_be_bytes(*hash.sign().as_ref().first_chunk().expect("is longer")))
     };
-    let of_key = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key.map_or(&[], |key| &key.0)));
+
+    let secret: &[u8] = key.map_or(&[], |key| &key.0);
+    let of_key = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, secret));
     let mut of_row = of_key.clone();
     visit_revisions(view, revision, revision, &mut |_, row| {
         of_row.update(row);
@@ -71,7 +76,8 @@ pub(super) fn fingerprint(view: &dyn RowSource, revision: i64, key: Option<&Key>
 
 /// Returns whether two fingerprints prove different rows. With different keys, they prove nothing.
 pub(super) fn rows_differ(first: u64, second: u64) -> bool {
-    first != second && first >> u32::BITS == second >> u32::BITS
+    let has_same_key = first >> u32::BITS == second >> u32::BITS;
+    has_same_key && first != second
 }
 
 /// Returns the time of a revision in milliseconds since 1970, if it has one.
@@ -94,10 +100,14 @@ fn visit_revisions(
 ) -> std::result::Result<(), EngineError> {
     let from = first_row_key(first);
     let to = first_row_key(last.saturating_add(1));
-    view.visit_rows(Family::Rev, &mut |key, row| match key {
-        _ if key < &from[..] => ScanStep::Seek(from.clone()),
-        _ if key < &to[..] => visit(key, row),
-        _ => ScanStep::Stop,
+    view.visit_rows(Family::Rev, &mut |key, row| {
+        if key < &from[..] {
+            ScanStep::Seek(from.clone())
+        } else if key < &to[..] {
+            visit(key, row)
+        } else {
+            ScanStep::Stop
+        }
     })
 }
 
@@ -126,23 +136,30 @@ pub(super) fn puts(rows: &WriteBatch) -> impl Iterator<Item = (Family, &[u8], &[
 /// Returns the rows in which two results of [`tables`] differ, in order.
 pub(super) fn difference(before: &WriteBatch, after: &WriteBatch) -> WriteBatch {
     let mut changed = WriteBatch::new();
-    let mut before = puts(before).peekable();
+    let mut before = puts(before).map(|(family, key, value)| ((family, key), value)).peekable();
     for (family, key, value) in puts(after) {
-        while let Some(gone) = before.next_if(|old| (old.0, old.1) < (family, key)) {
-            changed.put(gone.0, gone.1, &[]);
+        let row_id = (family, key);
+        while let Some(((gone_family, gone_key), _)) = before.next_if(|(old_id, _)| *old_id < row_id) {
+            changed.put(gone_family, gone_key, &[]);
         }
-        if before.next_if(|old| (old.0, old.1) == (family, key)).is_none_or(|old| old.2 != value) {
+
+        let old_value = before.next_if(|(old_id, _)| *old_id == row_id).map(|(_, value)| value);
+        if old_value != Some(value) {
             changed.put(family, key, value);
         }
     }
-    before.for_each(|gone| changed.put(gone.0, gone.1, &[]));
+
+    for ((gone_family, gone_key), _) in before {
+        changed.put(gone_family, gone_key, &[]);
+    }
     changed
 }
 
 /// The rows of a change file.
 pub(super) struct Changes<'a> {
     view: &'a dyn RowSource,
-    revisions: (i64, i64),
+    first_revision: i64,
+    last_revision: i64,
     tables: WriteBatch,
     meta: MemoryEngine,
 }
@@ -156,23 +173,26 @@ impl<'a> Changes<'a> {
         after: &WriteBatch,
     ) -> Result<Self> {
         let meta = view.meta()?;
-        let mut mark = WriteBatch::new();
-        if before.is_none() {
-            mark.put(Family::Meta, WHOLE, &[]);
-            meta.write(&mark)?;
-        }
-        let tables = before.map_or_else(|| after.clone(), |before| difference(before, after));
-        Ok(Self { view, revisions: (first, view.applied()?.revision), tables, meta })
+        let tables = match before {
+            Some(before) => difference(before, after),
+            None => {
+                let mut mark = WriteBatch::new();
+                mark.put(Family::Meta, WHOLE, &[]);
+                meta.write(&mark)?;
+                after.clone()
+            }
+        };
+        Ok(Self { view, first_revision: first, last_revision: view.applied()?.revision, tables, meta })
     }
 }
 
 impl RowSource for Changes<'_> {
     fn visit_rows(&self, family: Family, visit: &mut Visit<'_>) -> std::result::Result<(), EngineError> {
         match family {
-            Family::Rev => visit_revisions(self.view, self.revisions.0, self.revisions.1, visit),
+            Family::Rev => visit_revisions(self.view, self.first_revision, self.last_revision, visit),
             Family::Meta => self.meta.visit_rows(family, visit),
             Family::Idx | Family::Lease | Family::Sys => {
-                for (_, key, value) in puts(&self.tables).filter(|row| row.0 == family) {
+                for (_, key, value) in puts(&self.tables).filter(|(of_row, ..)| *of_row == family) {
                     if visit(key, value) == ScanStep::Stop {
                         break;
                     }

@@ -20,9 +20,9 @@ use folkmoot_core::limits::RECOVERY_REVISION_BUMP;
 use jiff::Timestamp;
 use sha2::{Digest as _, Sha256};
 
-use super::Result;
 use super::provenance::{is_safe, label};
-use crate::config::{InitialCluster, Retention};
+use super::{BackupError, Result};
+use crate::config::{InitialCluster, Period, Retention};
 
 /// A write may be committed this long after the leader has stamped it.
 const COMMIT_MS_MAX: i64 = 10_000;
@@ -30,6 +30,8 @@ const COMMIT_MS_MAX: i64 = 10_000;
 const MEMBERS_BYTES_MAX: usize = 180;
 /// No cluster reaches this revision. A name with a higher one must not use up the revisions of a restored cluster.
 const REVISION_MAX: i64 = 1 << 61;
+/// Start of a name that records a mark.
+const MARK_PREFIX: &str = "member-";
 /// Start of a name that records a revision.
 pub(super) const REVISION_PREFIX: &str = "revision-";
 /// Start of a name that records [`History::behind`].
@@ -67,8 +69,17 @@ pub struct Object {
     /// Size at the destination.
     pub bytes: u64,
     pub(super) point: Point,
-    /// First revision of a change file, and the state before it.
-    pub(super) start: Option<(i64, Point)>,
+    /// `None` for a full backup.
+    pub(super) start: Option<Start>,
+}
+
+/// The beginning of a change file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Start {
+    /// Its first revision.
+    pub first: i64,
+    /// The state before it.
+    pub base: Point,
 }
 
 impl Object {
@@ -82,17 +93,37 @@ impl Object {
         Self::parse(name, 0).is_some()
     }
 
+    /// Returns the state that a change file continues; `None` for a full backup.
+    fn base(&self) -> Option<Point> {
+        self.start.map(|start| start.base)
+    }
+
+    /// Returns whether the state at `revision` is in this object.
+    fn covers(&self, revision: i64) -> bool {
+        let first = self.start.map_or(self.revision, |start| start.first.min(self.revision));
+        (first..=self.revision).contains(&revision)
+    }
+
     pub(super) fn parse(name: &str, bytes: u64) -> Option<Self> {
-        let (revision, time, point, start) = match name.split('-').collect::<Vec<_>>()[..] {
-            ["full", revision, time, point] => (revision, time, point, None),
+        let ending_at = |revision: &str, time: &str, point: &str| {
+            let time_ms = time.parse::<Timestamp>().ok()?.as_millisecond();
+            Some(Self {
+                revision: revision.parse().ok()?,
+                time_ms,
+                bytes,
+                point: Point::parse(point)?,
+                start: None,
+            })
+        };
+
+        let object = match name.split('-').collect::<Vec<_>>()[..] {
+            ["full", revision, time, point] => ending_at(revision, time, point)?,
             ["changes", first, last, time, base, point] => {
-                (last, time, point, Some((first.parse().ok()?, Point::parse(base)?)))
+                let start = Start { first: first.parse().ok()?, base: Point::parse(base)? };
+                Self { start: Some(start), ..ending_at(last, time, point)? }
             }
             _ => return None,
         };
-        let time_ms = time.parse::<Timestamp>().ok()?.as_millisecond();
-        let object =
-            Self { revision: revision.parse().ok()?, time_ms, bytes, point: Point::parse(point)?, start };
         (object.to_string() == name).then_some(object)
     }
 }
@@ -103,7 +134,9 @@ impl fmt::Display for Object {
         let time = compact_time(self.time_ms);
         match self.start {
             None => write!(f, "full-{revision:012}-{time}-{point}"),
-            Some((first, base)) => write!(f, "changes-{first:012}-{revision:012}-{time}-{base}-{point}"),
+            Some(Start { first, base }) => {
+                write!(f, "changes-{first:012}-{revision:012}-{time}-{base}-{point}")
+            }
         }
     }
 }
@@ -152,9 +185,10 @@ impl fmt::Display for Range {
         let first = self.first.revision;
         let last = self.last.revision;
         let from = time(self.first.time_ms);
-        match self.first == self.last {
-            true => write!(f, "revision {first} ({from})"),
-            false => write!(f, "revisions {first} to {last} ({from} to {})", time(self.last.time_ms)),
+        if self.first == self.last {
+            write!(f, "revision {first} ({from})")
+        } else {
+            write!(f, "revisions {first} to {last} ({from} to {})", time(self.last.time_ms))
         }
     }
 }
@@ -188,6 +222,7 @@ impl Cluster {
         if name.ends_with(super::destination::PARTIAL) || !name.chars().all(is_safe) {
             return None;
         }
+
         let mut parts = name.strip_prefix("cluster-")?.splitn(4, '-');
         let id = u64::from_str_radix(parts.next()?, 16).ok()?;
         let index = parts.next()?.parse().ok()?;
@@ -209,12 +244,11 @@ pub(crate) fn bump_above(histories: &[History], revision: i64) -> u64 {
     let of_objects = histories.iter().flat_map(|history| &history.objects).map(|object| object.revision);
     let of_clusters = histories.iter().flat_map(|history| &history.cluster).map(|cluster| cluster.revision);
     let recorded = histories.iter().map(|history| history.recorded_revision);
-    let highest = of_objects
-        .chain(of_clusters)
-        .chain(recorded)
-        .filter(|one| *one <= REVISION_MAX)
-        .fold(revision, i64::max);
-    (highest.abs_diff(revision) + RECOVERY_REVISION_BUMP / 2).next_multiple_of(RECOVERY_REVISION_BUMP)
+    let plausible = of_objects.chain(of_clusters).chain(recorded).filter(|one| *one <= REVISION_MAX);
+    let highest = plausible.fold(revision, i64::max);
+
+    let bump_min = highest.abs_diff(revision) + RECOVERY_REVISION_BUMP / 2;
+    bump_min.next_multiple_of(RECOVERY_REVISION_BUMP)
 }
 
 /// Returns the value of `--abandon-history` that covers exactly the backups in these histories, if there are any.
@@ -226,7 +260,9 @@ pub(crate) fn consent<'a>(histories: impl Iterator<Item = &'a History>) -> Optio
 
     let mut hash = Sha256::new();
     for history in &histories {
-        history.objects.iter().for_each(|object| hash.update(history.path(object)));
+        for object in &history.objects {
+            hash.update(history.path(object));
+        }
     }
     let digest = u32::from_be_bytes(*hash.finalize().first_chunk().expect("has 32 bytes"));
     Some(format!("{}-{digest:08x}", newest.name))
@@ -269,23 +305,41 @@ impl History {
             if folder.is_empty() || Self::is_name(folder) {
                 let history =
                     all.entry(folder).or_insert_with(|| Self { name: folder.into(), ..Self::default() });
-                history.objects.extend(Object::parse(name, *bytes));
-                let recorded = name.strip_prefix(REVISION_PREFIX).and_then(|number| number.parse().ok());
-                let recorded = recorded.filter(|revision| *revision <= REVISION_MAX).unwrap_or(0);
-                history.recorded_revision = history.recorded_revision.max(recorded);
-                let behind = name.strip_prefix(BEHIND_PREFIX).and_then(|number| number.parse().ok());
-                history.behind = history.behind.or(behind);
-                let clusters = history.cluster.take().into_iter().chain(Cluster::parse(name));
-                history.cluster = clusters.max_by_key(|cluster| cluster.index);
-                history
-                    .marks
-                    .extend(name.strip_prefix("member-").and_then(|mark| u64::from_str_radix(mark, 16).ok()));
+                history.add_name(name, *bytes);
             }
         }
+
         for history in all.values_mut() {
             history.objects.sort_by_key(|object| (object.point.index, object.is_full(), object.time_ms));
         }
         all.into_values().collect()
+    }
+
+    /// Records one name in the history's folder. Ignores an unknown or malformed one.
+    fn add_name(&mut self, name: &str, bytes: u64) {
+        let revision_after = |prefix: &str| name.strip_prefix(prefix)?.parse::<i64>().ok();
+
+        if let Some(object) = Object::parse(name, bytes) {
+            self.objects.push(object);
+        }
+        if let Some(revision) = revision_after(REVISION_PREFIX)
+            && revision <= REVISION_MAX
+        {
+            self.recorded_revision = self.recorded_revision.max(revision);
+        }
+        if self.behind.is_none() {
+            self.behind = revision_after(BEHIND_PREFIX);
+        }
+        if let Some(cluster) = Cluster::parse(name)
+            && self.cluster.as_ref().is_none_or(|known| known.index <= cluster.index)
+        {
+            self.cluster = Some(cluster);
+        }
+        if let Some(mark) = name.strip_prefix(MARK_PREFIX)
+            && let Ok(mark) = u64::from_str_radix(mark, 16)
+        {
+            self.marks.insert(mark);
+        }
     }
 
     /// Returns the path of an object within the destination.
@@ -294,7 +348,7 @@ impl History {
     }
 
     pub(super) fn mark_path(&self, mark: u64) -> String {
-        self.path(format!("member-{mark:016x}"))
+        self.path(format!("{MARK_PREFIX}{mark:016x}"))
     }
 
     /// Returns one line with the cluster and the newest states that can be restored.
@@ -350,9 +404,8 @@ impl History {
         let is_successor = |other: &&Self| {
             let was_ahead =
                 other.name != self.name && self.behind.is_some_and(|revision| other.exceeds(revision));
-            was_ahead
-                || other.name > self.name
-                || (other.name > *first && other.marks.is_disjoint(&self.marks))
+            let is_later_cluster = other.name > *first && other.marks.is_disjoint(&self.marks);
+            was_ahead || other.name > self.name || is_later_cluster
         };
         all.iter().filter(|other| !other.objects.is_empty()).filter(is_successor).collect()
     }
@@ -371,7 +424,8 @@ impl History {
         let mut ranges = Vec::<Range>::new();
         let mut range_of = BTreeMap::<Point, usize>::new();
         for &object in &self.objects {
-            let at = match range_of.get(&object.start.map_or(object.point, |(_, base)| base)) {
+            let continued = object.base().unwrap_or(object.point);
+            let at = match range_of.get(&continued) {
                 Some(at) => *at,
                 None if object.is_full() => {
                     ranges.push(Range { first: object, last: object });
@@ -388,35 +442,46 @@ impl History {
     /// Returns the change files whose predecessor is missing.
     pub fn gaps(&self) -> impl Iterator<Item = &Object> {
         let points: BTreeSet<_> = self.objects.iter().map(|object| object.point).collect();
-        self.objects
-            .iter()
-            .filter(move |object| object.start.is_some_and(|(_, base)| !points.contains(&base)))
+        self.objects.iter().filter(move |object| object.base().is_some_and(|base| !points.contains(&base)))
     }
 
     /// Returns a full backup and the change files that lead from it to the target.
     pub(super) fn chain(&self, target: Target) -> Result<Vec<Object>> {
-        let mut objects = self.objects.iter();
+        let is_reachable = |object: &Object| self.chain_to(object.point, target).is_some();
         let end = match target {
-            Target::Newest => objects.next_back(),
-            Target::Revision(wanted) => objects.find(|object| {
-                let first = object.start.map_or(object.revision, |(first, _)| first.min(object.revision));
-                (first..=object.revision).contains(&wanted) && self.chain_to(object.point, target).is_some()
-            }),
-            Target::Time(wanted) => objects.find(|object| object.time_ms >= wanted).map(|end| {
-                let next = objects.rfind(|next| next.start.is_some_and(|(_, base)| base == end.point));
-                next.filter(|_| end.time_ms.saturating_sub(wanted) < COMMIT_MS_MAX).unwrap_or(end)
-            }),
+            Target::Newest => self.objects.last(),
+            Target::Revision(wanted) => {
+                self.objects.iter().find(|object| object.covers(wanted) && is_reachable(object))
+            }
+            Target::Time(wanted_ms) => self.end_for_time(wanted_ms),
         };
-        end.and_then(|end| self.chain_to(end.point, target)).ok_or_else(|| {
-            let fact = match target {
-                Target::Newest => "a change file or full backup is missing before the newest state".into(),
-                Target::Revision(revision) => format!("the backups do not cover revision {revision}"),
-                Target::Time(time_ms) => format!("the backups do not cover {}", time(time_ms)),
-            };
-            let ranges: String = self.ranges().iter().map(|range| format!("\n  {range}")).collect();
-            let ranges = if ranges.is_empty() { " nothing" } else { &ranges };
-            format!("{fact}; --to-revision or --to-time can restore:{ranges}").into()
-        })
+
+        let chain = end.and_then(|end| self.chain_to(end.point, target));
+        chain.ok_or_else(|| self.not_covered(target))
+    }
+
+    /// Returns the last object that may have a write from `wanted_ms` or before.
+    fn end_for_time(&self, wanted_ms: i64) -> Option<&Object> {
+        let at = self.objects.iter().position(|object| object.time_ms >= wanted_ms)?;
+        let end = &self.objects[at];
+        if end.time_ms.saturating_sub(wanted_ms) >= COMMIT_MS_MAX {
+            return Some(end);
+        }
+
+        let next = self.objects[at + 1..].iter().rfind(|next| next.base() == Some(end.point));
+        Some(next.unwrap_or(end))
+    }
+
+    fn not_covered(&self, target: Target) -> BackupError {
+        let fact = match target {
+            Target::Newest => "a change file or full backup is missing before the newest state".into(),
+            Target::Revision(revision) => format!("the backups do not cover revision {revision}"),
+            Target::Time(time_ms) => format!("the backups do not cover {}", time(time_ms)),
+        };
+
+        let ranges: String = self.ranges().iter().map(|range| format!("\n  {range}")).collect();
+        let ranges = if ranges.is_empty() { " nothing" } else { &ranges };
+        format!("{fact}; --to-revision or --to-time can restore:{ranges}").into()
     }
 
     /// Follows the links backwards, which skips the files that a deposed leader has added.
@@ -427,7 +492,7 @@ impl History {
                 continue;
             }
             chain.push(*object);
-            let Some((_, base)) = object.start else {
+            let Some(base) = object.base() else {
                 chain.reverse();
                 return Some(chain);
             };
@@ -441,32 +506,55 @@ impl History {
     pub(super) fn expired(&self, keep: &Retention, verified: &Object) -> Vec<Object> {
         let Ok(newest) = self.chain(Target::Newest) else { return Vec::new() };
         let fulls: Vec<_> = self.objects.iter().filter(|object| object.is_full()).collect();
-        let base =
-            match keep.all.unit_ms.map(|unit_ms| verified.time_ms - i64::from(keep.all.count) * unit_ms) {
-                Some(from_ms) => {
-                    fulls.iter().take_while(|full| full.time_ms <= from_ms).count().saturating_sub(1)
-                }
-                None => fulls.len().saturating_sub(keep.all.count as usize),
-            };
-        let base = base.min(fulls.iter().position(|full| [verified, &newest[0]].contains(full)).unwrap_or(0));
-        // After a failed upload or a change of the leader, change files may bypass a full backup.
-        let is_bypassed = |index| {
-            self.objects
-                .iter()
-                .any(|one| one.start.is_some_and(|(_, from)| from.index < index) && index < one.point.index)
-        };
-        let base = (0..=base).rfind(|at| !is_bypassed(fulls[*at].point.index)).unwrap_or(0);
-        let mut old: BTreeSet<usize> = (0..base).collect();
+
+        // Every state from `fulls[base]` on stays restorable.
+        let first_in_use =
+            fulls.iter().position(|full| *full == verified || **full == newest[0]).unwrap_or(0);
+        let base_max = start_of_period(&fulls, keep.all, verified.time_ms).min(first_in_use);
+        let base = (0..=base_max).rfind(|at| !self.is_bypassed(fulls[*at])).unwrap_or(0);
+
+        let mut old_fulls: BTreeSet<usize> = (0..base).collect();
         for period in &keep.thinned {
-            // Only units with a backup count, so that an outage or a wrong clock does not expire all of them.
-            let unit = |at: usize| period.unit_ms.map_or(at as i64, |unit_ms| fulls[at].time_ms / unit_ms);
-            let first_of_unit: BTreeMap<_, _> = (0..fulls.len()).rev().map(|at| (unit(at), at)).collect();
-            for at in first_of_unit.values().rev().take(period.count as usize) {
-                old.remove(at);
+            for at in one_per_unit(&fulls, *period) {
+                old_fulls.remove(&at);
             }
         }
-        let is_old =
-            |object: &&Object| object.start.is_some_and(|(_, from)| from.index < fulls[base].point.index);
-        self.objects.iter().rev().filter(is_old).chain(old.into_iter().map(|at| fulls[at])).copied().collect()
+
+        let is_old_change =
+            |object: &&Object| object.base().is_some_and(|from| from.index < fulls[base].point.index);
+        let old_changes = self.objects.iter().rev().filter(is_old_change);
+        old_changes.chain(old_fulls.into_iter().map(|at| fulls[at])).copied().collect()
     }
+
+    /// Returns whether a change file leads past a full backup, as after a failed upload or a change of the leader.
+    fn is_bypassed(&self, full: &Object) -> bool {
+        let index = full.point.index;
+        self.objects.iter().any(|object| {
+            let begins_before = object.base().is_some_and(|base| base.index < index);
+            begins_before && index < object.point.index
+        })
+    }
+}
+
+/// Returns the position in `fulls` of the backup that is needed to restore the start of a period that ends at `end_ms`.
+fn start_of_period(fulls: &[&Object], period: Period, end_ms: i64) -> usize {
+    let Some(unit_ms) = period.unit_ms else {
+        return fulls.len().saturating_sub(period.count as usize);
+    };
+
+    let start_ms = end_ms - i64::from(period.count) * unit_ms;
+    let earlier_count = fulls.iter().take_while(|full| full.time_ms <= start_ms).count();
+    earlier_count.saturating_sub(1)
+}
+
+/// Returns the positions in `fulls` of the first backup in each of the newest units of a period.
+///
+/// Only units with a backup count, so that an outage or a wrong clock does not expire all of them.
+fn one_per_unit(fulls: &[&Object], period: Period) -> Vec<usize> {
+    let mut first_of_unit = BTreeMap::new();
+    for (at, full) in fulls.iter().enumerate() {
+        let unit = period.unit_ms.map_or(at as i64, |unit_ms| full.time_ms / unit_ms);
+        first_of_unit.entry(unit).or_insert(at);
+    }
+    first_of_unit.into_values().rev().take(period.count as usize).collect()
 }

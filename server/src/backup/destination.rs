@@ -15,6 +15,8 @@ const SYNC_BYTES: u64 = 1 << 20;
 pub(super) const PARTIAL: &str = ".part";
 /// A partial file without a write for this long was left by a crash.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
+const OWNER_ONLY_DIR_MODE: u32 = 0o700;
+const OWNER_ONLY_FILE_MODE: u32 = 0o600;
 
 /// Stores objects under paths with at most one folder.
 pub(super) trait Destination: Send + Sync {
@@ -60,15 +62,23 @@ fn entries(dir: &Path) -> io::Result<Vec<(String, fs::Metadata)>> {
     let mut all = Vec::new();
     for entry in if_found(fs::read_dir(dir))?.into_iter().flatten() {
         let entry = entry?;
-        all.extend(entry.file_name().into_string().ok().zip(if_found(entry.metadata())?));
+        let Some(metadata) = if_found(entry.metadata())? else { continue };
+        if let Ok(name) = entry.file_name().into_string() {
+            all.push((name, metadata));
+        }
     }
     Ok(all)
 }
 
+/// Creates a directory and its parents durably.
 fn create_dir(dir: &Path) -> io::Result<()> {
-    let Some(parent) = dir.parent().filter(|_| !dir.is_dir()) else { return Ok(()) };
+    let Some(parent) = dir.parent() else { return Ok(()) };
+    if dir.is_dir() {
+        return Ok(());
+    }
+
     create_dir(parent)?;
-    DirBuilder::new().mode(0o700).recursive(true).create(dir)?;
+    DirBuilder::new().mode(OWNER_ONLY_DIR_MODE).recursive(true).create(dir)?;
     File::open(parent)?.sync_all()
 }
 
@@ -90,17 +100,26 @@ impl Destination for Directory {
         let partial = self.0.join(format!("{path}{PARTIAL}"));
         let path = self.0.join(path);
         let folder = path.parent().unwrap_or(&self.0);
+
         let mut write = || {
             create_dir(folder)?;
-            let mut file =
-                File::options().write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
+            let mut file = File::options()
+                .write(true)
+                .create(true)
+                .truncate(true)
+                .mode(OWNER_ONLY_FILE_MODE)
+                .open(&partial)?;
             while io::copy(&mut (&mut *content).take(SYNC_BYTES), &mut file)? > 0 {
                 file.sync_data()?;
             }
             fs::rename(&partial, &path)?;
             File::open(folder)?.sync_all()
         };
-        write().inspect_err(|_| drop(fs::remove_file(&partial)))
+        let written = write();
+        if written.is_err() {
+            let _ = fs::remove_file(&partial);
+        }
+        written
     }
 
     fn get(&self, path: &str) -> io::Result<Box<dyn Read + '_>> {
@@ -113,9 +132,8 @@ impl Destination for Directory {
 
     fn delete_abandoned(&self, folder: &str) -> io::Result<()> {
         for (name, metadata) in entries(&self.0.join(folder))? {
-            if name.strip_suffix(PARTIAL).is_some_and(|name| Object::parse(name, 0).is_some())
-                && metadata.modified()?.elapsed().is_ok_and(|age| age > ABANDONED_AFTER)
-            {
+            let is_partial = name.strip_suffix(PARTIAL).is_some_and(Object::is_name);
+            if is_partial && metadata.modified()?.elapsed().is_ok_and(|age| age > ABANDONED_AFTER) {
                 self.delete(&format!("{folder}/{name}"))?;
             }
         }

@@ -26,21 +26,28 @@ use super::Result;
 pub(crate) const MAGIC: &[u8; 8] = b"FOLKENC1";
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
 const TAG_BYTES: usize = 16;
+const SALT_BYTES: usize = 32;
+const CHECK_BYTES: usize = 8;
+const HEADER_BYTES: usize = MAGIC.len() + SALT_BYTES + CHECK_BYTES;
+const KEY_BYTES_MIN: usize = 32;
+const KEY_FILE_BYTES_MAX: usize = 1024;
 
 /// The content of a key file.
 pub(super) struct Key(pub Zeroizing<Vec<u8>>);
 
 impl Key {
     pub fn load(path: &Path) -> Result<Self> {
-        let mut bytes = Zeroizing::new(Vec::with_capacity(2048));
-        let read = File::open(path).and_then(|file| file.take(1025).read_to_end(&mut bytes));
+        let mut bytes = Zeroizing::new(Vec::with_capacity(2 * KEY_FILE_BYTES_MAX));
+        let read = File::open(path)
+            .and_then(|file| file.take(KEY_FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
         read.map_err(|error| format!("cannot read --backup-key-file: {error}; file={}", path.display()))?;
+
         // Editors and secret stores add and remove the end of a line.
         let key = if bytes.is_ascii() { bytes.trim_ascii() } else { &bytes };
-        if key.len() < 32 || bytes.len() > 1024 {
+        if key.len() < KEY_BYTES_MIN || bytes.len() > KEY_FILE_BYTES_MAX {
             let advice = "create it with: head -c 32 /dev/urandom | base64";
             return Err(format!(
-                "--backup-key-file must have 32 to 1024 bytes, {advice}; file={}",
+                "--backup-key-file must have {KEY_BYTES_MIN} to {KEY_FILE_BYTES_MAX} bytes, {advice}; file={}",
                 path.display()
             )
             .into());
@@ -49,12 +56,14 @@ impl Key {
     }
 
     /// Returns the key check and the cipher of an object.
-    fn derive(&self, salt: &[u8], name: &str) -> ([u8; 8], Cipher) {
+    fn derive(&self, salt: &[u8], name: &str) -> ([u8; CHECK_BYTES], Cipher) {
         let secret = Salt::new(HKDF_SHA256, salt).extract(&self.0);
         let mut check = [0; 32];
         secret.expand(&[b"check"], HKDF_SHA256).and_then(|bytes| bytes.fill(&mut check)).expect("one block");
+        let check = *check.first_chunk().expect("is longer");
+
         let key = secret.expand(&[b"key", name.as_bytes()], &AES_256_GCM).expect("one block").into();
-        (*check.first_chunk().expect("is longer"), Cipher { key: LessSafeKey::new(key), chunks: 0 })
+        (check, Cipher { key: LessSafeKey::new(key), chunks: 0 })
     }
 }
 
@@ -80,11 +89,12 @@ pub(super) fn seal(
 ) -> Result<()> {
     let mut chunks = ChunkWriter { out, cipher: None, chunk: Vec::new() };
     if let Some(key) = key {
-        let salt: [u8; 32] = rand::random();
+        let salt: [u8; SALT_BYTES] = rand::random();
         let (check, cipher) = key.derive(&salt, name);
         chunks.out.write_all(&[&MAGIC[..], &salt, &check].concat())?;
         chunks.cipher = Some(cipher);
     }
+
     let mut content = GzEncoder::new(chunks, Compression::fast());
     fill(&mut content)?;
     Ok(content.finish()?.end_chunk()?)
@@ -130,27 +140,26 @@ impl Write for ChunkWriter<'_> {
 /// destination could have made a plain one.
 pub(super) fn open<'a>(mut object: impl Read + 'a, keys: &[Key], name: &str) -> Result<Box<dyn Read + 'a>> {
     let mut header = Vec::new();
-    object.by_ref().take(48).read_to_end(&mut header)?;
-    let Some((salt, check)) = header.strip_prefix(MAGIC).and_then(|rest| rest.split_at_checked(32)) else {
-        return match keys {
-            [] => Ok(Box::new(MultiGzDecoder::new(Cursor::new(header).chain(object)))),
-            _ => {
-                Err("backup is damaged or not encrypted: if it is older than the key, omit --backup-key-file"
-                    .into())
-            }
-        };
+    object.by_ref().take(HEADER_BYTES as u64).read_to_end(&mut header)?;
+    let fields = header.strip_prefix(MAGIC).and_then(|rest| rest.split_at_checked(SALT_BYTES));
+    let Some((salt, check)) = fields else {
+        if keys.is_empty() {
+            return Ok(Box::new(MultiGzDecoder::new(Cursor::new(header).chain(object))));
+        }
+        let text = "backup is damaged or not encrypted: if it is older than the key, omit --backup-key-file";
+        return Err(text.into());
     };
-    let (_, cipher) =
-        keys.iter().map(|key| key.derive(salt, name)).find(|(own, _)| own == check).ok_or(match keys {
-            [] => "backup is encrypted: pass its key with --backup-key-file",
-            _ => "wrong key: pass the --backup-key-file with which this backup was written",
-        })?;
-    Ok(Box::new(MultiGzDecoder::new(ChunkReader {
-        object,
-        cipher,
-        chunk: Cursor::default(),
-        is_last: false,
-    })))
+
+    if keys.is_empty() {
+        return Err("backup is encrypted: pass its key with --backup-key-file".into());
+    }
+    let Some((_, cipher)) = keys.iter().map(|key| key.derive(salt, name)).find(|(own, _)| own == check)
+    else {
+        return Err("wrong key: pass the --backup-key-file with which this backup was written".into());
+    };
+
+    let chunks = ChunkReader { object, cipher, chunk: Cursor::default(), is_last: false };
+    Ok(Box::new(MultiGzDecoder::new(chunks)))
 }
 
 struct ChunkReader<R> {
@@ -162,18 +171,23 @@ struct ChunkReader<R> {
 
 impl<R: Read> Read for ChunkReader<R> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        if self.chunk.position() == self.chunk.get_ref().len() as u64 && !self.is_last {
+        let is_consumed = self.chunk.position() == self.chunk.get_ref().len() as u64;
+        if is_consumed && !self.is_last {
             let mut chunk = Vec::with_capacity(CHUNK_BYTES + TAG_BYTES);
             self.object.by_ref().take((CHUNK_BYTES + TAG_BYTES) as u64).read_to_end(&mut chunk)?;
+
             let nonce = self.cipher.next_nonce();
-            let opened = self.cipher.key.open_in_place(nonce, Aad::empty(), &mut chunk);
-            let length = opened
-                .map_err(|_| {
-                    io::Error::new(io::ErrorKind::InvalidData, "object is damaged, cut short or renamed")
-                })?
-                .len();
+            let Ok(plain) = self.cipher.key.open_in_place(nonce, Aad::empty(), &mut chunk) else {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "object is damaged, cut short or renamed",
+                ));
+            };
+
+            let length = plain.len();
             chunk.truncate(length);
-            (self.chunk, self.is_last) = (Cursor::new(chunk), length < CHUNK_BYTES);
+            self.chunk = Cursor::new(chunk);
+            self.is_last = length < CHUNK_BYTES;
         }
         self.chunk.read(bytes)
     }

@@ -77,17 +77,19 @@ fn proxies() -> io::Result<Vec<Proxy>> {
     let exceptions = variable_in_either_case("NO_PROXY").unwrap_or_default().replace("*.", ".");
     let exceptions = NoProxy::from_string(&format!("{NEVER_PROXIED},{exceptions}"));
 
-    let read = |name: &str, create: fn(Url) -> reqwest::Result<Proxy>| {
-        let text = variable_in_either_case(name)?;
-        Some(match proxy_url(&text).map(create) {
-            Some(Ok(proxy)) => Ok(proxy.no_proxy(exceptions.clone())),
-            // The value may contain a password.
-            _ => Err(io::Error::other(format!(
-                "{name} must be a URL such as http://[USER:PASSWORD@]HOST:PORT"
-            ))),
-        })
-    };
-    [read("HTTPS_PROXY", Proxy::https), read("HTTP_PROXY", Proxy::http)].into_iter().flatten().collect()
+    let https = proxy_from("HTTPS_PROXY", Proxy::https)?;
+    let http = proxy_from("HTTP_PROXY", Proxy::http)?;
+    Ok(https.into_iter().chain(http).map(|proxy| proxy.no_proxy(exceptions.clone())).collect())
+}
+
+/// Returns the proxy in the variable `name`, if that is set.
+fn proxy_from(name: &str, create: fn(Url) -> reqwest::Result<Proxy>) -> io::Result<Option<Proxy>> {
+    let Some(text) = variable_in_either_case(name) else { return Ok(None) };
+    match proxy_url(&text).map(create) {
+        Some(Ok(proxy)) => Ok(Some(proxy)),
+        // The value may contain a password.
+        _ => Err(io::Error::other(format!("{name} must be a URL such as http://[USER:PASSWORD@]HOST:PORT"))),
+    }
 }
 
 fn proxy_url(text: &str) -> Option<Url> {

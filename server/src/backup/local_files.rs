@@ -36,12 +36,10 @@ pub(crate) fn check_key(path: &Path, in_use: KeyDigest) -> Result<()> {
     if KeyDigest::of(&Key::load(path)?) == in_use {
         return Ok(());
     }
+
     let advice = "put the old key back; to change the key, restart each member and run folkmoot backup now";
-    Err(format!(
-        "backups are encrypted with another key than this file has: {advice}; file={}",
-        path.display()
-    )
-    .into())
+    let file = path.display();
+    Err(format!("backups are encrypted with another key than this file has: {advice}; file={file}").into())
 }
 
 /// Refuses backups, or their key, inside the data directory: its loss is the case for which they exist.

@@ -47,7 +47,9 @@ impl Provenance {
                 if table.write(&batch).is_ok()
                     && let Ok((members, ..)) = rows::load(&table)
                 {
-                    members.iter().for_each(|member| self.add_member(&member.name, &member.peer_urls));
+                    for member in members.iter() {
+                        self.add_member(&member.name, &member.peer_urls);
+                    }
                 }
             }
             Family::Idx | Family::Lease | Family::Meta => {}
@@ -55,7 +57,9 @@ impl Provenance {
     }
 
     pub(super) fn add_change(&mut self, change: &Change<'_>) {
-        self.last_write_ms = change.time_ms().map(u64::cast_signed).or(self.last_write_ms);
+        if let Some(time_ms) = change.time_ms() {
+            self.last_write_ms = Some(time_ms.cast_signed());
+        }
     }
 
     /// Takes note of a member in the JSON of etcd's bucket `members`.

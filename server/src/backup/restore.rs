@@ -57,9 +57,8 @@ impl Repository {
     }
 
     pub(super) fn list(&self) -> Result<Vec<History>> {
-        Ok(History::all(
-            &self.destination.list().map_err(|error| self.failed("list the backups", "", error))?,
-        ))
+        let listing = self.destination.list().map_err(|error| self.failed("list the backups", "", error))?;
+        Ok(History::all(&listing))
     }
 
     /// Returns the histories that have backups, oldest first.
@@ -70,7 +69,9 @@ impl Repository {
         let mut histories = self.list()?;
         if let Some(name) = &self.object {
             histories.retain(|history| history.name.is_empty());
-            histories.iter_mut().for_each(|history| history.narrow_to(name));
+            for history in &mut histories {
+                history.narrow_to(name);
+            }
         }
         histories.retain(|history| !history.objects.is_empty());
         Ok(histories)
@@ -96,9 +97,11 @@ impl Repository {
     /// # Errors
     /// The destination fails, no key fits, or the object is damaged.
     pub fn verify(&self, history: &History, object: &Object, progress: &dyn Fn(u64)) -> Result<()> {
-        self.read(history, object, progress, &mut |family, key, row| match family {
-            Family::Rev => Ok(Change::decode(key, row).map(drop)?),
-            _ => Ok(()),
+        self.read(history, object, progress, &mut |family, key, row| {
+            if family == Family::Rev {
+                Change::decode(key, row)?;
+            }
+            Ok(())
         })
     }
 
@@ -112,11 +115,12 @@ impl Repository {
         let path = history.path(object);
         let read = || -> Result<()> {
             let bytes = Counted { inner: self.destination.get(&path)?, progress };
-            let header = read_archive(envelope::open(bytes, &self.keys, &object.to_string())?, visit)?.header;
-            match (header.revision, header.applied.index.0) == (object.revision, object.point.index) {
-                true => Ok(()),
-                false => Err("content does not match the name".into()),
+            let content = envelope::open(bytes, &self.keys, &object.to_string())?;
+            let header = read_archive(content, visit)?.header;
+            if header.revision != object.revision || header.applied.index.0 != object.point.index {
+                return Err("content does not match the name".into());
             }
+            Ok(())
         };
         read().map_err(|error| self.failed("load a backup", &path, error))
     }
@@ -135,6 +139,7 @@ impl Repository {
             )
             .into());
         }
+
         let history = histories.pop().ok_or_else(|| self.no_backups())?;
         Ok(Plan { chain: history.chain(target)?, repository: self, history, target })
     }
@@ -147,7 +152,9 @@ struct Counted<'a> {
 
 impl Read for Counted<'_> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.inner.read(bytes).inspect(|count| (self.progress)(*count as u64))
+        let count = self.inner.read(bytes)?;
+        (self.progress)(count as u64);
+        Ok(count)
     }
 }
 
@@ -168,20 +175,20 @@ impl Plan {
     /// The destination cannot be listed.
     pub fn revision_bump(&self) -> Result<u64> {
         let reached = self.chain.iter().rfind(|object| self.target.includes(object));
-        Ok(bump_above(&self.repository.list_with_siblings()?, reached.map_or(0, |object| object.revision)))
+        let histories = self.repository.list_with_siblings()?;
+        Ok(bump_above(&histories, reached.map_or(0, |object| object.revision)))
     }
 
     /// Returns a digest that is equal only for plans with the same result.
     pub(crate) fn digest(&self) -> [u8; 32] {
         let mut digest = Sha256::new();
-        self.chain.iter().for_each(|object| digest.update(object.to_string()));
-        match self.target {
-            Target::Revision(cut) | Target::Time(cut)
-                if !self.chain.iter().all(|object| self.target.includes(object)) =>
-            {
-                digest.update(cut.to_be_bytes());
-            }
-            _ => {}
+        for object in &self.chain {
+            digest.update(object.to_string());
+        }
+
+        let cuts_an_object = !self.chain.iter().all(|object| self.target.includes(object));
+        if cuts_an_object && let Target::Revision(cut) | Target::Time(cut) = self.target {
+            digest.update(cut.to_be_bytes());
         }
         digest.finalize().into()
     }
@@ -196,20 +203,24 @@ impl Plan {
     ) -> Result<(u64, Provenance)> {
         DataDir::check_vacant(dir)?;
         let RestoreOptions { identity, engine, wal_dir } = options;
+        let options = CreateOptions { identity, origin: Origin::Backup, wal_dir };
+
         let mut loaded = Ok(Default::default());
-        let created = store::create(
-            dir,
-            CreateOptions { identity, origin: Origin::Backup, wal_dir },
-            engine,
-            |engine| {
-                loaded = self.load(engine).and_then(|provenance| {
-                    rewrite_rows(engine, rewrite)?;
-                    Ok((engine.usage().live_bytes, provenance))
-                });
-                loaded.clone().map(drop).map_err(|error| StorageError::Rewrite(error.0))
-            },
-        );
-        loaded.and_then(|loaded| Ok(created.map(|_| loaded)?))
+        let created = store::create(dir, options, engine, |engine| {
+            loaded = self.load(engine).and_then(|provenance| {
+                rewrite_rows(engine, rewrite)?;
+                Ok((engine.usage().live_bytes, provenance))
+            });
+            match &loaded {
+                Ok(_) => Ok(()),
+                Err(error) => Err(StorageError::Rewrite(error.to_string())),
+            }
+        });
+
+        // A failure to load has also failed the creation, but is no error of the storage.
+        let loaded = loaded?;
+        created?;
+        Ok(loaded)
     }
 
     /// Writes the state at the target into an empty engine, without the members and alarms of the old cluster.
@@ -221,6 +232,7 @@ impl Plan {
             later: MemoryEngine::new(),
             provenance: Provenance::default(),
         };
+
         let mut applied = loader.full(&self.chain[0])?;
         for (previous, object) in self.chain.iter().zip(&self.chain[1..]) {
             loader.changes(previous, object, &mut applied)?;
@@ -228,6 +240,7 @@ impl Plan {
                 break;
             }
         }
+
         let mut batch = WriteBatch::new();
         for id in loader.leased.into_values().flatten().map(lease::rows::key) {
             if engine.get(Family::Lease, &id)?.is_none() {
@@ -261,8 +274,11 @@ fn rewrite_rows(engine: &dyn Engine, rewrite: &mut Rewrite<'_>) -> Result<()> {
             ScanStep::Next
         })?;
     }
-    let rows = puts(&found).map(|(family, key, value)| RestoreRow::Row { family, key, value });
-    rows.chain([RestoreRow::End]).try_for_each(|row| rewrite(row, &mut batch))?;
+
+    for (family, key, value) in puts(&found) {
+        rewrite(RestoreRow::Row { family, key, value }, &mut batch)?;
+    }
+    rewrite(RestoreRow::End, &mut batch)?;
     Ok(engine.write(&batch)?)
 }
 
@@ -301,25 +317,32 @@ impl Loader<'_> {
     /// Applies a change file up to the target, and advances `applied`.
     fn changes(&mut self, previous: &Object, object: &Object, applied: &mut Applied) -> Result<()> {
         let target = self.plan.target;
-        let mut is_past = false;
         let is_included = target.includes(object);
+
+        let mut is_past = false;
         let mut batch = WriteBatch::new();
         let mut tables = WriteBatch::new();
         let mut meta_rows = WriteBatch::new();
         let mut scratch = Vec::new();
         self.plan.repository.read(&self.plan.history, object, &drop, &mut |family, key, row| {
             if family != Family::Rev {
-                if family == Family::Meta { &mut meta_rows } else { &mut tables }.put(family, key, row);
+                let rows = if family == Family::Meta { &mut meta_rows } else { &mut tables };
+                rows.put(family, key, row);
                 return Ok(());
             }
+
             let change = Change::decode(key, row)?;
-            if change.revision() != applied.revision && !is_past {
+            let begins_revision = change.revision() != applied.revision;
+            if begins_revision && !is_past {
                 if change.revision() - 1 != applied.revision {
                     return Err(format!("revisions are missing after {}", applied.revision).into());
                 }
                 is_past = !is_included && is_after(&change, previous, target)?;
-                applied.revision += i64::from(!is_past);
+                if !is_past {
+                    applied.revision += 1;
+                }
             }
+
             if !is_past {
                 change.write(&mut batch, &mut scratch);
                 self.provenance.add_change(&change);
@@ -329,38 +352,50 @@ impl Loader<'_> {
             }
             write_if_large(self.engine, &mut batch)
         })?;
+
         let meta = MemoryEngine::new();
         meta.write(&meta_rows)?;
         let end = meta.applied()?;
-        if !is_past && (applied.revision, end.revision) != (object.revision, object.revision) {
+        let is_complete = applied.revision == object.revision && end.revision == object.revision;
+        if !is_past && !is_complete {
             return Err(format!("change file lacks its last revisions; name={object}").into());
         }
 
         if is_included {
             *applied = end;
-            self.change_tables(&tables, meta.get(Family::Meta, WHOLE)?.is_some(), &mut batch)?;
-            puts(&meta_rows)
-                .filter(|row| describes_history(row.1))
-                .for_each(|row| batch.put(row.0, row.1, row.2));
+            if meta.get(Family::Meta, WHOLE)?.is_some() {
+                self.delete_tables(&mut batch)?;
+            }
+            change_tables(&tables, &mut batch);
+            for (family, key, row) in puts(&meta_rows).filter(|(_, key, _)| describes_history(key)) {
+                batch.put(family, key, row);
+            }
         } else {
             let mut granted = WriteBatch::new();
-            puts(&tables).filter(|row| !row.2.is_empty()).for_each(|row| granted.put(row.0, row.1, row.2));
+            for (family, key, row) in puts(&tables).filter(|(.., row)| !row.is_empty()) {
+                granted.put(family, key, row);
+            }
             self.later.write(&granted)?;
         }
         Ok(self.engine.write(&batch)?)
     }
 
-    fn change_tables(&self, rows: &WriteBatch, is_whole: bool, batch: &mut WriteBatch) -> Result<()> {
-        for family in [Family::Lease, Family::Sys].into_iter().filter(|_| is_whole) {
+    /// Adds the deletion of all leases, users and roles to `batch`.
+    fn delete_tables(&self, batch: &mut WriteBatch) -> Result<()> {
+        for family in [Family::Lease, Family::Sys] {
             self.engine.scan(family, &[], None, &mut |key, _| {
                 batch.delete(family, key);
                 ScanStep::Next
             })?;
         }
-        for (family, key, row) in puts(rows) {
-            if row.is_empty() { batch.delete(family, key) } else { batch.put(family, key, row) }
-        }
         Ok(())
+    }
+}
+
+/// Adds the rows of leases and users in a change file to `batch`. An empty row is a deletion.
+fn change_tables(rows: &WriteBatch, batch: &mut WriteBatch) {
+    for (family, key, row) in puts(rows) {
+        if row.is_empty() { batch.delete(family, key) } else { batch.put(family, key, row) }
     }
 }
 

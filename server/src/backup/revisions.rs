@@ -25,6 +25,7 @@ pub(crate) fn list_before_force(settings: &Backups) -> Vec<History> {
     if settings.to.is_empty() {
         return Vec::new();
     }
+
     let url = settings.to.clone();
     in_time(LIST_TIME_MAX, move || Repository::new(&url, &[])?.list()).unwrap_or_else(|error| {
         tracing::warn!(
@@ -43,6 +44,7 @@ pub(crate) fn record_revision(settings: &Backups, revision: i64) {
     if settings.to.is_empty() || revision < RECORD_STEP {
         return;
     }
+
     let url = settings.to.clone();
     let name = format!("{REVISION_PREFIX}{:012}", revision - revision % RECORD_STEP);
     let recorded = in_time(RECORD_TIME_MAX, move || {
@@ -59,6 +61,9 @@ pub(crate) fn record_revision(settings: &Backups, revision: i64) {
     });
 
     if let Err(error) = recorded {
-        tracing::warn!(%error, "cannot record the revision at --backup-to: a recovery before the next backup may repeat fencing tokens");
+        tracing::warn!(
+            %error,
+            "cannot record the revision at --backup-to: a recovery before the next backup may repeat fencing tokens"
+        );
     }
 }

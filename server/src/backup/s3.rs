@@ -19,6 +19,9 @@ use super::http::{Transport, connection_failures, variable};
 const PART_BYTES: u64 = 8 << 20;
 /// S3 accepts no more parts.
 const PARTS_MAX: u64 = 10_000;
+/// Limits of the retries of one request.
+const RETRIES_MAX: usize = 4;
+const RETRY_TIME_MAX: Duration = Duration::from_secs(45);
 
 /// A folder in a bucket.
 pub(super) struct Bucket {
@@ -33,16 +36,20 @@ impl Bucket {
     pub fn new(bucket: &str, prefix: &str) -> io::Result<Self> {
         check_variables()?;
         check_combinations()?;
+
         let retry =
-            RetryConfig { max_retries: 4, retry_timeout: Duration::from_secs(45), ..RetryConfig::default() };
-        let builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
-        Ok(Self {
+            RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIME_MAX, ..RetryConfig::default() };
+        let store = AmazonS3Builder::from_env()
+            .with_bucket_name(bucket)
+            .with_retry(retry)
             // Not every compatible store deletes in bulk.
-            store: builder
-                .with_disable_bulk_delete(true)
-                .with_http_connector(Transport::from_env()?)
-                .build()
-                .map_err(failed)?,
+            .with_disable_bulk_delete(true)
+            .with_http_connector(Transport::from_env()?)
+            .build()
+            .map_err(failed)?;
+
+        Ok(Self {
+            store,
             prefix: Path::parse(prefix).map_err(io::Error::other)?,
             runtime: Some(tokio::runtime::Builder::new_current_thread().enable_all().build()?),
         })
@@ -68,22 +75,16 @@ impl Drop for Bucket {
 
 /// Rejects the values on which `object_store` panics when it signs or sends a request.
 fn check_variables() -> io::Result<()> {
-    let is_url = |text: &str| {
-        let has_port =
-            |url: &Uri| url.port().is_some() || url.authority().map(|all| all.as_str()) == url.host();
-        !text.contains('@')
-            && url::Url::parse(text).is_ok()
-            && text
-                .parse::<Uri>()
-                .is_ok_and(|url| matches!(url.scheme_str(), Some("http" | "https")) && has_port(&url))
-    };
     let is_word = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic());
     let is_name =
         |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     let check = |names: &[&str], is_valid: &dyn Fn(&str) -> bool, rule: &str| {
-        let invalid =
-            names.iter().find(|name| std::env::var(format!("AWS_{name}")).is_ok_and(|text| !is_valid(&text)));
-        invalid.map_or(Ok(()), |name| Err(io::Error::other(format!("AWS_{name} must {rule}"))))
+        for name in names {
+            if std::env::var(format!("AWS_{name}")).is_ok_and(|text| !is_valid(&text)) {
+                return Err(io::Error::other(format!("AWS_{name} must {rule}")));
+            }
+        }
+        Ok(())
     };
 
     let url_rule = "be a URL such as https://HOST:PORT";
@@ -92,6 +93,16 @@ fn check_variables() -> io::Result<()> {
     check(&["CONTAINER_CREDENTIALS_RELATIVE_URI"], &|text| text.starts_with('/'), "begin with /")?;
     check(&["REGION", "DEFAULT_REGION"], &is_name, "be a name such as us-east-1")?;
     check(&["ACCESS_KEY_ID", "SESSION_TOKEN", "SSE_KMS_KEY_ID"], &is_word, "have no spaces or line ends")
+}
+
+fn is_url(text: &str) -> bool {
+    if text.contains('@') || url::Url::parse(text).is_err() {
+        return false;
+    }
+    let Ok(url) = text.parse::<Uri>() else { return false };
+
+    let is_only_host = url.authority().map(|all| all.as_str()) == url.host();
+    matches!(url.scheme_str(), Some("http" | "https")) && (is_only_host || url.port().is_some())
 }
 
 /// Rejects the variables that `object_store` accepts, but that would have no effect.
@@ -109,12 +120,16 @@ fn check_combinations() -> io::Result<()> {
 /// Keeps only code and message of S3's response. The rest may repeat the request, with its token.
 fn failed(error: object_store::Error) -> io::Error {
     let text = error.to_string();
-    let element = |name| text.split_once(name)?.1.split('<').next();
+    let element = |tag| {
+        let (_, after_tag) = text.split_once(tag)?;
+        after_tag.split('<').next()
+    };
     let body = text
         .split_once("status code: ")
         .and_then(|(_, status)| status.split_once(':'))
         .map_or("", |(_, body)| body);
-    let parts = [text[..text.len() - body.len()].split('<').next(), element("<Code>"), element("<Message>")];
+    let before_body = &text[..text.len() - body.len()];
+    let parts = [before_body.split('<').next(), element("<Code>"), element("<Message>")];
     let response = Vec::from_iter(parts.into_iter().flatten().map(str::trim)).join(" ");
 
     // AWS has no separate code for this refusal.
@@ -143,11 +158,14 @@ impl Destination for Bucket {
         if bytes <= part_bytes {
             return self.wait(self.store.put(&path, next_part()?)).map(drop);
         }
+
         let mut upload = self.wait(self.store.put_multipart(&path))?;
         let sent = (0..bytes.div_ceil(part_bytes)).try_for_each(|_| self.wait(upload.put_part(next_part()?)));
-        sent.and_then(|()| self.wait(upload.complete()))
-            .map(drop)
-            .inspect_err(|_| drop(self.wait(upload.abort())))
+        let completed = sent.and_then(|()| self.wait(upload.complete()));
+        if completed.is_err() {
+            let _ = self.wait(upload.abort());
+        }
+        completed.map(drop)
     }
 
     fn get(&self, path: &str) -> io::Result<Box<dyn Read + '_>> {

@@ -18,6 +18,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// First pause after a listing without one. The pause doubles up to `RETRY_MAX`.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
+/// Pause between two checks whether the cluster has more than one member.
+const ALONE_PAUSE: Duration = Duration::from_secs(1);
 /// A listing that takes longer counts as failed until it ends.
 const LISTING_TIME_MAX: Duration = Duration::from_secs(60);
 /// Time for an election and an upload, as in the alert `FolkmootBackupOld`.
@@ -54,7 +56,7 @@ pub(super) async fn watch(node: NodeHandle, repository: Arc<Repository>) {
     loop {
         // A lone member leads, and so reports its own failures.
         while node.status().members().len() < 2 {
-            tokio::time::sleep(Duration::from_secs(1)).await;
+            tokio::time::sleep(ALONE_PAUSE).await;
         }
 
         let repository = Arc::clone(&repository);

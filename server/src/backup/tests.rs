@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use rand::SeedableRng as _;
 
 use super::capture::{difference, puts};
-use super::catalogue::Point;
+use super::catalogue::{Point, Start};
 use super::envelope::{CHUNK_BYTES, Key, open, seal};
 use super::*;
 
@@ -15,7 +15,7 @@ const HOUR_MS: i64 = 3_600_000;
 /// Returns an object at the hour `to`, of a store with ten revisions an hour.
 fn object(from: Option<i64>, to: i64) -> Object {
     let point = |hour: i64| Point { index: hour.unsigned_abs(), fingerprint: 7 };
-    let start = from.map(|from| (10 * from + 1, point(from)));
+    let start = from.map(|from| Start { first: 10 * from + 1, base: point(from) });
     Object { revision: 10 * to, time_ms: to * HOUR_MS, bytes: 1, point: point(to), start }
 }
 

@@ -58,6 +58,7 @@ impl LastRound {
         if !is_sound || !status.accepts_clients() || status.is_removed() {
             return;
         }
+
         let history = self.history.lock().clone();
         let role = if is_only_voter {
             Role::OnlyVoter
@@ -66,6 +67,7 @@ impl LastRound {
         } else {
             Role::LastLeader
         };
+
         // A full backup is due only if no change file can hold the changes.
         let full_after =
             if self.settings.changes_interval.is_zero() { Duration::ZERO } else { Duration::MAX };
@@ -84,9 +86,8 @@ impl LastRound {
         // A thread that hangs at the destination must not keep the engine open.
         let engine = Arc::downgrade(&node.engine().current());
         // The first attempt can collide with an upload of the same name, by another member or an interrupted round.
-        match in_time(TIME_MAX, move || {
-            round.save_last(&engine, role).or_else(|_| round.save_last(&engine, role))
-        }) {
+        let save = move || round.save_last(&engine, role).or_else(|_| round.save_last(&engine, role));
+        match in_time(TIME_MAX, save) {
             Ok(Some(revision)) => tracing::info!(revision, "saved the last changes"),
             Ok(None) => {}
             Err(error) => tracing::warn!(
@@ -123,8 +124,9 @@ impl Round {
             Role::OnlyVoter => jiff::Timestamp::now().as_millisecond(),
             Role::LastLeader | Role::Follower => complete_until_ms(&*view, newest.map(|one| one.time_ms))?,
         };
+        let candidates = history.map_or(listing, |own| vec![own]);
         let Captured { mut cursor, marks, cluster, changes, full, .. } =
-            self.capture(&*view, None, history.map_or(listing, |own| vec![own]), time_ms)?;
+            self.capture(&*view, None, candidates, time_ms)?;
         let spooled = match (changes, full) {
             (Some(changes), _) => changes,
             (None, Some(full)) => self.spool(&*view, full)?,
@@ -138,13 +140,13 @@ impl Round {
             cursor.history.name.clone_from(&self.history);
         }
         self.repository.mark(&mut cursor.history, &marks, cluster)?;
-        Ok(Some(self.repository.upload(&cursor.history, spooled)?.revision))
+        let uploaded = self.repository.upload(&cursor.history, spooled)?;
+        Ok(Some(uploaded.revision))
     }
 
     /// Returns the history that this member has written, or else the newest one of its cluster.
     fn own_history(&self, listing: &[History], marks: &[u64]) -> Option<History> {
-        let is_marked = |history: &History| marks.iter().any(|mark| history.marks.contains(mark));
-        let own = listing.iter().filter(|history| !history.name.is_empty() && is_marked(history));
+        let own = listing.iter().filter(|history| history.has_mark(marks));
         own.max_by_key(|history| history.name == self.history).cloned()
     }
 }
@@ -152,8 +154,9 @@ impl Round {
 /// Returns the time up to which a member has all writes although it may lag. Under the current time, its file would
 /// make a restore to a time miss the writes that it has not received.
 fn complete_until_ms(view: &dyn RowSource, saved_until_ms: Option<i64>) -> Result<i64> {
-    Ok(match capture::time_of(view, view.applied()?.revision)? {
-        Some(write_ms) => write_ms.max(saved_until_ms.map_or(0, |saved_ms| saved_ms + 1)),
-        None => jiff::Timestamp::now().as_millisecond(),
-    })
+    let Some(last_write_ms) = capture::time_of(view, view.applied()?.revision)? else {
+        return Ok(jiff::Timestamp::now().as_millisecond());
+    };
+    let after_saved_ms = saved_until_ms.map_or(0, |saved_ms| saved_ms + 1);
+    Ok(last_write_ms.max(after_saved_ms))
 }

@@ -27,7 +27,7 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::last_round::LastRound;
 use super::capture::{self, Changes};
-use super::catalogue::{BEHIND_PREFIX, Point, consent};
+use super::catalogue::{BEHIND_PREFIX, Point, Start, consent};
 use super::{BackupError, Cluster, History, KeyDigest, Object, Repository, Result, Target, envelope};
 use crate::config::{Backups, ConfigError};
 use crate::limits::CopyWriter;
@@ -43,6 +43,11 @@ const ROUND_TIME_MAX: Duration = Duration::from_secs(60);
 const LIST_INTERVAL: Duration = Duration::from_secs(50);
 /// A backup from further in the future was written under a wrong clock, and does not postpone the next one.
 const CLOCK_SKEW_MS: i64 = 60_000;
+/// A failed full backup is followed by a pause of this multiple of its duration, so that futile attempts take at most a
+/// fifth of the time.
+const RETRY_PAUSE_FACTOR: u32 = 4;
+/// The revision for `hold_garbage` that keeps no compacted rows back.
+const HOLD_NOTHING: i64 = i64::MAX;
 
 fn leads(node: &NodeHandle) -> bool {
     node.status().leader() == Some(node.member_id())
@@ -63,6 +68,7 @@ pub(crate) async fn request(node: &NodeHandle) -> std::result::Result<BackUpResp
     if node.settings().config.backups.to.is_empty() {
         return Err("member has no destination for backups: start it with --backup-to".into());
     }
+
     let (sender, receiver) = oneshot::channel();
     {
         let mut requests = node.backup_requests().lock();
@@ -92,10 +98,17 @@ struct Cursor {
 
 /// A full backup in progress.
 struct Upload {
-    /// Its path, and the error of the deletion of old backups after it.
-    result: oneshot::Receiver<Result<(String, Object, Option<BackupError>)>>,
+    result: oneshot::Receiver<Result<Uploaded>>,
     requests: Vec<BackupRequest>,
     began: Instant,
+}
+
+/// A full backup that was uploaded and read back.
+struct Uploaded {
+    path: String,
+    object: Object,
+    /// The outcome of the deletion of old backups after it.
+    pruned: Result<()>,
 }
 
 /// Writes the backups while this member leads.
@@ -122,9 +135,11 @@ impl Schedule {
         if settings.to.is_empty() {
             return Ok(None);
         }
-        if settings.to.trim_end_matches('/').rsplit('/').next().is_some_and(History::is_name) {
+        let last_segment = settings.to.trim_end_matches('/').rsplit('/').next();
+        if last_segment.is_some_and(History::is_name) {
             return Err(ConfigError("--backup-to names one history: remove the last part of the URL".into()));
         }
+
         let repository = Repository::new(&settings.to, settings.key_file.as_slice());
         let repository = Arc::new(repository.map_err(|error| ConfigError(error.to_string()))?);
         Ok(Some(Self {
@@ -154,18 +169,24 @@ impl Schedule {
             if !leads(&node) || !node.status().accepts_clients() {
                 node.backup_requests().lock().clear();
                 if saved.take().is_some() {
-                    node.storage().hold_garbage(i64::MAX);
+                    node.storage().hold_garbage(HOLD_NOTHING);
                 }
                 continue;
             }
-            if std::mem::replace(&mut term, node.status().term()) != term {
-                (self.cursor, due) = (None, Instant::now());
-            }
-            // Changes of users have neither revision nor time, so a file of their own records when they happened.
-            if std::mem::replace(&mut auth_revision, node.authenticator().load().revision()) != auth_revision
-            {
+
+            let current_term = node.status().term();
+            if current_term != term {
+                term = current_term;
+                self.cursor = None;
                 due = Instant::now();
             }
+            // Changes of users have neither revision nor time, so a file of their own records when they happened.
+            let current_auth_revision = node.authenticator().load().revision();
+            if current_auth_revision != auth_revision {
+                auth_revision = current_auth_revision;
+                due = Instant::now();
+            }
+
             let mut requests = match self.upload {
                 None => std::mem::take(&mut *node.backup_requests().lock()),
                 Some(_) => Vec::new(),
@@ -174,18 +195,19 @@ impl Schedule {
             if Instant::now() < due && requests.is_empty() && !has_garbage {
                 continue;
             }
+
             due = Instant::now() + self.round_interval();
             match watched(&node, self.round(&node, &mut requests)).await {
-                Ok(()) => node
-                    .counters()
-                    .backups
-                    .failing
-                    .set((self.retry_at.is_some() || self.is_superseded).into()),
+                Ok(()) => {
+                    let is_failing = self.retry_at.is_some() || self.is_superseded;
+                    node.counters().backups.failing.set(is_failing.into());
+                }
                 Err(error) => fail(&node, &error, requests),
             }
+
             // Otherwise a compaction would end the change files until the next full backup is complete.
             saved = self.cursor.as_ref().and_then(|cursor| cursor.last).map(|last| last.revision);
-            node.storage().hold_garbage(saved.unwrap_or(i64::MAX));
+            node.storage().hold_garbage(saved.unwrap_or(HOLD_NOTHING));
         }
     }
 
@@ -201,26 +223,50 @@ impl Schedule {
 
     fn round_interval(&self) -> Duration {
         let Backups { interval, changes_interval, .. } = self.settings;
-        interval.min(if changes_interval.is_zero() { ROUND_INTERVAL } else { changes_interval })
+        let between_changes = if changes_interval.is_zero() { ROUND_INTERVAL } else { changes_interval };
+        interval.min(between_changes)
     }
 
-    async fn round(&mut self, node: &NodeHandle, requests: &mut Vec<BackupRequest>) -> Result<()> {
-        let mut cursor = self.cursor.take();
-        let repository = Arc::clone(&self.repository);
-        let base = cursor.as_ref().and_then(|cursor| Some(cursor.history.path(cursor.base?)));
+    /// Returns [`Round::full_after`] for a round that no request waits for.
+    fn scheduled_full_after(&self) -> Option<Duration> {
+        if self.upload.is_some() {
+            return None;
+        }
+        match self.retry_at {
+            Some(at) if at <= Instant::now() => Some(Duration::ZERO),
+            Some(_) => None,
+            None => Some(self.settings.interval - self.round_interval() / 2),
+        }
+    }
+
+    /// Checks that the base of `cursor` still exists. Returns a listing if one is due, and otherwise no histories.
+    async fn check_destination(&mut self, cursor: Option<&mut Cursor>) -> Result<Vec<History>> {
         // An upload ends with the deletion of old backups, and then with a new listing.
-        if let Some(path) = base.filter(|_| self.upload.is_none()) {
-            let repository = Arc::clone(&repository);
+        if self.upload.is_none()
+            && let Some(cursor) = &cursor
+            && let Some(base) = cursor.base
+        {
+            let path = cursor.history.path(base);
+            let repository = Arc::clone(&self.repository);
             on_thread(move || repository.check_exists(&path)).await?;
         }
-        let mut listing = Vec::new();
-        if cursor.is_none() || self.listed_at.elapsed() >= LIST_INTERVAL {
-            listing = on_thread(move || repository.list()).await?;
-            self.listed_at = Instant::now();
-            if let Some(cursor) = &mut cursor {
-                cursor.successor = newest_successor(&cursor.history, &listing);
-            }
+        if cursor.is_some() && self.listed_at.elapsed() < LIST_INTERVAL {
+            return Ok(Vec::new());
         }
+
+        let repository = Arc::clone(&self.repository);
+        let listing = on_thread(move || repository.list()).await?;
+        self.listed_at = Instant::now();
+        if let Some(cursor) = cursor {
+            cursor.successor = newest_successor(&cursor.history, &listing);
+        }
+        Ok(listing)
+    }
+
+    /// Uploads a change file, and begins a full backup if one is due. That backup then takes over `requests`.
+    async fn round(&mut self, node: &NodeHandle, requests: &mut Vec<BackupRequest>) -> Result<()> {
+        let mut cursor = self.cursor.take();
+        let listing = self.check_destination(cursor.as_mut()).await?;
 
         // A member without a quorum would save old data. The view then also includes all that the listing has.
         node.read_index().await.map_err(|error| crate::wire::status(error).message().to_owned())?;
@@ -228,7 +274,8 @@ impl Schedule {
             return Err("member is corrupt".into());
         }
         let engine = node.storage().run(Arc::clone).await?;
-        let may_begin = self.upload.is_none() && self.retry_at.is_none_or(|at| at <= Instant::now());
+
+        let full_after = if requests.is_empty() { self.scheduled_full_after() } else { Some(Duration::ZERO) };
         let round = Round {
             repository: Arc::clone(&self.repository),
             settings: self.settings.clone(),
@@ -237,17 +284,15 @@ impl Schedule {
             member_id: node.member_id(),
             spool: node.data_dir().temp_path("backup"),
             alive: Arc::downgrade(&self.alive),
-            full_after: match requests.is_empty() {
-                true if self.retry_at.is_some() => may_begin.then_some(Duration::ZERO),
-                true => may_begin.then(|| self.settings.interval - self.round_interval() / 2),
-                false => Some(Duration::ZERO),
-            },
+            full_after,
         };
+
         let (captured_sender, captured) = oneshot::channel();
         let (result_sender, result) = oneshot::channel();
         spawn(move || round.run(engine, cursor, listing, captured_sender, result_sender))?;
         let Captured { mut cursor, marks, cluster, changes, time_ms, full } =
             captured.await.map_err(panicked)??;
+
         self.history.lock().clone_from(&cursor.history.name);
         self.is_superseded = cursor.successor.is_some();
         if let Some(successor) = &cursor.successor {
@@ -263,15 +308,19 @@ impl Schedule {
         if full.is_some() {
             self.upload = Some(Upload { result, requests: std::mem::take(requests), began: Instant::now() });
         }
+
         let repository = Arc::clone(&self.repository);
         let metrics = &node.counters().backups;
         metrics.full_ms.set(cursor.full_ms.unsigned_abs());
         let cursor = on_thread(move || {
             repository.mark(&mut cursor.history, &marks, cluster)?;
-            changes.map(|changes| repository.upload(&cursor.history, changes)).transpose()?;
+            if let Some(changes) = changes {
+                repository.upload(&cursor.history, changes)?;
+            }
             Ok(cursor)
         })
         .await?;
+
         if cursor.last.is_some() {
             metrics.current_ms.set(time_ms.unsigned_abs());
         }
@@ -280,29 +329,38 @@ impl Schedule {
     }
 
     fn finish_upload(&mut self, node: &NodeHandle) {
-        let result = match self.upload.as_mut().map(|upload| upload.result.try_recv()) {
-            None | Some(Err(oneshot::error::TryRecvError::Empty)) => return,
-            Some(result) => result.map_err(panicked).and_then(|result| result),
+        let Some(upload) = &mut self.upload else { return };
+        let result = match upload.result.try_recv() {
+            Ok(result) => result,
+            Err(oneshot::error::TryRecvError::Empty) => return,
+            Err(closed) => Err(panicked(closed)),
         };
+
         let Upload { requests, began, .. } = self.upload.take().expect("has a result");
         // A new listing also finds objects that have vanished.
-        (self.cursor, self.retry_at) = (None, None);
+        self.cursor = None;
+        self.retry_at = None;
+
         match result {
-            Ok((name, Object { revision, time_ms, bytes, .. }, unpruned)) => {
+            Ok(Uploaded { path: name, object, pruned }) => {
+                let Object { revision, time_ms, bytes, .. } = object;
                 tracing::info!(name, revision, bytes, took = ?began.elapsed(), "saved a full backup");
                 let metrics = &node.counters().backups;
                 metrics.full_ms.set(time_ms.unsigned_abs());
                 metrics.current_ms.set(metrics.current_ms.get().max(time_ms.unsigned_abs()));
                 metrics.failing.set(self.is_superseded.into());
-                if let Some(error) = unpruned {
+                if let Err(error) = pruned {
                     fail(node, &error, Vec::new());
                 }
+
                 let response = BackUpResponse { header: node.header(revision), name, size_bytes: bytes };
-                requests.into_iter().for_each(|request| drop(request.send(Ok(response.clone()))));
+                for request in requests {
+                    let _ = request.send(Ok(response.clone()));
+                }
             }
             Err(error) => {
-                // Futile attempts take at most a fifth of the time.
-                self.retry_at = Some(Instant::now() + self.settings.interval.min(4 * began.elapsed()));
+                let pause = self.settings.interval.min(RETRY_PAUSE_FACTOR * began.elapsed());
+                self.retry_at = Some(Instant::now() + pause);
                 fail(node, &error, requests);
             }
         }
@@ -313,13 +371,15 @@ fn newest_successor(history: &History, listing: &[History]) -> Option<String> {
     history.successors(listing).last().map(|successor| successor.name.clone())
 }
 
+/// Waits for a round, and reports a failure after each [`ROUND_TIME_MAX`] that it takes.
 async fn watched(node: &NodeHandle, round: impl Future<Output = Result<()>>) -> Result<()> {
     let mut round = pin!(round);
     loop {
         if let Ok(result) = tokio::time::timeout(ROUND_TIME_MAX, &mut round).await {
             return result;
         }
-        node.storage().hold_garbage(i64::MAX);
+
+        node.storage().hold_garbage(HOLD_NOTHING);
         fail(
             node,
             &"destination is slow or does not respond".into(),
@@ -332,7 +392,9 @@ fn fail(node: &NodeHandle, error: &BackupError, requests: Vec<BackupRequest>) {
     tracing::warn!(%error, "backup failed");
     node.counters().backups.failing.set(1);
     node.counters().backups.failures.increment();
-    requests.into_iter().for_each(|request| drop(request.send(Err(error.to_string()))));
+    for request in requests {
+        let _ = request.send(Err(error.to_string()));
+    }
 }
 
 /// Starts a thread that no shutdown waits for, because the destination may hang.
@@ -397,22 +459,32 @@ impl Round {
         cursor: Option<Cursor>,
         listing: Vec<History>,
         captured_sender: oneshot::Sender<Result<Captured>>,
-        result_sender: oneshot::Sender<Result<(String, Object, Option<BackupError>)>>,
+        result_sender: oneshot::Sender<Result<Uploaded>>,
     ) {
         folkmoot_storage::lower_thread_priority();
         let view = engine.view();
         let captured = self.capture(&*view, cursor, listing, jiff::Timestamp::now().as_millisecond());
-        let full = captured.as_ref().ok().and_then(|all| Some((all.full?, all.cursor.history.clone())));
+        let full = match &captured {
+            Ok(Captured { full: Some(object), cursor, .. }) => Some((*object, cursor.history.clone())),
+            _ => None,
+        };
         drop(captured_sender.send(captured));
         let Some((object, history)) = full else { return };
+
         folkmoot_storage::thread::lower_current_thread();
         let spooled = self.spool(&*view, object);
         drop(view);
         drop(engine);
+
         let saved = spooled.and_then(|spooled| self.repository.upload(&history, spooled));
-        drop(result_sender.send(
-            saved.map(|object| (history.path(object), object, self.prune(&history.name, &object).err())),
-        ));
+        let result = match saved {
+            Ok(object) => {
+                let pruned = self.prune(&history.name, &object);
+                Ok(Uploaded { path: history.path(object), object, pruned })
+            }
+            Err(error) => Err(error),
+        };
+        drop(result_sender.send(result));
     }
 
     fn capture(
@@ -429,9 +501,14 @@ impl Round {
             Some(cursor) => cursor,
             None => Cursor::find(listing, self, &marks, view, time_ms, fingerprint)?,
         };
+
         let has_changes = !self.settings.changes_interval.is_zero();
         let collected = gc::load(&view.meta()?)?.map_or(0, |scan| scan.to);
-        cursor.last.take_if(|last| !has_changes || collected > last.revision);
+        let lacks_rows = cursor.last.is_some_and(|last| collected > last.revision);
+        if !has_changes || lacks_rows {
+            cursor.last = None;
+        }
+
         let point = Point { index: applied.index.0, fingerprint: fingerprint(applied.revision)? };
         let mut now = Object { revision: applied.revision, time_ms, bytes: 0, point, start: None };
         let mut changes = None;
@@ -440,16 +517,19 @@ impl Round {
                 let first = last.revision + 1;
                 let tables = capture::tables(view)?;
                 let rows = Changes::new(view, first, cursor.tables.as_ref(), &tables)?;
-                changes = Some(self.spool(&rows, Object { start: Some((first, last.point)), ..now })?);
-                (cursor.last, cursor.tables) = (Some(now), Some(tables));
+                let object = Object { start: Some(Start { first, base: last.point }), ..now };
+                changes = Some(self.spool(&rows, object)?);
+                cursor.last = Some(now);
+                cursor.tables = Some(tables);
             }
             // A compaction may have removed the row of the fingerprint meanwhile.
             Some(last) => now.point = last.point,
             None => {}
         }
+
         let age = Duration::from_millis((time_ms - cursor.full_ms).max(0).unsigned_abs());
-        let is_due =
-            self.full_after.is_some_and(|limit| age >= limit || (has_changes && cursor.last.is_none()));
+        let needs_base = has_changes && cursor.last.is_none();
+        let is_due = self.full_after.is_some_and(|limit| age >= limit || needs_base);
         let cluster = Cluster::new(&applied, &self.members);
         Ok(Captured { cursor, marks, cluster, changes, time_ms, full: is_due.then_some(now) })
     }
@@ -457,6 +537,7 @@ impl Round {
     fn spool(&self, rows: &dyn RowSource, object: Object) -> Result<Spooled> {
         let mut file = File::options().read(true).write(true).create_new(true).open(&self.spool)?;
         std::fs::remove_file(&self.spool)?;
+
         let Applied { cluster_id, revision, term, .. } = rows.applied()?;
         let applied = LogPoint { index: LogIndex(object.point.index), term };
         let header = ArchiveHeader { cluster_id, member_id: self.member_id, revision, applied };
@@ -465,20 +546,22 @@ impl Round {
             let summary = write_archive(rows, &mut content, &header)?;
             Ok(content.write_all(&summary.sha256)?)
         })?;
+
         let bytes = file.stream_position()?;
         file.rewind()?;
         Ok(Spooled(Object { bytes, ..object }, file))
     }
 
     fn prune(&self, name: &str, verified: &Object) -> Result<()> {
-        let history =
-            self.repository.list()?.into_iter().find(|history| history.name == name).unwrap_or_default();
+        let listing = self.repository.list()?;
+        let history = listing.into_iter().find(|history| history.name == name).unwrap_or_default();
+
         let destination = &self.repository.destination;
-        let expired = history.expired(&self.settings.keep, verified);
-        let deleted = expired.iter().try_for_each(|object| destination.delete(&history.path(object)));
-        deleted
-            .and_then(|()| destination.delete_abandoned(name))
-            .map_err(|error| self.repository.failed("delete old backups", name, error))
+        let failed = |error| self.repository.failed("delete old backups", name, error);
+        for object in history.expired(&self.settings.keep, verified) {
+            destination.delete(&history.path(object)).map_err(failed)?;
+        }
+        destination.delete_abandoned(name).map_err(failed)
     }
 }
 
@@ -539,8 +622,9 @@ impl Cursor {
             Some(last) if fingerprint(last.revision)? == last.point.fingerprint => Some(last),
             _ => None,
         };
-        let times =
-            std::mem::take(&mut history.objects).into_iter().filter(Object::is_full).map(|full| full.time_ms);
+
+        let objects = std::mem::take(&mut history.objects);
+        let times = objects.into_iter().filter(Object::is_full).map(|full| full.time_ms);
         let full_ms = times.filter(|time_ms| *time_ms <= now_ms + CLOCK_SKEW_MS).max().unwrap_or(0);
         Ok(Self { history, last, base: chain.first().copied(), tables: None, full_ms, successor })
     }
@@ -561,8 +645,11 @@ impl Repository {
                 .put(&path, &mut io::empty(), 0)
                 .map_err(|error| self.failed("upload a backup", &path, error))
         };
+
         // This comes first, because a later leader continues any history that has a mark.
-        if let Some(revision) = history.behind.filter(|_| history.marks.is_empty()) {
+        if let Some(revision) = history.behind
+            && history.marks.is_empty()
+        {
             put(history.path(format!("{BEHIND_PREFIX}{revision}")))?;
         }
         for &mark in marks {
@@ -584,8 +671,12 @@ impl Repository {
             .put(&path, &mut file, object.bytes)
             .map_err(|error| self.failed("upload a backup", &path, error))?;
         drop(file);
-        if object.is_full() {
-            self.verify(history, &object, &drop).inspect_err(|_| drop(self.destination.delete(&path)))?;
+
+        if object.is_full()
+            && let Err(error) = self.verify(history, &object, &drop)
+        {
+            let _ = self.destination.delete(&path);
+            return Err(error);
         }
         Ok(object)
     }
