@@ -11,16 +11,21 @@ use futures_util::future::join_all;
 
 use crate::member::NodeHandle;
 
+/// Pause between two checks of a member, and between two requests for a promotion.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Timeout for each URL.
-const WITHIN: Duration = Duration::from_secs(2);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Replaces the initial members that come back without data. Runs until its runtime stops.
 pub async fn replace_lost_members(node: NodeHandle, tls: PeerTls) {
     let new = match node.settings().new_cluster() {
         Ok(new) => new,
-        Err(error) => return tracing::warn!(%error, "this member will not replace lost members"),
+        Err(error) => {
+            tracing::warn!(%error, "this member will not replace lost members");
+            return;
+        }
     };
+
     let others = new.members.iter().filter(|member| member.id != new.identity.member_id);
     let tasks = Vec::from_iter(others.map(|initial| keep_replacing(&node, &tls, initial)));
     join_all(tasks).await;
@@ -31,27 +36,30 @@ async fn keep_replacing(node: &NodeHandle, tls: &PeerTls, initial: &Member) {
     let mut last_barred = None;
     loop {
         tokio::time::sleep(PAUSE).await;
-        let (id, command, done) = match next_change(node, tls, initial).await {
-            Some(Change::Remove(id)) => (id, member_remove(id), "removed a member that has lost its data"),
-            Some(Change::Add(member)) if is_barred(node, &member) => {
-                if last_barred.replace(member.id) != Some(member.id) {
-                    tracing::warn!(
-                        "a member that an operator removed waits to join: stop it, or admit it with \
-                         `folkmoot member add {} --peer-urls {} --learner`",
-                        initial.name,
-                        initial.peer_urls.join(",")
-                    );
-                }
-                continue;
+        let Some(change) = next_change(node, tls, initial).await else { continue };
+        if let Change::Add(member) = &change
+            && is_barred(node, member)
+        {
+            if last_barred != Some(member.id) {
+                tracing::warn!(
+                    "a member that an operator removed waits to join: stop it, or admit it with \
+                     `folkmoot member add {} --peer-urls {} --learner`",
+                    initial.name,
+                    initial.peer_urls.join(",")
+                );
             }
-            Some(Change::Add(member)) => {
-                (member.id, member_add(&member), "added an empty member as a learner")
-            }
-            None => continue,
+            last_barred = Some(member.id);
+            continue;
+        }
+
+        let command = match &change {
+            Change::Remove(id) => member_remove(*id),
+            Change::Add(member) => member_add(member),
         };
+
         let failure = node.propose(&Caller::Member, command).await.err();
         match &failure {
-            None => tracing::warn!(name = initial.name, "member-id" = %id, "{done}"),
+            None => log_done(&initial.name, &change),
             // Another member may have been faster.
             Some(error) if failure != last_failure => {
                 tracing::info!(name = initial.name, ?error, "step of a replacement failed, checking again");
@@ -59,6 +67,17 @@ async fn keep_replacing(node: &NodeHandle, tls: &PeerTls, initial: &Member) {
             Some(_) => {}
         }
         last_failure = failure;
+    }
+}
+
+fn log_done(name: &str, change: &Change) {
+    match change {
+        Change::Remove(id) => {
+            tracing::warn!(name, "member-id" = %id, "removed a member that has lost its data")
+        }
+        Change::Add(member) => {
+            tracing::warn!(name, "member-id" = %member.id, "added an empty member as a learner")
+        }
     }
 }
 
@@ -72,10 +91,11 @@ async fn next_change(node: &NodeHandle, tls: &PeerTls, initial: &Member) -> Opti
     if node.status().leader().is_none() || present.is_some_and(|id| node.peers().connected(id).is_some()) {
         return None;
     }
+
     // A stale table could list a member that has moved to other URLs.
     node.read_index().await.ok()?;
     let members = node.status().members();
-    let standing = fetch_cluster(tls, &initial.peer_urls, WITHIN).await.ok()?.standing;
+    let standing = fetch_cluster(tls, &initial.peer_urls, FETCH_TIMEOUT).await.ok()?.standing;
     auto::replace(&members, initial, standing)
 }
 

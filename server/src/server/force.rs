@@ -12,6 +12,7 @@ use folkmoot_core::error::Fatal;
 use folkmoot_core::limits::RECOVERY_REVISION_BUMP;
 use folkmoot_core::mvcc::Rows;
 use folkmoot_core::node::force_new_cluster;
+use folkmoot_core::types::MemberId;
 use folkmoot_peer::{ClusterInfo, DialError, PeerTls};
 use folkmoot_storage::{CheckedStore, DirIdentity, Marker};
 
@@ -52,6 +53,7 @@ pub fn plan(
         );
         return Ok(None);
     }
+
     let me = store.dir().identity();
     let mut state = store.replay()?;
     check_majority_is_lost(config, tls, me, &state.members)?;
@@ -61,6 +63,7 @@ pub fn plan(
     let cluster = settings
         .initial_cluster()
         .unwrap_or_else(|_| InitialCluster::alone(&config.name, &settings.advertise_peer));
+
     let view = store.engine().view();
     let unreadable = |error: BackupError| StartError::Force(error.to_string());
     let marks = marks(&*view, &state.members).map_err(unreadable)?;
@@ -83,10 +86,12 @@ pub fn plan(
 pub fn write(engine: &dyn Engine, forced: &Forced) -> Result<(), Fatal> {
     crate::backup::begin_history(engine, forced.unchecked_revision)?;
     forced.rows.write_to(engine)?;
+
     let mut logins = WriteBatch::new();
     end_logins(engine, &mut logins)?;
     engine.write(&logins)?;
     engine.flush()?;
+
     tracing::warn!(
         "removed all other members and bumped the revision; start this member without --force-new-cluster from \
          now on, and add new members with empty data directories"
@@ -104,52 +109,17 @@ fn check_majority_is_lost(
     me: DirIdentity,
     members: &[Member],
 ) -> Result<(), StartError> {
-    let others = members.iter().filter(|member| member.id != me.member_id);
-    let (owners, urls): (Vec<&Member>, Vec<String>) =
-        others.flat_map(|member| member.peer_urls.iter().map(move |url| (member, url.clone()))).unzip();
-    let own_urls =
-        members.iter().find(|member| member.id == me.member_id).map_or(&[][..], |own| &own.peer_urls);
-    let lists_me = |info: &ClusterInfo| {
-        info.members.iter().flat_map(|member| &member.peer_urls).any(|url| own_urls.contains(url))
-    };
-
     // A follower reports a lost leader for up to two election timeouts.
     let deadline = Instant::now() + 3 * Duration::from_millis(config.election_ms);
     loop {
-        let mut running = vec![me.member_id];
-        let mut names = Vec::new();
-        let mut has_leader = false;
-        for (member, response) in owners.iter().zip(peer::fetch_all(tls, &urls).map_err(StartError::Thread)?)
-        {
-            match response {
-                Ok(info) if info.cluster_id == me.cluster_id => {
-                    has_leader |= info.leader.is_some_and(|leader| leader != me.member_id);
-                    names.push(format!("{}={}", member.name, member.peer_urls.join(",")));
-                }
-                Ok(info) if info.leader.is_some() && lists_me(&info) => {
-                    return Err(StartError::Force(format!(
-                        "another cluster serves at the addresses of this one, as after a restore, and each may have \
-                         writes that the other lacks: to keep this member's data, stop that cluster first; to join \
-                         that cluster, move this member's data aside, and start it without the flag; responding: {}",
-                        member.name
-                    )));
-                }
-                // A start by hand may lack the certificates of the unit file.
-                Err(error) => match error.tried.first() {
-                    Some((_, error @ (DialError::Tls { .. } | DialError::Refused { .. }))) => {
-                        names.push(format!("{} ({error})", member.name));
-                    }
-                    _ => continue,
-                },
-                Ok(_) => continue,
-            }
-            running.push(member.id);
-        }
-        let voters = || members.iter().filter(|member| !member.learner);
-        let is_majority = 2 * voters().filter(|voter| running.contains(&voter.id)).count() > voters().count();
-        if names.is_empty() {
+        let Survivors { ids, mut names, has_leader } = find_survivors(tls, me, members)?;
+        if ids.is_empty() {
             return Ok(());
         }
+
+        let voters = || members.iter().filter(|member| !member.learner);
+        let running_voters = voters().filter(|voter| voter.id == me.member_id || ids.contains(&voter.id));
+        let is_majority = 2 * running_voters.count() > voters().count();
         if !is_majority && !has_leader {
             tracing::warn!(
                 survivors = names.join(" "),
@@ -168,4 +138,56 @@ fn check_majority_is_lost(
         }
         std::thread::sleep(PAUSE);
     }
+}
+
+/// The other members that run. A member appears once for each URL at which it has responded.
+#[derive(Default)]
+struct Survivors {
+    ids: Vec<MemberId>,
+    /// Their descriptions for the operator.
+    names: Vec<String>,
+    /// Whether one of them reports a leader other than this member.
+    has_leader: bool,
+}
+
+/// Queries each URL of the other members once. Fails if another cluster there has a leader and lists this member.
+fn find_survivors(tls: &PeerTls, me: DirIdentity, members: &[Member]) -> Result<Survivors, StartError> {
+    let own = members.iter().find(|member| member.id == me.member_id);
+    let is_own_url = |url: &String| own.is_some_and(|own| own.peer_urls.contains(url));
+    let lists_me =
+        |info: &ClusterInfo| info.members.iter().flat_map(|member| &member.peer_urls).any(is_own_url);
+
+    let others = members.iter().filter(|member| member.id != me.member_id);
+    let (owners, urls): (Vec<&Member>, Vec<String>) =
+        others.flat_map(|member| member.peer_urls.iter().map(move |url| (member, url.clone()))).unzip();
+    let responses = peer::fetch_all(tls, &urls).map_err(StartError::Thread)?;
+
+    let mut survivors = Survivors::default();
+    for (member, response) in owners.into_iter().zip(responses) {
+        let name = match response {
+            Ok(info) if info.cluster_id == me.cluster_id => {
+                survivors.has_leader |= info.leader.is_some_and(|leader| leader != me.member_id);
+                format!("{}={}", member.name, member.peer_urls.join(","))
+            }
+            Ok(info) if info.leader.is_some() && lists_me(&info) => {
+                return Err(StartError::Force(format!(
+                    "another cluster serves at the addresses of this one, as after a restore, and each may have \
+                     writes that the other lacks: to keep this member's data, stop that cluster first; to join \
+                     that cluster, move this member's data aside, and start it without the flag; responding: {}",
+                    member.name
+                )));
+            }
+            Ok(_) => continue,
+            // A start by hand may lack the certificates of the unit file.
+            Err(error) => match error.tried.first() {
+                Some((_, error @ (DialError::Tls { .. } | DialError::Refused { .. }))) => {
+                    format!("{} ({error})", member.name)
+                }
+                _ => continue,
+            },
+        };
+        survivors.ids.push(member.id);
+        survivors.names.push(name);
+    }
+    Ok(survivors)
 }

@@ -44,6 +44,8 @@ use crate::version::{CLUSTER_VERSION, ETCD_VERSION, major_minor};
 
 /// Interval at which a stopping server checks whether a defragmentation has ended.
 const DEFRAGMENTATION_POLL: Duration = Duration::from_millis(10);
+/// Time that a removed member keeps running, to notify the other members that it has applied its removal.
+const REMOVAL_GRACE: Duration = Duration::from_secs(1);
 
 /// Reason why a server exited without being asked to.
 #[derive(Debug, thiserror::Error)]
@@ -79,33 +81,39 @@ impl Server {
         let backups = Schedule::new(&config.backups)?;
         crate::backup::check_outside(&config.backups, &config.data_dir)?;
         let mut certificates = Certificates::load(&settings)?;
+
         let listeners = listener::bind(&settings)?;
         let peer_sockets = take_ports(&settings.listen_peer)?;
         if settings.advertise_client.is_empty() {
             settings.advertise_client = advertised(&listeners);
         }
+
         let ports = founding::Ports { peers: &peer_sockets, clients: &listeners };
         let opened = store::open(&settings, ports, &mut certificates)?;
         certificates.add_self_signed(&settings, &settings.config.data_dir)?;
         let client_acceptor = certificates.client_acceptor.clone();
         let peer_tls = certificates.peers.clone();
-        let mut server = Self::around(start_member(settings, opened, peer_sockets, certificates)?)?;
+        let member = start_member(settings, opened, peer_sockets, certificates)?;
+        let mut server = Self::around(member)?;
+
         let backup_key = backups.as_ref().and_then(Schedule::key_digest);
         next_start::watch(&server.node, backup_key).map_err(StartError::Thread)?;
-        if let (ClusterState::Auto, Some(runtimes)) = (server.node.settings().cluster_state, &server.runtimes)
-        {
+        let runtimes = server.runtimes.as_ref().expect("not stopped yet");
+        if server.node.settings().cluster_state == ClusterState::Auto {
             runtimes.spawn(auto::replace_lost_members(server.node.clone(), peer_tls.clone()));
         }
-        if let (Some(backups), Some(runtimes)) = (backups, &server.runtimes) {
+        if let Some(backups) = backups {
             server.last_backup = Some(LastRound::of(&backups));
             runtimes.spawn(backups.standby(server.node.clone()));
             runtimes.spawn(backups.run(server.node.clone()));
         }
+
         let (for_metrics, for_clients) =
             listeners.into_iter().partition(|listener: &Listener| listener.serves == Serves::Metrics);
         // Start these listeners before there is a leader, so that health checks can report its absence.
         server.accept(for_metrics, client_acceptor.as_ref())?;
         server.announce(peer_tls, auth_file)?;
+
         // A removed member cannot catch up, so it would serve old keys, and accept old tokens.
         if !server.node.status().is_removed() {
             // Not before there is a leader: members that are still being restored would get a larger bump.
@@ -123,6 +131,7 @@ impl Server {
         let monitor = Arc::downgrade(&node.budgets().memory);
         spawn_thread("memory", node.fatal_handler(), move || MemoryMonitor::run(&monitor), || {})
             .map_err(StartError::Thread)?;
+
         let runtimes = Runtimes::start(nodes).map_err(StartError::Thread)?;
         runtimes.spawn(upkeep::watch_for_a_leader(node.clone(), leaderless));
         runtimes.spawn(upkeep::compact_from_time_to_time(node.clone()));
@@ -130,10 +139,16 @@ impl Server {
         runtimes.spawn(upkeep::compact_near_quota(node.clone()));
         runtimes.spawn(upkeep::watch_the_disk(node.clone()));
         runtimes.spawn(upkeep::check_for_corruption(node.clone(), hash_messages));
-        let addresses = Vec::new();
-        let metrics_addresses = Vec::new();
-        let runtimes = Some(runtimes);
-        Ok(Self { addresses, metrics_addresses, node, stopping, runtimes, threads, last_backup: None })
+
+        Ok(Self {
+            addresses: Vec::new(),
+            metrics_addresses: Vec::new(),
+            node,
+            stopping,
+            runtimes: Some(runtimes),
+            threads,
+            last_backup: None,
+        })
     }
 
     /// Returns the first address on which clients are served.
@@ -206,7 +221,9 @@ impl Server {
             // The starting thread waits for the result.
             let _ = sender.send(result);
         });
-        receiver.recv().unwrap_or_else(|_| Err("first runtime ended".into())).map_err(StartError::Failed)
+
+        let result = receiver.recv().unwrap_or_else(|_| Err("first runtime ended".into()));
+        result.map_err(StartError::Failed)
     }
 
     fn accept(&mut self, listeners: Vec<Listener>, tls: Option<&Acceptor>) -> Result<(), StartError> {
@@ -220,6 +237,7 @@ impl Server {
             } else if serves == Serves::Metrics {
                 self.metrics_addresses.extend(listener.address());
             }
+
             let service = Service::new(acceptor_for(&urls, tls), serves);
             runtimes.accept(listener, service, self.node.clone()).map_err(StartError::Thread)?;
             log_serving(&urls, serves, &place);
@@ -231,11 +249,11 @@ impl Server {
     /// timeout. Waits for at most two election timeouts.
     fn hand_over(&self) {
         let Some(runtimes) = &self.runtimes else { return };
-        if self.node.fatal_handler().failure().is_some()
-            || self.node.status().leader() != Some(self.node.member_id())
-        {
+        let has_failed = self.node.fatal_handler().failure().is_some();
+        if has_failed || self.node.status().leader() != Some(self.node.member_id()) {
             return;
         }
+
         let (sender, receiver) = std::sync::mpsc::channel();
         let node = self.node.clone();
         runtimes.spawn(async move {
@@ -245,6 +263,7 @@ impl Server {
             // Fails if the wait has timed out.
             let _ = sender.send(());
         });
+
         let election = Duration::from_millis(self.node.settings().config.election_ms);
         // On a timeout, the other members elect a leader.
         let _ = receiver.recv_timeout(2 * election);
@@ -269,11 +288,13 @@ impl Server {
         self.threads.stop_watching();
         runtimes.join();
         self.threads.stop();
+
         // A defragmentation outlives its runtime, and must not change files after the directory is unlocked.
         while self.node.budgets().whole_store.try_lock().is_err() {
             self.node.engine().current().cancel_compaction();
             std::thread::sleep(DEFRAGMENTATION_POLL);
         }
+
         if let Some(traces) = &self.node.counters().traces {
             traces.stop();
         }
@@ -300,36 +321,16 @@ pub fn run(config: Config, ready: impl FnOnce(&Server)) -> Result<(), RunError> 
     // ignores any signal that has no handler.
     let mut signals =
         runtime.block_on(async { signals::StopSignals::listen() }).map_err(StartError::Thread)?;
-    let (started, start) = tokio::sync::oneshot::channel();
-    std::thread::Builder::new()
-        .name("start".into())
-        // The send fails only if the process is about to end.
-        .spawn(move || drop(started.send(Server::start(config))))
-        .map_err(StartError::Thread)?;
-    let server = runtime.block_on(async {
-        tokio::select! {
-            biased;
-            server = start => Ok(server),
-            signal = signals.next() => Err(signal),
-        }
-    });
-    let server = match server {
-        Ok(Ok(server)) => server?,
-        Ok(Err(_)) => return Err(RunError::Failed("startup panicked".into())),
-        Err(signal) => {
-            tracing::info!(signal = signal.name(), "received signal during startup");
-            signal.die();
-            signals::leave()
-        }
-    };
+
+    let server = runtime.block_on(start_unless_signalled(config, &mut signals))?;
     if server.node.status().accepts_clients() {
         ready(&server);
         signals::notify_systemd("READY=1");
     }
+
     match runtime.block_on(signals.wait(server.failed(), server.removed())) {
         signals::Ended::Removed => {
-            // Leaves time to notify the other members that this member has applied its removal.
-            std::thread::sleep(Duration::from_secs(1));
+            std::thread::sleep(REMOVAL_GRACE);
             tracing::warn!(
                 error = "the member has been permanently removed from the cluster",
                 "server error"
@@ -361,6 +362,32 @@ pub fn run(config: Config, ready: impl FnOnce(&Server)) -> Result<(), RunError> 
     }
 }
 
+/// Starts a server on another thread. If a signal arrives first, it ends the process.
+async fn start_unless_signalled(
+    config: Config,
+    signals: &mut signals::StopSignals,
+) -> Result<Server, RunError> {
+    let (sender, started) = tokio::sync::oneshot::channel();
+    std::thread::Builder::new()
+        .name("start".into())
+        // The send fails only if the process is about to end.
+        .spawn(move || drop(sender.send(Server::start(config))))
+        .map_err(StartError::Thread)?;
+
+    tokio::select! {
+        biased;
+        started = started => match started {
+            Ok(server) => Ok(server?),
+            Err(_) => Err(RunError::Failed("startup panicked".into())),
+        },
+        signal = signals.next() => {
+            tracing::info!(signal = signal.name(), "received signal during startup");
+            signal.die();
+            signals::leave()
+        }
+    }
+}
+
 fn log_settings(settings: &Settings) {
     let config = &settings.config;
     tracing::info!(
@@ -382,6 +409,7 @@ fn log_settings(settings: &Settings) {
         "auto-compaction-retention" = config.auto_compaction_retention,
         "starting an etcd server"
     );
+
     if config.name == "default" {
         tracing::warn!("member has the default name, set --name to tell members apart");
     }
@@ -410,15 +438,15 @@ fn log_serving(urls: &[ServiceUrl], serves: Serves, address: &str) {
 /// bootstrap a cluster together query each other at startup, and would otherwise hang on a peer that cannot respond
 /// yet.
 fn take_ports(urls: &[ServiceUrl]) -> Result<Vec<PeerSocket>, StartError> {
-    let take = |urls: &[&ServiceUrl]| {
+    let mut sockets = Vec::new();
+    for urls in by_address(urls) {
         let url = urls[0];
         let ip = url.bind_ip().expect("checked with the settings");
-        let socket = folkmoot_tls::listen::bind_tcp((ip, url.port).into())?;
-        Ok(PeerSocket { urls: urls.iter().map(|url| (*url).clone()).collect(), socket })
-    };
-    let failed =
-        |url: &ServiceUrl, source| StartError::Listen { purpose: "peers", url: url.to_string(), source };
-    by_address(urls).iter().map(|urls| take(urls).map_err(|source| failed(urls[0], source))).collect()
+        let socket = folkmoot_tls::listen::bind_tcp((ip, url.port).into())
+            .map_err(|source| StartError::Listen { purpose: "peers", url: url.to_string(), source })?;
+        sockets.push(PeerSocket { urls: urls.into_iter().cloned().collect(), socket });
+    }
+    Ok(sockets)
 }
 
 /// Returns the default advertised client URLs: the gRPC listeners' URLs, with the ports actually bound.
@@ -443,6 +471,7 @@ async fn announce(node: &NodeHandle, auth_file: Option<AuthFile>) -> Result<(), 
     if settings.initial_corrupt_check {
         check_state(node).await?;
     }
+
     let member = Member {
         id: node.member_id(),
         name: settings.config.name.clone(),
@@ -460,6 +489,7 @@ async fn announce(node: &NodeHandle, auth_file: Option<AuthFile>) -> Result<(), 
         // A member that reports readiness must count for the quorum: the next one may be stopped then.
         auto::become_voter(node).await;
     }
+
     // The first member to run a newer version raises the cluster version.
     if major_minor(&node.status().cluster_version()) < major_minor(CLUSTER_VERSION) {
         let version = Command::new(Kind::ClusterVersion, CLUSTER_VERSION);
@@ -478,6 +508,7 @@ async fn check_state(node: &NodeHandle) -> Result<(), String> {
     if status.members().len() < 2 {
         return Ok(());
     }
+
     let decided = async {
         while !status.confirmed() && !status.corrupt() {
             node.notify_core(Input::CompareStates);
@@ -489,16 +520,19 @@ async fn check_state(node: &NodeHandle) -> Result<(), String> {
         tracing::warn!("skipped the initial corruption check: no quorum with equal states is reachable");
         return Ok(());
     }
+
     if !status.corrupt() {
         tracing::info!("finished initial corruption check: no corruption found");
         return Ok(());
     }
+
     if !node.settings().config.auto_repair {
         return Err(format!(
             "{} found data inconsistency with peers: start it with --auto-repair to copy the leader's state",
             node.member_id()
         ));
     }
+
     tracing::warn!("found data inconsistency with peers; waiting for the leader's state");
     while status.corrupt() {
         tokio::time::sleep(PAUSE).await;

@@ -29,6 +29,7 @@ pub(super) fn watch(node: &NodeHandle, backup_key: Option<KeyDigest>) -> io::Res
     let settings = Settings::clone(node.settings());
     let token_options = node.authenticator().jwt_options().cloned();
     let results = Arc::downgrade(&node.counters().next_start);
+
     let work = move || {
         loop {
             std::thread::sleep(CHECK_INTERVAL);
@@ -106,10 +107,11 @@ fn writable(path: &Path) -> Outcome {
 
 /// A listener stays open after its address has left the machine.
 fn bindable(url: &ServiceUrl) -> Outcome {
-    let Some(ip) = url.bind_ip().filter(|ip| !url.is_unix() && !ip.is_unspecified() && !ip.is_loopback())
-    else {
+    let Some(ip) = url.bind_ip() else { return Ok(()) };
+    if url.is_unix() || ip.is_unspecified() || ip.is_loopback() {
         return Ok(());
-    };
+    }
+
     match UdpSocket::bind((ip, 0)) {
         Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {
             Err(format!("this machine no longer has the address; url={url}"))

@@ -125,6 +125,7 @@ impl StopSignal {
         if std::process::id() == 1 {
             return;
         }
+
         // SAFETY: both calls take plain numbers. The default action replaces tokio's handler, which no
         // thread needs any more.
         unsafe {

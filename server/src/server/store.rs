@@ -53,12 +53,12 @@ impl NewMember {
         let config = &settings.config;
         let origin = if self.first_rows.members.is_empty() { Origin::Join } else { Origin::NewCluster };
         let options = CreateOptions { identity: self.identity, origin, wal_dir: config.wal_dir.as_deref() };
-        let dir =
-            store::create(&config.data_dir, options, config.storage_engine.unwrap_or_default(), |engine| {
-                let path = engine.path().to_owned();
-                self.write_rows(engine)
-                    .map_err(|error| StorageError::Engine { path, reason: error.to_string() })
-            })?;
+        let kind = config.storage_engine.unwrap_or_default();
+        let dir = store::create(&config.data_dir, options, kind, |engine| {
+            let path = engine.path().to_owned();
+            self.write_rows(engine).map_err(|error| StorageError::Engine { path, reason: error.to_string() })
+        })?;
+
         if settings.cluster_state == ClusterState::Auto && self.first_rows.members.len() > 1 {
             tracing::warn!("all initial members are empty, creating a new cluster");
         } else if origin == Origin::NewCluster {
@@ -95,9 +95,12 @@ pub fn open(
     certificates: &mut Certificates,
 ) -> Result<OpenedStore, StartError> {
     let config = &settings.config;
-    if let Some(memory) = machine::memory_bytes().filter(|memory| config.block_cache_bytes as u64 > *memory) {
+    if let Some(memory) = machine::memory_bytes()
+        && config.block_cache_bytes as u64 > memory
+    {
         return Err(StartError::CacheTooLarge { bytes: config.block_cache_bytes, memory });
     }
+
     // A member with data keeps its ids. Only a member without data derives them from the settings, and may have to
     // contact the other members.
     let has_data = DataDir::has_data(&config.data_dir)?;
@@ -107,6 +110,7 @@ pub fn open(
         Some(member) => member.create(settings)?,
         None => DataDir::open(&config.data_dir, config.wal_dir.as_deref())?,
     };
+
     let options = StoreOptions {
         kind: config.storage_engine,
         engine: EngineOptions::for_machine(config.block_cache_bytes),
@@ -117,14 +121,20 @@ pub fn open(
     let identity = checked.dir().identity();
     let applied = checked.applied().clone();
     let tls = &certificates.peers;
-    if applied.conf_state.voters.is_empty() && beginner.is_none() {
-        beginner = Some(NewMember::admitted(resume_join(settings, identity, tls)?, settings)?);
+
+    let lacks_member_table = applied.conf_state.voters.is_empty();
+    if lacks_member_table && beginner.is_none() {
+        let admission = resume_join(settings, identity, tls)?;
+        beginner = Some(NewMember::admitted(admission, settings)?);
     } else if has_data {
         founding::check_blank_store(&checked, tls)?;
     }
+
     let disks = KnownDisks::read(&checked)?;
     disks.check_unknown(&checked, tls)?;
-    let forced = super::force::plan(settings, tls, &checked, !has_data || beginner.is_some())?;
+    let is_new = !has_data || beginner.is_some();
+    let forced = super::force::plan(settings, tls, &checked, is_new)?;
+
     let Store { dir, engine, wal, recovered } = checked.open()?;
     if let Some(applied) = folkmoot_core::apply::meta::Applied::load(&*engine)? {
         folkmoot_core::mvcc::remove_early_rows(&*engine, applied.revision)?;
@@ -134,6 +144,7 @@ pub fn open(
     }
     // After a crash before this line the flag acts again, on a member that is still alone.
     dir.set_marker(Marker::Forced, config.force_new_cluster)?;
+
     tracing::info!(
         "member-id" = %identity.member_id,
         "cluster-id" = %identity.cluster_id,
@@ -143,6 +154,7 @@ pub fn open(
         "compact-revision" = applied.compact_revision,
         "opened the data directory"
     );
+
     let generation = next_generation(&dir)?;
     Ok(OpenedStore {
         dir: Arc::new(dir),

@@ -74,9 +74,12 @@ pub fn log(founder: &Founder<'_>, awaited: &Awaited, evidence: &Evidence<'_>, wa
             summary(awaited)
         );
     };
+
     match (awaited, &evidence.backups) {
         (Awaited::Operator | Awaited::Adoption | Awaited::Choice, Listing::Found { choices, consent }) => {
-            choices.iter().for_each(|choice| warn(Some(choice), Some(consent)));
+            for choice in choices {
+                warn(Some(choice), Some(consent));
+            }
         }
         _ => warn(None, None),
     }

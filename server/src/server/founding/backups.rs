@@ -44,8 +44,10 @@ pub struct Choice {
 /// Lists the destination until the receiver is dropped. Uses a thread of its own, because the destination may hang.
 pub fn keep_listing(settings: &Backups, cluster: &InitialCluster) -> io::Result<watch::Receiver<Listing>> {
     if settings.to.is_empty() {
-        return Ok(watch::channel(Listing::Clear).1);
+        let (_, receiver) = watch::channel(Listing::Clear);
+        return Ok(receiver);
     }
+
     let (sender, receiver) = watch::channel(Listing::Unknown("no response yet".into()));
     let settings = settings.clone();
     let cluster = cluster.clone();
@@ -111,11 +113,13 @@ pub fn check_not_behind(
         Vec::from_iter(histories.iter().filter(|history| history.is_written() && history.has_mark(marks)));
 
     // The bump of an earlier recovery must not hide the writes that it has skipped.
-    let skipped_after = own.last().map_or(unchecked_revision, |own| own.behind);
+    let last_own = own.last();
+    let skipped_after = last_own.map_or(unchecked_revision, |own| own.behind);
     let was_skipped = |history: &History| {
-        own.last().is_none_or(|own| own.name != history.name)
-            && skipped_after.is_some_and(|revision| history.exceeds(revision))
+        let is_other = last_own.is_none_or(|own| own.name != history.name);
+        is_other && skipped_after.is_some_and(|revision| history.exceeds(revision))
     };
+
     let mut newer = competing(histories, cluster);
     newer.retain(|history| history.is_ahead_of(applied) || was_skipped(history));
     if newer.is_empty() {
@@ -123,12 +127,7 @@ pub fn check_not_behind(
     }
 
     let position = format!("log index {}, revision {}", applied.index.0, applied.revision);
-    let directories = if config.wal_dir.is_some() { "--data-dir and --wal-dir" } else { "--data-dir" };
-    let commands = Vec::from_iter(newer.iter().map(|history| {
-        format!("`{}` for {}", restore_command(config, cluster, &history.name), history.summary())
-    }));
-    let restore =
-        format!("move its {directories} aside, run {}, and repeat this start", commands.join(" or "));
+    let restore = restore_advice(config, cluster, &newer);
 
     // Positions compare only within one history: a recovery bumps the revision, and a copied disk repeats it.
     let is_contained = matches!((&own[..], &newer[..]), ([own], [newer]) if own.name == newer.name);
@@ -156,6 +155,15 @@ pub fn check_not_behind(
     )))
 }
 
+/// Returns the steps that replace this member's data by one of `histories`.
+fn restore_advice(config: &Config, cluster: &InitialCluster, histories: &[&History]) -> String {
+    let directories = if config.wal_dir.is_some() { "--data-dir and --wal-dir" } else { "--data-dir" };
+    let commands = Vec::from_iter(histories.iter().map(|history| {
+        format!("`{}` for {}", restore_command(config, cluster, &history.name), history.summary())
+    }));
+    format!("move its {directories} aside, run {}, and repeat this start", commands.join(" or "))
+}
+
 fn url_of(settings: &Backups, history: &str) -> String {
     format!("{}/{history}", settings.to.trim_end_matches('/'))
 }
@@ -168,8 +176,16 @@ pub async fn restore(config: &Config, history: &str) -> Result<(), StartError> {
         let plan = Repository::new(&url, config.backups.key_file.as_slice())?.plan(Target::Newest)?;
         let changes = RestoreChanges { revision_bump: plan.revision_bump()?, ..RestoreChanges::default() };
         let restored = restore_plan(&plan, &config, changes)?;
-        tracing::warn!(url, data = %restored.provenance, revision = restored.revision, "restored the newest backup, later writes are lost");
-        restored.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+
+        tracing::warn!(
+            url,
+            data = %restored.provenance,
+            revision = restored.revision,
+            "restored the newest backup, later writes are lost"
+        );
+        for warning in &restored.warnings {
+            tracing::warn!("{warning}");
+        }
         Ok(())
     };
 
@@ -198,7 +214,9 @@ pub fn restore_command(config: &Config, cluster: &InitialCluster, history: &str)
 
     let mut command = format!("folkmoot snapshot restore {}", quoted(&url_of(&config.backups, history)));
     for (flag, value) in flags {
-        command.extend(value.map(|value| format!(" --{flag} {}", quoted(&value))));
+        if let Some(value) = value {
+            command.push_str(&format!(" --{flag} {}", quoted(&value)));
+        }
     }
     command
 }

@@ -119,10 +119,13 @@ async fn run_rounds(
         let evidence =
             Evidence { responses, diallers: port.diallers(), backups, has_listened: listen_left.is_zero() };
 
-        let step = match directory.has_changed() {
-            true if directory.is_complete()? => return Ok(None),
-            true => Step::Wait(Awaited::Directory),
-            false => founder.decide(&evidence).inspect_err(|error| directory.remember(error, &evidence))?,
+        let step = if directory.has_changed() {
+            if directory.is_complete()? {
+                return Ok(None);
+            }
+            Step::Wait(Awaited::Directory)
+        } else {
+            founder.decide(&evidence).inspect_err(|error| directory.remember(error, &evidence))?
         };
         match step {
             Step::Start(admission) => return Ok(Some(admission)),
@@ -130,13 +133,15 @@ async fn run_rounds(
             Step::Restore(history) => {
                 tracing::warn!(history, "all initial members are empty, restoring the newest backup");
                 reporter.fail_health_checks("member is restoring the newest backup".into())?;
-                return backups::restore(founder.config, &history).await.map(|()| None);
+                backups::restore(founder.config, &history).await?;
+                return Ok(None);
             }
             Step::Wait(awaited) => reporter.report(&founder, &awaited, &evidence)?,
         }
 
         *port.standing.lock() = founder.standing(&evidence);
-        sleep(if evidence.has_listened { PAUSE } else { PAUSE.min(listen_left) }).await;
+        let pause = if evidence.has_listened { PAUSE } else { PAUSE.min(listen_left) };
+        sleep(pause).await;
     }
 }
 
@@ -145,6 +150,7 @@ fn listen_time(settings: &Settings) -> Duration {
     if settings.listen_peer.iter().all(|url| url.port == 0) {
         return Duration::ZERO;
     }
+
     let is_local = |url: &String| {
         let ip = ServiceUrl::parse(url).ok().and_then(|url| url.bind_ip());
         ip.is_some_and(|ip| ip.is_loopback() || ip.is_unspecified())
@@ -253,6 +259,7 @@ impl<'a> Reporter<'a> {
         if self.logged_at.elapsed() < interval {
             return Ok(());
         }
+
         self.logged_at = Instant::now();
         advice::log(founder, awaited, evidence, self.began.elapsed());
         self.fail_health_checks(summary)
@@ -276,10 +283,11 @@ pub fn check_blank_store(store: &CheckedStore, tls: &PeerTls) -> Result<(), Star
     let own = store.dir().identity();
     let (members, _, version) = rows::load(store.engine())?;
     let term = store.recovered().hard_state.term;
-    if Standing::of_member(own.member_id, term, store.applied().index, !version.is_empty()) == Standing::Used
-    {
+    let standing = Standing::of_member(own.member_id, term, store.applied().index, !version.is_empty());
+    if standing == Standing::Used {
         return Ok(());
     }
+
     let members = Vec::from_iter(members.iter().cloned());
     let responses =
         peer::block_on(peer::query_others(&members, own.member_id, tls)).map_err(StartError::Thread)?;

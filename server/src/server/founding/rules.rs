@@ -179,16 +179,19 @@ impl Founder<'_> {
         }
 
         let restorer = &self.new.members[0];
-        match restorer.id == self.new.identity.member_id {
-            true => Step::Restore(history.name.clone()),
-            false => Step::Wait(Awaited::Restorer(restorer.name.clone())),
+        if restorer.id == self.new.identity.member_id {
+            Step::Restore(history.name.clone())
+        } else {
+            Step::Wait(Awaited::Restorer(restorer.name.clone()))
         }
     }
 
     fn admission(&self, evidence: &Evidence<'_>) -> Result<Admission, JoinError> {
         let known = Vec::from_iter(evidence.known().cloned());
-        let token =
-            Some(self.config.initial_cluster_token.as_str()).filter(|token| *token != DEFAULT_CLUSTER_TOKEN);
+        let token = match self.config.initial_cluster_token.as_str() {
+            DEFAULT_CLUSTER_TOKEN => None,
+            chosen => Some(chosen),
+        };
         peer::admission(&known, self.cluster, &self.config.name, self.new.identity, token)
     }
 
@@ -207,14 +210,17 @@ impl Founder<'_> {
             standing: info.standing,
             members: info.members.iter().map(|member| member.id).collect(),
         };
-        let responses = evidence.responses.iter();
-        let reports =
-            responses.map(|(member, response)| (member.id, response.iter().find(counts).map(report)));
+        let mut reports = Vec::new();
+        for (member, response) in &evidence.responses {
+            let info = response.as_ref().ok().filter(counts);
+            reports.push((member.id, info.map(report)));
+        }
 
-        Ok(match newcomer.decide(&Vec::from_iter(reports)) {
+        Ok(match newcomer.decide(&reports) {
             Decision::Bootstrap => Step::Start(Admission::Found),
             Decision::Join(at) => {
-                let info = evidence.responses[at].1.as_ref().expect("has given a report");
+                let (_, response) = &evidence.responses[at];
+                let info = response.as_ref().expect("has given a report");
                 let place = DirIdentity { cluster_id: info.cluster_id, member_id: newcomer.offered };
                 Step::Start(Admission::Join(place, info.clone()))
             }
