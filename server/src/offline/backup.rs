@@ -22,6 +22,7 @@ pub fn back_up(data_dir: &Path, salvage: bool, out: &mut impl Write) -> Result<A
         let (engine, state) = store::salvage(&dir)?;
         return write(&dir, &*engine, state, out);
     }
+
     let store = crate::offline::read(data_dir)?;
     write(store.dir(), store.engine(), store.replay()?, out)
 }
@@ -37,6 +38,7 @@ fn write(
     if members.is_empty() {
         return Err(StorageError::NoDataDir { dir: dir.path().to_owned() });
     }
+
     let header = ArchiveHeader {
         cluster_id: applied.cluster_id,
         member_id: dir.identity().member_id,

@@ -51,8 +51,11 @@ pub(super) fn unpack(mut file: File, scratch: &Path) -> Result<(File, Vec<String
         file = match Content::of(&head) {
             Content::Snapshot => return Ok((file, warnings)),
             Content::Other(other) => return Err(other.into()),
-            Content::Container(container) => unpack_layer(container, file, scratch, &mut warnings)
-                .map_err(|error| explain(error, &format!("{container:?} file").to_lowercase(), scratch))?,
+            Content::Container(container) => {
+                let subject = format!("{container:?} file").to_lowercase();
+                let inner = unpack_layer(container, file, scratch, &mut warnings);
+                inner.map_err(|error| explain(error, &subject, scratch))?
+            }
         };
     }
     Err(StorageError::NoSnapshot(format!(
@@ -62,20 +65,24 @@ pub(super) fn unpack(mut file: File, scratch: &Path) -> Result<(File, Vec<String
 
 /// Separates the faults of this machine from those of the file. A [`StorageError`] inside already has its advice.
 fn explain(error: io::Error, subject: &str, scratch: &Path) -> StorageError {
-    error.downcast().unwrap_or_else(|error| {
-        let dir = scratch.display();
-        StorageError::NoSnapshot(if error.kind() == io::ErrorKind::StorageFull {
-            format!("not enough disk space to unpack the {subject}: free some, or unpack it elsewhere; dir={dir}")
-        } else if error.raw_os_error().is_some() {
-            format!("cannot read the {subject} or write its content, check the disks: {error}; dir={dir}")
-        } else {
-            let reason = error.to_string().replace(char::is_control, " ");
-            format!(
-                "{subject} is incomplete, damaged or uses an unsupported option, copy it again or unpack it with \
-                 its own tool: {reason}"
-            )
-        })
-    })
+    let error = match error.downcast::<StorageError>() {
+        Ok(explained) => return explained,
+        Err(error) => error,
+    };
+
+    let dir = scratch.display();
+    let text = if error.kind() == io::ErrorKind::StorageFull {
+        format!("not enough disk space to unpack the {subject}: free some, or unpack it elsewhere; dir={dir}")
+    } else if error.raw_os_error().is_some() {
+        format!("cannot read the {subject} or write its content, check the disks: {error}; dir={dir}")
+    } else {
+        let reason = error.to_string().replace(char::is_control, " ");
+        format!(
+            "{subject} is incomplete, damaged or uses an unsupported option, copy it again or unpack it with \
+             its own tool: {reason}"
+        )
+    };
+    StorageError::NoSnapshot(text)
 }
 
 fn refusal(reason: impl Into<StorageError>) -> io::Error {
@@ -117,7 +124,8 @@ fn spool_if_known(mut content: impl Read, scratch: &Path) -> io::Result<File> {
 fn spool(head: &[u8], rest: &mut dyn Read, scratch: &Path) -> io::Result<File> {
     let mut file = scratch_file(scratch)?;
     let alive = Arc::new(());
-    io::copy(&mut head.chain(rest), &mut CopyWriter::new(&file, Arc::downgrade(&alive), 0)?)?;
+    let mut writer = CopyWriter::new(&file, Arc::downgrade(&alive), 0)?;
+    io::copy(&mut head.chain(rest), &mut writer)?;
     file.rewind()?;
     Ok(file)
 }
@@ -200,6 +208,7 @@ impl Entries {
                 return Ok(());
             }
         };
+
         candidates.names.push(name);
         if candidates.first.is_none() {
             candidates.first = Some(spool(&head, content, scratch)?);
@@ -212,6 +221,7 @@ impl Entries {
         let refused = |text: &str, names: &[String]| {
             refusal(StorageError::NoSnapshot(format!("{text}; {}", listed(names))))
         };
+
         let chosen = if self.snapshots.names.is_empty() { self.containers } else { self.snapshots };
         let Some(file) = chosen.first else {
             return Err(match self.directory.or(self.other) {
@@ -238,11 +248,13 @@ impl Entries {
 
 /// Returns the end of a path, with escapes for a terminal.
 fn shown(path: &[u8]) -> String {
-    path[path.len().saturating_sub(NAME_BYTES_MAX)..].escape_ascii().to_string()
+    let start = path.len().saturating_sub(NAME_BYTES_MAX);
+    path[start..].escape_ascii().to_string()
 }
 
 fn listed(names: &[String]) -> String {
-    format!("count={} names={}", names.len(), names[..names.len().min(NAMES_MAX)].join(","))
+    let first_names = &names[..names.len().min(NAMES_MAX)];
+    format!("count={} names={}", names.len(), first_names.join(","))
 }
 
 /// A file whose reads fail once `bytes_left` is used up.
@@ -254,8 +266,10 @@ struct Metered<'a> {
 impl Read for Metered<'_> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let count = self.file.read(bytes)?;
-        let left = self.bytes_left.get().checked_sub(count as u64);
-        self.bytes_left.set(left.ok_or_else(|| io::Error::other("list of files is missing or too large"))?);
+        let Some(left) = self.bytes_left.get().checked_sub(count as u64) else {
+            return Err(io::Error::other("list of files is missing or too large"));
+        };
+        self.bytes_left.set(left);
         Ok(count)
     }
 }

@@ -39,13 +39,18 @@ pub fn convert(data_dir: &Path, kind: EngineKind) -> Result<EngineKind, StorageE
         store.maintain(|dir, source| {
             let old = dir.db_dir();
             let new = dir.temp_path("convert");
-            let copied = engine::copy(
-                &*source.view(),
-                &*engine::open(&new, Some(kind), EngineOptions::for_machine(0))?,
-            );
+            let copied = {
+                let view = source.view();
+                let target = engine::open(&new, Some(kind), EngineOptions::for_machine(0))?;
+                engine::copy(&*view, &*target)
+            };
             drop(source);
-            // If copying failed, delete the partial copy. Anything left behind is removed at the next startup.
-            copied.inspect_err(|_| drop(std::fs::remove_dir_all(&new)))?;
+            if let Err(error) = copied {
+                // Anything left behind is removed at the next startup.
+                let _ = std::fs::remove_dir_all(&new);
+                return Err(error);
+            }
+
             dir.install_engine(&new)?;
             dir.remove_old_engine(&old)
         })?;

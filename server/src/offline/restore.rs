@@ -95,11 +95,8 @@ pub fn restore(archive: &Path, config: &Config, changes: RestoreChanges) -> Resu
 
 /// Checks the settings and the directory of a new member, before its data is fetched.
 pub fn check_target(config: &Config) -> Result<(), RestoreError> {
-    identity::of_new_cluster(
-        &config.validate()?.initial_cluster()?,
-        &config.name,
-        &config.initial_cluster_token,
-    )?;
+    let initial = config.validate()?.initial_cluster()?;
+    identity::of_new_cluster(&initial, &config.name, &config.initial_cluster_token)?;
     Ok(DataDir::check_vacant(&config.data_dir)?)
 }
 
@@ -112,13 +109,16 @@ pub fn restore_from(
 ) -> Result<Restored, RestoreError> {
     create(config, changes, source.cluster_id, source.sha256, |options, rewrite| {
         let mut warnings = source.warnings.clone();
-        match source.header {
-            Some(_) => drop(archive::restore(&source.file, &config.data_dir, options, rewrite)?),
-            None => warnings.extend(import(&source, &config.data_dir, options, rewrite, follow)?),
+        let is_archive = source.header.is_some();
+        if is_archive {
+            archive::restore(&source.file, &config.data_dir, options, rewrite)?;
+        } else {
+            warnings.extend(import(&source, &config.data_dir, options, rewrite, follow)?);
         }
+
         let mut provenance = source.provenance.clone();
         provenance.cluster_id = provenance.cluster_id.or(source.cluster_id);
-        let left_behind = if source.header.is_none() { LEFT_BY_IMPORT } else { &[] };
+        let left_behind = if is_archive { &[] } else { LEFT_BY_IMPORT };
         Ok(Filled { bytes: source.bytes, provenance, left_behind, warnings })
     })
 }
@@ -145,13 +145,18 @@ fn create(
     let salted_token = format!("{}{salt}", config.initial_cluster_token);
     let cluster = identity::of_new_cluster(&initial, &config.name, &salted_token)?;
     let mut identity = cluster.identity;
-    identity.cluster_id =
-        kept_id.map_or_else(|| restored_cluster_id(identity.cluster_id, sha256, changes), ClusterId);
+    identity.cluster_id = match kept_id {
+        Some(id) => ClusterId(id),
+        None => restored_cluster_id(identity.cluster_id, sha256, changes),
+    };
+
     let options = RestoreOptions {
         identity,
         engine: config.storage_engine.unwrap_or_default(),
         wal_dir: config.wal_dir.as_deref(),
     };
+
+    // Collects the rows that `RestoreRow::End` reads: the applied position, users and roles.
     let found = MemoryEngine::new();
     let mut revision = 0;
     let rewrite: &mut Rewrite<'_> = &mut |row, batch| match row {
@@ -171,6 +176,7 @@ fn create(
             bootstrap_restored(batch, before, &Bootstrap { cluster_id: identity.cluster_id, members });
             rows::put_cluster_version(batch, CLUSTER_VERSION);
             rows::put_cluster_token(batch, &config.initial_cluster_token);
+
             if changes.drop_auth {
                 remove_all(&found, batch).map_err(|error| error.to_string())?;
             } else if kept_id.is_none() {
@@ -179,6 +185,7 @@ fn create(
             Ok(())
         }
     };
+
     let Filled { bytes, mut provenance, left_behind, mut warnings } = fill(options, rewrite)?;
     // A live import has added changes since its snapshot.
     provenance.revision = revision.saturating_sub_unsigned(changes.revision_bump);
@@ -206,23 +213,22 @@ fn import(
 ) -> Result<Vec<String>, RestoreError> {
     let mut warnings = Vec::new();
     let mut followed = Ok(());
-    let created = store::create(
-        target,
-        CreateOptions { identity, origin: Origin::Backup, wal_dir },
-        engine,
-        |engine| {
-            let mut import = Import::read(&source.file, Some(engine))?;
-            if import.file_hash != source.hash {
-                return Err(StorageError::Etcd("file changed while it was read".into()));
-            }
-            followed = follow(&mut import);
-            followed.clone().map_err(StorageError::Etcd)?;
-            warnings = import.finish(rewrite)?;
-            Ok(())
-        },
-    );
+    let options = CreateOptions { identity, origin: Origin::Backup, wal_dir };
+    let created = store::create(target, options, engine, |engine| {
+        let mut import = Import::read(&source.file, Some(engine))?;
+        if import.file_hash != source.hash {
+            return Err(StorageError::Etcd("file changed while it was read".into()));
+        }
+        followed = follow(&mut import);
+        followed.clone().map_err(StorageError::Etcd)?;
+        warnings = import.finish(rewrite)?;
+        Ok(())
+    });
+
+    // A failure of `follow` has also failed the creation, but is no error of the storage.
     followed.map_err(RestoreError::Follow)?;
-    Ok(created.map(|_| warnings)?)
+    created?;
+    Ok(warnings)
 }
 
 /// Derives the id of a restored cluster from everything that determines its first state.

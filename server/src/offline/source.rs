@@ -19,6 +19,8 @@ use crate::backup::Provenance;
 use crate::version::ETCD_VERSION;
 
 const DIGEST_BYTES: u64 = 32;
+/// The size of etcd's database is a multiple of this, so the remainder shows whether a digest follows it.
+const ETCD_BLOCK_BYTES: u64 = 512;
 /// Bytes of a `.snap` file that are searched for keys. Only etcd's list of members precedes them.
 const V2_SEARCH_BYTES: u64 = 1 << 20;
 
@@ -64,6 +66,7 @@ impl Source {
                 || StorageError::NoSnapshot("found a directory: pass one snapshot file in it".into());
             return Err(Other::of_dir(path).map_or_else(unknown, StorageError::from));
         }
+
         let file =
             File::open(path).map_err(|error| StorageError::io("open a backup archive", path, error))?;
         let file_modified_ms = modified_ms(&file);
@@ -79,24 +82,30 @@ impl Source {
     pub fn of_file(mut file: File) -> Result<Self, StorageError> {
         let unreadable = |error| StorageError::io("read a backup", Path::new("backup"), error);
         let mut magic = Vec::new();
-        file.rewind().and_then(|()| (&file).take(8).read_to_end(&mut magic)).map_err(unreadable)?;
+        file.rewind().map_err(unreadable)?;
+        (&file).take(archive::HEADER_MAGIC.len() as u64).read_to_end(&mut magic).map_err(unreadable)?;
         if magic == archive::HEADER_MAGIC || !etcd::is_database(&file) {
             file.rewind().map_err(unreadable)?;
             return Self::of_archive(file);
         }
+
         let size = file.metadata().map_err(unreadable)?.len();
-        let has_digest = size % 512 == DIGEST_BYTES;
-        let mut stored = [0; 32];
+        let has_digest = size % ETCD_BLOCK_BYTES == DIGEST_BYTES;
         let bytes = if has_digest { size - DIGEST_BYTES } else { size };
         let sha256 = etcd::digest(&file, bytes).map_err(unreadable)?;
-        if has_digest
-            && file.read_exact_at(&mut stored, bytes).map(|()| stored != sha256).map_err(unreadable)?
-        {
-            return Err(StorageError::Etcd("checksum does not match, take another snapshot".into()));
+        if has_digest {
+            let mut stored = [0; DIGEST_BYTES as usize];
+            file.read_exact_at(&mut stored, bytes).map_err(unreadable)?;
+            if stored != sha256 {
+                return Err(StorageError::Etcd("checksum does not match, take another snapshot".into()));
+            }
         }
+
         let import = Import::read(&file, None)?;
         let mut provenance = Provenance { revision: import.revision(), ..Provenance::default() };
-        import.members.iter().for_each(|member| provenance.add_etcd_member(member));
+        for member in &import.members {
+            provenance.add_etcd_member(member);
+        }
         Ok(Self {
             provenance,
             file,
@@ -119,6 +128,7 @@ impl Source {
         let mut keys = KeyCounter::default();
         let mut provenance = Provenance::default();
         let mut is_whole_store = false;
+
         let summary = archive::read_archive(BufReader::new(&file), |family, key, row| {
             if family == Family::Idx {
                 keys.add(key, row);
@@ -127,10 +137,12 @@ impl Source {
             is_whole_store |= family == Family::Idx || (family == Family::Sys && !is_auth_row(key));
             Ok::<_, StorageError>(())
         })?;
+
         // A change file is a valid archive, but has neither the index of keys nor the members.
         if !is_whole_store {
             return Err(Other::ChangeFile.into());
         }
+
         provenance.cluster_id = Some(summary.header.cluster_id.0);
         provenance.revision = summary.header.revision;
         Ok(Self {
@@ -167,6 +179,7 @@ impl Source {
         {
             return Err(other.into());
         }
+
         let file = File::open(&path).map_err(|error| {
             StorageError::Etcd(format!(
                 "cannot open its database, pass etcd's --data-dir or a snapshot file: {error} path={}",
@@ -179,6 +192,7 @@ impl Source {
                 dir.display()
             )));
         }
+
         let mut source = Self::of_file(file)?;
         let tail = etcd::read_log(&dir.join("member/wal"), source.consistent_index);
         source.cluster_id = tail.as_ref().ok().map(|tail| tail.cluster_id);
@@ -189,6 +203,7 @@ impl Source {
                 "clients have written keys with etcd's v2 API, which are left out: move these clients to v3 first".into(),
             );
         }
+
         let finding = match tail {
             Ok(tail) if tail.writes.is_empty() => return Ok(source),
             Ok(tail) => format!("log is ahead of the database entries={}", tail.writes.len()),
@@ -199,6 +214,7 @@ impl Source {
             let advice = "start etcd once and import a snapshot, or accept the loss with --ignore-log-tail";
             return Err(StorageError::Etcd(format!("its last writes may be missing, {advice}: {finding}")));
         }
+
         // Clients that have seen the lost writes must notice a new cluster.
         source.cluster_id = None;
         source.warnings.push(format!("the last writes may be missing: {finding}"));
@@ -207,8 +223,9 @@ impl Source {
 }
 
 fn modified_ms(file: &File) -> Option<i64> {
-    let modified = file.metadata().ok().filter(|metadata| metadata.is_file())?.modified().ok()?;
-    modified.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis().try_into().ok()
+    let metadata = file.metadata().ok().filter(|metadata| metadata.is_file())?;
+    let since_epoch = metadata.modified().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
+    since_epoch.as_millis().try_into().ok()
 }
 
 /// Returns whether the newest `.snap` file in `dir` has keys of the v2 API, which it stores in JSON below `/1`.
@@ -217,6 +234,7 @@ fn has_v2_keys(dir: &Path) -> bool {
     let Some(newest) = paths.filter(|path| path.extension().is_some_and(|end| end == "snap")).max() else {
         return false;
     };
+
     let mut head = Vec::new();
     let read = File::open(newest).and_then(|file| file.take(V2_SEARCH_BYTES).read_to_end(&mut head));
     read.is_ok() && memchr::memmem::find(&head, br#""Path":"/1/"#).is_some()
