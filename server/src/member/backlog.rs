@@ -18,7 +18,8 @@ pub struct Backlog {
 impl Backlog {
     pub(super) fn add(&self, bytes: usize) {
         let before = self.added_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        if before % NOTIFY_EVERY_BYTES + bytes as u64 >= NOTIFY_EVERY_BYTES {
+        let unnotified_bytes = before % NOTIFY_EVERY_BYTES + bytes as u64;
+        if unnotified_bytes >= NOTIFY_EVERY_BYTES {
             self.grown.notify_one();
         }
     }

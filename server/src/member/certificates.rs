@@ -29,9 +29,11 @@ impl Certificates {
     /// The first file or setting that cannot be used.
     pub fn load(settings: &Settings) -> Result<Self, StartError> {
         warn_about_urls(settings);
+
         let options = &settings.config.peer_tls;
         let protocol = &settings.config.tls_protocol;
         let peers = PeerTls::new(options, protocol).map_err(|source| failed("peers", source))?;
+
         let mut certificates = Self { peers, client_acceptor: None, peer_acceptor: None };
         certificates.add_acceptors(settings, None)?;
         Ok(certificates)
@@ -61,21 +63,22 @@ impl Certificates {
             Some(folder) => options.with_self_signed(&folder.join(name), hosts, protocol).map(Some),
             None => Ok(options.has_certificate().then(|| options.clone())),
         };
+
         let client_urls = settings.urls_for_clients();
         if self.client_acceptor.is_none() && client_urls.iter().any(ServiceUrl::is_secure) {
             let hosts = hosts(&client_urls, &settings.advertise_client);
-            let options = with_certificate(&config.client_tls, "client", &hosts);
-            let acceptor = options.and_then(|options| {
-                options.map(|options| Acceptor::new(&options, protocol, &HTTP)).transpose()
-            });
-            self.client_acceptor = acceptor.map_err(|source| failed("clients", source))?;
+            let unusable = |source| failed("clients", source);
+            if let Some(options) = with_certificate(&config.client_tls, "client", &hosts).map_err(unusable)? {
+                self.client_acceptor = Some(Acceptor::new(&options, protocol, &HTTP).map_err(unusable)?);
+            }
         }
+
         if self.peer_acceptor.is_none() && settings.listen_peer.iter().any(ServiceUrl::is_secure) {
             let hosts = hosts(&settings.listen_peer, &settings.advertise_peer);
-            let options = with_certificate(&config.peer_tls, "peer", &hosts);
-            let acceptor = options
-                .and_then(|options| options.map(|options| PeerTls::acceptor(&options, protocol)).transpose());
-            self.peer_acceptor = acceptor.map_err(|source| failed("peers", source))?;
+            let unusable = |source| failed("peers", source);
+            if let Some(options) = with_certificate(&config.peer_tls, "peer", &hosts).map_err(unusable)? {
+                self.peer_acceptor = Some(PeerTls::acceptor(&options, protocol).map_err(unusable)?);
+            }
         }
         Ok(())
     }
@@ -92,7 +95,9 @@ fn hosts(listen: &[ServiceUrl], advertised: &[String]) -> Vec<String> {
     let advertised = advertised.iter().filter_map(|url| ServiceUrl::parse(url).ok());
     let named = listen.chain(advertised).filter(|url| !url.is_unix() && !url.host.is_empty());
     let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
-    named.map(|url| url.host).chain(local).collect::<BTreeSet<_>>().into_iter().collect()
+
+    let distinct: BTreeSet<String> = named.map(|url| url.host).chain(local).collect();
+    distinct.into_iter().collect()
 }
 
 /// Warns about URLs that do not use TLS, and about configured certificates that such URLs ignore.
@@ -111,12 +116,14 @@ fn warn_about_urls(settings: &Settings) {
             );
         }
     }
+
     warn_about_open_ports("clients", &client_urls, "--cert-file, --key-file and --trusted-ca-file");
     warn_about_open_ports(
         "other programs",
         &settings.listen_peer,
         "--peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
     );
+
     if config.peer_tls.auto_tls && !config.peer_tls.has_certificate() {
         tracing::warn!("connections between members are encrypted, but --peer-auto-tls verifies no member");
     }
@@ -131,6 +138,7 @@ pub fn acceptor_for<'a>(urls: impl IntoIterator<Item = &'a ServiceUrl>, tls: Opt
     if secure.is_empty() {
         return Acceptor::plain();
     }
+
     let tls = tls.expect("URLs with TLS have a certificate").clone();
     if plain.is_empty() { tls } else { tls.or_plain() }
 }

@@ -33,6 +33,9 @@ const INPUTS_PER_ITERATION_MAX: usize = 4096;
 /// Shortest time between two log lines about unusable peer messages: a faulty peer may send many.
 const REFUSED_LOG_PAUSE: Duration = Duration::from_secs(10);
 
+/// Replies for the requests of one runtime.
+type Replies = Vec<(Slot, Result<Reply, Error>)>;
+
 /// State of the core thread.
 pub struct CoreThread {
     /// The core's state machine.
@@ -74,13 +77,14 @@ impl CoreThread {
         // and so process smaller batches. The smaller batches would cost more than the faster scheduling saves.
         let mut inputs = Vec::new();
         let mut outputs = Vec::new();
-        let mut replies: Vec<Vec<(Slot, Result<Reply, Error>)>> =
-            self.reply_queues.iter().map(|_| Vec::new()).collect();
+        let mut replies: Vec<Replies> = self.reply_queues.iter().map(|_| Vec::new()).collect();
+
         loop {
             let wakeup = self.node.next_wakeup(clock::now());
             if !self.inbox.take(clock::to_instant(wakeup), &mut inputs) {
                 return;
             }
+
             let mut rest = inputs.drain(..).peekable();
             loop {
                 let now = clock::now();
@@ -92,13 +96,16 @@ impl CoreThread {
                 for input in rest.by_ref().take(INPUTS_PER_ITERATION_MAX) {
                     self.node.step(now, input);
                 }
+
                 self.node.set_watch_backlog(self.hub.backlog_bytes());
                 self.node.drain(now, &mut outputs);
+
                 while let Some(change) = self.node.take_role_change() {
                     log_role_change(self.member_id, change);
                 }
                 self.log_refused();
                 self.explain_unhealthy();
+
                 if let Err(fatal) = self.carry_out(&mut outputs, &mut replies) {
                     self.fatal_handler.fail("core", &fatal);
                     return;
@@ -110,15 +117,12 @@ impl CoreThread {
         }
     }
 
-    fn carry_out(
-        &mut self,
-        outputs: &mut Vec<Output>,
-        replies: &mut [Vec<(Slot, Result<Reply, Error>)>],
-    ) -> Result<(), Fatal> {
+    fn carry_out(&mut self, outputs: &mut Vec<Output>, replies: &mut [Replies]) -> Result<(), Fatal> {
         let mut compacted = None;
         let mut auth_changed = false;
         let mut events = Vec::new();
         let mut status = None;
+
         for output in outputs.drain(..) {
             match output {
                 Output::Wal(write) => self.send_to_wal(WalJob::Write(write)),
@@ -152,12 +156,14 @@ impl CoreThread {
                 Output::Fatal(fatal) => return Err(fatal),
             }
         }
+
         if auth_changed {
             self.authenticator.changed();
         }
         if !events.is_empty() {
             self.hub.publish(&mut events);
         }
+
         if let Some(revision) = compacted {
             // Report the compaction after publishing the events, because the hub must already have all events up to the
             // compacted revision.
@@ -165,9 +171,11 @@ impl CoreThread {
             // Queue garbage collection after the row writes, so that the new compacted revision is stored first.
             self.storage.collect_garbage(revision);
         }
+
         if let Some(status) = status {
             self.follow_status(&status);
         }
+
         // Send replies last, so that the events and status are already published when a client gets its reply.
         for (reply_queue, replies) in self.reply_queues.iter().zip(replies) {
             if !replies.is_empty() {
@@ -196,9 +204,11 @@ impl CoreThread {
 
     fn follow_status(&mut self, status: &Status) {
         let known = self.known_members.replace(Arc::clone(&status.members));
-        if known.is_none_or(|known| !Arc::ptr_eq(&known, &status.members)) && !status.members.is_empty() {
+        let members_changed = known.is_none_or(|known| !Arc::ptr_eq(&known, &status.members));
+        if members_changed && !status.members.is_empty() {
             self.peers.set_members(status);
         }
+
         if status.corrupt && !self.published.corrupt() {
             tracing::error!(
                 "applied-index" = status.state_hash.0.0,
@@ -207,6 +217,7 @@ impl CoreThread {
             );
             self.hub.end_all();
         }
+
         self.published.set(status);
     }
 
@@ -227,9 +238,11 @@ fn log_role_change(me: MemberId, RoleChange { before, after, cause, from }: Role
     };
     let term = after.term.0;
     let log = |event: &str| {
-        let [leader, from] = [after.leader, from].map(|id| id.map(tracing::field::display));
+        let leader = after.leader.map(tracing::field::display);
+        let from = from.map(tracing::field::display);
         tracing::info!(role, term, leader, cause, from, "{me} {event} at term {term}");
     };
+
     if (before.role, before.voter, before.term) != (after.role, after.voter, after.term) {
         log(&format!("became {role}"));
     }
@@ -244,15 +257,20 @@ fn log_role_change(me: MemberId, RoleChange { before, after, cause, from }: Role
 /// Describes the voters that did not count as healthy, as in `m3 (8211f1d0f64f3269) unreachable for 34s`. ASCII only,
 /// because the text goes into gRPC metadata.
 fn describe(uncounted: &[Uncounted], members: &[Member]) -> String {
-    let one = |uncounted: &Uncounted| {
-        let name = members.iter().find(|member| member.id == uncounted.member).map(|member| &member.name);
-        let name = name.filter(|name| !name.is_empty() && name.chars().all(|c| c.is_ascii_graphic()));
-        let id = uncounted.member;
-        let member = name.map_or_else(|| format!("member {id}"), |name| format!("{name} ({id})"));
-        let state = if uncounted.is_back { "connected for only" } else { "unreachable for" };
-        format!("{member} {state} {}s", uncounted.time.as_secs())
+    let voters: Vec<String> = uncounted.iter().map(|voter| describe_voter(voter, members)).collect();
+    voters.join(", ")
+}
+
+fn describe_voter(voter: &Uncounted, members: &[Member]) -> String {
+    let id = voter.member;
+    let is_printable = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_graphic());
+    let label = match members.iter().find(|member| member.id == id) {
+        Some(member) if is_printable(&member.name) => format!("{} ({id})", member.name),
+        _ => format!("member {id}"),
     };
-    uncounted.iter().map(one).collect::<Vec<_>>().join(", ")
+
+    let state = if voter.is_back { "connected for only" } else { "unreachable for" };
+    format!("{label} {state} {}s", voter.time.as_secs())
 }
 
 #[cfg(test)]

@@ -17,6 +17,8 @@ const ROW_BYTES_GROWTH: usize = 16;
 /// A sync counts as delayed if it exceeds twice the usual time by more than this. The syncs of a fast disk vary by
 /// many times their length.
 const JITTER: Duration = Duration::from_millis(3);
+/// The estimate of the usual sync time rises by this fraction (1/n) of its distance to a longer sync.
+const USUAL_SMOOTHING: u32 = 16;
 
 /// The pace of one scan.
 #[derive(Debug)]
@@ -42,11 +44,12 @@ impl GcPace {
             // A delay that lasts at the lowest pace has another cause. At any other pace, a rising estimate would
             // accept the scan's own delays.
             if self.row_bytes == ROW_BYTES_MIN {
-                usual += (sync - usual) / 16;
+                usual += (sync - usual) / USUAL_SMOOTHING;
             }
             self.usual = Some(usual);
             is_delayed = sync > 2 * usual + JITTER;
         }
+
         let row_bytes = if is_delayed { self.row_bytes / 2 } else { self.row_bytes + ROW_BYTES_GROWTH };
         self.row_bytes = row_bytes.clamp(ROW_BYTES_MIN, ROW_BYTES_MAX);
     }

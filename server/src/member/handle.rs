@@ -42,6 +42,9 @@ use crate::wire::CallError;
 const SMALL_COMMAND_BYTES: usize = 4096;
 /// Number of keys of a lease above which their list is a large response.
 const LIGHT_LEASE_KEYS_MAX: usize = 1000;
+/// Placeholder keys for the commands that have none. They select a share of the write queue.
+const KEY_OF_LEASE_COMMANDS: &[u8] = b"\0leases/";
+const KEY_OF_OTHER_COMMANDS: &[u8] = b"\0others/";
 /// Pause before the backlog of the watch hub or the engine is checked again.
 const BACKLOG_PAUSE: Duration = Duration::from_millis(5);
 
@@ -103,6 +106,7 @@ impl NodeHandle {
         spawn_task("replies", fatal, Arc::clone(&self.reply_queue).deliver());
         spawn_task("timeouts", fatal, Arc::clone(&self.reply_queue).expire(timeout));
         spawn_task("reads", fatal, Arc::clone(&self.reads).work());
+
         // This task runs after the tasks that are already runnable, so their requests share one wake-up, one log entry
         // and one sync.
         let requested = Arc::clone(&self.requested);
@@ -113,6 +117,7 @@ impl NodeHandle {
                 inbox.wake();
             }
         });
+
         spawn_task("watch-wakes", fatal, Arc::clone(&self.wake_queue).deliver());
     }
 
@@ -281,11 +286,12 @@ impl NodeHandle {
     /// The command's own error; `TooManyRequests` if too much work is pending; `Stopped`. After `Timeout` or
     /// `DeadlineExceeded` the command may still take effect.
     pub async fn propose(&self, caller: &Caller, command: Command) -> Result<Reply, CallError> {
-        // Commands without a key share placeholder prefixes.
         let is_lease = matches!(command.kind, Kind::LeaseGrant | Kind::LeaseRevoke);
-        let key: &[u8] = if is_lease { b"\0leases/" } else { b"\0others/" };
+        let key = if is_lease { KEY_OF_LEASE_COMMANDS } else { KEY_OF_OTHER_COMMANDS };
         let is_revoke = command.kind == Kind::LeaseRevoke;
+
         let reply = self.propose_for_key(caller, key, Work::default(), command).await?;
+
         if is_revoke {
             self.shared.budgets.leases.lock().release(&Owner::current());
         }
@@ -306,7 +312,10 @@ impl NodeHandle {
             let retry = work.raised().map(|work| (work, command.clone()));
             let result = self.propose_once(caller, key, work, command, arrived).await;
             match retry {
-                Some(next) if exceeded_allowance(&result) => (work, command) = next,
+                Some((raised_work, same_command)) if exceeded_allowance(&result) => {
+                    work = raised_work;
+                    command = same_command;
+                }
                 _ => return result,
             }
         }
@@ -322,8 +331,9 @@ impl NodeHandle {
     ) -> Result<Reply, CallError> {
         command.allowance_bytes = work.allowance_bytes();
         // Skip logins: `Authenticate` audits them itself, including those that fail before they are proposed.
-        let audit = self.authenticator().audit().filter(|_| command.kind != Kind::Login);
-        let decision = audit.map(|_| Decision::of_command(&command));
+        let is_audited = self.authenticator().audit().is_some() && command.kind != Kind::Login;
+        let decision = is_audited.then(|| Decision::of_command(&command));
+
         let cost_bytes = command.body.len() + work.estimated_bytes;
         let turn = match self.admit(caller, key, cost_bytes, &command, arrived).await {
             Ok(turn) => turn,
@@ -334,6 +344,7 @@ impl NodeHandle {
         if decision.is_none() && is_small && !self.has_quotas() {
             return self.replicate(caller, command, arrived).await;
         }
+
         // The command takes effect even if its call is cancelled, so it must keep its turn and its room in quotas,
         // and be audited.
         let node = self.clone();
@@ -342,7 +353,7 @@ impl NodeHandle {
             let _turn = turn;
             let result = node.replicate(&caller, command, arrived).await;
             let is_retried = exceeded_allowance(&result) && work.raised().is_some();
-            node.audited(&caller, decision.filter(|_| !is_retried), result)
+            if is_retried { result } else { node.audited(&caller, decision, result) }
         })
         .await
     }
@@ -354,17 +365,19 @@ impl NodeHandle {
         decision: Option<Decision>,
         result: Result<Reply, CallError>,
     ) -> Result<Reply, CallError> {
-        if let Some((audit, decision)) = self.authenticator().audit().zip(decision) {
-            // A transaction's reply has no revision until its values are loaded, so log the store's revision as an
-            // upper bound.
-            let decision = match &result {
-                Ok(reply) => {
-                    decision.with_outcome(Ok(revision_of(reply).unwrap_or_else(|| self.reader().revision())))
-                }
-                Err(error) => decision.with_failure(&crate::wire::status(error.clone())),
-            };
-            audit.record(caller, decision);
-        }
+        let Some(audit) = self.authenticator().audit() else { return result };
+        let Some(decision) = decision else { return result };
+
+        let decision = match &result {
+            Ok(reply) => {
+                // A transaction's reply has no revision until its values are loaded, so log the store's revision as
+                // an upper bound.
+                let revision = revision_of(reply).unwrap_or_else(|| self.reader().revision());
+                decision.with_outcome(Ok(revision))
+            }
+            Err(error) => decision.with_failure(&crate::wire::status(error.clone())),
+        };
+        audit.record(caller, decision);
         result
     }
 
@@ -380,25 +393,19 @@ impl NodeHandle {
         if *caller == Caller::Member {
             return Ok(None);
         }
-        if command.body.len() > self.settings().config.max_request_bytes {
-            limited(Limit::RequestBytes);
-            return Err(Error::RequestTooLarge.into());
-        }
-        let key_bytes_max = self.limits().key_bytes();
-        if command.body.len() > key_bytes_max && puts_any(command, &|key| key.len() > key_bytes_max) {
-            limited(Limit::KeyBytes);
-            return Err(CallError::KeyTooLong(key_bytes_max));
-        }
+
+        self.check_sizes(command)?;
+
         // Reject anonymous commands now. They would be denied at apply time, but only after every member had written
         // them to disk.
         if *caller == Caller::Anonymous && command.kind != Kind::Login && self.authenticator().is_enabled() {
             self.read_index().await?;
             self.authenticator().check_user(caller)?;
         }
+
         self.check_count(command.kind)?;
 
-        // A write that started just before its deadline would time out with an unknown outcome.
-        let latest = arrived + self.settings().request_timeout * 3 / 4;
+        let latest = self.latest_start(arrived);
         let mut was_paced = false;
         let turn = loop {
             // The space is checked last, because the writes ahead in the queue use it up.
@@ -407,24 +414,56 @@ impl NodeHandle {
                 drop(turn);
                 turn = Box::pin(self.wait_for_engine(key, cost_bytes, latest)).await?;
             }
+
             let Some(space) = self.space() else { break turn };
-            let delay = space.delay(self, cost_bytes, was_paced).filter(|_| puts_any(command, &|_| true));
-            let Some(delay) = delay else { break turn };
+            let Some(delay) = space.delay(self, cost_bytes, was_paced) else { break turn };
+            let is_put = puts_any(command, &|_| true);
+            if !is_put {
+                break turn;
+            }
 
             drop(turn);
             Box::pin(space.wait(self, delay, cost_bytes, latest)).await?;
             was_paced |= delay == Delay::Pace;
         };
 
-        if self.status().memory_low()
-            && (command.kind == Kind::LeaseGrant || puts_any(command, &|key| !self.reader().has_key(key)))
-        {
-            return Err(exceeded(
-                Limit::Memory,
-                usize::try_from(self.limits().memory_bytes).unwrap_or(usize::MAX),
-            ));
-        }
+        self.check_memory(command)?;
         Ok(Some(turn))
+    }
+
+    /// Returns the time after which a write is rejected instead of proposed. A write that started just before its
+    /// deadline would time out with an unknown outcome.
+    pub(super) fn latest_start(&self, arrived: Instant) -> Instant {
+        arrived + self.settings().request_timeout * 3 / 4
+    }
+
+    /// Rejects a command that is too large, or that puts a key that is too long.
+    fn check_sizes(&self, command: &Command) -> Result<(), CallError> {
+        if command.body.len() > self.settings().config.max_request_bytes {
+            limited(Limit::RequestBytes);
+            return Err(Error::RequestTooLarge.into());
+        }
+
+        let key_bytes_max = self.limits().key_bytes();
+        if command.body.len() > key_bytes_max && puts_any(command, &|key| key.len() > key_bytes_max) {
+            limited(Limit::KeyBytes);
+            return Err(CallError::KeyTooLong(key_bytes_max));
+        }
+        Ok(())
+    }
+
+    /// Rejects new keys and leases while memory is low.
+    fn check_memory(&self, command: &Command) -> Result<(), CallError> {
+        if !self.status().memory_low() {
+            return Ok(());
+        }
+
+        let is_new_key = |key: &[u8]| !self.reader().has_key(key);
+        if command.kind == Kind::LeaseGrant || puts_any(command, &is_new_key) {
+            let memory_bytes = usize::try_from(self.limits().memory_bytes).unwrap_or(usize::MAX);
+            return Err(exceeded(Limit::Memory, memory_bytes));
+        }
+        Ok(())
     }
 
     /// Waits in the write queue, until `latest` at most.
@@ -433,6 +472,7 @@ impl NodeHandle {
             limited(Limit::PendingRequests);
             return Err(Error::TooManyRequests);
         };
+
         let hub_is_behind = || self.shared.hub.backlog_bytes() > self.shared.backlog_bytes_max;
         if turn.is_queued() || hub_is_behind() {
             let started = async {
@@ -459,6 +499,7 @@ impl NodeHandle {
         let caught_up = async {
             let mut first = self.shared.budgets.large_writes.enter(key, cost_bytes)?;
             first.started().await;
+
             loop {
                 while self.engine_is_behind() {
                     tokio::time::sleep(BACKLOG_PAUSE).await;
@@ -470,6 +511,7 @@ impl NodeHandle {
                 }
             }
         };
+
         let Ok(Some(turn)) = tokio::time::timeout_at(latest.into(), caught_up).await else {
             limited(Limit::WriteWindow);
             return Err(Error::TooManyRequests);
@@ -491,12 +533,14 @@ impl NodeHandle {
             true => Box::pin(super::prefix_quotas::reserve(self, caller, &command, arrived)).await?,
             false => None,
         };
-        // While authentication is disabled, commands have no caller, so that members of older versions can read them.
+
+        // While authentication is disabled, commands have no caller.
         let mut command = match self.authenticator().is_enabled() {
             true => command.by(caller.clone()),
             false => command,
         };
         command.address = RequestContext::with(RequestContext::propose).flatten();
+
         let since = Instant::now();
         let _timer = CommitTimer::start(&self.shared.metrics, since);
         let counted = self.metrics.proposal(command.kind, since);
@@ -504,6 +548,7 @@ impl NodeHandle {
         if !matches!(result, Err(WaitEnd::Expired)) {
             counted.answered(result.is_ok());
         }
+
         match result {
             Ok(reply) => Ok(reply),
             Err(WaitEnd::Failed(error)) => Err(CallError::Request(error)),
@@ -522,6 +567,7 @@ impl NodeHandle {
             Kind::RoleAdd => (Limit::Roles, self.authenticator().load().roles().count(), self.limits().roles),
             _ => return Ok(()),
         };
+
         let has_room = match kind {
             Kind::LeaseGrant => self.shared.budgets.leases.lock().take(&Owner::current(), count, max),
             _ => count < max,
@@ -548,6 +594,7 @@ impl NodeHandle {
         if self.status().sole_leader() {
             return Ok(());
         }
+
         let _timer = StageTimer::start(|stages| &mut stages.quorum);
         in_time(self.reads.wait().await).map(|_| ())
     }
@@ -561,8 +608,9 @@ impl NodeHandle {
         let caller = caller.clone();
         match self.submit_to_lessor(|slot| Input::LeaseRenew { slot, id, caller }).await? {
             Reply::LeaseRenewed { ttl, renewal, .. } => {
-                self.metrics.leases_renewed.add(u64::from(ttl > 0));
-                Ok((ttl > 0).then_some((ttl, renewal)))
+                let exists = ttl > 0;
+                self.metrics.leases_renewed.add(u64::from(exists));
+                Ok(exists.then_some((ttl, renewal)))
             }
             other => unreachable!("unexpected reply to a lease renewal: {other:?}"),
         }
@@ -583,6 +631,7 @@ impl NodeHandle {
                     let _charge = current_usage().charge(keys.len() * size_of::<Bytes>());
                     self.budgets().large_response(RESPONSE_BYTES_MAX).await;
                 }
+
                 let keys = keys.iter().cloned().collect();
                 Ok(LeaseTimeToLiveResponse {
                     header: self.header(revision),

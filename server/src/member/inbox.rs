@@ -54,6 +54,7 @@ impl Inbox {
         if queues.requests.len() >= WAITING_REQUESTS_MAX {
             return Err(Refused::Full);
         }
+
         queues.requests.push(input);
         Ok(())
     }
@@ -70,10 +71,12 @@ impl Inbox {
         if queues.closed {
             return true;
         }
+
         queues.peer_bytes += message.len();
         let is_below_limit = queues.peer_bytes <= WAITING_BYTES_MAX;
         queues.completions.push(Input::Peer { from, message });
         drop(queues);
+
         self.filled.notify_one();
         is_below_limit
     }
@@ -84,6 +87,7 @@ impl Inbox {
         if queues.closed {
             return;
         }
+
         queues.completions.push(input);
         drop(queues);
         self.filled.notify_one();
@@ -98,6 +102,7 @@ impl Inbox {
                 break;
             }
         }
+
         into.append(&mut queues.completions);
         into.append(&mut queues.requests);
         queues.peer_bytes = 0;

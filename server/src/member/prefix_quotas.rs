@@ -23,9 +23,14 @@ pub(super) async fn reserve(
     if let Ok(reservation) = try_reserve(node, caller, command) {
         return Ok(reservation);
     }
+
     // This member may not have applied a deletion or a permission that another member has acknowledged.
-    let latest = arrived + node.settings().request_timeout * 3 / 4;
-    tokio::time::timeout_at(latest.into(), node.read_index()).await.map_err(|_| Error::TooManyRequests)??;
+    let latest = node.latest_start(arrived);
+    match tokio::time::timeout_at(latest.into(), node.read_index()).await {
+        Ok(caught_up) => caught_up?,
+        Err(_) => return Err(Error::TooManyRequests.into()),
+    }
+
     let result = try_reserve(node, caller, command);
     if matches!(result, Err(CallError::OverQuota(_))) {
         limited(Limit::PrefixQuota);
@@ -45,6 +50,7 @@ fn try_reserve(
         _ => return Ok(None),
     };
     let request = request.map_err(|fatal| node.failed(fatal.into()))?;
+
     // A caller without permission must neither see a quota nor take room in it. Leaving the denial to apply would let
     // the write bypass the quota if the permission arrives first.
     node.authenticator().load().check_with_leases(caller, &Call::Txn(&request), &|_, _| None)?;

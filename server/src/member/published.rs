@@ -10,6 +10,9 @@ use folkmoot_core::types::MemberId;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
+/// Stored in place of the leader's id while there is no leader.
+const NO_LEADER: u64 = 0;
+
 /// The member's status. The core thread writes most fields, the storage thread sets the engine size, and the disk
 /// monitor sets `disk_low` and `memory_low`. Fields are updated individually, so a reader may see a mix of two updates.
 pub struct Published {
@@ -54,6 +57,7 @@ fn log_changes(before: &Status, status: &Status) {
     for old in before.members.iter().filter(|old| status.members.iter().all(|new| new.id != old.id)) {
         tracing::info!("removed-member-id" = %old.id, "removed member");
     }
+
     for alarm in status.alarms.iter().filter(|alarm| !before.alarms.contains(alarm)) {
         tracing::warn!(alarm = ?alarm.kind, from = %alarm.member, "alarm raised");
     }
@@ -67,7 +71,7 @@ impl Published {
     pub fn new(status: &Status) -> Self {
         let published = Self {
             term: AtomicU64::new(0),
-            leader: AtomicU64::new(0),
+            leader: AtomicU64::new(NO_LEADER),
             committed: AtomicU64::new(0),
             applied: AtomicU64::new(0),
             sole_leader: AtomicBool::new(false),
@@ -94,9 +98,11 @@ impl Published {
 
     /// Replaces the status with a newer one.
     pub fn set(&self, status: &Status) {
-        let before = (self.term(), self.leader());
+        let term_before = self.term();
+        let leader_before = self.leader();
+
         self.term.store(status.term.0, Ordering::Release);
-        self.leader.store(status.leader.map_or(0, |leader| leader.0), Ordering::Release);
+        self.leader.store(status.leader.map_or(NO_LEADER, |leader| leader.0), Ordering::Release);
         self.committed.store(status.committed.0, Ordering::Release);
         self.applied.store(status.applied.0, Ordering::Release);
         self.sole_leader.store(status.sole_leader, Ordering::Release);
@@ -105,21 +111,23 @@ impl Published {
         self.confirmed.store(status.confirmed, Ordering::Release);
         self.growths.store(status.growths, Ordering::Release);
         *self.counts.write() = status.counts;
+
         let lists = self.lists.read();
-        let changed = !Arc::ptr_eq(&lists.members, &status.members)
+        let lists_changed = !Arc::ptr_eq(&lists.members, &status.members)
             || !Arc::ptr_eq(&lists.alarms, &status.alarms)
             || !Arc::ptr_eq(&lists.cluster_version, &status.cluster_version);
         drop(lists);
-        if changed {
+        if lists_changed {
             let before = self.lists.read().clone();
             log_changes(&before, status);
             *self.lists.write() = status.clone();
         }
-        let now = (status.term.0, status.leader);
-        if now != before {
+
+        let leader_changed = status.leader != leader_before;
+        if leader_changed || status.term.0 != term_before {
             *self.leader_since.write() = Instant::now();
         }
-        if now.1.is_some() && now.1 != before.1 {
+        if leader_changed && status.leader.is_some() {
             self.leader_changes.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -147,7 +155,10 @@ impl Published {
 
     /// Returns the current leader, as seen by this member.
     pub fn leader(&self) -> Option<MemberId> {
-        Some(MemberId(self.leader.load(Ordering::Acquire))).filter(|leader| leader.0 != 0)
+        match self.leader.load(Ordering::Acquire) {
+            NO_LEADER => None,
+            id => Some(MemberId(id)),
+        }
     }
 
     /// Returns the committed log index.

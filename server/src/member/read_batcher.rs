@@ -57,21 +57,24 @@ impl ReadBatcher {
             // This task wakes after the tasks that are already runnable, which lets them add more reads to the batch.
             self.notify.notified().await;
             let slots = std::mem::take(&mut *self.waiting.lock());
+
             let batcher = Arc::clone(&self);
-            let mut request = Box::pin(async move {
-                let start = Instant::now();
-                let replies = &batcher.reply_queue;
-                let inbox = &batcher.inbox;
-                let result =
-                    submit(replies, inbox, Instant::now(), || inbox.wake(), |slot| Input::ReadIndex { slot })
-                        .await;
-                batcher.metrics.read_index(start.elapsed(), result.is_ok());
-                batcher.reply_queue.end_all(&slots, &result);
-            });
+            let mut request = Box::pin(batcher.request_read_index(slots));
             if tokio::time::timeout(PENDING_MAX, &mut request).await.is_err() {
                 tokio::spawn(request);
             }
         }
+    }
+
+    /// Sends one read-index request, and ends the reads in `slots` with its result.
+    async fn request_read_index(self: Arc<Self>, slots: Vec<Slot>) {
+        let start = Instant::now();
+        let wake = || self.inbox.wake();
+        let input = |slot| Input::ReadIndex { slot };
+        let result = submit(&self.reply_queue, &self.inbox, Instant::now(), wake, input).await;
+
+        self.metrics.read_index(start.elapsed(), result.is_ok());
+        self.reply_queue.end_all(&slots, &result);
     }
 }
 

@@ -59,19 +59,24 @@ enum State {
     Ended(Result<Reply, WaitEnd>),
 }
 
+// A slot number consists of the runtime (8 bits), the generation (24 bits) and the index of the entry (32 bits).
+const RUNTIME_SHIFT: u32 = 56;
+const GENERATION_SHIFT: u32 = 32;
 const GENERATION_MASK: u32 = 0x00ff_ffff;
 
 fn slot(runtime: u8, generation: u32, index: u32) -> Slot {
-    Slot(u64::from(runtime) << 56 | u64::from(generation) << 32 | u64::from(index))
+    Slot(u64::from(runtime) << RUNTIME_SHIFT | u64::from(generation) << GENERATION_SHIFT | u64::from(index))
 }
 
 /// Returns the index of the runtime that a slot belongs to.
 pub fn runtime_of(slot: Slot) -> usize {
-    (slot.0 >> 56) as usize
+    (slot.0 >> RUNTIME_SHIFT) as usize
 }
 
 fn generation_and_index(slot: Slot) -> (u32, usize) {
-    ((slot.0 >> 32) as u32 & GENERATION_MASK, slot.0 as u32 as usize)
+    let generation = (slot.0 >> GENERATION_SHIFT) as u32 & GENERATION_MASK;
+    let index = slot.0 as u32 as usize;
+    (generation, index)
 }
 
 impl ReplyQueue {
@@ -88,10 +93,8 @@ impl ReplyQueue {
     fn wait_since(&self, since: Instant) -> Wait<'_> {
         let mut waiters = self.waiters.lock();
         let stopped = waiters.stopped;
-        let index = waiters.free.pop().unwrap_or_else(|| {
-            waiters.entries.push(Entry { generation: 0, since, state: State::Free });
-            u32::try_from(waiters.entries.len() - 1).expect("requests of one process are fewer than 2^32")
-        });
+        let index = waiters.take_free(since);
+
         let entry = &mut waiters.entries[index as usize];
         entry.since = since;
         entry.state = match stopped {
@@ -111,6 +114,7 @@ impl ReplyQueue {
             replies.append(new);
         }
         drop(replies);
+
         if was_empty {
             self.notify.notify_one();
         }
@@ -130,6 +134,7 @@ impl ReplyQueue {
         loop {
             self.notify.notified().await;
             std::mem::swap(&mut *self.replies.lock(), &mut replies);
+
             let mut waiters = self.waiters.lock();
             for (slot, result) in replies.drain(..) {
                 waiters.end(slot, result.map_err(WaitEnd::Failed));
@@ -167,6 +172,15 @@ impl ReplyQueue {
 }
 
 impl Waiters {
+    /// Returns the index of a free entry. Adds an entry if none is free.
+    fn take_free(&mut self, since: Instant) -> u32 {
+        if let Some(index) = self.free.pop() {
+            return index;
+        }
+        self.entries.push(Entry { generation: 0, since, state: State::Free });
+        u32::try_from(self.entries.len() - 1).expect("requests of one process are fewer than 2^32")
+    }
+
     fn end(&mut self, slot: Slot, result: Result<Reply, WaitEnd>) {
         let (generation, index) = generation_and_index(slot);
         if let Some(entry) = self.entries.get_mut(index)
@@ -187,9 +201,11 @@ impl Waiters {
 impl Entry {
     /// Ends the request, unless it has ended or the slot is free.
     fn end(&mut self, result: Result<Reply, WaitEnd>) {
-        if matches!(self.state, State::Waiting(_))
-            && let State::Waiting(Some(waker)) = std::mem::replace(&mut self.state, State::Ended(result))
-        {
+        let State::Waiting(waker) = &mut self.state else { return };
+        let waker = waker.take();
+
+        self.state = State::Ended(result);
+        if let Some(waker) = waker {
             waker.wake();
         }
     }

@@ -17,8 +17,9 @@ const UNKNOWN_MEMBER: MemberId = MemberId(0);
 pub fn is_disputed(context: &StorageContext) -> bool {
     let suspects = [context.dir.identity().member_id, UNKNOWN_MEMBER];
     let alarms = context.published.alarms();
-    context.published.corrupt()
-        || alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt && suspects.contains(&alarm.member))
+    let has_alarm =
+        alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt && suspects.contains(&alarm.member));
+    context.published.corrupt() || has_alarm
 }
 
 /// Saves the state if it is readable and the disk has room, and logs the result. A failure does not stop the repair,

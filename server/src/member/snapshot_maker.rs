@@ -21,11 +21,17 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// A thread that writes an archive. Dropping this handle cancels the work and blocks until the thread has reported its
 /// outcome to the core.
-pub struct ArchiveThread(Option<(Arc<()>, JoinHandle<()>)>);
+pub struct ArchiveThread(Option<Running>);
+
+struct Running {
+    /// The thread writes for as long as this token exists.
+    wanted: Arc<()>,
+    thread: JoinHandle<()>,
+}
 
 impl Drop for ArchiveThread {
     fn drop(&mut self) {
-        if let Some((wanted, thread)) = self.0.take() {
+        if let Some(Running { wanted, thread }) = self.0.take() {
             drop(wanted);
             thread.thread().unpark();
             // A panic has already been reported.
@@ -48,6 +54,7 @@ pub fn make_snapshot(
         report(id, dir, made, context);
         return None;
     }
+
     let wanted = Arc::new(());
     let is_wanted = Arc::downgrade(&wanted);
     let own_context = context.clone();
@@ -65,11 +72,15 @@ pub fn make_snapshot(
         }
         report(id, dir, made, &own_context);
     };
-    let thread = spawn_thread("snapshot", &context.fatal_handler, work, || {}).inspect_err(|error| {
-        tracing::error!(%error, "cannot start a thread to create a snapshot");
-        context.inbox.complete(Input::SnapshotNotMade { id });
-    });
-    Some(ArchiveThread(Some((wanted, thread.ok()?))))
+
+    match spawn_thread("snapshot", &context.fatal_handler, work, || {}) {
+        Ok(thread) => Some(ArchiveThread(Some(Running { wanted, thread }))),
+        Err(error) => {
+            tracing::error!(%error, "cannot start a thread to create a snapshot");
+            context.inbox.complete(Input::SnapshotNotMade { id });
+            None
+        }
+    }
 }
 
 fn report(id: SnapshotId, dir: PathBuf, made: Result<Applied, StorageError>, context: &StorageContext) {

@@ -57,7 +57,11 @@ impl Space {
     /// Returns `None` unless the member compacts near its quota. `was_full` holds until the store is measured.
     pub(super) fn new(settings: &Settings, was_full: bool) -> Option<Self> {
         let quota_bytes = settings.quota_bytes.filter(|bytes| *bytes >= QUOTA_BYTES_MIN)?;
-        settings.config.compact_near_quota.unwrap_or(true).then(|| Self {
+        if settings.config.compact_near_quota == Some(false) {
+            return None;
+        }
+
+        Some(Self {
             quota_bytes,
             accounts: Mutex::new(HistoryAccounts::new(quota_bytes)),
             paced: Mutex::default(),
@@ -110,6 +114,7 @@ impl Space {
             accounts.charge(now, owner_of(watcher), 0);
         }
         accounts.expire(now);
+
         self.paced.lock().retain(|_, token| Arc::strong_count(token) > 1);
     }
 
@@ -118,6 +123,7 @@ impl Space {
         if !self.is_near_quota(node) {
             return None;
         }
+
         let has_room = self.has_room(node);
         if !has_room && cost_bytes > SMALL_WRITE_BYTES {
             return Some(Delay::Room);
@@ -155,6 +161,7 @@ impl Space {
         limited(Limit::History);
         // The concurrent writes of an owner share its rate equally, so its small writes overtake its large ones.
         let token = Arc::clone(self.paced.lock().entry(Owner::current()).or_default());
+        // The map holds one of the references.
         let write_count = Arc::strong_count(&token) - 1;
         let bytes = (cost_bytes + WRITE_OVERHEAD_BYTES) as u64 * write_count as u64;
         let pause = self.accounts.lock().time_for(bytes);
@@ -164,6 +171,7 @@ impl Space {
             sleep(REJECTION_DELAY).await;
             return Err(Error::TooManyRequests);
         }
+
         sleep(pause).await;
         Ok(())
     }
@@ -177,7 +185,8 @@ impl Space {
     }
 
     fn is_near_quota(&self, node: &NodeHandle) -> bool {
-        node.database_bytes() >= self.quota_bytes / 8 * 5
+        let pacing_from_bytes = self.quota_bytes / 8 * 5;
+        node.database_bytes() >= pacing_from_bytes
     }
 
     fn has_room(&self, node: &NodeHandle) -> bool {

@@ -42,6 +42,8 @@ const GATHER_TIME: Duration = Duration::from_millis(8);
 const GATHER_TIME_DURING_COPY: Duration = Duration::from_millis(200);
 /// Once the collected batches reach this size, they are written without further waiting.
 const GATHER_BYTES: usize = 256 * 1024;
+/// Disk space that garbage collection may need for each removed revision: the B-tree may copy two pages of 4 KiB.
+const GC_ROW_DISK_BYTES: u64 = 8 << 10;
 /// Default pause between two steps of garbage collection.
 const GC_PAUSE: Duration = Duration::from_millis(10);
 /// Bytes that a step of garbage collection may read for each row of its batch limit, once nothing was written for
@@ -235,15 +237,24 @@ pub fn storage_thread(
     let garbage = watch::Sender::new(GcProgress { finished: 0, running: compact_revision > 0 });
     let flags = Arc::<Flags>::default();
     let handle = StorageHandle { jobs: sender, garbage: garbage.subscribe(), flags: Arc::clone(&flags) };
+
     let rows_max = match config.compaction_batch_limit {
-        // The B-tree may copy two pages of 4 KiB for each removed revision.
-        0 => limits::GC_ROWS_PER_STEP.min((DiskSpace::step_bytes(&config.data_dir) >> 13) as usize),
+        0 => {
+            let rows_that_fit = DiskSpace::step_bytes(&config.data_dir) / GC_ROW_DISK_BYTES;
+            limits::GC_ROWS_PER_STEP.min(rows_that_fit as usize)
+        }
         rows => rows,
     };
     let gc_pause = match config.compaction_sleep_interval {
         Duration::ZERO => GC_PAUSE,
         pause => pause,
     };
+    let flush_every_bytes = match usize::try_from(config.quota_backend_bytes) {
+        Ok(quota @ 1..) => (quota / FLUSHES_PER_QUOTA).max(GATHER_BYTES),
+        // The flushes that shorten the log are frequent enough for the default quota.
+        _ => usize::MAX,
+    };
+
     let thread = StorageThread {
         engine,
         engine_options: EngineOptions::for_machine(config.block_cache_bytes),
@@ -268,11 +279,7 @@ pub fn storage_thread(
         bytes_since_eviction: 0,
         bytes_since_usage: 0,
         bytes_since_flush: 0,
-        flush_every_bytes: match usize::try_from(config.quota_backend_bytes) {
-            Ok(quota @ 1..) => (quota / FLUSHES_PER_QUOTA).max(GATHER_BYTES),
-            // The flushes that shorten the log are frequent enough for the default quota.
-            _ => usize::MAX,
-        },
+        flush_every_bytes,
         usage_at: None,
         archiving: None,
     };
@@ -351,20 +358,14 @@ impl StorageThread {
     fn work(&mut self, context: &StorageContext) -> Result<(), Fatal> {
         self.plan_garbage()?;
         self.publish_usage(&context.published);
+
         loop {
-            let job = match self.gc_state {
-                None if self.flush_due() => self.jobs.recv_timeout(FLUSH_RETRY),
-                None => match self.shrink_at {
-                    Some(at) => self.jobs.recv_deadline(at),
-                    None => self.jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
-                },
-                Some(_) => self.jobs.recv_timeout(self.gc_pause),
-            };
-            let mut job = match job {
+            let mut job = match self.next_job() {
                 Ok(job) => Some(job),
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return self.stop(),
             };
+
             if let Some(Job::Store(first)) = job {
                 job = self.write(first, context)?;
             }
@@ -394,38 +395,59 @@ impl StorageThread {
                 }
                 Some(Job::Stop) => return self.stop(),
             }
+
             self.step_garbage(&context.metrics)?;
             self.publish_usage(&context.published);
         }
     }
 
-    /// Writes a batch together with those that arrive within [`GATHER_TIME`]. Returns the next job if
-    /// it is not a batch.
-    fn write(&mut self, first: StoreWrite, context: &StorageContext) -> Result<Option<Job>, Fatal> {
-        let StoreWrite { mut index, mut revision, mut batch } = first;
-        let engine = self.engine.current();
-        let retains_pages = engine.kind() == EngineKind::Btree && engine.view_count() > 0;
-        let mut pause = Some(if retains_pages { GATHER_TIME_DURING_COPY } else { GATHER_TIME });
-        let mut next = None;
-        while batch.size_bytes() < GATHER_BYTES {
+    /// Waits for a job, but only until the thread has work of its own.
+    fn next_job(&self) -> Result<Job, RecvTimeoutError> {
+        if self.gc_state.is_some() {
+            self.jobs.recv_timeout(self.gc_pause)
+        } else if self.flush_due() {
+            self.jobs.recv_timeout(FLUSH_RETRY)
+        } else if let Some(at) = self.shrink_at {
+            self.jobs.recv_deadline(at)
+        } else {
+            self.jobs.recv().map_err(|_| RecvTimeoutError::Disconnected)
+        }
+    }
+
+    /// Appends the batches that arrive within `gather_time` to `write`. Returns the next job if it is not a batch.
+    fn gather(&self, write: &mut StoreWrite, gather_time: Duration) -> Option<Job> {
+        let mut has_slept = false;
+        while write.batch.size_bytes() < GATHER_BYTES {
             match self.jobs.try_recv() {
                 Ok(Job::Store(more)) => {
-                    batch.append(more.batch);
-                    (index, revision) = (more.index, more.revision);
+                    write.batch.append(more.batch);
+                    write.index = more.index;
+                    write.revision = more.revision;
                 }
-                Ok(other) => {
-                    next = Some(other);
-                    break;
-                }
+                Ok(other) => return Some(other),
+                Err(_) if has_slept => break,
                 // Sleeping once is cheaper than being woken for each batch.
-                Err(_) => match pause.take() {
-                    Some(pause) => std::thread::sleep(pause),
-                    None => break,
-                },
+                Err(_) => {
+                    std::thread::sleep(gather_time);
+                    has_slept = true;
+                }
             }
         }
+        None
+    }
+
+    /// Writes a batch together with those that arrive within [`GATHER_TIME`]. Returns the next job if
+    /// it is not a batch.
+    fn write(&mut self, mut write: StoreWrite, context: &StorageContext) -> Result<Option<Job>, Fatal> {
+        let engine = self.engine.current();
+        let retains_pages = engine.kind() == EngineKind::Btree && engine.view_count() > 0;
+        let gather_time = if retains_pages { GATHER_TIME_DURING_COPY } else { GATHER_TIME };
+        let next = self.gather(&mut write, gather_time);
+        let StoreWrite { index, revision, batch } = write;
+
         let start = Instant::now();
-        if !batch.for_each_piece(&*self.engine, |piece| self.write_rows(piece))? {
+        let is_written = batch.for_each_piece(&*self.engine, |piece| self.write_rows(piece))?;
+        if !is_written {
             return Ok(Some(Job::Stop));
         }
 
@@ -435,21 +457,27 @@ impl StorageThread {
             self.flush_if_there_is_space()?;
             self.usage_at = None;
         }
+
         self.bytes_since_usage += batch.size_bytes();
         self.publish_usage(&context.published);
         self.flags.backlog.remove(batch.size_bytes());
 
         context.metrics.engine.commits.observe(start.elapsed());
-        (self.written_at, self.written_bytes) = (Instant::now(), batch.size_bytes());
+        self.written_at = Instant::now();
+        self.written_bytes = batch.size_bytes();
         self.shrink_after(SHRINK_AFTER);
-        (self.stored_index, self.stored_revision) = (index, revision);
+
+        self.stored_index = index;
+        self.stored_revision = revision;
         context.inbox.complete(Input::Stored { index, revision });
         context.hub.stored(revision);
+
         self.bytes_since_eviction += batch.size_bytes();
         if self.bytes_since_eviction >= EVICT_EVERY_BYTES {
             self.bytes_since_eviction = 0;
             engine.evict_history(&|first, last| context.reader.is_history(first, last, HISTORY_KEYS_MAX));
         }
+
         if self.gc_state.is_none() {
             self.plan_garbage()?;
         }
@@ -467,10 +495,12 @@ impl StorageThread {
                 Err(error) if engine::is_no_space(&error) => {
                     // This flag releases the ballast. Calls fail only if that does not help.
                     self.flags.flush_due.store(true, Ordering::Release);
-                    if start.elapsed() > FLUSH_RETRY && !std::mem::replace(&mut was_refused, true) {
+                    if start.elapsed() > FLUSH_RETRY && !was_refused {
+                        was_refused = true;
                         tracing::warn!(%error, "no disk space for the database, waiting until there is some");
                         self.flags.writes_rejected.send_replace(true);
                     }
+
                     if self.flags.stopping.load(Ordering::Acquire) {
                         return Ok(false);
                     }
@@ -492,11 +522,13 @@ impl StorageThread {
     /// entries. After a failed flush, the engine also refuses writes until there is free space.
     fn flush_and_report(&mut self, context: &StorageContext) -> Result<(), Fatal> {
         if !self.flush_if_there_is_space()? {
-            if !self.flags.flush_due.swap(true, Ordering::AcqRel) {
+            let was_due = self.flags.flush_due.swap(true, Ordering::AcqRel);
+            if !was_due {
                 tracing::warn!("no disk space to flush the database, retrying until there is some");
             }
             return Ok(());
         }
+
         self.flags.flush_due.store(false, Ordering::Release);
         if self.stored_index > LogIndex(0) {
             context.inbox.complete(Input::Flushed { index: self.stored_index });
@@ -508,7 +540,9 @@ impl StorageThread {
     /// load, the member keeps both, because it would need them again at once.
     fn shrink(&mut self) -> Result<(), Fatal> {
         self.shrink_at = None;
-        if os::cpu_time() > self.cpu_before_shrink + IDLE_CPU_MAX {
+
+        let is_busy = os::cpu_time() > self.cpu_before_shrink + IDLE_CPU_MAX;
+        if is_busy {
             self.shrink_after(SHRINK_AFTER);
         } else if self.engine.current().has_large_buffers() && self.flush_if_there_is_space()? {
             self.shrink_after(FREED_AFTER);
@@ -519,7 +553,8 @@ impl StorageThread {
     }
 
     fn shrink_after(&mut self, pause: Duration) {
-        (self.shrink_at, self.cpu_before_shrink) = (Some(Instant::now() + pause), os::cpu_time());
+        self.shrink_at = Some(Instant::now() + pause);
+        self.cpu_before_shrink = os::cpu_time();
     }
 
     fn flush_due(&self) -> bool {
@@ -533,9 +568,11 @@ impl StorageThread {
         if !has_space.map_err(|error| Fatal::Engine(EngineError(error.to_string())))? {
             return Ok(false);
         }
+
         match self.engine.flush() {
+            Ok(()) => Ok(true),
             Err(error) if engine::is_no_space(&error) => Ok(false),
-            flushed => Ok(flushed.map(|()| true)?),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -551,24 +588,31 @@ impl StorageThread {
         self.archiving = None;
         let _running = context.metrics.engine.installing.enter();
         let failed = |error: StorageError| Fatal::Engine(EngineError(error.to_string()));
+
         let staged_dir = context
             .snapshots
             .take_staged(staged)
             .ok_or_else(|| Fatal::Damaged("received snapshot is missing".into()))?;
         snapshot::mark_installed(&staged_dir, index, context.dir.disk_id()).map_err(failed)?;
+
         if is_disputed(context) {
             set_aside(&*self.engine.current(), &context.dir);
         }
+
         let dir = context.dir.install_engine(&staged_dir).map_err(failed)?;
         let new = engine::open(&dir, None, self.engine_options).map_err(failed)?;
         let applied = Applied::load(&*new)?
             .ok_or_else(|| Fatal::Damaged("no applied position in the snapshot".into()))?;
-        (self.gc_state, self.gc_began) = (None, None);
+
+        self.gc_state = None;
+        self.gc_began = None;
         self.compact_revision = applied.compact_revision;
-        (self.stored_index, self.stored_revision) = (applied.index, applied.revision);
+        self.stored_index = applied.index;
+        self.stored_revision = applied.revision;
         let old = self.engine.swap(new);
         self.garbage.send_replace(GcProgress { finished: 0, running: applied.compact_revision > 0 });
         self.plan_garbage()?;
+
         tracing::info!("applied-index" = applied.index.0, revision = applied.revision, "applied snapshot");
         context.inbox.complete(Input::SnapshotInstalled { staged });
         remove_when_unused(old, Arc::downgrade(&context.dir));
@@ -579,12 +623,18 @@ impl StorageThread {
         if self.gc_state.is_none() && self.compact_revision > self.garbage.borrow().finished {
             let state = gc::load(self.engine.as_ref())?;
             self.gc_state = gc::plan(state, self.compact_revision, self.stored_revision.min(self.gc_limit));
-            if self.gc_state.is_none() && state.is_some_and(|state| state.to >= self.compact_revision) {
+            let covers_compaction = state.is_some_and(|state| state.to >= self.compact_revision);
+            if self.gc_state.is_none() && covers_compaction {
                 self.garbage_finished(self.compact_revision);
             }
         }
+
         let running = self.compact_revision > self.garbage.borrow().finished;
-        self.garbage.send_if_modified(|garbage| std::mem::replace(&mut garbage.running, running) != running);
+        self.garbage.send_if_modified(|garbage| {
+            let is_modified = garbage.running != running;
+            garbage.running = running;
+            is_modified
+        });
         Ok(())
     }
 
@@ -594,18 +644,23 @@ impl StorageThread {
         if self.gc_began.is_none() {
             // Earlier syncs may belong to a different load.
             log.take_longest_sync();
-            (self.gc_pace, self.gc_paced_at) = (GcPace::default(), now);
+            self.gc_pace = GcPace::default();
+            self.gc_paced_at = now;
         } else if now - self.gc_paced_at >= gc_pace::WINDOW {
             self.gc_pace.observe(log.take_longest_sync());
             self.gc_paced_at = now;
         }
+
         // No rows arrive during a slow sync, but the member is not idle.
         if log.writing.is_running() || log.syncing.is_running() {
             self.written_at = now;
         }
-        match written_bytes > 0 || now - self.written_at < IDLE_AFTER {
-            true => self.gc_pace.step_bytes(self.rows_max, written_bytes),
-            false => self.rows_max.saturating_mul(GC_ROW_BYTES_IDLE),
+
+        let is_idle = written_bytes == 0 && now - self.written_at >= IDLE_AFTER;
+        if is_idle {
+            self.rows_max.saturating_mul(GC_ROW_BYTES_IDLE)
+        } else {
+            self.gc_pace.step_bytes(self.rows_max, written_bytes)
         }
     }
 
@@ -613,22 +668,25 @@ impl StorageThread {
         let written_bytes = std::mem::take(&mut self.written_bytes);
         let Some(state) = self.gc_state else { return Ok(()) };
         let bytes_max = self.pace_garbage(&metrics.log, written_bytes);
+
         let metrics = &metrics.engine;
         let start = Instant::now();
         let began = *self.gc_began.get_or_insert(start);
-        let step =
-            gc::step(self.engine.as_ref(), state, self.rows_max, bytes_max).map_err(
-                |failure| match failure {
-                    Failure::Fatal(fatal) => fatal,
-                    Failure::Request(error) => Fatal::Damaged(format!("compaction failed: {error}")),
-                },
-            )?;
+        let step = match gc::step(self.engine.as_ref(), state, self.rows_max, bytes_max) {
+            Ok(step) => step,
+            Err(Failure::Fatal(fatal)) => return Err(fatal),
+            Err(Failure::Request(error)) => {
+                return Err(Fatal::Damaged(format!("compaction failed: {error}")));
+            }
+        };
         if !self.write_rows(&step.batch)? {
             return Ok(());
         }
+
         metrics.compaction_steps.observe(start.elapsed());
         metrics.compacted_keys.add(step.removed);
         self.shrink_after(SHRINK_AFTER);
+
         self.gc_state = step.next;
         if self.gc_state.is_none() {
             metrics.compacted(began.elapsed());
@@ -650,6 +708,7 @@ impl StorageThread {
         if is_recent && self.bytes_since_usage < USAGE_EVERY_BYTES {
             return;
         }
+
         self.bytes_since_usage = 0;
         self.usage_at = Some(Instant::now());
         let usage = self.engine.usage();
@@ -671,12 +730,14 @@ impl StorageThread {
 fn remove_when_unused(old: Arc<dyn Database>, dir: Weak<DataDir>) {
     const CHECK_INTERVAL: Duration = Duration::from_millis(100);
     const CHECKS_MAX: usize = 6_000;
+
     std::thread::spawn(move || {
         for _ in 0..CHECKS_MAX {
             if Arc::strong_count(&old) == 1 {
                 let path = old.path().to_owned();
                 drop(old);
-                if let Some(Err(error)) = dir.upgrade().map(|dir| dir.remove_old_engine(&path)) {
+                let Some(dir) = dir.upgrade() else { return };
+                if let Err(error) = dir.remove_old_engine(&path) {
                     tracing::warn!(%error, "cannot remove a replaced database");
                 }
                 return;

@@ -22,14 +22,15 @@ pub struct FatalHandler {
 impl FatalHandler {
     /// Stops the server. Only the first failure is kept and logged; later ones are consequences of it.
     pub fn fail(&self, thread: &str, error: &dyn Display) {
-        let first = self.failed.send_if_modified(|failed| {
-            let first = failed.is_none();
-            if first {
-                *failed = Some(format!("{error}"));
+        let is_first = self.failed.send_if_modified(|failed| {
+            if failed.is_some() {
+                return false;
             }
-            first
+            *failed = Some(error.to_string());
+            true
         });
-        if first {
+
+        if is_first {
             tracing::error!(thread, %error, "server failed, stopping");
         }
     }

@@ -39,6 +39,10 @@ use crate::member::watch::{HubHandle, WakeQueue, hub_thread};
 /// Capacity of the queue for corruption-check messages. When it is full, messages are dropped and their senders are
 /// left out of the check.
 const HASH_MESSAGES_MAX: usize = 16;
+/// Lower bound of [`NodeConfig::disk_stall`].
+const DISK_STALL_MIN: Duration = Duration::from_secs(1);
+/// Default interval between the progress notifications of a watcher.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The opened store of a member.
 pub struct OpenedStore {
@@ -127,52 +131,35 @@ pub fn start_member(
     let OpenedStore { dir, engine, wal, recovered, identity, generation, contacts, disks, is_forced } =
         opened;
     let config = &settings.config;
-    let traces = config
-        .tracing
-        .enabled
-        .then(|| Traces::new(&config.tracing))
-        .transpose()
-        .map_err(StartError::Traces)?;
+    let traces = match config.tracing.enabled {
+        true => Some(Traces::new(&config.tracing).map_err(StartError::Traces)?),
+        false => None,
+    };
+
     let step_bytes = DiskSpace::step_bytes(dir.path()).min(DiskSpace::step_bytes(&dir.wal_dir()));
     let budgets = Budgets::new(config);
     let backlog_bytes = budgets.connections.limits.backlog_bytes();
-    let node_config = NodeConfig {
-        unstored_bytes_max: backlog_bytes,
-        backlog_bytes_max: backlog_bytes / 2 * 3,
-        tick: Duration::from_millis(config.heartbeat_ms),
-        election_ticks: usize::try_from(config.election_ms / config.heartbeat_ms).unwrap_or(usize::MAX),
-        value_cache_bytes: config.value_cache_bytes,
-        request_timeout: settings.request_timeout,
-        disk_stall: (2 * Duration::from_millis(config.election_ms)).max(Duration::from_secs(1)),
-        strict_reconfig: config.strict_reconfig_check,
-        max_learners: config.max_learners,
-        auto_repair: config.auto_repair,
-        lease_checkpoints: config.feature_gates.is_on(Gate::LeaseCheckpoint),
-        // A start holds the log since the last flush in memory.
-        log_bytes_between_flushes: limits::LOG_BYTES_BETWEEN_FLUSHES
-            .min(2 * step_bytes.min(backlog_bytes as u64)),
-        // During a snapshot, the log in memory grows to 16 times this: an eighth of the memory limit.
-        kept_bytes: limits::TAIL_BYTES_KEPT
-            .min(step_bytes.min(budgets.connections.limits.memory_bytes / 128) as usize),
-        kept_entries: config.kept_entries(),
-        ..NodeConfig::new(identity.cluster_id, identity.member_id, generation, rand::random())
-    };
+    let node_config = node_config(&settings, &budgets.connections.limits, identity, generation, step_bytes);
     let moved = moved_members(Arc::clone(&engine) as Arc<dyn Engine>, &recovered)?;
     let mut node = Node::new(node_config, Arc::clone(&engine) as Arc<dyn Engine>, recovered)?;
+
     let heartbeat = Duration::from_millis(config.heartbeat_ms);
     let mut metrics = Metrics::new(identity.member_id, heartbeat, config.extensive_metrics);
     metrics.tls = certificates.in_use();
     metrics.traces = traces;
     let metrics = Arc::new(metrics);
     node.observe(Box::new(ApplyTimer::new(Arc::clone(&metrics), settings.warning_apply_duration)));
+
     let reader = node.reader();
     reader.set_quotas(&config.prefix_quotas);
     let hub_state = new_hub(&settings, &budgets.connections.limits, &reader);
+
     let published = Arc::new(Published::new(node.status()));
     if node.status().removed.contains(&identity.member_id) {
         // The member table already records the removal.
         published.set_removed_self();
     }
+
     let (hub, hub_work) = hub_thread();
     let (storage, storage_work) =
         storage_thread(Arc::clone(&engine), reader.compact_revision(), reader.revision(), &settings.config);
@@ -182,6 +169,7 @@ pub fn start_member(
         (0..settings.runtime_threads).map(|index| Arc::new(ReplyQueue::new(index as u8))).collect();
     let fatal_handler = FatalHandler::default();
     let snapshots = Arc::new(SnapshotTable::default());
+
     let (hash_sender, hash_messages) = mpsc::channel(HASH_MESSAGES_MAX);
     let setup = PeersSetup {
         election_timeout: Duration::from_millis(config.election_ms),
@@ -204,6 +192,7 @@ pub fn start_member(
         metrics: Arc::clone(&metrics),
     };
     let (peers, peers_thread) = peer::start(setup, &fatal_handler)?;
+
     for member in moved {
         peers.add_urls(member.id, member.peer_urls);
     }
@@ -212,14 +201,15 @@ pub fn start_member(
         true => peers.set_first_contacts(contacts),
         false => peers.set_members(node.status()),
     }
+
     let authenticator = Arc::new(Authenticator::new(node.auth(), identity.cluster_id, &settings.config)?);
     if is_forced && let Some(audit) = authenticator.audit() {
         let decision = Decision::new("ForceNewCluster").about_member(identity.member_id);
         audit.record(&Caller::Anonymous, decision.with_outcome(Ok(reader.revision())));
     }
+
     let (stopping, stopped) = watch::channel(false);
     let (leaderless_sender, leaderless) = watch::channel(false);
-
     let shared = Arc::new(Shared {
         identity,
         budgets,
@@ -242,6 +232,7 @@ pub fn start_member(
         leaderless,
         stopping: stopped,
     });
+
     let core = CoreThread {
         node,
         member_id: identity.member_id,
@@ -259,6 +250,7 @@ pub fn start_member(
         fatal_handler: fatal_handler.clone(),
         metrics: Arc::clone(&metrics),
     };
+
     let storage_context = StorageContext {
         fatal_handler: fatal_handler.clone(),
         inbox: Arc::clone(&inbox),
@@ -289,6 +281,7 @@ pub fn start_member(
         let reply_queues = reply_queues.clone();
         move || reply_queues.iter().for_each(|reply_queue| reply_queue.stop())
     };
+
     let may_sync = !shared.settings.config.unsafe_no_fsync;
     let wal_inbox = Arc::clone(&inbox);
     let wal_fatal_handler = fatal_handler.clone();
@@ -296,6 +289,7 @@ pub fn start_member(
     let hub_fatal_handler = fatal_handler.clone();
     let storage_work = move || storage_work.run(&storage_context);
     let hub_work = move || hub_work.run(hub_state, &hub_fatal_handler);
+
     let started = |result: std::io::Result<JoinHandle<()>>| result.map(Some).map_err(StartError::Thread);
     let threads = Threads {
         core_thread: started(spawn_thread("core", &fatal_handler, move || core.run(), stop_requests))?,
@@ -317,12 +311,47 @@ pub fn start_member(
     Ok(StartedMember { threads, nodes, stopping, leaderless: leaderless_sender, hash_messages })
 }
 
+/// Derives the configuration of the core. `step_bytes` is the smaller [`DiskSpace::step_bytes`] of the two disks.
+fn node_config(
+    settings: &Settings,
+    client_limits: &ClientLimits,
+    identity: DirIdentity,
+    generation: u64,
+    step_bytes: u64,
+) -> NodeConfig {
+    let config = &settings.config;
+    let election_timeout = Duration::from_millis(config.election_ms);
+    let backlog_bytes = client_limits.backlog_bytes();
+    // A start holds the log since the last flush in memory.
+    let unflushed_bytes_max = 2 * step_bytes.min(backlog_bytes as u64);
+    // During a snapshot, the log in memory grows to 16 times this: an eighth of the memory limit.
+    let kept_bytes_max = step_bytes.min(client_limits.memory_bytes / 128) as usize;
+
+    NodeConfig {
+        unstored_bytes_max: backlog_bytes,
+        backlog_bytes_max: backlog_bytes / 2 * 3,
+        tick: Duration::from_millis(config.heartbeat_ms),
+        election_ticks: usize::try_from(config.election_ms / config.heartbeat_ms).unwrap_or(usize::MAX),
+        value_cache_bytes: config.value_cache_bytes,
+        request_timeout: settings.request_timeout,
+        disk_stall: (2 * election_timeout).max(DISK_STALL_MIN),
+        strict_reconfig: config.strict_reconfig_check,
+        max_learners: config.max_learners,
+        auto_repair: config.auto_repair,
+        lease_checkpoints: config.feature_gates.is_on(Gate::LeaseCheckpoint),
+        log_bytes_between_flushes: limits::LOG_BYTES_BETWEEN_FLUSHES.min(unflushed_bytes_max),
+        kept_bytes: limits::TAIL_BYTES_KEPT.min(kept_bytes_max),
+        kept_entries: config.kept_entries(),
+        ..NodeConfig::new(identity.cluster_id, identity.member_id, generation, rand::random())
+    }
+}
+
 fn new_hub(settings: &Settings, client_limits: &ClientLimits, reader: &Reader) -> Hub {
     let config = &settings.config;
     let hub_config = HubConfig {
         fragment_bytes: config.max_request_bytes + limits::REQUEST_OVERHEAD_BYTES,
         progress_interval: match config.watch_progress_notify_interval {
-            Duration::ZERO => Duration::from_secs(600),
+            Duration::ZERO => PROGRESS_INTERVAL,
             interval => interval,
         },
         outbox_bytes: client_limits.watch_buffer_bytes,

@@ -28,16 +28,18 @@ impl TimedOutWrite {
         members: &[Member],
         connected: impl Fn(MemberId) -> Option<Instant>,
     ) -> Error {
-        let before = self.leader_since.checked_duration_since(self.since);
-        if before.is_some_and(|before| before <= 2 * self.election) {
+        let until_leader_change = self.leader_since.checked_duration_since(self.since);
+        if until_leader_change.is_some_and(|time| time <= 2 * self.election) {
             return Error::TimeoutDueToLeaderFail;
         }
+
         // If a connection dropped during the wait, the write may have been lost with it.
         let in_touch = |id: MemberId| id == me || connected(id).is_some_and(|at| at <= self.since);
         let reached = match self.leader {
             Some(leader) if leader == me => {
                 let voters: Vec<_> = members.iter().filter(|member| !member.learner).collect();
-                voters.iter().filter(|voter| in_touch(voter.id)).count() > voters.len() / 2
+                let voters_in_touch = voters.iter().filter(|voter| in_touch(voter.id)).count();
+                voters_in_touch > voters.len() / 2
             }
             Some(leader) => in_touch(leader),
             None => false,

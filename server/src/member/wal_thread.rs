@@ -39,6 +39,7 @@ pub fn run(
     if !boost_current_thread() {
         tracing::debug!("cannot raise the priority of the log thread");
     }
+
     let mut batches = Vec::new();
     while let Ok(first) = jobs.recv() {
         let mut sync = false;
@@ -54,6 +55,7 @@ pub fn run(
                 WalJob::Purge { up_to } => purge = Some(up_to),
             }
         }
+
         if let Some(number) = number {
             if let Err(error) = append(&mut wal, &batches, sync && may_sync, metrics) {
                 fatal_handler.fail("wal", &error);
@@ -63,6 +65,7 @@ pub fn run(
             batches.clear();
             inbox.complete(Input::WalDone { number });
         }
+
         if let Some(up_to) = purge
             && let Err(error) = wal.purge(up_to)
         {
@@ -71,6 +74,7 @@ pub fn run(
             return;
         }
     }
+
     if let Err(error) = wal.close() {
         fatal_handler.fail("wal", &error);
     }
@@ -84,9 +88,11 @@ fn append(wal: &mut Wal, batches: &[WalBatch], sync: bool, metrics: &LogMetrics)
     wal.append(batches, false)?;
     let written = Instant::now();
     metrics.writing.stop(written);
+
     metrics.writes.observe(written - start);
     metrics.written_bytes.add(batches.iter().map(|batch| batch.bytes.len() as u64).sum());
     metrics.size_bytes.set(wal.size_bytes());
+
     if sync {
         metrics.syncing.start(written);
         wal.append([], true)?;

@@ -10,7 +10,7 @@ use folkmoot_core::codec::cluster::decode_member_disk;
 use folkmoot_core::command::{Entry, Kind};
 use folkmoot_core::error::Fatal;
 use folkmoot_core::types::MemberId;
-use folkmoot_peer::{MemberInfo, PeerTls};
+use folkmoot_peer::PeerTls;
 use folkmoot_storage::CheckedStore;
 
 use super::join::{JoinError, fetch_all};
@@ -29,11 +29,13 @@ impl KnownDisks {
     pub fn read(store: &CheckedStore) -> Result<Self, Fatal> {
         let (members, ..) = rows::load(store.engine())?;
         let mut known = Self(members.iter().map(|member| (member.id, member.clone())).collect());
+
         let log = store.recovered();
         for entry in log.entries.iter().filter(|entry| entry.kind == NORMAL_ENTRY && !entry.data.is_empty()) {
             if known.is_complete() || entry.index > log.hard_state.commit {
                 break;
             }
+
             let commands = Entry::decode(entry.data.clone())?.commands.into_iter();
             for (_, command) in commands.filter(|(_, command)| command.kind == Kind::MemberDisk) {
                 let (id, disk_id) = decode_member_disk(command.body)?;
@@ -69,11 +71,18 @@ impl KnownDisks {
         if urls.is_empty() || self.0.values().all(|member| member.disk_id == 0) {
             return Ok(());
         }
-        let differs =
-            |member: &MemberInfo| member.disk_id.zip(self.get(member.id)).is_some_and(|(a, b)| a != b);
+
         let responses = fetch_all(tls, &urls)?.into_iter().flatten();
-        let mut reported =
-            responses.filter(|info| info.cluster_id == own.cluster_id).flat_map(|info| info.members);
-        reported.find(differs).map_or(Ok(()), |member| Err(JoinError::SecondCluster { id: member.id }))
+        for info in responses.filter(|info| info.cluster_id == own.cluster_id) {
+            for member in info.members {
+                if let Some(reported) = member.disk_id
+                    && let Some(stored) = self.get(member.id)
+                    && reported != stored
+                {
+                    return Err(JoinError::SecondCluster { id: member.id });
+                }
+            }
+        }
+        Ok(())
     }
 }

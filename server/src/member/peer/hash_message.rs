@@ -7,6 +7,13 @@ use super::Peers;
 
 /// First byte of a [`HashMessage`]. The core's own peer messages all start with a smaller byte.
 const KIND: u8 = 128;
+/// Size of the fields that follow [`KIND`].
+const FIELDS_BYTES: usize = size_of::<u64>() + size_of::<u8>() + size_of::<i64>() + size_of::<u32>();
+
+// The values of the field `step`.
+const REQUEST: u8 = 1;
+const REPLY: u8 = 2;
+const CORRUPT: u8 = 3;
 
 /// A corruption-check message; `check` is a random id for one run of the check. Wire format:
 /// `128 | check u64 | step u8 | revision i64 | hash u32`.
@@ -29,12 +36,20 @@ pub(crate) enum Step {
 impl HashMessage {
     /// Decodes a message from another member; `None` if it is of another kind.
     pub fn decode(message: &[u8]) -> Option<Self> {
-        let mut rest = message.strip_prefix(&[KIND]).filter(|rest| rest.len() >= 8 + 1 + 8 + 4)?;
-        let check = rest.get_u64_le();
-        let step = match (rest.get_u8(), rest.get_i64_le(), rest.get_u32_le()) {
-            (1, revision, _) => Step::Request { revision },
-            (2, compact_revision, hash) => Step::Reply { compact_revision, hash },
-            (3, ..) => Step::Corrupt,
+        let mut fields = message.strip_prefix(&[KIND])?;
+        if fields.len() < FIELDS_BYTES {
+            return None;
+        }
+
+        let check = fields.get_u64_le();
+        let step = fields.get_u8();
+        let revision = fields.get_i64_le();
+        let hash = fields.get_u32_le();
+
+        let step = match step {
+            REQUEST => Step::Request { revision },
+            REPLY => Step::Reply { compact_revision: revision, hash },
+            CORRUPT => Step::Corrupt,
             _ => return None,
         };
         Some(Self { check, step })
@@ -43,10 +58,11 @@ impl HashMessage {
     /// Sends the message to another member.
     pub fn send(self, peers: &Peers, to: MemberId) {
         let (step, revision, hash) = match self.step {
-            Step::Request { revision } => (1, revision, 0),
-            Step::Reply { compact_revision, hash } => (2, compact_revision, hash),
-            Step::Corrupt => (3, 0, 0),
+            Step::Request { revision } => (REQUEST, revision, 0),
+            Step::Reply { compact_revision, hash } => (REPLY, compact_revision, hash),
+            Step::Corrupt => (CORRUPT, 0, 0),
         };
+
         let mut message = vec![KIND];
         message.put_u64_le(self.check);
         message.put_u8(step);

@@ -43,6 +43,7 @@ pub(super) async fn repeat(
     let interval = election_timeout / CHECKS_PER_TIMEOUT;
     loop {
         tokio::time::sleep(interval).await;
+
         let is_leader = published.leader() == Some(member);
         let mut heartbeats = peers.heartbeats.0.lock();
         heartbeats.retain(|_, (sent, _)| is_leader && sent.elapsed() < BUSY_TIMEOUTS_MAX * election_timeout);

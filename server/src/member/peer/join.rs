@@ -155,14 +155,22 @@ pub enum JoinError {
 }
 
 /// Requests the cluster description from all URLs in parallel. Leaves out the processes that are not members yet.
-pub fn fetch_all(
+pub(super) fn fetch_all(
+    tls: &PeerTls,
+    urls: &[String],
+) -> Result<Vec<Result<ClusterInfo, FetchError>>, std::io::Error> {
+    let mut responses = fetch_each(tls, urls)?;
+    responses.retain(|response| !response.as_ref().is_ok_and(ClusterInfo::is_of_newcomer));
+    Ok(responses)
+}
+
+/// Requests the cluster description from all URLs in parallel. Returns one result for each URL, in their order.
+pub fn fetch_each(
     tls: &PeerTls,
     urls: &[String],
 ) -> Result<Vec<Result<ClusterInfo, FetchError>>, std::io::Error> {
     let fetch = |url| folkmoot_peer::fetch_cluster(tls, url, WITHIN);
-    let mut responses = block_on(join_all(urls.chunks(1).map(fetch)))?;
-    responses.retain(|response| !response.as_ref().is_ok_and(ClusterInfo::is_of_newcomer));
-    Ok(responses)
+    block_on(join_all(urls.chunks(1).map(fetch)))
 }
 
 /// Runs `work`, and then ends the tasks that it has spawned. Uses its own thread, because the caller may run inside a
@@ -184,10 +192,16 @@ pub fn block_on<T: Send>(work: impl Future<Output = T> + Send) -> Result<T, std:
 /// and also appears in `own_urls`. Neither test is enough alone: `own_name` may be paired with another member's URL by
 /// mistake, and `own_urls` may hold the default, `http://localhost:2380`, which another member may be using.
 fn urls_of_others(cluster: &InitialCluster, own_name: &str, own_urls: &[String]) -> Vec<String> {
-    let is_own = |name: &str, url: &String| name == own_name && own_urls.contains(url);
-    let all =
-        cluster.members.iter().flat_map(|member| member.peer_urls.iter().map(|url| (&member.name, url)));
-    all.filter(|(name, url)| !is_own(name, url)).map(|(_, url)| url.clone()).collect()
+    let mut urls = Vec::new();
+    for member in &cluster.members {
+        for url in &member.peer_urls {
+            let is_own = member.name == own_name && own_urls.contains(url);
+            if !is_own {
+                urls.push(url.clone());
+            }
+        }
+    }
+    urls
 }
 
 /// Finds the cluster to join, and this member's id in it.
@@ -216,10 +230,12 @@ fn choose(
         // The vote of this member must not complete the majority of an empty cluster.
         responses.retain(|response| response.as_ref().is_ok_and(has_data));
     }
+
     let known: Vec<ClusterInfo> =
         responses.iter().filter_map(|response| response.as_ref().ok()).cloned().collect();
     check_one_cluster(&known)?;
     check_name(&known, cluster, own_name)?;
+
     let (info, own) = find_own_id(responses, cluster, own_name)?;
     let has_served = |known: &ClusterInfo| {
         let served = |member: &MemberInfo| member.id == own && member.disk_id.is_some();
@@ -233,20 +249,29 @@ fn choose(
 }
 
 fn bootstrapped(id: MemberId, cluster: &InitialCluster, own_name: &str) -> JoinError {
-    let urls = cluster.member(own_name).map_or_else(String::new, |own| own.peer_urls.join(","));
-    JoinError::Bootstrapped { id, name: own_name.to_owned(), urls }
+    JoinError::Bootstrapped { id, name: own_name.to_owned(), urls: listed_urls(cluster, own_name).join(",") }
+}
+
+/// Returns the peer URLs that `--initial-cluster` lists under a name.
+fn listed_urls<'a>(cluster: &'a InitialCluster, name: &str) -> &'a [String] {
+    match cluster.member(name) {
+        Some(member) => &member.peer_urls,
+        None => &[],
+    }
 }
 
 /// Checks that no other member has this member's name. In `--initial-cluster`, two entries with the same name are
 /// merged into one member with both sets of URLs, so later checks would report a misleading error. A duplicate name is
 /// allowed if `--initial-cluster` lists the other member under a different name.
 fn check_name(known: &[ClusterInfo], cluster: &InitialCluster, own_name: &str) -> Result<(), JoinError> {
-    let given =
-        |member: &MemberInfo| cluster.members.iter().any(|one| set(&one.peer_urls) == set(&member.peer_urls));
+    let is_listed =
+        |member: &MemberInfo| cluster.members.iter().any(|one| same_urls(&one.peer_urls, &member.peer_urls));
     // A lagging peer may still list the removed member that this one replaces.
-    let removed = |id| known.iter().any(|info| info.removed.contains(&id));
+    let is_removed = |id| known.iter().any(|info| info.removed.contains(&id));
+
     let mut members = known.iter().flat_map(|info| &info.members);
-    let other = members.find(|member| member.name == own_name && !given(member) && !removed(member.id));
+    let other =
+        members.find(|member| member.name == own_name && !is_listed(member) && !is_removed(member.id));
     match other {
         Some(MemberInfo { id, peer_urls, .. }) => {
             Err(JoinError::NameTaken { name: own_name.to_owned(), id: *id, urls: peer_urls.join(",") })
@@ -255,8 +280,9 @@ fn check_name(known: &[ClusterInfo], cluster: &InitialCluster, own_name: &str) -
     }
 }
 
-fn set(urls: &[String]) -> BTreeSet<&String> {
-    urls.iter().collect()
+/// Returns whether two lists have the same URLs, in any order.
+fn same_urls(left: &[String], right: &[String]) -> bool {
+    BTreeSet::from_iter(left) == BTreeSet::from_iter(right)
 }
 
 fn find_own_id(
@@ -285,9 +311,10 @@ fn own_id(info: &ClusterInfo, cluster: &InitialCluster, own_name: &str) -> Resul
     if info.members.len() != cluster.members.len() {
         return Err(JoinError::CountUnequal { given: given(), expected: info.members.len() });
     }
+
     let mut own = None;
     for member in &info.members {
-        let found = cluster.members.iter().find(|one| set(&one.peer_urls) == set(&member.peer_urls));
+        let found = cluster.members.iter().find(|one| same_urls(&one.peer_urls, &member.peer_urls));
         match found {
             Some(found) if found.name == own_name => own = Some(member.id),
             Some(_) => {}
@@ -311,7 +338,10 @@ pub fn has_data(info: &ClusterInfo) -> bool {
 fn check_one_cluster(known: &[ClusterInfo]) -> Result<(), JoinError> {
     let mut ids = known.iter().filter(|info| has_data(info)).map(|info| info.cluster_id);
     let Some(first) = ids.next() else { return Ok(()) };
-    ids.find(|id| *id != first).map_or(Ok(()), |second| Err(JoinError::TwoClusters(first, second)))
+    match ids.find(|id| *id != first) {
+        Some(second) => Err(JoinError::TwoClusters(first, second)),
+        None => Ok(()),
+    }
 }
 
 /// The way in which an empty member enters a cluster.
@@ -340,7 +370,8 @@ pub fn admission(
         known.iter().filter(|info| !info.members.is_empty()).cloned().partition(has_data);
     if used.is_empty() {
         blank.retain(|info| !is_earlier(info, token));
-        return check_new(&blank, cluster, own_name, identity).map(|()| Admission::Found);
+        check_new(&blank, cluster, own_name, identity)?;
+        return Ok(Admission::Found);
     }
 
     check_one_cluster(&used)?;
@@ -350,10 +381,9 @@ pub fn admission(
         Err(JoinError::Awaited { id, .. }) => id,
         Err(error) => return Err(error),
     };
-    let listed =
-        |id| used.iter().find_map(|info| Some((info, info.members.iter().find(|one| one.id == id)?)));
-    let Some((info, own)) = listed(member_id) else {
-        let urls = cluster.member(own_name).map_or_else(String::new, |own| own.peer_urls.join(","));
+
+    let Some((info, own)) = find_member(&used, member_id) else {
+        let urls = listed_urls(cluster, own_name).join(",");
         return Err(JoinError::Unlisted { cluster: cluster_id, name: own_name.to_owned(), urls });
     };
     // Only initial members have a name before their first start.
@@ -363,15 +393,24 @@ pub fn admission(
 
     // As a founder, this member could form a majority with one that has lost its data and has been created again.
     let has_emptied_founder = blank.iter().any(|other| match other.standing {
-        Standing::Blank(id) => listed(id).is_some_and(|(_, member)| member.disk_id.is_some()),
+        Standing::Blank(id) => find_member(&used, id).is_some_and(|(_, member)| member.disk_id.is_some()),
         _ => false,
     });
+
     // Restores and imports have other ids than the flags give, and their logs do not start from an empty store.
     let place = DirIdentity { cluster_id, member_id };
     if place == identity && !has_emptied_founder {
         return Ok(Admission::Found);
     }
     Ok(Admission::Join(place, info.clone()))
+}
+
+/// Returns the first response that lists a member, and the member's entry in it.
+fn find_member(responses: &[ClusterInfo], id: MemberId) -> Option<(&ClusterInfo, &MemberInfo)> {
+    responses.iter().find_map(|info| {
+        let member = info.members.iter().find(|member| member.id == id)?;
+        Some((info, member))
+    })
 }
 
 /// Checks that a member that has only the first rows of a new cluster fits the members with data.
@@ -382,6 +421,7 @@ pub fn check_blank(responses: &[Response<'_>], own: DirIdentity, disk_id: u64) -
     let is_own =
         |member: &MemberInfo| member.id == own.member_id && member.disk_id.is_none_or(|id| id == disk_id);
     let fits = |info: &ClusterInfo| info.cluster_id == own.cluster_id && info.members.iter().any(is_own);
+
     for (member, response) in responses {
         if response.as_ref().is_ok_and(|info| has_data(info) && !fits(info)) {
             return Err(JoinError::CreatedEmpty { name: member.name.clone() });
@@ -390,6 +430,7 @@ pub fn check_blank(responses: &[Response<'_>], own: DirIdentity, disk_id: u64) -
     Ok(())
 }
 
+/// Returns whether a response is from an earlier cluster: one with another token than the `given` one.
 fn is_earlier(info: &ClusterInfo, given: Option<&str>) -> bool {
     given.is_some_and(|token| !info.token.is_empty() && info.token != token)
 }
@@ -403,12 +444,13 @@ fn check_new(
     own_name: &str,
     identity: DirIdentity,
 ) -> Result<(), JoinError> {
-    let own_urls = cluster.member(own_name).map_or(&[][..], |own| &own.peer_urls);
+    let own_urls = listed_urls(cluster, own_name);
     let mut awaited = None;
     for info in known {
         let at_own_url = |member: &&MemberInfo| member.peer_urls.iter().any(|url| own_urls.contains(url));
         let has_own_id = |member: &&MemberInfo| member.id == identity.member_id;
         let own = info.members.iter().find(at_own_url).or_else(|| info.members.iter().find(has_own_id));
+
         match own {
             Some(own) if own.disk_id.is_some() || !own.client_urls.is_empty() => {
                 return Err(bootstrapped(own.id, cluster, own_name));
@@ -427,7 +469,11 @@ fn check_new(
             _ => {}
         }
     }
-    awaited.map_or(Ok(()), Err)
+
+    match awaited {
+        Some(error) => Err(error),
+        None => Ok(()),
+    }
 }
 
 #[cfg(test)]

@@ -67,6 +67,7 @@ impl AddressBook {
         older.retain(|url| !urls.contains(url));
         urls.extend(older);
         urls.truncate(MORE_URLS_MAX);
+
         known.more_urls.insert(member, urls);
         known.publish(handle);
     }
@@ -85,15 +86,20 @@ impl Addresses {
         let Self { rows, removed, others, more_urls } = self;
         others.retain(|one| rows.iter().all(|row| row.id != one.id) && !removed.contains(&one.id));
         for member in rows.iter().chain(others.iter()) {
-            more_urls.entry(member.id).and_modify(|urls| urls.retain(|url| !member.urls.contains(url)));
+            if let Some(urls) = more_urls.get_mut(&member.id) {
+                urls.retain(|url| !member.urls.contains(url));
+            }
         }
+
         handle.set_members(self.all(), &self.removed);
     }
 
     fn all(&self) -> Vec<PeerMember> {
         let mut all: Vec<_> = self.rows.iter().chain(&self.others).cloned().collect();
         for member in &mut all {
-            member.urls.extend(self.more_urls.get(&member.id).into_iter().flatten().cloned());
+            if let Some(more_urls) = self.more_urls.get(&member.id) {
+                member.urls.extend_from_slice(more_urls);
+            }
         }
         all
     }
@@ -110,8 +116,9 @@ pub(super) enum UrlEvent {
 impl UrlEvent {
     /// Decodes a message from another member; `None` if it is of another kind.
     pub fn decode(from: MemberId, message: &[u8]) -> Option<Self> {
-        let lines = std::str::from_utf8(message.strip_prefix(&[URLS_KIND])?).ok()?.lines();
-        let urls = lines.filter(|url| url.len() <= MemberInfo::TEXT_BYTES_MAX).take(MORE_URLS_MAX);
+        let body = message.strip_prefix(&[URLS_KIND])?;
+        let text = std::str::from_utf8(body).ok()?;
+        let urls = text.lines().filter(|url| url.len() <= MemberInfo::TEXT_BYTES_MAX).take(MORE_URLS_MAX);
         Some(Self::Reported(from, urls.map(str::to_owned).collect()))
     }
 }
@@ -123,7 +130,9 @@ pub(super) async fn exchange_urls(peers: Peers, me: MemberId, mut events: mpsc::
         match event {
             UrlEvent::Connected(peer) => {
                 if let Some(own) = peers.address_book.all().iter().find(|member| member.id == me) {
-                    peers.send(peer, [&[URLS_KIND], own.urls.join("\n").as_bytes()].concat().into());
+                    let text = own.urls.join("\n");
+                    let message = [&[URLS_KIND], text.as_bytes()].concat();
+                    peers.send(peer, message.into());
                 }
             }
             UrlEvent::Reported(peer, urls) => peers.add_urls(peer, urls),
@@ -157,6 +166,7 @@ async fn look_up_member(peers: &Peers, cluster_id: ClusterId, tls: &PeerTls, unk
             return;
         }
     }
+
     tracing::warn!(
         "remote-peer-id" = %unknown_member,
         "connection from a member that no known member lists; if all other members were replaced, remove \

@@ -37,7 +37,7 @@ pub use disks::KnownDisks;
 pub use hash_message::HashMessage;
 pub(crate) use hash_message::Step;
 use heartbeats::Heartbeats;
-pub(crate) use join::fetch_all;
+pub(crate) use join::fetch_each;
 pub use join::{Admission, JoinError, admission, block_on, check_blank, find_cluster, has_data};
 pub use member_lookup::peer_members;
 use member_lookup::{AddressBook, URL_EVENTS_MAX, UrlEvent};
@@ -59,6 +59,10 @@ pub struct Peers {
 
 /// Length of the queue of connections that are not accepted yet.
 const BACKLOG: u32 = 1024;
+/// Threads of the transport for blocking work.
+const BLOCKING_THREADS_MAX: usize = 4;
+/// Frames that may wait for one peer.
+const QUEUE_FRAMES_MAX: usize = 65_536;
 
 /// A bound socket that does not listen yet.
 pub struct PeerSocket {
@@ -116,6 +120,7 @@ impl PeersThread {
             handle.shutdown().await;
             stop.send_replace(true);
         });
+
         // If the thread panicked, the panic has already been reported to `FatalHandler`.
         let _ = thread.join();
     }
@@ -136,11 +141,12 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
     let disks = Arc::new(setup.disks);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .max_blocking_threads(4)
+        .max_blocking_threads(BLOCKING_THREADS_MAX)
         .thread_name("peers-files")
         .build()
         .map_err(StartError::Thread)?;
     let listeners = listen(setup.sockets, setup.acceptor.as_ref(), runtime.handle())?;
+
     let (unknown_members, unknown_members_seen) = watch::channel(None);
     let (url_events, received_url_events) = mpsc::channel(URL_EVENTS_MAX);
     let turns = Arc::new(Turns::default());
@@ -157,26 +163,24 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
         fatal_handler: fatal_handler.clone(),
         metrics: Arc::clone(&metrics),
     };
+
     let mut config = PeerConfig::new(setup.dir.snap_dir());
-    config.queue_frames_max = 65_536;
+    config.queue_frames_max = QUEUE_FRAMES_MAX;
     config.tls = tls.clone();
+    let describe_cluster = {
+        let published = Arc::clone(&published);
+        let disks = Arc::clone(&disks);
+        move || describe(identity, &published, &disks, reported_token(&engine))
+    };
     let handle = PeerHandle::start(
         config,
         identity,
         listeners,
         runtime.handle().clone(),
         move |event| events.take(event),
-        {
-            let published = Arc::clone(&published);
-            let disks = Arc::clone(&disks);
-            move || {
-                // Loading the token fails while a snapshot is being installed. Report an empty token in that case.
-                let token = load_cluster_token(engine.as_ref()).ok();
-                let token = token.filter(|token| token.len() <= MemberInfo::TEXT_BYTES_MAX);
-                describe(identity, &published, &disks, token.unwrap_or_default())
-            }
-        },
+        describe_cluster,
     )?;
+
     let peers = Peers {
         handle: handle.clone(),
         snapshots,
@@ -186,9 +190,11 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
         disks,
         metrics,
     };
+
     runtime.spawn(member_lookup::exchange_urls(peers.clone(), identity.member, received_url_events));
     runtime.spawn(heartbeats::repeat(peers.clone(), identity.member, published, setup.election_timeout));
     runtime.spawn(member_lookup::run(peers.clone(), identity.cluster, tls, unknown_members_seen));
+
     let (stop, mut stopped) = watch::channel(false);
     let runtime_handle = runtime.handle().clone();
     let work = move || {
@@ -225,6 +231,15 @@ pub fn standing(id: MemberId, published: &Published) -> Standing {
     Standing::of_member(id, Term(published.term()), LogIndex(published.applied()), is_restored)
 }
 
+/// Returns the cluster token, or an empty text if the token is too long or cannot be loaded. Loading fails while a
+/// snapshot is being installed.
+fn reported_token(engine: &EngineSlot) -> String {
+    match load_cluster_token(engine) {
+        Ok(token) if token.len() <= MemberInfo::TEXT_BYTES_MAX => token,
+        _ => String::new(),
+    }
+}
+
 /// Builds the cluster description that is served to joining members, from this member's local state.
 fn describe(me: Identity, published: &Published, disks: &KnownDisks, token: String) -> ClusterInfo {
     let members = published.members();
@@ -249,6 +264,7 @@ fn describe(me: Identity, published: &Published, disks: &KnownDisks, token: Stri
     }
 }
 
+/// Passes the events of the transport to the parts of the member that handle them.
 struct Events {
     turns: Arc<Turns>,
     url_events: mpsc::Sender<UrlEvent>,
@@ -266,25 +282,7 @@ struct Events {
 impl Events {
     fn take(&self, event: Event) -> Flow {
         match event {
-            Event::Message { from, bytes } => {
-                self.metrics.peers.of(from).received_bytes.add(bytes.len() as u64);
-                if let Some(message) = HashMessage::decode(&bytes) {
-                    // Dropping the message when the queue is full is safe: any peer message may be lost.
-                    let _ = self.hash_messages.try_send((from, message));
-                    return Flow::Continue;
-                }
-                if self.turns.receive(from, &bytes) {
-                    return Flow::Continue;
-                }
-                if let Some(event) = UrlEvent::decode(from, &bytes) {
-                    let _ = self.url_events.try_send(event);
-                    return Flow::Continue;
-                }
-                return match self.inbox.peer(from, bytes) {
-                    true => Flow::Continue,
-                    false => Flow::Pause,
-                };
-            }
+            Event::Message { from, bytes } => return self.route_message(from, bytes),
             Event::Unreachable { peer } => {
                 self.metrics.peers.of(peer).send_failures.increment();
                 self.inbox.complete(Input::PeerUnreachable { peer });
@@ -334,31 +332,55 @@ impl Events {
                 }
                 peer.snapshots_received.increment();
             }
-            Event::SnapshotSent { to, id, outcome } => {
-                match &outcome {
-                    Ok(()) => tracing::info!("remote-peer-id" = %to, "sent merged snapshot"),
-                    Err(error) => {
-                        tracing::warn!("remote-peer-id" = %to, %error, "failed to send merged snapshot");
-                    }
-                }
-                self.metrics.peers.of(to).snapshot_ended(outcome.is_ok());
-                let id = SnapshotId(id);
-                if let Err(SnapshotError::Refused(Refusal::BadSnapshot(reason))) = &outcome {
-                    if *reason == StorageError::ArchiveNeeded.to_string() {
-                        self.snapshots.use_archives(true);
-                        self.inbox.complete(Input::SnapshotUnusable { id });
-                    } else {
-                        self.snapshots.suspect(id, &self.fatal_handler);
-                    }
-                }
-                if outcome.is_ok() {
-                    self.snapshots.use_archives(false);
-                }
-                self.snapshots.sent(id);
-                self.inbox.complete(Input::SnapshotSent { to, id, ok: outcome.is_ok() });
-            }
+            Event::SnapshotSent { to, id, outcome } => self.end_transfer(to, SnapshotId(id), &outcome),
         }
         Flow::Continue
+    }
+
+    /// Passes a message to the core, unless it belongs to one of the server's own protocols.
+    fn route_message(&self, from: MemberId, bytes: Bytes) -> Flow {
+        self.metrics.peers.of(from).received_bytes.add(bytes.len() as u64);
+
+        if let Some(message) = HashMessage::decode(&bytes) {
+            // Dropping the message when the queue is full is safe: any peer message may be lost.
+            let _ = self.hash_messages.try_send((from, message));
+            return Flow::Continue;
+        }
+        if self.turns.receive(from, &bytes) {
+            return Flow::Continue;
+        }
+        if let Some(event) = UrlEvent::decode(from, &bytes) {
+            let _ = self.url_events.try_send(event);
+            return Flow::Continue;
+        }
+
+        let core_keeps_up = self.inbox.peer(from, bytes);
+        if core_keeps_up { Flow::Continue } else { Flow::Pause }
+    }
+
+    /// Records the outcome of sending a snapshot, and reports it to the core.
+    fn end_transfer(&self, to: MemberId, id: SnapshotId, outcome: &Result<(), SnapshotError>) {
+        match outcome {
+            Ok(()) => tracing::info!("remote-peer-id" = %to, "sent merged snapshot"),
+            Err(error) => tracing::warn!("remote-peer-id" = %to, %error, "failed to send merged snapshot"),
+        }
+        self.metrics.peers.of(to).snapshot_ended(outcome.is_ok());
+
+        match outcome {
+            Ok(()) => self.snapshots.use_archives(false),
+            Err(SnapshotError::Refused(Refusal::BadSnapshot(reason))) => {
+                if *reason == StorageError::ArchiveNeeded.to_string() {
+                    self.snapshots.use_archives(true);
+                    self.inbox.complete(Input::SnapshotUnusable { id });
+                } else {
+                    self.snapshots.suspect(id, &self.fatal_handler);
+                }
+            }
+            Err(_) => {}
+        }
+
+        self.snapshots.sent(id);
+        self.inbox.complete(Input::SnapshotSent { to, id, ok: outcome.is_ok() });
     }
 }
 

@@ -52,6 +52,7 @@ pub fn wait_for_contacts(
             if let Some(info) = known.find(|info| info.cluster_id == cluster_id && !info.members.is_empty()) {
                 return info;
             }
+
             tracing::warn!("cluster-id" = %cluster_id, "cannot finish joining, waiting for a member of the cluster");
             tokio::time::sleep(LOG_INTERVAL).await;
         }

@@ -15,7 +15,7 @@ use folkmoot_peer::SnapshotToSend;
 use folkmoot_storage::{EngineKind, StorageError, snapshot};
 use parking_lot::Mutex;
 
-use crate::member::{FatalHandler, Inbox};
+use crate::member::{FatalHandler, Inbox, spawn_thread};
 
 /// Rate limit for sending a snapshot. At this rate 10 GB take under two minutes, and the leader still has disk and
 /// network capacity for its other work.
@@ -23,7 +23,9 @@ const BYTES_PER_SECOND: u64 = 96 << 20;
 
 struct StoredSnapshot {
     dir: PathBuf,
+    /// Number of running transfers.
     sending: usize,
+    /// Whether the core has released the copy.
     dropped: bool,
     /// Whether a receiver has failed to read the copy. The first such failure triggers a local verification.
     suspected: bool,
@@ -93,10 +95,11 @@ impl SnapshotTable {
 
     fn release(&self, id: SnapshotId, change: impl FnOnce(&mut StoredSnapshot)) {
         let mut copies = self.copies.lock();
-        copies.entry(id).and_modify(change);
-        if copies.get(&id).is_some_and(|copy| copy.dropped && copy.sending == 0)
-            && let Some(copy) = copies.remove(&id)
-        {
+        let Some(copy) = copies.get_mut(&id) else { return };
+        change(copy);
+
+        let is_unused = copy.dropped && copy.sending == 0;
+        if is_unused && let Some(copy) = copies.remove(&id) {
             // Delete on a separate thread: the caller may be the core thread, which must not block.
             std::thread::spawn(move || remove(&copy.dir));
         }
@@ -122,6 +125,7 @@ impl SnapshotTable {
             }
             remove(&dir);
         })?;
+
         let staged = SnapshotId(self.last_staged.fetch_add(1, Ordering::Relaxed) + 1);
         self.staged.lock().insert(staged, dir);
         inbox.complete(Input::SnapshotArrived { from, message, staged, position });
@@ -140,6 +144,7 @@ impl SnapshotTable {
             copy.sending += 1;
             copy.dir.clone()
         };
+
         let table = Arc::clone(self);
         let thread_fatal_handler = fatal_handler.clone();
         let work = move || match snapshot::verify(&dir) {
@@ -153,9 +158,8 @@ impl SnapshotTable {
                 )
             }
         };
-        if let Err(error) =
-            crate::member::spawn_thread("snapshot", fatal_handler, work, move || table.sent(id))
-        {
+
+        if let Err(error) = spawn_thread("snapshot", fatal_handler, work, move || table.sent(id)) {
             tracing::error!(%error, "cannot start a thread to verify a rejected snapshot");
             self.sent(id);
         }

@@ -32,7 +32,9 @@ pub struct Turns(Mutex<BTreeMap<MemberId, (u64, Instant)>>);
 impl Turns {
     /// Records a message of another member. Returns `false` if it is no announcement.
     pub(super) fn receive(&self, from: MemberId, message: &[u8]) -> bool {
-        let Some(ticket) = message.strip_prefix(&[KIND]).and_then(<[u8]>::first_chunk) else { return false };
+        let Some(body) = message.strip_prefix(&[KIND]) else { return false };
+        let Some(ticket) = body.first_chunk() else { return false };
+
         match u64::from_le_bytes(*ticket) {
             FINISHED => self.0.lock().remove(&from),
             ticket => self.0.lock().insert(from, (ticket, Instant::now())),
@@ -43,9 +45,11 @@ impl Turns {
     /// Waits for this member's turn, and runs `work`. Only one task of a member may call it at a time.
     pub async fn run<T>(&self, node: &NodeHandle, work: impl Future<Output = T>) -> T {
         let heartbeat = Duration::from_millis(node.settings().config.heartbeat_ms);
+        let valid_for = VALID_HEARTBEATS * heartbeat;
+
         let ticket = self.draw();
         let mut heartbeats_left = if node.status().members().len() > 1 { LISTEN_HEARTBEATS } else { 0 };
-        while heartbeats_left > 0 || !self.is_first(ticket, node.member_id(), VALID_HEARTBEATS * heartbeat) {
+        while heartbeats_left > 0 || !self.is_first(ticket, node.member_id(), valid_for) {
             announce(node, ticket);
             tokio::time::sleep(heartbeat).await;
             heartbeats_left = heartbeats_left.saturating_sub(1);
@@ -62,7 +66,8 @@ impl Turns {
     }
 
     fn draw(&self) -> u64 {
-        self.0.lock().values().map(|(ticket, _)| *ticket).max().unwrap_or(WORKING) + 1
+        let highest = self.0.lock().values().map(|(ticket, _)| *ticket).max();
+        highest.unwrap_or(WORKING) + 1
     }
 
     fn is_first(&self, ticket: u64, member: MemberId, valid_for: Duration) -> bool {

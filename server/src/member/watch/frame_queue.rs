@@ -55,11 +55,14 @@ impl FrameQueue {
     /// Adds frames and wakes the stream.
     pub fn put(self: &Arc<Self>, frames: Vec<WatchFrame>) {
         self.wake_queue.pending_events.fetch_add(event_count(&frames), Ordering::Relaxed);
+
         let mut state = self.state.lock();
-        let bytes = state.charge.bytes() + frames.iter().map(WatchFrame::memory_bytes).sum::<usize>();
+        let added_bytes: usize = frames.iter().map(WatchFrame::memory_bytes).sum();
+        let bytes = state.charge.bytes() + added_bytes;
         state.charge.set(bytes);
         state.frames.extend(frames);
         drop(state);
+
         self.wake_queue.wake(self);
     }
 
@@ -74,6 +77,7 @@ impl FrameQueue {
         state.unseen_requests -= 1;
         let reads_again = state.unseen_requests + 1 == UNSEEN_REQUESTS_MAX;
         drop(state);
+
         if reads_again {
             self.wake_queue.wake(self);
         }
@@ -102,6 +106,7 @@ impl FrameQueue {
         if state.ended {
             return Poll::Ready((Polled::Ended, true));
         }
+
         match &mut state.waker {
             Some(waker) => waker.clone_from(cx.waker()),
             waker => *waker = Some(cx.waker().clone()),
@@ -151,9 +156,10 @@ impl WakeQueue {
     fn wake(&self, frame_queue: &Arc<FrameQueue>) {
         let mut frame_queues = self.frame_queues.lock();
         frame_queues.push(Arc::clone(frame_queue));
-        let first = frame_queues.len() == 1;
+        let is_first = frame_queues.len() == 1;
         drop(frame_queues);
-        if first {
+
+        if is_first {
             self.notify.notify_one();
         }
     }

@@ -13,7 +13,7 @@ use folkmoot_core::error::Fatal;
 use folkmoot_core::event::EventBatch;
 use folkmoot_core::types::Instant64;
 use folkmoot_core::watch::{CreateRequest, Hub, HubStats, StreamId};
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::frame_queue::FrameQueue;
 use crate::limits::{Limit, limited_for};
@@ -33,7 +33,7 @@ const IDLE_MAX: Duration = Duration::from_secs(3600);
 enum Input {
     Publish(Arc<EventBatch>),
     Compacted(i64),
-    Restored(i64, i64),
+    Restored { revision: i64, compact_revision: i64 },
     EndAll,
     Open(StreamId, Arc<FrameQueue>),
     Close(StreamId),
@@ -41,6 +41,15 @@ enum Input {
     Cancel(StreamId, i64),
     Progress(StreamId),
     Sent(StreamId, usize),
+}
+
+/// The time at which a report of sent frames wakes the hub thread.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wake {
+    Now,
+    /// Only if a watcher lags, because that watcher may be waiting for space in the stream's outbox (its buffer of
+    /// unsent frames).
+    IfLagging,
 }
 
 /// Sends inputs to the hub thread. Cheap to clone.
@@ -77,12 +86,11 @@ impl HubHandle {
         let mut queue = self.shared.queue.lock();
         queue.inputs.extend(batches.drain(..).map(Input::Publish));
         let backlog_bytes = self.shared.backlog_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let watched = self.shared.watcher_count.load(Ordering::Acquire) > 0;
-        let many = queue.inputs.len() >= UNWATCHED_BATCHES_MAX || backlog_bytes >= UNWATCHED_BYTES_MAX;
-        if watched || many {
-            queue.urgent = true;
-            drop(queue);
-            self.shared.filled.notify_one();
+
+        let is_watched = self.shared.watcher_count.load(Ordering::Acquire) > 0;
+        let is_long = queue.inputs.len() >= UNWATCHED_BATCHES_MAX || backlog_bytes >= UNWATCHED_BYTES_MAX;
+        if is_watched || is_long {
+            self.wake_thread(queue);
         }
     }
 
@@ -104,11 +112,9 @@ impl HubHandle {
     /// Reports that a snapshot replaced the store.
     pub fn restored(&self, revision: i64, compact_revision: i64) {
         let mut queue = self.shared.queue.lock();
-        queue.inputs.push(Input::Restored(revision, compact_revision));
+        queue.inputs.push(Input::Restored { revision, compact_revision });
         queue.stored = revision;
-        queue.urgent = true;
-        drop(queue);
-        self.shared.filled.notify_one();
+        self.wake_thread(queue);
     }
 
     /// Ends all streams, because this member's state is corrupt.
@@ -131,10 +137,9 @@ impl HubHandle {
             frame_queue.end();
             return id;
         }
+
         queue.inputs.push(Input::Open(id, frame_queue));
-        queue.urgent = true;
-        drop(queue);
-        self.shared.filled.notify_one();
+        self.wake_thread(queue);
         id
     }
 
@@ -158,15 +163,12 @@ impl HubHandle {
         self.push(Input::Progress(stream));
     }
 
-    /// Reports that the stream took `bytes` of frames. Wakes the thread if `wake_now` is set or if a watcher lags,
-    /// because that watcher may be waiting for space in the stream's outbox (its buffer of unsent frames).
-    pub fn sent(&self, stream: StreamId, bytes: usize, wake_now: bool) {
+    /// Reports that the stream took `bytes` of frames.
+    pub(super) fn sent(&self, stream: StreamId, bytes: usize, wake: Wake) {
         let mut queue = self.shared.queue.lock();
         queue.inputs.push(Input::Sent(stream, bytes));
-        if wake_now || self.shared.lagging.load(Ordering::Acquire) {
-            queue.urgent = true;
-            drop(queue);
-            self.shared.filled.notify_one();
+        if wake == Wake::Now || self.shared.lagging.load(Ordering::Acquire) {
+            self.wake_thread(queue);
         }
     }
 
@@ -179,6 +181,11 @@ impl HubHandle {
     fn push(&self, input: Input) {
         let mut queue = self.shared.queue.lock();
         queue.inputs.push(input);
+        self.wake_thread(queue);
+    }
+
+    /// Marks the queued inputs as urgent, unlocks the queue, and wakes the thread.
+    fn wake_thread(&self, mut queue: MutexGuard<'_, Queue>) {
         queue.urgent = true;
         drop(queue);
         self.shared.filled.notify_one();
@@ -197,14 +204,12 @@ impl HubHandle {
     /// Waits for urgent input or the deadline `until`, then takes all queued inputs. Returns `false` once stopped.
     fn take(&self, until: Instant, inputs: &mut Vec<Input>, stored: &mut i64) -> bool {
         let mut queue = self.shared.queue.lock();
-        loop {
-            if queue.closed || queue.urgent {
-                break;
-            }
+        while !queue.closed && !queue.urgent {
             if self.shared.filled.wait_until(&mut queue, until).timed_out() {
                 break;
             }
         }
+
         queue.urgent = false;
         std::mem::swap(&mut queue.inputs, inputs);
         *stored = queue.stored;
@@ -238,6 +243,7 @@ impl HubThread {
         for frame_queue in frame_queues.values() {
             frame_queue.end();
         }
+
         // Also end the streams whose `Open` is still queued: they are not in `frame_queues`.
         let mut inputs = Vec::new();
         let mut stored = 0;
@@ -258,16 +264,15 @@ impl HubThread {
         let mut inputs = Vec::new();
         let mut stored = 0;
         // Whether lagging watchers have more to read; queued inputs come first.
-        let mut more = false;
+        let mut has_more_work = false;
+
         loop {
-            let until = match std::mem::take(&mut more) {
-                true => Instant::now(),
-                false if hub.is_contended() => Instant::now() + CONTENDED_POLL,
-                false => hub.next_tick().map_or_else(|| Instant::now() + IDLE_MAX, clock::to_instant),
-            };
+            let until = if has_more_work { Instant::now() } else { next_wakeup(hub) };
+            has_more_work = false;
             if !self.handle.take(until, &mut inputs, &mut stored) {
                 return Ok(());
             }
+
             let mut published_bytes = 0;
             for input in inputs.drain(..) {
                 if let Input::Publish(batch) = &input {
@@ -277,22 +282,36 @@ impl HubThread {
             }
             hub.stored(stored);
             self.handle.shared.backlog_bytes.fetch_sub(published_bytes, Ordering::Relaxed);
+
             let now = clock::now();
             hub.tick(now);
             close_stalled(hub, frame_queues, now);
             deliver(hub, frame_queues);
+
             while hub.work(WORK_BYTES)? {
                 deliver(hub, frame_queues);
                 if self.handle.has_urgent() {
-                    more = true;
+                    has_more_work = true;
                     break;
                 }
             }
             deliver(hub, frame_queues);
+
             let stats = hub.stats();
             *self.handle.shared.stats.lock() = stats;
             self.handle.set_needs(stats.watcher_count, stats.cursor_count > 0);
         }
+    }
+}
+
+/// Returns the time at which the hub has work without any input.
+fn next_wakeup(hub: &Hub) -> Instant {
+    if hub.is_contended() {
+        return Instant::now() + CONTENDED_POLL;
+    }
+    match hub.next_tick() {
+        Some(tick) => clock::to_instant(tick),
+        None => Instant::now() + IDLE_MAX,
     }
 }
 
@@ -306,10 +325,11 @@ fn follow(
             frame_queue.request_seen();
         }
     };
+
     match input {
         Input::Publish(batch) => hub.publish(batch)?,
         Input::Compacted(revision) => hub.compacted(revision),
-        Input::Restored(revision, compact_revision) => hub.reset(revision, compact_revision),
+        Input::Restored { revision, compact_revision } => hub.reset(revision, compact_revision),
         Input::EndAll => {
             for (stream, frame_queue) in frame_queues.drain() {
                 hub.close_stream(stream);
@@ -347,6 +367,7 @@ fn close_stalled(hub: &mut Hub, frame_queues: &mut HashMap<StreamId, Arc<FrameQu
     let sent_bytes = |stream| {
         frame_queues.get(&stream).map_or(0, |queue| queue.usage().sent_bytes.load(Ordering::Relaxed))
     };
+
     for stream in hub.close_stalled(now, sent_bytes) {
         let Some(frame_queue) = frame_queues.remove(&stream) else { continue };
         limited_for(Limit::WatchBuffers, frame_queue.usage().peer);

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use folkmoot_core::watch::{CreateRequest, StreamId, WatchFrame};
 
 use super::frame_queue::{FrameQueue, Polled, WakeQueue};
-use super::hub_thread::HubHandle;
+use super::hub_thread::{HubHandle, Wake};
 use crate::limits::current_usage;
 
 /// Consumed frames are acknowledged to the hub in batches of about this many bytes, so that a fast client rarely wakes
@@ -57,13 +57,15 @@ impl WatchStream {
     pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<WatchFrame>> {
         // A large frame stays in the transport's memory, and so counts as unsent, until the transport polls again.
         if self.unreported_bytes >= REPORT_BYTES {
-            self.hub.sent(self.id, std::mem::take(&mut self.unreported_bytes), true);
+            self.hub.sent(self.id, std::mem::take(&mut self.unreported_bytes), Wake::Now);
         }
-        let Poll::Ready((found, last)) = self.frame_queue.poll(cx) else { return Poll::Pending };
-        let Polled::Frame(frame) = found else { return Poll::Ready(None) };
+
+        let Poll::Ready((polled, is_last)) = self.frame_queue.poll(cx) else { return Poll::Pending };
+        let Polled::Frame(frame) = polled else { return Poll::Ready(None) };
+
         self.unreported_bytes += frame.size_bytes();
-        if last && self.unreported_bytes < REPORT_BYTES {
-            self.hub.sent(self.id, std::mem::take(&mut self.unreported_bytes), false);
+        if is_last && self.unreported_bytes < REPORT_BYTES {
+            self.hub.sent(self.id, std::mem::take(&mut self.unreported_bytes), Wake::IfLagging);
         }
         Poll::Ready(Some(frame))
     }
