@@ -30,6 +30,9 @@ use super::hpack::{find_authority, put_string};
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Bytes of a frame header: length (3), type, flags, stream id (4).
 pub(super) const FRAME_HEADER_BYTES: usize = 9;
+/// Positions of the type and of the flags in a frame header.
+pub(super) const TYPE_AT: usize = 3;
+pub(super) const FLAGS_AT: usize = 4;
 /// Largest payload that a client may send: HTTP/2's initial value, which the server does not change.
 const FRAME_PAYLOAD_BYTES_MAX: usize = 16 << 10;
 /// Frame type of HEADERS. The two flags below change where its field block starts.
@@ -62,17 +65,20 @@ impl<S: AsyncRead + Unpin> AsyncRead for AnyAuthority<S> {
             if incoming.give(buf) || buf.remaining() == 0 {
                 return Poll::Ready(Ok(()));
             }
+
             let before = buf.filled().len();
             ready!(Pin::new(&mut *stream).poll_read(cx, buf))?;
             if incoming.passes() {
                 return Poll::Ready(Ok(()));
             }
+
             let new = &buf.filled()[before..];
             if new.is_empty() {
                 incoming.end();
                 incoming.give(buf);
                 return Poll::Ready(Ok(()));
             }
+
             incoming.take(new);
             buf.set_filled(before);
         }
@@ -129,7 +135,7 @@ enum Position {
 struct Incoming {
     position: Position,
     /// Whether the client has sent an invalid `:authority`.
-    followed: bool,
+    has_repaired: bool,
     /// The buffered part of the current frame. A HEADERS frame is buffered in full; for other frames, only the header
     /// is.
     held: Vec<u8>,
@@ -155,15 +161,19 @@ impl Incoming {
         if self.ready.is_empty() {
             return false;
         }
+
         let waiting = &self.ready[self.given..];
         let count = waiting.len().min(buf.remaining());
         buf.put_slice(&waiting[..count]);
         self.given += count;
+
         if self.given == self.ready.len() {
             self.given = 0;
             self.ready.clear();
             if self.passes() {
-                (self.ready, self.held) = (Vec::new(), Vec::new());
+                // The buffers are not needed again, so free their memory.
+                self.ready = Vec::new();
+                self.held = Vec::new();
             }
         }
         true
@@ -200,6 +210,7 @@ impl Incoming {
                 }
                 Position::Passing => bytes.len(),
             };
+
             let (passing, rest) = bytes.split_at(pass_count);
             self.ready.extend_from_slice(passing);
             bytes = rest;
@@ -214,22 +225,28 @@ impl Incoming {
         };
         let (taken, rest) = bytes.split_at(bytes.len().min(wanted - self.held.len()));
         self.held.extend_from_slice(taken);
+
         if self.held.len() < wanted {
             return rest;
         }
-        if wanted == FRAME_HEADER_BYTES {
+
+        let has_only_header = wanted == FRAME_HEADER_BYTES;
+        if has_only_header {
             let length = payload_length(&self.held);
-            if self.held[3] == HEADERS && (1..=FRAME_PAYLOAD_BYTES_MAX).contains(&length) {
+            let needs_payload =
+                self.held[TYPE_AT] == HEADERS && (1..=FRAME_PAYLOAD_BYTES_MAX).contains(&length);
+            if needs_payload {
                 return rest;
             }
             self.position = if length == 0 { Position::Frame } else { Position::Payload(length) };
         } else {
             if let Some(repaired) = repaired(&self.held) {
                 self.held = repaired;
-                self.followed = true;
+                self.has_repaired = true;
             }
-            self.position = if self.followed { Position::Frame } else { Position::Passing };
+            self.position = if self.has_repaired { Position::Frame } else { Position::Passing };
         }
+
         self.ready.append(&mut self.held);
         rest
     }
@@ -247,9 +264,11 @@ fn repaired(frame: &[u8]) -> Option<Vec<u8>> {
     if name.is_empty() || Authority::try_from(name.as_slice()).is_ok() {
         return None;
     }
+
     let mut repaired = frame[..fields.start + range.start].to_vec();
     put_string(&mut repaired, &stand_in(name));
     repaired.extend_from_slice(&frame[fields.start + range.end..]);
+
     let length = repaired.len() - FRAME_HEADER_BYTES;
     if length > FRAME_PAYLOAD_BYTES_MAX {
         return None;
@@ -260,11 +279,13 @@ fn repaired(frame: &[u8]) -> Option<Vec<u8>> {
 
 /// Returns the position of the fields in a HEADERS frame; `None` if the frame is too short for its flags.
 fn fields_of(frame: &[u8]) -> Option<Range<usize>> {
-    let flags = frame[4];
+    let flags = frame[FLAGS_AT];
     let mut start = FRAME_HEADER_BYTES;
     let mut end = frame.len();
+
     if flags & FLAG_PADDED != 0 {
-        end = end.checked_sub(usize::from(*frame.get(start)?))?;
+        let padding_bytes = usize::from(*frame.get(start)?);
+        end = end.checked_sub(padding_bytes)?;
         start += 1;
     }
     if flags & FLAG_PRIORITY != 0 {

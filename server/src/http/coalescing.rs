@@ -39,13 +39,16 @@ impl Load {
         if self.connections.len() < CONNECTIONS_MIN && !self.connections.contains(&connection) {
             self.connections.push(connection);
         }
+
         let elapsed = now - self.since;
         if elapsed < WINDOW {
             return None;
         }
+
         // A window that ends late has ended with a pause.
         let is_steady = elapsed < 2 * WINDOW && elapsed / self.calls <= CALL_INTERVAL_MAX;
         let coalesces = is_steady && self.connections.len() == CONNECTIONS_MIN;
+
         let before = std::mem::replace(self, Self { coalesces, ..Self::new(now) });
         (coalesces != before.coalesces).then_some(coalesces)
     }

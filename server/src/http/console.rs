@@ -19,6 +19,9 @@ use crate::config::console::{Connect, Console};
 use crate::limits::{Charge, Limit, limited_for};
 use crate::wire::{ResponseBody, plain_text};
 
+/// The limit on the body of a request is at least this, however low `--max-request-bytes` is.
+const BODY_LIMIT_BYTES_MIN: usize = 64 << 10;
+
 /// Returns whether a request is for the console. As in etcd, `/` does not exist for programs other than browsers.
 pub fn is_for_console<B>(request: &Request<B>) -> bool {
     match request.uri().path() {
@@ -38,13 +41,16 @@ pub async fn respond(
 ) -> Response<ResponseBody> {
     let (head, body) = request.into_parts();
     let usage = router.usage();
+
     // Values arrive in Base64.
-    let bytes_max = router.node().settings().config.max_request_bytes.saturating_mul(2).max(64 << 10);
+    let bytes_max =
+        router.node().settings().config.max_request_bytes.saturating_mul(2).max(BODY_LIMIT_BYTES_MIN);
     let mut charge = usage.charge(0);
     let body = match receive(body, bytes_max, router.node().limits().idle_timeout, &mut charge).await {
         Ok(body) => body,
         Err((status, text)) => return plain_text(status, format!("{text}\n")),
     };
+
     let address = usage.peer.map(|peer| peer.ip().to_canonical());
     let response =
         console.respond(Request::from_parts(head, body), address, connector(router.clone(), usage.peer));
@@ -68,6 +74,7 @@ async fn receive(
                 return Err((StatusCode::REQUEST_TIMEOUT, "request is incomplete, send it without a pause"));
             }
         };
+
         charge.usage().body_read(1, data.len());
         if received.len() + data.len() > bytes_max {
             return Err((StatusCode::PAYLOAD_TOO_LARGE, "request is too large, see --max-request-bytes"));
@@ -88,17 +95,13 @@ fn connector(router: Router, peer: Option<SocketAddr>) -> Connect {
         let (Ok(admitted), Ok(other_end)) = (admit(), admit()) else {
             return Err(io::Error::other("member has too many connections"));
         };
+
         let (own, other) = UnixStream::pair()?;
         own.set_nonblocking(true)?;
         let _inside = runtime.enter();
         let service = Arc::new(Service::new(Acceptor::plain(), Serves::Everything));
-        spawn_connection(
-            tokio::net::UnixStream::from_std(own)?.into(),
-            admitted,
-            service,
-            router.clone(),
-            other_end,
-        );
+        let socket = tokio::net::UnixStream::from_std(own)?.into();
+        spawn_connection(socket, admitted, service, router.clone(), other_end);
         Ok(other)
     })
 }

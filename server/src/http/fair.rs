@@ -55,12 +55,17 @@ fn all_need_turns() -> bool {
 /// Runs the tasks of one connection. A task is polled only after a recent check of the memory, because the memory thread
 /// can fall behind. It ends as soon as its connection is selected for closing, ahead of the thousands that are ready.
 #[derive(Clone)]
-pub struct Supervisor(Arc<(Arc<Usage>, Arc<MemoryMonitor>)>);
+pub struct Supervisor(Arc<Supervision>);
+
+struct Supervision {
+    usage: Arc<Usage>,
+    monitor: Arc<MemoryMonitor>,
+}
 
 impl Supervisor {
     /// Creates the supervisor of the connection with this account.
     pub fn new(usage: &Arc<Usage>, monitor: &Arc<MemoryMonitor>) -> Self {
-        Self(Arc::new((Arc::clone(usage), Arc::clone(monitor))))
+        Self(Arc::new(Supervision { usage: Arc::clone(usage), monitor: Arc::clone(monitor) }))
     }
 }
 
@@ -83,10 +88,11 @@ impl<F: Future<Output = ()>> Future for Supervised<F> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = self.project();
-        let (usage, monitor) = &*this.supervisor.0;
+        let Supervision { usage, monitor } = &*this.supervisor.0;
         if CHECKED_UNTIL.get() <= Instant::now() {
             CHECKED_UNTIL.set(monitor.check() + CHECK_GRACE);
         }
+
         if usage.is_closing() { Poll::Ready(()) } else { this.task.poll(cx) }
     }
 }
@@ -112,9 +118,12 @@ impl PollBudget {
         let mut has_turn = false;
         loop {
             let until_expensive = poll_fn(|cx| {
-                if !std::mem::take(&mut has_turn) && all_need_turns() {
+                // A turn is good for one poll.
+                let uses_turn = std::mem::take(&mut has_turn);
+                if !uses_turn && all_need_turns() {
                     return Poll::Ready(None);
                 }
+
                 self.0.store(0, Ordering::Relaxed);
                 let start = Instant::now();
                 match task.as_mut().poll(cx) {
@@ -128,6 +137,7 @@ impl PollBudget {
             if let Some(output) = until_expensive.await {
                 return output;
             }
+
             wait_for_turn(usage).await;
             has_turn = true;
         }
@@ -153,14 +163,17 @@ pub fn when_woken<F: Future>(future: F) -> impl Future<Output = F::Output> + Unp
     let mut future = Box::pin(future);
     let mut last = None::<Arc<WakeForwarder>>;
     poll_fn(move |cx| {
-        let relay = match &last {
-            Some(relay) if relay.task.will_wake(cx.waker()) => relay,
+        let forwarder = match &last {
+            Some(forwarder) if forwarder.task.will_wake(cx.waker()) => forwarder,
             _ => last.insert(Arc::new(WakeForwarder { is_woken: true.into(), task: cx.waker().clone() })),
         };
-        if !relay.is_woken.swap(false, Ordering::Acquire) {
+        let was_woken = forwarder.is_woken.swap(false, Ordering::Acquire);
+        if !was_woken {
             return Poll::Pending;
         }
-        future.as_mut().poll(&mut Context::from_waker(&Arc::clone(relay).into()))
+
+        let waker = Waker::from(Arc::clone(forwarder));
+        future.as_mut().poll(&mut Context::from_waker(&waker))
     })
 }
 

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
-use super::authority::{FRAME_HEADER_BYTES, HEADERS, PREFACE, payload_length};
+use super::authority::{FLAGS_AT, FRAME_HEADER_BYTES, HEADERS, PREFACE, TYPE_AT, payload_length};
 use super::fair::PollBudget;
 use crate::config::ClientLimits;
 use crate::limits::{Charge, Ending, Limit, Usage, limited_for};
@@ -30,6 +30,10 @@ const UNKNOWN_TYPES: u8 = 10;
 const FLAG_ACK: u8 = 0x1;
 const FLAG_END_STREAM: u8 = 0x1;
 const FLAG_END_HEADERS: u8 = 0x4;
+/// The highest bit of a stream id is reserved.
+const STREAM_ID_MASK: u32 = 0x7fff_ffff;
+/// A field counts as at least this many bytes towards the size limit of headers (RFC 9113, section 6.5.2).
+const FIELD_COUNTED_BYTES_MIN: usize = 32;
 
 /// Memory of a decoded header field without its text.
 pub(super) const FIELD_BYTES: usize = 160;
@@ -104,10 +108,12 @@ impl<S> FrameLimits<S> {
     }
 
     fn count_sent(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
-        if let Poll::Ready(Ok(bytes)) = written {
-            self.frames.usage.sent_bytes.fetch_add(bytes as u64, Relaxed);
-        } else if written.is_ready() {
-            self.frames.end(Ending::Broken);
+        match written {
+            Poll::Ready(Ok(bytes)) => {
+                self.frames.usage.sent_bytes.fetch_add(bytes as u64, Relaxed);
+            }
+            Poll::Ready(Err(_)) => self.frames.end(Ending::Broken),
+            Poll::Pending => {}
         }
         written
     }
@@ -124,10 +130,15 @@ impl Frames {
     /// Inspects the next bytes from the client.
     fn read(&mut self, mut bytes: &[u8]) -> Result<(), Limit> {
         self.usage.received_bytes.fetch_add(bytes.len() as u64, Relaxed);
-        if let Some(expected @ [_, ..]) = self.preface {
+
+        if let Some(expected) = self.preface
+            && !expected.is_empty()
+        {
             let (start, rest) = bytes.split_at(expected.len().min(bytes.len()));
-            (self.preface, bytes) = (expected.strip_prefix(start), rest);
+            self.preface = expected.strip_prefix(start);
+            bytes = rest;
         }
+
         while self.preface.is_some() && !bytes.is_empty() {
             if self.header_bytes < FRAME_HEADER_BYTES {
                 let (part, rest) = bytes.split_at(bytes.len().min(FRAME_HEADER_BYTES - self.header_bytes));
@@ -139,47 +150,69 @@ impl Frames {
                 }
                 self.frame_begins()?;
             }
+
             let skipped = self.payload_bytes.min(bytes.len());
             self.payload_bytes -= skipped;
             bytes = &bytes[skipped..];
             if self.payload_bytes == 0 {
-                self.header_bytes = 0;
-                if matches!(self.header[3], HEADERS | CONTINUATION) && self.header[4] & FLAG_END_HEADERS != 0
-                {
-                    (self.in_headers, self.headers_due) = (false, None);
-                }
+                self.frame_ends();
             }
         }
         Ok(())
     }
 
+    fn frame_type(&self) -> u8 {
+        self.header[TYPE_AT]
+    }
+
+    fn has_flag(&self, flag: u8) -> bool {
+        self.header[FLAGS_AT] & flag != 0
+    }
+
+    fn stream_id(&self) -> u32 {
+        let [.., a, b, c, d] = self.header;
+        u32::from_be_bytes([a, b, c, d]) & STREAM_ID_MASK
+    }
+
     fn frame_begins(&mut self) -> Result<(), Limit> {
         self.payload_bytes = payload_length(&self.header);
-        match self.header[3] {
+        match self.frame_type() {
             // Count frames of unknown type too. h2 discards them, but they stay in memory as long as they share a
             // buffer with unread data.
             DATA | UNKNOWN_TYPES.. => {
                 // The last frame of a stream is part of its call.
-                let is_extra = self.header[3] == DATA && self.header[4] & FLAG_END_STREAM == 0;
+                let is_extra = self.frame_type() == DATA && !self.has_flag(FLAG_END_STREAM);
                 let frames = self.usage.body_queued(is_extra.into(), self.payload_bytes);
                 self.slots.raise_to(frames * SLOT_BYTES);
             }
-            HEADERS => {
-                let [.., a, b, c, d] = self.header;
-                let stream = u32::from_be_bytes([a & 0x7f, b, c, d]);
-                if stream <= self.last_stream {
-                    // A field counts as at least 32 bytes (RFC 9113, section 6.5.2).
-                    self.trailers.set(self.trailers.bytes() + self.limits.header_bytes / 32 * FIELD_BYTES);
-                }
-                self.slots.raise_to(self.usage.open_calls() * SLOT_BYTES);
-                (self.in_headers, self.last_stream) = (true, stream.max(self.last_stream));
-            }
+            HEADERS => self.headers_begin(),
             GOAWAY => self.end(Ending::Goodbye),
             RST_STREAM => return self.count_reset(),
-            PING | SETTINGS if self.header[4] & FLAG_ACK == 0 => return self.count_ping(),
+            PING | SETTINGS if !self.has_flag(FLAG_ACK) => return self.count_ping(),
             _ => {}
         }
         Ok(())
+    }
+
+    fn headers_begin(&mut self) {
+        let stream = self.stream_id();
+        let are_trailers = stream <= self.last_stream;
+        if are_trailers {
+            let fields_max = self.limits.header_bytes / FIELD_COUNTED_BYTES_MIN;
+            self.trailers.set(self.trailers.bytes() + fields_max * FIELD_BYTES);
+        }
+        self.slots.raise_to(self.usage.open_calls() * SLOT_BYTES);
+
+        self.in_headers = true;
+        self.last_stream = stream.max(self.last_stream);
+    }
+
+    fn frame_ends(&mut self) {
+        self.header_bytes = 0;
+        if matches!(self.frame_type(), HEADERS | CONTINUATION) && self.has_flag(FLAG_END_HEADERS) {
+            self.in_headers = false;
+            self.headers_due = None;
+        }
     }
 
     /// Counts a ping against the flood limit. gRPC clients ping after each response to measure bandwidth, so a ping
@@ -189,6 +222,7 @@ impl Frames {
         let sent = self.usage.sent_bytes.load(Relaxed);
         let Streak { count, since, counter } = self.pings;
         let is_early = now - since < self.limits.ping_interval && sent - counter <= count * PING_REPLY_BYTES;
+
         self.pings = match is_early {
             true => Streak { count: count + 1, since: now, counter },
             false => Streak { count: 1, since: now, counter: sent },
@@ -204,8 +238,10 @@ impl Frames {
         if now - self.resets.since >= RESETS_WITHIN {
             self.resets = Streak { count: 0, since: now, counter: answered };
         }
+
         self.resets.count += 1;
-        let unanswered = self.resets.count.saturating_sub(answered - self.resets.counter);
+        let answered_in_period = answered - self.resets.counter;
+        let unanswered = self.resets.count.saturating_sub(answered_in_period);
         if unanswered > self.limits.stream_resets as u64 { Err(Limit::StreamResets) } else { Ok(()) }
     }
 }
@@ -217,6 +253,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for FrameLimits<S> {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
+
         let before = buf.filled().len();
         let polled = Pin::new(stream).poll_read(cx, buf);
         match &polled {
@@ -230,6 +267,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for FrameLimits<S> {
             Poll::Ready(Err(_)) => frames.end(Ending::Broken),
             _ => {}
         }
+
         let checked = match polled? {
             Poll::Ready(()) => frames.read(&buf.filled()[before..]),
             Poll::Pending if frames.in_headers => {
@@ -239,12 +277,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for FrameLimits<S> {
             }
             Poll::Pending => return Poll::Pending,
         };
+
         budget.spend(buf.filled().len() - before);
-        Poll::Ready(checked.map_err(|limit| {
-            limited_for(limit, frames.usage.peer);
-            buf.set_filled(before);
-            io::Error::other(format!("connection exceeds a limit: limit={}", limit.name()))
-        }))
+        let Err(limit) = checked else { return Poll::Ready(Ok(())) };
+
+        limited_for(limit, frames.usage.peer);
+        buf.set_filled(before);
+        Poll::Ready(Err(io::Error::other(format!("connection exceeds a limit: limit={}", limit.name()))))
     }
 }
 

@@ -8,6 +8,15 @@ use std::ops::Range;
 
 /// Index of `:authority` in the static table.
 const AUTHORITY_INDEX: usize = 1;
+/// In the first byte of a string: the flag for Huffman code, and the bits in which the length starts.
+const HUFFMAN_FLAG: u8 = 0x80;
+const LENGTH_PREFIX_BITS: u32 = 7;
+/// A length prefix with this value is continued in the following bytes.
+const LENGTH_PREFIX_MAX: u8 = (1 << LENGTH_PREFIX_BITS) - 1;
+/// In the following bytes of an integer: the flag that another byte follows.
+const CONTINUES_FLAG: usize = 0x80;
+/// Length of the shortest Huffman code.
+const CODE_BITS_MIN: usize = 5;
 
 /// Finds the first `:authority` with a literal value. Returns the position of the value, including its length prefix,
 /// and the decoded value. Returns `None` if there is no such field or the block is malformed.
@@ -16,15 +25,20 @@ pub(super) fn find_authority(block: &[u8]) -> Option<(Range<usize>, Vec<u8>)> {
     loop {
         // Field representations of RFC 7541, section 6.
         let (prefix_bits, has_value) = match *block.get(reader.at)? {
+            // An indexed field.
             0x80.. => (7, false),
+            // A literal field that enters the dynamic table.
             0x40..=0x7f => (6, true),
+            // A new size of the dynamic table.
             0x20..=0x3f => (5, false),
+            // A literal field that stays out of the dynamic table.
             _ => (4, true),
         };
         let index = reader.integer(prefix_bits)?;
         if !has_value {
             continue;
         }
+
         let is_authority = match index {
             0 => reader.string()?.decoded()? == b":authority",
             _ => index == AUTHORITY_INDEX,
@@ -51,11 +65,12 @@ impl<'a> FieldReader<'a> {
         if value < mask {
             return Some(value);
         }
+
         // Three more bytes can encode any length that fits into a frame.
         for shift in [0, 7, 14] {
             let byte = usize::from(self.byte()?);
-            value += (byte & 0x7f) << shift;
-            if byte & 0x80 == 0 {
+            value += (byte & !CONTINUES_FLAG) << shift;
+            if byte & CONTINUES_FLAG == 0 {
                 return Some(value);
             }
         }
@@ -64,8 +79,8 @@ impl<'a> FieldReader<'a> {
 
     /// Reads a length-prefixed string (RFC 7541, section 5.2).
     fn string(&mut self) -> Option<FieldString<'a>> {
-        let huffman = self.block.get(self.at)? & 0x80 != 0;
-        let length = self.integer(7)?;
+        let huffman = self.block.get(self.at)? & HUFFMAN_FLAG != 0;
+        let length = self.integer(LENGTH_PREFIX_BITS)?;
         let bytes = self.block.get(self.at..)?.get(..length)?;
         self.at += length;
         Some(FieldString { huffman, bytes })
@@ -93,10 +108,10 @@ impl FieldString<'_> {
 
 /// Appends a length-prefixed string without Huffman code.
 pub(super) fn put_string(block: &mut Vec<u8>, text: &[u8]) {
-    match text.len().checked_sub(0x7f) {
+    match text.len().checked_sub(usize::from(LENGTH_PREFIX_MAX)) {
         None => block.push(text.len() as u8),
         Some(rest) => {
-            block.push(0x7f);
+            block.push(LENGTH_PREFIX_MAX);
             // The rest of an HPACK integer has the form of a protobuf varint.
             prost::encoding::encode_varint(rest as u64, block);
         }
@@ -146,8 +161,9 @@ const HUFFMAN: [(u32, &[u8]); 21] = [
 /// Decodes HPACK's Huffman code; `None` if the input has an invalid code or invalid padding.
 fn huffman_decoded(coded: &[u8]) -> Option<Vec<u8>> {
     let end = coded.len() * 8;
-    let mut decoded = Vec::with_capacity(coded.len() * 8 / 5);
+    let mut decoded = Vec::with_capacity(end / CODE_BITS_MIN);
     let mut at = 0;
+
     loop {
         let next = next_32_bits(coded, at);
         match huffman_symbol(next) {
@@ -155,8 +171,11 @@ fn huffman_decoded(coded: &[u8]) -> Option<Vec<u8>> {
                 decoded.push(symbol);
                 at += bits;
             }
-            // The padding is less than eight bits, all ones.
-            _ => return (end - at < 8 && next == u32::MAX).then_some(decoded),
+            _ => {
+                // The padding is less than eight bits, all ones.
+                let is_padding = end - at < 8 && next == u32::MAX;
+                return is_padding.then_some(decoded);
+            }
         }
     }
 }
@@ -166,20 +185,26 @@ fn next_32_bits(coded: &[u8], at: usize) -> u32 {
     let first = at / 8;
     let bytes: [u8; 5] = std::array::from_fn(|offset| coded.get(first + offset).copied().unwrap_or(0xff));
     let high = u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
-    ((u64::from(high) << 8 | u64::from(bytes[4])) >> (8 - at % 8)) as u32
+    let all_40_bits = u64::from(high) << 8 | u64::from(bytes[4]);
+
+    let bits_before = at % 8;
+    (all_40_bits >> (8 - bits_before)) as u32
 }
 
 /// Decodes the symbol at the start of `bits`. Returns its code length and the decoded byte.
 fn huffman_symbol(bits: u32) -> Option<(usize, u8)> {
-    let mut first = 0;
-    let mut first_length = 0;
+    let mut first_code = 0;
+    let mut previous_length = 0;
     for (length, symbols) in HUFFMAN {
-        first <<= length - first_length;
-        let offset = ((bits >> (32 - length)) - first) as usize;
+        first_code <<= length - previous_length;
+        let code = bits >> (32 - length);
+        let offset = (code - first_code) as usize;
         if let Some(symbol) = symbols.get(offset) {
             return Some((length as usize, *symbol));
         }
-        (first, first_length) = (first + symbols.len() as u32, length);
+
+        first_code += symbols.len() as u32;
+        previous_length = length;
     }
     None
 }

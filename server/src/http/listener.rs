@@ -52,6 +52,7 @@ pub fn bind(settings: &Settings) -> Result<Vec<Listener>, StartError> {
         (&settings.listen_client_http, Serves::Http),
         (&settings.listen_metrics, Serves::Metrics),
     ];
+
     let mut listeners = Vec::new();
     for (urls, serves) in lists {
         for urls in by_address(urls) {
@@ -89,8 +90,11 @@ impl Listener {
                 let listener = listen::listen((ip, urls[0].port).into())?;
                 enable_keepalive(&listener)?;
                 crate::os::limit_unsent_bytes(&listener);
+
                 let port = listener.local_addr()?.port();
-                urls.iter_mut().for_each(|url| url.port = port);
+                for url in &mut urls {
+                    url.port = port;
+                }
                 Bound::Tcp(listener)
             }
             None => return Err(io::Error::other("host is not an IP address")),
@@ -158,7 +162,10 @@ impl RegisteredListener {
                 let (stream, peer) = listen::accept(listener).await?;
                 Ok(Accepted::Tcp(stream.into_std()?, peer))
             }
-            Self::Unix(listener, _) => Ok(Accepted::Unix(listener.accept().await?.0.into_std()?)),
+            Self::Unix(listener, _) => {
+                let (stream, _) = listener.accept().await?;
+                Ok(Accepted::Unix(stream.into_std()?))
+            }
         }
     }
 }
@@ -211,6 +218,7 @@ impl Service {
             tracing::debug!("remote-addr" = peer, %error, "connection ended before its handshake");
             return;
         }
+
         let Some(suppressed) = self.refused.admit() else { return };
         tracing::warn!("remote-addr" = peer, %error, suppressed, "rejected connection on client endpoint");
     }

@@ -29,6 +29,18 @@ const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 /// A message that grows by more than this factor is decompressed in its turn, however small it is.
 const INFLATION_MAX: usize = 8;
 
+/// Values of the first byte of a message's prefix.
+const UNCOMPRESSED: u8 = 0;
+const COMPRESSED: u8 = 1;
+
+/// The part of a body that has been read.
+struct Progress {
+    frames: usize,
+    bytes: usize,
+    /// Bytes of the current message that are in memory.
+    message_bytes: usize,
+}
+
 /// A request body as the services see it. The size of its largest message is charged to the connection's memory usage.
 pub struct RequestBody {
     source: Source,
@@ -62,7 +74,9 @@ impl RequestBody {
     ) -> Request<Self> {
         let (mut head, body) = request.into_parts();
         let body = CountedRequest::new(body, metrics, method);
-        let idle_timeout = (!method.is_some_and(Method::client_streams)).then_some(idle_timeout);
+        let is_stream = method.is_some_and(Method::client_streams);
+        let idle_timeout = if is_stream { None } else { Some(idle_timeout) };
+
         let source = match head.headers.get(&GRPC_ENCODING) {
             Some(encoding) if encoding == "gzip" => {
                 head.headers.remove(&GRPC_ENCODING);
@@ -75,7 +89,7 @@ impl RequestBody {
 
     /// Wraps the body of a gateway call.
     pub fn of_json(body: JsonRequest, method: Method, idle_timeout: Duration) -> Self {
-        let idle_timeout = (!body.is_stream()).then_some(idle_timeout);
+        let idle_timeout = if body.is_stream() { None } else { Some(idle_timeout) };
         Self::new(Source::Json(Box::new(body)), Some(method), idle_timeout)
     }
 
@@ -85,38 +99,43 @@ impl RequestBody {
     }
 
     fn new(source: Source, method: Option<Method>, idle_timeout: Option<Duration>) -> Self {
-        let growth = match method {
-            // An empty URL has two bytes, and tonic keeps the decoded list until the body ends.
-            Some(Method::MemberAdd | Method::MemberUpdate) => 1 + size_of::<String>() / 2,
-            // These copy their name into keys, ranges and a transaction.
-            Some(Method::Lock) => 12,
-            Some(Method::Campaign | Method::Proclaim | Method::Resign | Method::Observe | Method::Leader) => {
-                6
-            }
-            _ => 1,
-        };
+        let growth = method.map_or(1, growth_of);
         Self { source, charge: current_usage().charge(0), growth, idle_timeout, idle_until: None }
     }
 
-    /// Returns the numbers of frames and bytes read so far, and how many bytes of the current message are in memory.
-    fn progress(&self) -> (usize, usize, usize) {
+    fn progress(&self) -> Progress {
         match &self.source {
             Source::Plain(body) => body.progress(),
             Source::Gzip(body) => body.body.progress(),
-            Source::Json(body) => body.progress(),
+            Source::Json(body) => {
+                let (frames, bytes, message_bytes) = body.progress();
+                Progress { frames, bytes, message_bytes }
+            }
         }
     }
 
     /// Returns an error when the client has paused for too long.
     fn poll_timeout(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
         let Some(timeout) = self.idle_timeout else { return Poll::Pending };
-        ready!(
-            self.idle_until.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout))).as_mut().poll(cx)
-        );
+        let timer = self.idle_until.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
+        ready!(timer.as_mut().poll(cx));
+
         limited_for(Limit::SlowBodies, self.charge.usage().peer);
         Poll::Ready(Status::deadline_exceeded(format!(
             "folkmoot: request is incomplete, send it without a pause: request-idle-timeout={timeout:?}"
         )))
+    }
+}
+
+/// Returns the bytes of memory that one byte of a request can take once it is decoded.
+fn growth_of(method: Method) -> usize {
+    match method {
+        // An empty URL has two bytes, and tonic keeps the decoded list until the body ends.
+        Method::MemberAdd | Method::MemberUpdate => 1 + size_of::<String>() / 2,
+        // These copy their name into keys, ranges and a transaction.
+        Method::Lock => 12,
+        Method::Campaign | Method::Proclaim | Method::Resign | Method::Observe | Method::Leader => 6,
+        _ => 1,
     }
 }
 
@@ -138,24 +157,28 @@ impl Body for RequestBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let (frames_before, read_before, _) = self.progress();
+        let before = self.progress();
         let frame = match &mut self.source {
             Source::Plain(body) => Pin::new(body).poll_frame(cx),
             Source::Gzip(body) => Pin::new(&mut **body).poll_frame(cx),
             Source::Json(body) => Pin::new(&mut **body).poll_frame(cx),
         };
-        let (frames, read, mut message_bytes) = self.progress();
-        if read > read_before {
-            self.charge.usage().body_read(frames - frames_before, read - read_before);
+
+        let after = self.progress();
+        if after.bytes > before.bytes {
+            self.charge.usage().body_read(after.frames - before.frames, after.bytes - before.bytes);
             self.idle_until = None;
         }
-        if let Poll::Ready(Some(Ok(frame))) = &frame {
-            message_bytes = message_bytes.max(frame.data_ref().map_or(0, Bytes::len));
+
+        let frame_bytes = match &frame {
+            Poll::Ready(Some(Ok(frame))) => frame.data_ref().map_or(0, Bytes::len),
+            _ => 0,
+        };
+        let decoded_bytes = after.message_bytes.max(frame_bytes) * self.growth;
+        if decoded_bytes >= SMALL_BYTES {
+            self.charge.raise_to(decoded_bytes);
         }
-        message_bytes *= self.growth;
-        if message_bytes >= SMALL_BYTES {
-            self.charge.raise_to(message_bytes);
-        }
+
         if frame.is_pending() {
             return self.poll_timeout(cx).map(|status| Some(Err(status.into())));
         }
@@ -188,8 +211,8 @@ struct CountedRequest<B> {
 impl<B> CountedRequest<B> {
     fn new(body: B, metrics: &Arc<RuntimeMetrics>, method: Option<Method>) -> Self {
         // Only a stream is read outside its call.
-        let decoding =
-            Decoding::new(method.filter(|method| method.client_streams()).and_then(|_| Client::current()));
+        let is_stream = method.is_some_and(Method::client_streams);
+        let decoding = Decoding::new(if is_stream { Client::current() } else { None });
         Self {
             body,
             metrics: Arc::clone(metrics),
@@ -201,8 +224,12 @@ impl<B> CountedRequest<B> {
         }
     }
 
-    fn progress(&self) -> (usize, usize, usize) {
-        (self.read_frames, self.read_bytes, self.messages.arrived_bytes())
+    fn progress(&self) -> Progress {
+        Progress {
+            frames: self.read_frames,
+            bytes: self.read_bytes,
+            message_bytes: self.messages.arrived_bytes(),
+        }
     }
 }
 
@@ -217,16 +244,20 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin> Body for CountedReque
         if let Some(data) = ready!(self.decoding.poll(cx)) {
             return Poll::Ready(Some(Ok(Frame::data(data?))));
         }
+
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        if let (Some(Ok(frame)), Some(method)) = (&frame, self.method)
+        if let Some(Ok(frame)) = &frame
+            && let Some(method) = self.method
             && let Some(data) = frame.data_ref()
         {
             let completed = self.messages.completed_by(data.len());
             let (count, bytes) = self.messages.read(data);
+
             self.read_frames += 1;
             self.read_bytes += data.len();
             self.metrics.calls.methods[method as usize].received.add(count);
             self.metrics.calls.received_bytes.add(bytes);
+
             if completed >= HEAVY_BYTES {
                 let data = data.clone();
                 self.decoding.start(completed, || Ok(data));
@@ -265,24 +296,25 @@ impl<B> Unpacked<B> {
         if self.buffer.len() < PREFIX_BYTES + length {
             return Ok(None);
         }
+
         let framed = self.buffer.split_to(PREFIX_BYTES + length).freeze();
-        match flag {
-            1 => {
-                // gzip ends with the size of its content (RFC 1952, section 2.3.1).
-                let declared = framed.last_chunk().map_or(0, |size| u32::from_le_bytes(*size) as usize);
-                let bytes = declared.min(self.limit);
-                let limit = self.limit;
-                let work = move || unpack(&framed[PREFIX_BYTES..], bytes, limit);
-                if bytes < HEAVY_BYTES.min(length * INFLATION_MAX) {
-                    return work().map(Some);
-                }
-                self.decoding.start(bytes, work);
-                Ok(None)
-            }
-            // Pass the message through. It is either uncompressed or has an invalid flag, which the decoder will
-            // reject.
-            _ => Ok(Some(framed)),
+        // The decoder will reject an invalid flag.
+        if flag != COMPRESSED {
+            return Ok(Some(framed));
         }
+
+        // gzip ends with the size of its content (RFC 1952, section 2.3.1).
+        let declared = framed.last_chunk().map_or(0, |size| u32::from_le_bytes(*size) as usize);
+        let bytes = declared.min(self.limit);
+        let limit = self.limit;
+        let work = move || unpack(&framed[PREFIX_BYTES..], bytes, limit);
+
+        let is_light = bytes < HEAVY_BYTES && bytes < length * INFLATION_MAX;
+        if is_light {
+            return work().map(Some);
+        }
+        self.decoding.start(bytes, work);
+        Ok(None)
     }
 }
 
@@ -303,6 +335,7 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin> Body for Unpacked<B> 
             if let Some(message) = ready!(self.decoding.poll(cx)) {
                 return Poll::Ready(Some(Ok(Frame::data(message?))));
             }
+
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => self.buffer.extend_from_slice(data.chunk()),
@@ -324,6 +357,7 @@ fn unpack(compressed: &[u8], declared: usize, limit: usize) -> Result<Bytes, Sta
     let length = rest.read_to_end(&mut message).map_err(|error| {
         Status::internal(format!("grpc: failed to decompress the received message: {error}"))
     })?;
+
     if length > limit {
         return Err(Status::resource_exhausted(format!(
             "grpc: received message after decompression larger than max {limit}"
@@ -332,6 +366,7 @@ fn unpack(compressed: &[u8], declared: usize, limit: usize) -> Result<Bytes, Sta
     if length > declared {
         return Err(Status::internal("grpc: failed to decompress the received message: wrong size"));
     }
+
     (&mut message[1..PREFIX_BYTES]).put_u32(u32::try_from(length).unwrap_or(u32::MAX));
     Ok(message.into())
 }
@@ -354,6 +389,7 @@ pub async fn receive_bytes(body: &mut RequestBody, limit: usize) -> Result<Bytes
     let Some(mut first) = next_data(body).await? else {
         return Err(Status::internal("grpc: the request carries no message"));
     };
+
     // A frame may end anywhere, even inside the prefix.
     if first.len() < PREFIX_BYTES {
         let mut gathered = BytesMut::from(&first[..]);
@@ -362,10 +398,11 @@ pub async fn receive_bytes(body: &mut RequestBody, limit: usize) -> Result<Bytes
         }
         first = gathered.freeze();
     }
+
     let length = u32::from_be_bytes([first[1], first[2], first[3], first[4]]) as usize;
     match first[0] {
-        0 => {}
-        1 => {
+        UNCOMPRESSED => {}
+        COMPRESSED => {
             return Err(Status::unimplemented(
                 "grpc: Decompressor is not installed for the request's encoding",
             ));
@@ -375,6 +412,7 @@ pub async fn receive_bytes(body: &mut RequestBody, limit: usize) -> Result<Bytes
     if length > limit {
         return Err(too_large(length, limit));
     }
+
     let mut message = first.split_off(PREFIX_BYTES);
     if message.len() < length {
         // Do not preallocate the announced length, or a client could tie up memory without sending any data.
@@ -406,11 +444,14 @@ async fn next_data(body: &mut RequestBody) -> Result<Option<Bytes>, Status> {
             frame
         };
         let Some(frame) = std::future::poll_fn(poll).await else { return Ok(None) };
+
         let frame = frame.map_err(|error| match error.downcast::<Status>() {
             Ok(status) => *status,
             Err(error) => Status::cancelled(error.to_string()),
         })?;
-        if let Some(data) = frame.into_data().ok().filter(|data| !data.is_empty()) {
+        if let Ok(data) = frame.into_data()
+            && !data.is_empty()
+        {
             return Ok(Some(data));
         }
     }

@@ -50,6 +50,9 @@ use crate::wire::{
 /// Responses of at least this size are encoded on a blocking thread.
 const LARGE_RESPONSE_BYTES: usize = 1 << 20;
 
+/// Default of `--warning-unary-request-duration`.
+const SLOW_DEFAULT: Duration = Duration::from_millis(300);
+
 /// A request on its way to its handler. It is boxed, because each `async fn` that it passes would otherwise copy its
 /// several hundred bytes into a cold part of the call's future.
 type Boxed<B> = Box<Request<B>>;
@@ -98,6 +101,7 @@ impl Router {
         let config = &node.settings().config;
         let limit = config.max_request_bytes + folkmoot_core::limits::REQUEST_OVERHEAD_BYTES;
         let slow = config.warning_unary_request_duration;
+
         let of = NodeHandle::clone;
         let services = Services {
             kv: api::Kv::new(of(&node)),
@@ -115,9 +119,10 @@ impl Router {
             backups: BackupsServer::new(api::Backups::new(of(&node))).max_decoding_message_size(limit),
             access: AccessRules::new(config),
             receive_bytes_max: limit,
-            slow: if slow.is_zero() { Duration::from_millis(300) } else { slow },
+            slow: if slow.is_zero() { SLOW_DEFAULT } else { slow },
             node,
         };
+
         Self {
             services: Arc::new(services),
             client: Client::new(None),
@@ -144,6 +149,7 @@ impl Router {
     /// If the connection was upgraded to a WebSocket, serves it.
     pub async fn serve_websocket(&self) {
         let Some(websocket) = self.websocket.lock().take() else { return };
+
         // Charge for the largest possible message: the WebSocket library buffers a whole one without reporting its
         // size.
         let _charge = self.usage().charge(self.services.receive_bytes_max);
@@ -164,18 +170,17 @@ impl hyper::service::Service<Request<Incoming>> for Router {
         let serves = self.serves;
         let is_grpc = is_grpc(&request);
         let method = Method::at(request.uri().path());
+
         let mut call = RequestContext::open(Arc::clone(&self.client), services.node.metrics());
         if let Some(method) = method {
             call.begin(method);
         }
-        let fields =
-            request.headers().iter().map(|(name, value)| FIELD_BYTES + name.as_str().len() + value.len());
-        let header_bytes =
-            fields.sum::<usize>() + request.uri().path_and_query().map_or(0, |path| path.as_str().len());
+        let header_bytes = header_memory_bytes(&request);
         call.headers_charge = (header_bytes >= SMALL_BYTES).then(|| self.usage().charge(header_bytes));
         if self.usage().open_calls() >= services.node.settings().config.max_concurrent_streams as usize {
             limited_for(Limit::Streams, self.client.peer());
         }
+
         let security = Security {
             tls: self.client.is_encrypted(),
             loopback: self.client.peer().is_some_and(|peer| peer.ip().to_canonical().is_loopback()),
@@ -186,6 +191,7 @@ impl hyper::service::Service<Request<Incoming>> for Router {
         {
             return Box::pin(std::future::ready(Ok(SentBody::wrap(refusal, call, method.is_some()))));
         }
+
         let request = Box::new(request);
         // One future for each protocol, because a future takes the memory of its largest branch.
         if is_grpc {
@@ -203,6 +209,7 @@ impl hyper::service::Service<Request<Incoming>> for Router {
                 Ok(SentBody::wrap(response, RequestContext::take(), method.is_some()))
             });
         }
+
         if let Some(handler) = &services.node.settings().config.console
             && serves != Serves::Metrics
             && is_for_console(&request)
@@ -214,6 +221,7 @@ impl hyper::service::Service<Request<Incoming>> for Router {
                 Ok(SentBody::wrap(response, RequestContext::take(), false))
             });
         }
+
         let websocket = Arc::clone(&self.websocket);
         boxed_call(call, move || async move {
             let response = if serves == Serves::Metrics {
@@ -224,6 +232,14 @@ impl hyper::service::Service<Request<Incoming>> for Router {
             Ok(SentBody::wrap(response, RequestContext::take(), method.is_some()))
         })
     }
+}
+
+/// Estimates the memory of a request's decoded headers and its path.
+fn header_memory_bytes(request: &Request<Incoming>) -> usize {
+    let fields =
+        request.headers().iter().map(|(name, value)| FIELD_BYTES + name.as_str().len() + value.len());
+    let path_bytes = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
+    fields.sum::<usize>() + path_bytes
 }
 
 /// Runs the future that `work` returns in the context `call`, on the heap.
@@ -249,23 +265,26 @@ impl Services {
             Ok(origin) => origin,
             Err(response) => return *response,
         };
+
         if let Some(redirect) = monitor::redirect_to_clean_path(request.uri()) {
             return origin.add_to(redirect);
         }
         if !self.access.is_gateway_call(request.uri().path()) {
-            return origin
-                .add_to(Box::pin(monitor::handle(&self.node, request.method(), request.uri())).await);
+            let response = Box::pin(monitor::handle(&self.node, request.method(), request.uri())).await;
+            return origin.add_to(response);
         }
-        origin.add_to(match gateway::is_upgrade(request.headers()) {
-            true => match gateway::accept_websocket(*request) {
-                Ok((response, accepted)) => {
-                    *websocket.lock() = Some(accepted);
-                    response
-                }
-                Err(response) => *response,
-            },
-            false => self.handle_json(self.open_json(unbox(request).map(JsonBody::Http))).await,
-        })
+        if !gateway::is_upgrade(request.headers()) {
+            let response = self.handle_json(self.open_json(unbox(request).map(JsonBody::Http))).await;
+            return origin.add_to(response);
+        }
+
+        match gateway::accept_websocket(*request) {
+            Ok((response, accepted)) => {
+                *websocket.lock() = Some(accepted);
+                origin.add_to(response)
+            }
+            Err(response) => origin.add_to(*response),
+        }
     }
 
     /// Returns whether the certificate of the current connection would authenticate a gRPC call.
@@ -302,6 +321,7 @@ impl Services {
         let expired = || Err(status(CallError::DeadlineExceeded));
         let traces = self.node.counters().traces.as_ref();
         RequestContext::with(|call| call.handle(traces, request.headers(), self.slow));
+
         let result = match time_left(request.headers()) {
             Ok(None) => self.dispatch(method, request).await,
             Ok(Some(Duration::ZERO)) => expired(),
@@ -310,6 +330,7 @@ impl Services {
             }
             Err(status) => Err(status),
         };
+
         let mut response = result.unwrap_or_else(failed);
         RequestContext::with(|call| call.answered(&mut response));
         response
@@ -322,27 +343,18 @@ impl Services {
     ) -> Result<Response<ResponseBody>, Status> {
         let service = method.map_or_else(|| ServiceName::at(request.uri().path()), Method::service);
         api::check_call(&self.node, service, method, request.headers())?;
+
         // A login must not fail because of an old token, and a health check needs no user.
-        let caller = match method == Some(Method::Authenticate) || service == ServiceName::Health {
-            true => Caller::Anonymous,
-            false => self.caller(method, &mut request).await?,
-        };
-        let Some(
-            method @ (Method::Put
-            | Method::Range
-            | Method::RangeStream
-            | Method::Txn
-            | Method::DeleteRange
-            | Method::LeaseTimeToLive
-            | Method::Versions
-            | Method::Writers
-            | Method::RevisionAt),
-        ) = method
-        else {
+        let ignores_caller = method == Some(Method::Authenticate) || service == ServiceName::Health;
+        let caller =
+            if ignores_caller { Caller::Anonymous } else { self.caller(method, &mut request).await? };
+
+        let Some(method) = method.filter(|method| bypasses_tonic(*method)) else {
             request.extensions_mut().insert(caller);
             // Box this rarely used path to keep the enclosing future small, because every call allocates that future.
             return Ok(Box::pin(self.by_tonic(service, method, *request)).await);
         };
+
         let mut body = unbox(request).into_body();
         let encoded = receive_bytes(&mut body, self.receive_bytes_max).await?;
         self.without_tonic(method, &caller, encoded).await.map(grpc_response)
@@ -357,13 +369,15 @@ impl Services {
         let authenticator = self.node.authenticator();
         let is_gateway = request.body().is_from_gateway();
         let caller = authenticator.caller(|| self.node.read_index(), request.headers(), is_gateway).await;
+
         if let Ok(Caller::User(identity)) = &caller {
             RequestContext::with(|call| {
                 call.usage().user.get_or_init(|| Arc::clone(&identity.name));
                 call.user = Some(Arc::clone(&identity.name));
             });
         } else if caller == Err(CallError::Request(Error::InvalidAuthToken)) {
-            authenticator.record_invalid_token(request.uri().path().rsplit('/').next().unwrap_or(""));
+            let method_name = request.uri().path().rsplit('/').next().unwrap_or("");
+            authenticator.record_invalid_token(method_name);
             // As in etcd, the stream opens, and each watch on it is refused.
             if method == Some(Method::Watch) {
                 request.extensions_mut().insert(Error::InvalidAuthToken);
@@ -435,6 +449,7 @@ impl Services {
         let needs_leader = api::requires_leader(request.headers());
         let uri = request.uri().clone();
         let (service_name, method_name) = split_path(uri.path());
+
         let Ok(response) = match service {
             ServiceName::Kv if method == Some(Method::Compact) => Ok(self.compact(request).await),
             ServiceName::Watch if method == Some(Method::Watch) => Ok(self.watch(request).await),
@@ -454,6 +469,7 @@ impl Services {
                 return failed(Status::unimplemented(format!("unknown service {service_name}")));
             }
         };
+
         reworded(response, service_name, method_name).map(|body| match needs_leader {
             true => ResponseBody::until(body, self.leader_lost()),
             false => ResponseBody::Tonic(body),
@@ -493,6 +509,22 @@ impl Services {
     }
 }
 
+/// Returns whether [`Services::without_tonic`] answers the calls of a method.
+fn bypasses_tonic(method: Method) -> bool {
+    matches!(
+        method,
+        Method::Put
+            | Method::Range
+            | Method::RangeStream
+            | Method::Txn
+            | Method::DeleteRange
+            | Method::LeaseTimeToLive
+            | Method::Versions
+            | Method::Writers
+            | Method::RevisionAt
+    )
+}
+
 async fn unary<Q: Message + Default, A: Message + 'static, F: Future<Output = Result<A, Status>>>(
     encoded: Bytes,
     call: impl FnOnce(Received<Q>) -> F,
@@ -513,13 +545,14 @@ async fn frame<A: Message + 'static>(response: A) -> ResponseBody {
 }
 
 fn is_grpc(request: &Request<Incoming>) -> bool {
-    let kind = request
-        .headers()
-        .get(header::CONTENT_TYPE)
-        .and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
     // gRPC needs HTTP/2. Like etcd, ignore the content type of HTTP/1 requests.
-    request.version() == Version::HTTP_2
-        && kind.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
+    if request.version() != Version::HTTP_2 {
+        return false;
+    }
+
+    let Some(content_type) = request.headers().get(header::CONTENT_TYPE) else { return false };
+    let Some(suffix) = content_type.as_bytes().strip_prefix(b"application/grpc") else { return false };
+    matches!(suffix.first(), None | Some(b'+' | b';'))
 }
 
 /// Returns an error response if the listener does not serve this kind of request, or `None` if it does.
@@ -536,7 +569,8 @@ fn refusal(serves: Serves, is_grpc: bool) -> Option<Response<ResponseBody>> {
 /// Encodes a stream of messages with their gRPC prefixes. Each message is produced on demand.
 fn frame_messages<M: Message + 'static>(call: OngoingCall, messages: ResponseStream<M>) -> Pieces {
     Box::pin(unfold((call, messages), |(call, mut messages)| async move {
-        let framed = call.run(messages.next()).await?.map(|message| frame_message(&message));
+        let next = call.run(messages.next()).await?;
+        let framed = next.map(|message| frame_message(&message));
         Some((framed, (call, messages)))
     }))
 }
@@ -552,6 +586,7 @@ fn reworded(
         return response;
     }
     let Some(status) = Status::from_header_map(response.headers()) else { return response };
+
     let better = match status.code() {
         tonic::Code::Unimplemented if status.message().is_empty() => {
             Some(Status::unimplemented(format!("unknown method {method} for service {service}")))

@@ -22,6 +22,8 @@ use crate::member::{NodeHandle, spawn_thread};
 
 /// How long in-flight calls may keep running after shutdown begins.
 const GRACE: Duration = Duration::from_millis(500);
+/// Interval at which a stopping runtime checks whether its connections have ended.
+const ENDED_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// Pause after a failed accept. The usual cause is running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Metrics listeners accept this many connections beyond `--max-connections`, so that health checks still work.
@@ -43,7 +45,11 @@ struct Lane {
 }
 
 /// An accepted connection, its entry in the connection table, and its listener.
-type Incoming = (Accepted, Admitted, Arc<Service>);
+struct Incoming {
+    accepted: Accepted,
+    admitted: Admitted,
+    service: Arc<Service>,
+}
 
 /// Starts a runtime on a thread of its own.
 fn start(number: usize, node: NodeHandle) -> std::io::Result<RuntimeThread> {
@@ -58,10 +64,12 @@ fn start(number: usize, node: NodeHandle) -> std::io::Result<RuntimeThread> {
             lower_thread_priority();
         })
         .build()?;
+
     let (sender, receiver) = mpsc::unbounded_channel();
     let lane = Lane { connections: sender, open_count: Arc::default() };
     let open_count = Arc::clone(&lane.open_count);
     let handle = runtime.handle().clone();
+
     let fatal_handler = node.fatal_handler().clone();
     let work = move || {
         runtime.block_on(serve(node, receiver, open_count));
@@ -81,21 +89,24 @@ async fn serve(
     tokio::spawn(Arc::clone(&node.budgets().memory).release_periodically());
     let mut stopping = node.stopping();
     let router = Router::new(node.clone());
+
     loop {
         let incoming = tokio::select! {
             incoming = connections.recv() => incoming,
             _ = stopping.wait_for(|stopping| *stopping) => None,
         };
-        let Some((accepted, admitted, service)) = incoming else { break };
+        let Some(Incoming { accepted, admitted, service }) = incoming else { break };
+
         let open = (OpenConnection(Arc::clone(&open_count)), node.metrics().connection());
         match accepted.register() {
             Ok(socket) => spawn_connection(socket, admitted, service, router.clone(), open),
             Err(error) => tracing::warn!(%error, "cannot serve an accepted connection"),
         }
     }
+
     let ended = async {
         while open_count.load(Ordering::Relaxed) > 0 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            tokio::time::sleep(ENDED_CHECK_INTERVAL).await;
         }
     };
     if tokio::time::timeout(GRACE, ended).await.is_err() {
@@ -162,7 +173,8 @@ async fn accept_all(
     const SECOND: Duration = Duration::from_secs(1);
     let mut stopping = node.stopping();
     let mut second_start = Instant::now();
-    let mut count = 0;
+    let mut admitted_in_second = 0;
+
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -176,23 +188,29 @@ async fn accept_all(
                 continue;
             }
         };
-        if second_start.elapsed() < SECOND && (1..=count).contains(&node.limits().connection_rate) {
+
+        let rate_max = node.limits().connection_rate;
+        let is_at_rate_limit = rate_max > 0 && admitted_in_second >= rate_max;
+        if second_start.elapsed() < SECOND && is_at_rate_limit {
             limited_for(Limit::ConnectionRate, accepted.peer());
             tokio::time::sleep_until((second_start + SECOND).into()).await;
         }
         if second_start.elapsed() >= SECOND {
-            (second_start, count) = (Instant::now(), 0);
+            second_start = Instant::now();
+            admitted_in_second = 0;
         }
+
         let extra = if service.serves == Serves::Metrics { METRICS_CONNECTIONS } else { 0 };
         let table = &node.budgets().connections;
         let login_required = node.authenticator().is_enabled();
         if let Some(admitted) = table.admit_or_evict(accepted.peer(), extra, login_required).await {
-            count += 1;
-            deal((accepted, admitted, Arc::clone(service)), lanes);
+            admitted_in_second += 1;
+            deal(Incoming { accepted, admitted, service: Arc::clone(service) }, lanes);
         }
     }
 }
 
+/// Passes a connection to the runtime with the fewest open ones.
 fn deal(incoming: Incoming, lanes: &[Lane]) {
     let lane = lanes.iter().min_by_key(|lane| lane.open_count.load(Ordering::Relaxed));
     let lane = lane.expect("there is a runtime");

@@ -14,6 +14,9 @@ use tonic::{Code, Status};
 use crate::limits::{CallPermit, Charge, Purpose, RequestContext, RequestReport, SMALL_BYTES};
 use crate::wire::{Messages, ResponseBody, final_code};
 
+/// A plain response below this size counts as unread, even if its call holds a permit.
+const LARGE_PLAIN_BYTES: usize = 1 << 20;
+
 /// A response body whose call counts as open until the body is dropped.
 pub struct SentBody {
     body: ResponseBody,
@@ -41,10 +44,11 @@ impl SentBody {
         if has_grpc_path && response.body().is_end_stream() {
             call.end(final_code(response.headers()));
         }
+
         let report = response.extensions_mut().remove();
         let messages = has_grpc_path.then(Messages::default);
         let purpose = match response.body() {
-            ResponseBody::Plain(text) if text.len() < 1 << 20 => Purpose::Response,
+            ResponseBody::Plain(text) if text.len() < LARGE_PLAIN_BYTES => Purpose::Response,
             // Permits bound these. In the total of unread bytes, one of them would throttle all other clients.
             _ if call.permit.is_some() => Purpose::Work,
             ResponseBody::Message(_) | ResponseBody::Plain(_) => Purpose::Response,
@@ -53,10 +57,12 @@ impl SentBody {
         response.map(|body| Self { body, call, purpose, messages, report, sent_bytes: 0, tail: None })
     }
 
+    /// Counts bytes that go to the transport, and attaches their charge to them unless the response is small.
     fn track(&mut self, bytes: Bytes) -> Bytes {
         // The last bytes take the permit with them, so that a small response releases it at once.
         let is_last = matches!(self.body, ResponseBody::OkTrailer | ResponseBody::End);
         let permit = if is_last { self.call.permit.take() } else { self.call.permit.clone() };
+
         self.sent_bytes = self.sent_bytes.saturating_add(bytes.len());
         if self.sent_bytes < SMALL_BYTES {
             return bytes;
@@ -64,6 +70,7 @@ impl SentBody {
         if let Some(report) = &self.report {
             report.sent_bytes.store(self.sent_bytes, Relaxed);
         }
+
         // Small events stay out of the total of unread bytes, which all threads share.
         let purpose = if bytes.len() < SMALL_BYTES { Purpose::Work } else { self.purpose };
         let mut bytes = Bytes::from_owner(Unsent {
@@ -72,6 +79,7 @@ impl SentBody {
             _report: self.report.clone(),
             bytes,
         });
+
         if purpose == Purpose::Stream && bytes.len() > PIECE_BYTES {
             self.tail = Some(bytes.split_off(bytes.len() - 1));
         }
@@ -105,20 +113,23 @@ impl Body for SentBody {
         if let Some(tail) = this.tail.take() {
             return Poll::Ready(Some(Ok(Frame::data(tail))));
         }
+
         let frame = ready!(Pin::new(&mut this.body).poll_frame(cx));
-        match (&mut this.messages, &frame) {
-            (None, _) => {}
-            (Some(messages), Some(Ok(frame))) => {
-                if let Some(data) = frame.data_ref() {
-                    this.call.sent(messages.read(data));
-                } else if let Some(trailers) = frame.trailers_ref() {
-                    this.call.end(final_code(trailers));
+        if let Some(messages) = &mut this.messages {
+            match &frame {
+                Some(Ok(frame)) => {
+                    if let Some(data) = frame.data_ref() {
+                        this.call.sent(messages.read(data));
+                    } else if let Some(trailers) = frame.trailers_ref() {
+                        this.call.end(final_code(trailers));
+                    }
                 }
+                // The stream is reset, which clients report as `UNAVAILABLE`.
+                Some(Err(_)) => this.call.end(Code::Unavailable),
+                None => this.call.end(Code::Unknown),
             }
-            // The stream is reset, which clients report as `UNAVAILABLE`.
-            (_, Some(Err(_))) => this.call.end(Code::Unavailable),
-            (_, None) => this.call.end(Code::Unknown),
         }
+
         Poll::Ready(frame).map_ok(|frame| frame.map_data(|bytes| this.track(bytes)))
     }
 

@@ -40,6 +40,7 @@ pub fn spawn_connection(
 ) {
     let supervisor = Supervisor::new(&admitted.usage, &router.node().budgets().memory);
     let served = Box::pin(handshake_and_serve(socket, Arc::clone(&admitted.usage), service, router));
+
     supervisor.execute(async move {
         tokio::select! {
             biased;
@@ -56,6 +57,7 @@ async fn handshake_and_serve(socket: Socket, usage: Arc<Usage>, service: Arc<Ser
         handshake = service.acceptor.accept(socket) => handshake,
         _ = stopping.wait_for(|stopping| *stopping) => return,
     };
+
     match handshake {
         Ok(stream) => {
             wait_for_turn(&usage).await;
@@ -74,38 +76,16 @@ async fn handshake_and_serve(socket: Socket, usage: Arc<Usage>, service: Arc<Ser
 /// Serves until the client disconnects, an error occurs, or the server stops and the last call is answered.
 /// Errors are caused by the client and logged at debug level.
 async fn serve(stream: Stream, router: Router, mut stopping: watch::Receiver<bool>) {
-    let config = &router.node().settings().config;
     let limits = *router.node().limits();
     let usage = router.usage();
-    let mut builder = auto::Builder::new(Supervisor::new(usage, &router.node().budgets().memory));
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_concurrent_streams(config.max_concurrent_streams)
-        // Limit the calls that a client resets before the server accepts them (rapid reset, CVE-2023-44487). Use
-        // the stream limit, because a well-behaved client may cancel all its open calls while this process is
-        // paused.
-        .max_pending_accept_reset_streams(config.max_concurrent_streams as usize)
-        .max_header_list_size(u32::try_from(limits.header_bytes).unwrap_or(u32::MAX))
-        .keep_alive_interval(Some(config.keepalive_interval).filter(|interval| !interval.is_zero()))
-        .keep_alive_timeout(config.keepalive_timeout)
-        .auto_date_header(false);
-    // Use the idle timeout here, because hyper's header timeout also covers the idle time before a request.
-    builder
-        .http1()
-        .timer(TokioTimer::new())
-        .header_read_timeout(limits.idle_timeout)
-        .max_buf_size(limits.header_bytes)
-        // `AnyAuthority` reports no support for vectored writes at first. hyper would therefore copy each body
-        // into a buffer that never shrinks and is not charged to the connection.
-        .writev(true);
+    let builder = connection_builder(&router);
+
     let budget = PollBudget::default();
     let stream = FrameLimits::new(stream, limits, Arc::clone(usage), budget.clone());
     let connection =
         builder.serve_connection_with_upgrades(TokioIo::new(AnyAuthority::new(stream)), router.clone());
     tokio::pin!(connection);
+
     let served = async {
         let interruption = when_woken(interruption(usage, limits.header_timeout, &mut stopping));
         let ended = match select(interruption, connection.as_mut()).await {
@@ -123,6 +103,7 @@ async fn serve(stream: Stream, router: Router, mut stopping: watch::Receiver<boo
         ended
     };
     let ended = budget.each_poll(usage, served).await;
+
     if let Err(error) = ended {
         if error.downcast_ref().is_some_and(hyper::Error::is_parse_too_large) {
             limited_for(Limit::HeaderBytes, usage.peer);
@@ -130,6 +111,39 @@ async fn serve(stream: Stream, router: Router, mut stopping: watch::Receiver<boo
         let cause = std::error::Error::source(&*error).map(ToString::to_string);
         tracing::debug!(error, cause, "connection ended");
     }
+}
+
+/// Configures HTTP/2 and HTTP/1 for the connection of `router`.
+fn connection_builder(router: &Router) -> auto::Builder<Supervisor> {
+    let config = &router.node().settings().config;
+    let limits = router.node().limits();
+    let mut builder = auto::Builder::new(Supervisor::new(router.usage(), &router.node().budgets().memory));
+
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_concurrent_streams(config.max_concurrent_streams)
+        // Limit the calls that a client resets before the server accepts them (rapid reset, CVE-2023-44487). Use
+        // the stream limit, because a well-behaved client may cancel all its open calls while this process is
+        // paused.
+        .max_pending_accept_reset_streams(config.max_concurrent_streams as usize)
+        .max_header_list_size(u32::try_from(limits.header_bytes).unwrap_or(u32::MAX))
+        .keep_alive_interval(Some(config.keepalive_interval).filter(|interval| !interval.is_zero()))
+        .keep_alive_timeout(config.keepalive_timeout)
+        .auto_date_header(false);
+
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        // Use the idle timeout here, because hyper's header timeout also covers the idle time before a request.
+        .header_read_timeout(limits.idle_timeout)
+        .max_buf_size(limits.header_bytes)
+        // `AnyAuthority` reports no support for vectored writes at first. hyper would therefore copy each body
+        // into a buffer that never shrinks and is not charged to the connection.
+        .writev(true);
+    builder
 }
 
 /// Reason why the server ends a connection.

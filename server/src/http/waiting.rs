@@ -49,6 +49,7 @@ async fn accept(listener: TcpListener, acceptor: Acceptor, reason: watch::Receiv
         if connections.len() >= CONNECTIONS_MAX {
             connections.join_next().await;
         }
+
         let Ok((tcp, _)) = listener.accept().await else {
             sleep(ACCEPT_PAUSE).await;
             continue;
