@@ -7,7 +7,7 @@ use bytes::Bytes;
 use folkmoot_core::env::{Engine, EngineError, EngineUsage, Family, ScanStep, WriteBatch};
 use folkmoot_core::limits;
 use folkmoot_core::mvcc::Reader;
-use tokio::task::{JoinError, JoinHandle};
+use tokio::task::JoinHandle;
 
 use super::client;
 use super::context::{RequestContext, StageTimer};
@@ -46,11 +46,15 @@ pub async fn in_background<T: Send + 'static>(
     length: WorkLength,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
-    let held = (client::permit(length).await, RequestContext::with(|call| call.turn.clone()));
+    let permit = client::permit(length).await;
+    let response_turn = RequestContext::with(|call| call.turn.clone());
+    let held = (permit, response_turn);
+
     let queue = if length == WorkLength::Long { &LONG_WORK } else { &SHORT_WORK };
     let mut turn = queue.with(|queue| queue.enter(&[], 0)).expect("only the call permits bound it");
     let _timer = StageTimer::start(|stages| &mut stages.read);
     let is_queued = turn.is_queued();
+
     let run = async move {
         turn.started().await;
         let thread = tokio::task::spawn_blocking(move || {
@@ -114,11 +118,11 @@ struct Task<T>(JoinHandle<T>);
 
 impl<T> Task<T> {
     async fn result(mut self) -> T {
-        match (&mut self.0).await.map_err(JoinError::try_into_panic) {
+        match (&mut self.0).await {
             Ok(result) => result,
-            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             // The runtime shuts down, and drops the caller too.
-            Err(Err(_)) => std::future::pending().await,
+            Err(_) => std::future::pending().await,
         }
     }
 }

@@ -17,6 +17,8 @@ use super::usage::{Charge, Purpose, Usage, unread_bytes};
 
 /// Estimated memory of a long-running call, mostly for the list of its keys.
 const LONG_CALL_BYTES: usize = 4 << 20;
+/// One connection may use this fraction (1/n) of `--max-unread-bytes`.
+const UNREAD_SHARES: usize = 4;
 /// How often a connection that is over its limit checks whether other connections have freed capacity.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -112,7 +114,9 @@ impl Client {
                 Arc::clone(&self.permits).acquire_owned().await.expect("the semaphore is never closed")
             }
         };
-        Arc::new((permit, self.usage.charge(if length == WorkLength::Long { LONG_CALL_BYTES } else { 0 })))
+
+        let bytes = if length == WorkLength::Long { LONG_CALL_BYTES } else { 0 };
+        Arc::new((permit, self.usage.charge(bytes)))
     }
 
     /// Returns whether the client's unread small responses are below the limit, so that another may be produced.
@@ -131,6 +135,7 @@ impl Client {
             return;
         }
         limited(Limit::UnreadBytes);
+
         // Only one call at a time waits for the notification, so that a sent response does not wake them all.
         let _first = self.first_in_queue.lock().await;
         loop {
@@ -147,7 +152,7 @@ impl Client {
     /// at or above `--max-unread-bytes`.
     fn unsent_bytes_max(&self) -> usize {
         match self.has_member_capacity() {
-            true => self.all_unsent_bytes_max / 4,
+            true => self.all_unsent_bytes_max / UNREAD_SHARES,
             false => limits::UNSENT_BYTES_PER_CONNECTION_MIN,
         }
     }
@@ -181,7 +186,8 @@ pub fn despite_cancellation<T: Send + 'static>(
     impl<T: Send + 'static> Drop for Unfinished<T> {
         fn drop(&mut self) {
             if self.must_finish
-                && let (Some(work), Ok(runtime)) = (self.work.take(), tokio::runtime::Handle::try_current())
+                && let Some(work) = self.work.take()
+                && let Ok(runtime) = tokio::runtime::Handle::try_current()
             {
                 runtime.spawn(call_of_stream(self.client.take(), work));
             }
@@ -192,9 +198,12 @@ pub fn despite_cancellation<T: Send + 'static>(
     poll_fn(move |cx| {
         // Without this line, the closure would capture single fields.
         let guard = &mut guard;
-        let result = guard.work.as_mut().expect("taken only on drop").as_mut().poll(cx);
+        let work = guard.work.as_mut().expect("taken only on drop");
+        let result = work.as_mut().poll(cx);
+
+        // Work outside a client call always finishes.
         guard.must_finish =
-            result.is_pending() && RequestContext::with(|call| call.has_proposed) != Some(false);
+            result.is_pending() && RequestContext::with(|call| call.has_proposed).unwrap_or(true);
         result
     })
 }
@@ -232,6 +241,7 @@ pub(super) async fn permit(length: WorkLength) -> Option<CallPermit> {
     if permit.is_some() {
         return permit;
     }
+
     let permit = client.permit(length).await;
     RequestContext::with(|call| call.permit = Some(Arc::clone(&permit)));
     Some(permit)

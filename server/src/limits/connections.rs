@@ -21,6 +21,12 @@ use crate::config::ClientLimits;
 
 /// File descriptors reserved for the log, store snapshots and other uses. The engine's SST files are not included.
 const RESERVED_FILES: usize = 150 + limits::SNAPSHOT_COPIES_MAX;
+/// File descriptors that a proxy reserves for other uses than connections.
+const PROXY_RESERVED_FILES: usize = 32;
+/// A proxy has a socket to the client, and one to a member.
+const PROXY_FILES_PER_CONNECTION: usize = 2;
+/// A proxy accepts this many connections, however low the open-file limit is.
+const PROXY_CONNECTIONS_MIN: usize = 2;
 /// The default for `--max-connections` never drops below this, however low the open-file and memory limits are.
 const CONNECTIONS_MIN: usize = 64;
 /// By default, one connection is allowed per this many bytes of `--max-memory-bytes`. An idle connection uses about a
@@ -44,8 +50,13 @@ pub struct ConnectionTable {
     /// The effective limits. Defaults have been filled in, so the memory and connection limits are never 0.
     pub limits: ClientLimits,
     state: Mutex<State>,
-    /// The number of watches, and their shares.
-    watches: Mutex<(usize, Shares)>,
+    watches: Mutex<Watches>,
+}
+
+#[derive(Default)]
+struct Watches {
+    count: usize,
+    shares: Shares,
 }
 
 #[derive(Default)]
@@ -61,8 +72,10 @@ struct State {
 struct Row {
     usage: Arc<Usage>,
     opened: Instant,
-    /// The call count seen by the last idle-connection scan, and when that count was first seen.
-    seen: (u64, Instant),
+    /// The call count at the last scan for idle connections.
+    seen_calls: u64,
+    /// Time of the last scan that found a new or an open call.
+    seen_active: Instant,
 }
 
 /// Address and user of a client.
@@ -87,32 +100,38 @@ impl ConnectionTable {
     /// Creates an empty table. Limits that depend on the machine are determined now.
     pub fn new(mut limits: ClientLimits) -> Arc<Self> {
         if limits.memory_bytes == 0 {
-            limits.memory_bytes = machine::memory_bytes().unwrap_or(u64::MAX) / 5 * 4;
+            let machine_bytes = machine::memory_bytes().unwrap_or(u64::MAX);
+            limits.memory_bytes = machine_bytes / 5 * 4;
         }
-        let share = usize::try_from(limits.memory_bytes / 16).unwrap_or(usize::MAX);
-        limits.unread_bytes = limits.unread_bytes.min(share);
-        limits.watch_buffers_bytes = limits.watch_buffers_bytes.min(share);
-        let tables = usize::try_from(EngineOptions::for_machine(0).open_files_max).unwrap_or(0);
-        let by_files = machine::open_files_max().saturating_sub(tables + RESERVED_FILES).max(CONNECTIONS_MIN);
+
+        let buffers_bytes_max = usize::try_from(limits.memory_bytes / 16).unwrap_or(usize::MAX);
+        limits.unread_bytes = limits.unread_bytes.min(buffers_bytes_max);
+        limits.watch_buffers_bytes = limits.watch_buffers_bytes.min(buffers_bytes_max);
+
+        let engine_files = usize::try_from(EngineOptions::for_machine(0).open_files_max).unwrap_or(0);
+        let free_files = machine::open_files_max().saturating_sub(engine_files + RESERVED_FILES);
+        let by_files = free_files.max(CONNECTIONS_MIN);
         if limits.connections > by_files {
             tracing::warn!(
                 connections = by_files,
                 "limit of open files is too low for --max-connections, raise it (ulimit -n)"
             );
         }
-        let by_memory =
-            usize::try_from(limits.memory_bytes / MEMORY_BYTES_PER_CONNECTION).unwrap_or(usize::MAX);
-        limits.connections =
-            by_files.min(if limits.connections == 0 { by_memory } else { limits.connections });
+
+        if limits.connections == 0 {
+            limits.connections = connections_by_memory(limits.memory_bytes);
+        }
+        limits.connections = limits.connections.min(by_files);
+
         Arc::new(Self { limits, state: Mutex::default(), watches: Mutex::default() })
     }
 
     /// Creates the table of a proxy, which has no store, and two sockets for each connection.
     pub fn of_proxy() -> Arc<Self> {
         let mut table = Arc::into_inner(Self::new(ClientLimits::default())).expect("is not shared yet");
-        let by_files = machine::open_files_max().saturating_sub(32).max(4) / 2;
-        let by_memory = usize::try_from(table.limits.memory_bytes / MEMORY_BYTES_PER_CONNECTION);
-        table.limits.connections = by_files.min(by_memory.unwrap_or(usize::MAX));
+        let free_files = machine::open_files_max().saturating_sub(PROXY_RESERVED_FILES);
+        let by_files = (free_files / PROXY_FILES_PER_CONNECTION).max(PROXY_CONNECTIONS_MIN);
+        table.limits.connections = by_files.min(connections_by_memory(table.limits.memory_bytes));
         Arc::new(table)
     }
 
@@ -123,11 +142,18 @@ impl ConnectionTable {
         extra: usize,
         login_required: bool,
     ) -> Option<Admitted> {
-        match self.admit(peer, extra).inspect_err(|limit| limited_for(*limit, peer)) {
-            Err(Limit::Connections) => {}
-            admitted => return admitted.ok(),
+        let limit = match self.admit(peer, extra) {
+            Ok(admitted) => return Some(admitted),
+            Err(limit) => limit,
+        };
+        limited_for(limit, peer);
+        if limit != Limit::Connections {
+            return None;
         }
-        for _ in 0..if self.evict(Instant::now(), login_required) { CLOSE_CHECKS_MAX } else { 1 } {
+
+        let has_evicted = self.evict(Instant::now(), login_required);
+        let checks = if has_evicted { CLOSE_CHECKS_MAX } else { 1 };
+        for _ in 0..checks {
             tokio::time::sleep(CLOSE_PAUSE).await;
             if let Ok(admitted) = self.admit(peer, extra) {
                 return Some(admitted);
@@ -144,22 +170,28 @@ impl ConnectionTable {
     pub fn admit(self: &Arc<Self>, peer: Option<SocketAddr>, extra: usize) -> Result<Admitted, Limit> {
         let mut state = self.state.lock();
         let of_address = peer.and_then(|peer| state.per_address.get(&peer.ip())).copied().unwrap_or(0);
-        if (1..=of_address).contains(&self.limits.connections_per_address) {
+        let of_address_max = self.limits.connections_per_address;
+        if of_address_max > 0 && of_address >= of_address_max {
             return Err(Limit::ConnectionsPerAddress);
         }
         if state.open.len() >= self.limits.connections.saturating_add(extra) {
             return Err(Limit::Connections);
         }
+
         if let Some(peer) = peer {
             state.per_address.insert(peer.ip(), of_address + 1);
         }
+
         state.last_number += 1;
         let number = state.last_number;
         let usage = Usage::new(peer);
-        state.open.insert(
-            number,
-            Row { usage: Arc::clone(&usage), opened: Instant::now(), seen: (0, Instant::now()) },
-        );
+        let row = Row {
+            usage: Arc::clone(&usage),
+            opened: Instant::now(),
+            seen_calls: 0,
+            seen_active: Instant::now(),
+        };
+        state.open.insert(number, row);
         Ok(Admitted { table: Arc::clone(self), number, usage })
     }
 
@@ -169,17 +201,18 @@ impl ConnectionTable {
     fn evict(&self, now: Instant, login_required: bool) -> bool {
         let mut state = self.state.lock();
         let mut connections = Vec::new();
-        for (number, Row { usage, opened, seen }) in &mut state.open {
+        for (number, Row { usage, opened, seen_calls, seen_active }) in &mut state.open {
             let calls = usage.calls.load(Relaxed);
-            if calls != seen.0 || usage.open_calls() > 0 {
-                *seen = (calls, now);
+            if calls != *seen_calls || usage.open_calls() > 0 {
+                *seen_calls = calls;
+                *seen_active = now;
             }
             connections.push(Connection {
                 owner: Owner::of(usage),
                 number: *number,
                 is_new: now.duration_since(*opened) < NEW_FOR,
                 is_used: calls > 0 && (!login_required || usage.user.get().is_some()),
-                is_idle: now.duration_since(seen.1) >= IDLE_AFTER,
+                is_idle: now.duration_since(*seen_active) >= IDLE_AFTER,
             });
         }
 
@@ -219,11 +252,13 @@ impl ConnectionTable {
         if usage.watches.load(Relaxed) >= watches_per_connection {
             return Err((Limit::WatchesPerConnection, watches_per_connection));
         }
+
         let charge = usage.charge(WATCH_BYTES + key_bytes);
-        let (count, shares) = &mut *self.watches.lock();
+        let Watches { count, shares } = &mut *self.watches.lock();
         if !shares.take(&Owner::of(usage), *count, watches) {
             return Err((Limit::Watches, watches));
         }
+
         *count += 1;
         usage.watches.fetch_add(1, Relaxed);
         Ok(WatchPermit { table: Arc::clone(self), charge })
@@ -243,8 +278,15 @@ impl ConnectionTable {
     }
 }
 
+fn connections_by_memory(memory_bytes: u64) -> usize {
+    usize::try_from(memory_bytes / MEMORY_BYTES_PER_CONNECTION).unwrap_or(usize::MAX)
+}
+
 fn add_traffic<'a>(clients: &'a mut HashMap<ClientName, Traffic>, usage: &Usage) -> &'a mut Traffic {
-    let traffic = clients.entry((usage.peer.map(|peer| peer.ip()), usage.user.get().cloned())).or_default();
+    let address = usage.peer.map(|peer| peer.ip());
+    let user = usage.user.get().cloned();
+
+    let traffic = clients.entry((address, user)).or_default();
     traffic.calls += usage.calls.load(Relaxed);
     traffic.received_bytes += usage.received_bytes.load(Relaxed);
     traffic.sent_bytes += usage.sent_bytes.load(Relaxed);
@@ -278,10 +320,11 @@ impl Drop for Admitted {
                 count.remove();
             }
         }
+
         add_traffic(&mut state.past, &self.usage);
         if state.past.len() > PAST_CLIENTS_MAX {
-            state.past =
-                most_calls(std::mem::take(&mut state.past), PAST_CLIENTS_MAX / 2).into_iter().collect();
+            let busiest = most_calls(std::mem::take(&mut state.past), PAST_CLIENTS_MAX / 2);
+            state.past = busiest.into_iter().collect();
         }
     }
 }
@@ -294,7 +337,7 @@ pub struct WatchPermit {
 
 impl Drop for WatchPermit {
     fn drop(&mut self) {
-        let (count, shares) = &mut *self.table.watches.lock();
+        let Watches { count, shares } = &mut *self.table.watches.lock();
         *count -= 1;
         shares.release(&Owner::of(self.charge.usage()));
         self.charge.usage().watches.fetch_sub(1, Relaxed);

@@ -109,7 +109,8 @@ impl RequestContext {
     /// If there is no current context.
     pub fn take() -> Self {
         let mut context = CURRENT.with(RefCell::take).expect("a request has one response");
-        (context.charge, context.request) = (None, Bytes::new());
+        context.charge = None;
+        context.request = Bytes::new();
         context
     }
 
@@ -122,7 +123,10 @@ impl RequestContext {
     pub fn begin(&mut self, method: Method) {
         let Some(metrics) = &self.metrics else { return };
         metrics.calls.methods[method as usize].started.increment();
-        (self.method, self.arrived) = (Some(method), metrics.calls.handling.is_some().then(Instant::now));
+
+        let is_timed = metrics.calls.handling.is_some();
+        self.method = Some(method);
+        self.arrived = is_timed.then(Instant::now);
     }
 
     /// Records that the call passes a command to the core. Returns the address of the client.
@@ -133,16 +137,22 @@ impl RequestContext {
 
     /// Counts sent messages and their bytes.
     pub fn sent(&self, (count, bytes): (u64, u64)) {
-        let (Some(method), Some(metrics)) = (self.method, &self.metrics) else { return };
+        let Some(method) = self.method else { return };
+        let Some(metrics) = &self.metrics else { return };
+
         metrics.calls.methods[method as usize].sent.add(count);
         metrics.calls.sent_bytes.add(bytes);
     }
 
     /// Counts the status of the call, unless it has one already.
     pub fn end(&mut self, code: Code) {
-        let (Some(method), Some(metrics)) = (self.method.take(), &self.metrics) else { return };
+        let Some(method) = self.method.take() else { return };
+        let Some(metrics) = &self.metrics else { return };
+
         metrics.calls.methods[method as usize].handled[code as usize].increment();
-        if let (Some(start), Some(handling)) = (self.arrived, &metrics.calls.handling) {
+        if let Some(start) = self.arrived
+            && let Some(handling) = &metrics.calls.handling
+        {
             handling[method as usize].observe(start.elapsed());
         }
     }
@@ -162,12 +172,17 @@ impl RequestContext {
             // A stream may stay open indefinitely.
             self.permit = None;
         }
-        let (message, is_large) = match response.body() {
-            ResponseBody::Message(framed) => (Some(framed), framed.len() >= TIMED_BYTES_MIN),
-            body => (None, matches!(body, ResponseBody::Pieces(_) | ResponseBody::Messages(_))),
+
+        let is_large = match response.body() {
+            ResponseBody::Message(framed) => framed.len() >= TIMED_BYTES_MIN,
+            ResponseBody::Pieces(_) | ResponseBody::Messages(_) => true,
+            _ => false,
         };
+
         let Some(mut report) = self.report(is_large) else { return };
-        report.message = message.map(|framed| framed.slice(PREFIX_BYTES..));
+        if let ResponseBody::Message(framed) = response.body() {
+            report.message = Some(framed.slice(PREFIX_BYTES..));
+        }
         report.code = initial_code(response);
         if is_large {
             response.extensions_mut().insert(Arc::new(report));
@@ -179,9 +194,11 @@ impl RequestContext {
         let (started, slow) = self.handling.take()?;
         let answered = Instant::now();
         let is_slow = answered - started >= slow;
-        if !(is_slow || may_become_slow || self.span.is_some() || tracing::enabled!(Level::DEBUG)) {
+        let is_needed = is_slow || may_become_slow || self.span.is_some() || tracing::enabled!(Level::DEBUG);
+        if !is_needed {
             return None;
         }
+
         Some(RequestReport {
             method: self.method?,
             user: self.user.take(),

@@ -54,6 +54,7 @@ impl Copies {
         if self.permits.available_permits() == 0 {
             limited(Limit::StoreCopies);
         }
+
         let free = Arc::clone(&self.permits).acquire_owned();
         tokio::pin!(free);
         loop {
@@ -68,6 +69,7 @@ impl Copies {
     pub fn finished(&self, file: File, permit: OwnedSemaphorePermit) -> Arc<StoreCopy> {
         let content = Content { file, read_at: Instant::now(), _permit: permit };
         let copy = Arc::new(StoreCopy { content: Mutex::new(Some(content)) });
+
         let mut open = self.open.lock();
         open.retain(|copy| copy.strong_count() > 0);
         open.push(Arc::downgrade(&copy));
@@ -92,6 +94,7 @@ impl StoreCopy {
         let mut content = self.content.lock();
         let content = content.as_mut()?;
         content.read_at = Instant::now();
+
         let mut bytes = vec![0; length];
         Some(content.file.read_exact_at(&mut bytes, offset).map(|()| bytes))
     }

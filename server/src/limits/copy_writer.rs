@@ -31,6 +31,7 @@ impl<F: Borrow<File>> CopyWriter<F> {
         if self.waited_for.strong_count() == 0 {
             return Err(io::Error::other("call has ended"));
         }
+
         let space = DiskSpace::of_file(self.file.borrow())?;
         let needed_bytes = space.left_by_copies_bytes().saturating_add(next_bytes);
         if space.free_bytes < needed_bytes {
@@ -51,6 +52,7 @@ impl<F: Borrow<File>> Write for CopyWriter<F> {
             self.check_space(CHECK_INTERVAL_BYTES as u64)?;
             self.unchecked = CHECK_INTERVAL_BYTES;
         }
+
         let written = self.file.borrow().write(bytes)?;
         self.unchecked = self.unchecked.saturating_sub(written);
         Ok(written)

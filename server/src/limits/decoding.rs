@@ -35,15 +35,18 @@ impl Decoding {
 
     /// Queues `convert`, which produces a message of about `bytes`.
     pub fn start(&mut self, bytes: usize, convert: impl FnOnce() -> Result<Bytes, Status> + Send + 'static) {
-        // The turn belongs to a task, because a body is not polled while its client reads no responses.
         let client = self.client.clone().or_else(Client::current);
-        self.task.insert(JoinSet::new()).spawn(call_of_stream(client, async move {
+        let convert_in_turn = async move {
             let mut turn = QUEUE.with(|queue| queue.enter(&[], bytes)).expect("only the open calls bound it");
             turn.started().await;
             tokio::task::yield_now().await;
             let charge = current_usage().charge(bytes);
             (convert(), charge)
-        }));
+        };
+
+        // The turn belongs to a task, because a body is not polled while its client reads no responses.
+        let task = self.task.insert(JoinSet::new());
+        task.spawn(call_of_stream(client, convert_in_turn));
     }
 
     /// Returns whether no message is queued.
@@ -56,7 +59,12 @@ impl Decoding {
         let Some(task) = &mut self.task else { return Poll::Ready(None) };
         let joined = ready!(task.poll_join_next(cx));
         self.task = None;
-        Poll::Ready(joined.map(|joined| joined.map_err(|error| Status::unavailable(error.to_string()))?.0))
+
+        Poll::Ready(match joined {
+            Some(Ok((message, _charge))) => Some(message),
+            Some(Err(error)) => Some(Err(Status::unavailable(error.to_string()))),
+            None => None,
+        })
     }
 }
 

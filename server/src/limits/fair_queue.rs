@@ -46,8 +46,12 @@ pub struct FairQueue {
     state: Mutex<State>,
 }
 
-/// Id of a connection, and hash of a prefix.
-type FlowId = (u64, u64);
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct FlowId {
+    connection: u64,
+    prefix_hash: u64,
+}
+
 /// Virtual finish time, and order of arrival.
 type Position = (u128, u64);
 
@@ -91,7 +95,8 @@ struct Flow {
 
 struct Queued {
     bytes: usize,
-    counts: usize,
+    /// Index in [`State::counts`].
+    counts_at: usize,
     since: Instant,
     /// Dropped when the write may start.
     _start: oneshot::Sender<()>,
@@ -102,7 +107,16 @@ pub struct Turn {
     queue: Arc<FairQueue>,
     owner: Owner,
     bytes: usize,
-    queued: Option<(FlowId, u64, oneshot::Receiver<()>)>,
+    queued: Option<Ticket>,
+}
+
+/// Identifies a write that has had to queue.
+struct Ticket {
+    flow: FlowId,
+    /// Its order of arrival.
+    number: u64,
+    /// The sender is dropped when the write may start.
+    started: oneshot::Receiver<()>,
 }
 
 impl FairQueue {
@@ -138,30 +152,35 @@ impl FairQueue {
         let matching =
             self.prefixes.iter().enumerate().filter(|(_, prefix)| key.starts_with(prefix.as_bytes()));
         let configured = matching.max_by_key(|(_, prefix)| prefix.len());
-        let counts = configured.map_or(self.prefixes.len(), |(at, _)| at);
+        let counts_at = configured.map_or(self.prefixes.len(), |(at, _)| at);
         let bytes = bytes + WRITE_BYTES;
+
         let state = &mut *self.state.lock();
         if !state.shares.take(&owner, state.pending_count, self.pending_max) {
             return None;
         }
         state.pending_count += 1;
-        state.counts[counts].writes += 1;
+        state.counts[counts_at].writes += 1;
+
         let queued = if state.in_flight_bytes < self.window_bytes {
             state.in_flight_bytes += bytes;
             None
         } else {
             let prefix = configured.map_or_else(|| default_prefix(key), |(_, prefix)| prefix.as_bytes());
-            let flow = (connection, self.hasher.hash_one(prefix));
+            let flow = FlowId { connection, prefix_hash: self.hasher.hash_one(prefix) };
             let (start, started) = oneshot::channel();
-            let write = Queued { bytes, counts, since: Instant::now(), _start: start };
-            Some((flow, state.push(&owner, flow, write), started))
+            let write = Queued { bytes, counts_at, since: Instant::now(), _start: start };
+            let number = state.push(&owner, flow, write);
+            Some(Ticket { flow, number, started })
         };
         Some(Turn { queue: Arc::clone(self), owner, bytes, queued })
     }
 
     /// Returns the counters by configured prefix. The empty prefix stands for all other writes.
     pub fn counts(&self) -> impl Iterator<Item = (&str, WriteCounts)> {
-        self.prefixes.iter().map(String::as_str).chain([""]).zip(self.state.lock().counts.clone())
+        let prefixes = self.prefixes.iter().map(String::as_str).chain([""]);
+        let counts = self.state.lock().counts.clone();
+        prefixes.zip(counts)
     }
 
     /// Returns the number of connections that have queued writes.
@@ -173,14 +192,18 @@ impl FairQueue {
 /// Returns up to two leading directories of a key, such as `/registry/pods/`.
 pub(super) fn default_prefix(key: &[u8]) -> &[u8] {
     let slash = memchr::memchr_iter(b'/', key).filter(|at| *at > 0).take(2).last();
-    &key[..slash.map_or(0, |at| at + 1)]
+    match slash {
+        Some(at) => &key[..=at],
+        None => &[],
+    }
 }
 
 impl State {
     /// Queues a write and returns its number.
     fn push(&mut self, owner: &Owner, id: FlowId, write: Queued) -> u64 {
         self.arrivals += 1;
-        self.counts[write.counts].queued += 1;
+        self.counts[write.counts_at].queued += 1;
+
         let flows = self.owners.entry(owner.clone()).or_default();
         if flows.flows.is_empty() {
             flows.position = (self.clock + write.bytes as u128, self.arrivals);
@@ -195,9 +218,12 @@ impl State {
         let ((finish, _), owner) = self.schedule.pop_first()?;
         let flows = self.owners.get_mut(&owner)?;
         let ((flow_finish, _), id) = flows.schedule.pop_first()?;
-        (self.clock, flows.clock) = (finish, flow_finish);
+        self.clock = finish;
+        flows.clock = flow_finish;
+
         let number = *flows.flows[&id].writes.keys().next()?;
         let write = self.remove(&owner, id, number)?;
+
         if let Some(flows) = self.owners.get_mut(&owner) {
             flows.schedule(id);
             flows.position = (finish + write.bytes as u128, number);
@@ -210,8 +236,9 @@ impl State {
     fn remove(&mut self, owner: &Owner, id: FlowId, number: u64) -> Option<Queued> {
         let flows = self.owners.get_mut(owner)?;
         let write = flows.remove(id, number)?;
-        self.counts[write.counts].queued -= 1;
-        self.counts[write.counts].waited += write.since.elapsed();
+        self.counts[write.counts_at].queued -= 1;
+        self.counts[write.counts_at].waited += write.since.elapsed();
+
         if flows.flows.is_empty() {
             self.schedule.remove(&flows.position);
             self.owners.remove(owner);
@@ -225,8 +252,8 @@ impl Flows {
         let flow = self.flows.entry(id).or_default();
         flow.writes.insert(number, write);
         if flow.writes.len() == 1 {
-            *self.flows_of_connection.entry(id.0).or_default() += 1;
-            *self.flows_of_prefix.entry(id.1).or_default() += 1;
+            *self.flows_of_connection.entry(id.connection).or_default() += 1;
+            *self.flows_of_prefix.entry(id.prefix_hash).or_default() += 1;
             self.schedule(id);
         }
     }
@@ -235,8 +262,10 @@ impl Flows {
     fn schedule(&mut self, id: FlowId) {
         let Some(flow) = self.flows.get_mut(&id) else { return };
         let (number, first) = flow.writes.first_key_value().expect("no flow is empty");
-        let sharing = self.flows_of_connection[&id.0].max(self.flows_of_prefix[&id.1]);
-        flow.position = (self.clock + first.bytes as u128 * sharing as u128, *number);
+        let sharing = self.flows_of_connection[&id.connection].max(self.flows_of_prefix[&id.prefix_hash]);
+        let cost = first.bytes as u128 * sharing as u128;
+
+        flow.position = (self.clock + cost, *number);
         self.schedule.insert(flow.position, id);
     }
 
@@ -247,13 +276,19 @@ impl Flows {
         if flow.writes.is_empty() {
             self.schedule.remove(&flow.position);
             self.flows.remove(&id);
-            for (flows, id) in [(&mut self.flows_of_connection, id.0), (&mut self.flows_of_prefix, id.1)] {
-                if let Some(count @ 2..) = flows.remove(&id) {
-                    flows.insert(id, count - 1);
-                }
-            }
+            count_down(&mut self.flows_of_connection, id.connection);
+            count_down(&mut self.flows_of_prefix, id.prefix_hash);
         }
         Some(write)
+    }
+}
+
+/// Subtracts one from a count, and removes it at zero.
+fn count_down(counts: &mut HashMap<u64, usize>, key: u64) {
+    if let Some(count) = counts.remove(&key)
+        && count > 1
+    {
+        counts.insert(key, count - 1);
     }
 }
 
@@ -265,7 +300,7 @@ impl Turn {
 
     /// Waits until the work may start.
     pub async fn started(&mut self) {
-        if let Some((.., started)) = &mut self.queued {
+        if let Some(Ticket { started, .. }) = &mut self.queued {
             // The signal is the drop of the sender.
             let _ = started.await;
             self.queued = None;
@@ -281,14 +316,15 @@ impl Drop for Turn {
         let mut state = self.queue.state.lock();
         state.pending_count -= 1;
         state.shares.release(&self.owner);
-        if self
-            .queued
-            .as_ref()
-            .and_then(|(flow, number, _)| state.remove(&self.owner, *flow, *number))
-            .is_none()
-        {
+
+        let was_in_queue = match &self.queued {
+            Some(ticket) => state.remove(&self.owner, ticket.flow, ticket.number).is_some(),
+            None => false,
+        };
+        if !was_in_queue {
             state.in_flight_bytes -= self.bytes;
         }
+
         while state.in_flight_bytes < self.queue.window_bytes
             && let Some(write) = state.pop()
         {
@@ -309,7 +345,7 @@ mod tests {
     }
 
     fn has_started(permit: &Turn) -> bool {
-        let Some((flow, number, _)) = &permit.queued else { return true };
+        let Some(Ticket { flow, number, .. }) = &permit.queued else { return true };
         let state = permit.queue.state.lock();
         let flow = state.owners.get(&permit.owner).and_then(|flows| flows.flows.get(flow));
         flow.is_none_or(|flow| !flow.writes.contains_key(number))

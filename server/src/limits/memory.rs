@@ -12,6 +12,13 @@ use crate::os::{resident_bytes, trim_c_library};
 /// Assumed worst-case memory growth caused by clients, in bytes per millisecond. The next check is scheduled before
 /// growth at this rate could reach the limit.
 const GROWTH_BYTES_PER_MS: u64 = 4 << 20;
+/// Bounds of the pause between two checks.
+const PAUSE_MS_MIN: u64 = 10;
+const PAUSE_MS_MAX: u64 = 1000;
+/// The memory counts as growing if it has risen by more than this since the last check.
+const GROWING_BYTES: u64 = 1 << 20;
+/// The ledger is closed in this many parts, the last of them at a 16th above the limit.
+const LEDGER_PARTS: usize = 64;
 /// Interval at which each runtime returns its unused memory.
 const RELEASE_EVERY: Duration = Duration::from_secs(10);
 /// Minimum interval between `malloc_trim` calls, each of which briefly blocks the C allocator.
@@ -52,6 +59,7 @@ impl MemoryMonitor {
         if start < last.next {
             return last.next;
         }
+
         let limit = self.table.limits.memory_bytes;
         let mut resident = resident_bytes();
         if resident > limit {
@@ -63,10 +71,15 @@ impl MemoryMonitor {
             }
             resident = resident_bytes();
         }
-        let is_growing = resident > last.resident_bytes + (1 << 20);
-        IS_RECLAIMING.store(resident > limit && self.reclaim(resident - limit, is_growing), Relaxed);
-        let pause_ms = (limit.saturating_sub(resident) / GROWTH_BYTES_PER_MS).clamp(10, 1000);
-        (last.resident_bytes, last.next) = (resident, Instant::now() + Duration::from_millis(pause_ms));
+
+        let is_growing = resident > last.resident_bytes + GROWING_BYTES;
+        let is_reclaiming = resident > limit && self.reclaim(resident - limit, is_growing);
+        IS_RECLAIMING.store(is_reclaiming, Relaxed);
+
+        let ms_until_limit = limit.saturating_sub(resident) / GROWTH_BYTES_PER_MS;
+        let pause = Duration::from_millis(ms_until_limit.clamp(PAUSE_MS_MIN, PAUSE_MS_MAX));
+        last.resident_bytes = resident;
+        last.next = Instant::now() + pause;
         last.next
     }
 
@@ -75,19 +88,25 @@ impl MemoryMonitor {
         let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         let limit = self.table.limits.memory_bytes;
         limited(Limit::Memory);
+
         // The store alone may exceed the limit, so let clients keep a small share of memory. Shrink that share only if
         // the process risks being killed, that is, if it is far over the limit and still growing. The last step is for
         // small accounts that keep much alive, as a stalled stream does with keys that were deleted.
-        let kept = match excess * 16 / limit {
+        let sixteenths_above_limit = excess * 16 / limit;
+        let kept = match sixteenths_above_limit {
             2.. if is_growing => limit / 2048,
             1 if is_growing => limit / 128,
             _ => limit / 32,
         };
+
         // While memory is growing, free more than the excess: a connection closes only when its task is next polled,
         // and other connections keep allocating until then.
         // Accounts can be far too high, so also close a part of the ledger: all of it at a 16th above the limit.
-        let part = self.table.memory_bytes() / 64 * size(excess * 16 * 64 / limit).min(64);
-        self.table.free_memory(if is_growing { size(4 * excess).max(part) } else { size(excess) }, size(kept))
+        let parts = size(excess * 16 * LEDGER_PARTS as u64 / limit).min(LEDGER_PARTS);
+        let part_of_ledger = self.table.memory_bytes() / LEDGER_PARTS * parts;
+        let to_free = if is_growing { size(4 * excess).max(part_of_ledger) } else { size(excess) };
+
+        self.table.free_memory(to_free, size(kept))
     }
 
     /// Periodically releases this runtime thread's unused memory to the OS; never returns. The allocator does this on

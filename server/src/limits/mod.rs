@@ -97,10 +97,15 @@ impl Budgets {
     /// which must not wait for a client meanwhile.
     pub async fn large_response(&self, bytes: usize) {
         RequestContext::with(|call| call.turn = None);
+
         // With the turn first, a call could hold it while unread responses keep all permits of its connection.
         let permit = client::permit(WorkLength::Long).await;
         let mut turn = self.responses.enter(&[], bytes).expect("only the call permits bound it");
         turn.started().await;
-        RequestContext::with(|call| (call.permit, call.turn) = (permit, Some(Arc::new(turn))));
+
+        RequestContext::with(|call| {
+            call.permit = permit;
+            call.turn = Some(Arc::new(turn));
+        });
     }
 }

@@ -37,15 +37,21 @@ impl PrefixCounters {
         if !self.is_measuring.load(Relaxed) {
             return;
         }
+
         let key = &key[..key.len().min(PREFIX_BYTES_MAX)];
-        let prefix = Some(default_prefix(key)).filter(|prefix| !prefix.is_empty()).unwrap_or(key);
-        let prefix = Bytes::copy_from_slice(prefix);
+        let directories = default_prefix(key);
+        let prefix = Bytes::copy_from_slice(if directories.is_empty() { key } else { directories });
+
         for table in self.tables.lock().iter_mut().flatten() {
             let fits = table.len() < PREFIXES_MAX || table.contains_key(&prefix);
             let row = table.entry(if fits { prefix.clone() } else { Bytes::new() }).or_default();
-            row.reads += u64::from(written_bytes.is_none());
-            row.writes += u64::from(written_bytes.is_some());
-            row.written_bytes += written_bytes.unwrap_or(0) as u64;
+            match written_bytes {
+                Some(bytes) => {
+                    row.writes += 1;
+                    row.written_bytes += bytes as u64;
+                }
+                None => row.reads += 1,
+            }
         }
     }
 

@@ -47,6 +47,7 @@ impl Drop for RequestReport {
         if let Some(span) = self.span.take() {
             span.end(self.code, peer, &stages, took);
         }
+
         let size = |bytes: usize| if bytes == 0 { describe::UNKNOWN } else { bytes as i64 };
         let message = self.message.as_ref();
         // This is a macro because an event's level must be a constant. The fields up to and including "request content"
@@ -80,10 +81,14 @@ impl Drop for RequestReport {
                 )
             };
         }
+
         let has_room = |lines, max| WARNING_SHARES.lock().take(&Owner::of(self.charge.usage()), lines, max);
-        match (took >= self.slow).then(|| WARNINGS.admit_if(has_room)).flatten() {
-            Some(suppressed) => log!(Level::WARN, suppressed),
-            None => log!(Level::DEBUG, 0),
+        if took >= self.slow
+            && let Some(suppressed) = WARNINGS.admit_if(has_room)
+        {
+            log!(Level::WARN, suppressed);
+        } else {
+            log!(Level::DEBUG, 0);
         }
     }
 }

@@ -22,14 +22,19 @@ pub enum Owner {
 impl Owner {
     /// Returns the owner of a connection.
     pub fn of(usage: &Usage) -> Self {
-        let address = || Self::Address(usage.peer.map(|peer| network_of(peer.ip())));
-        usage.user.get().cloned().map_or_else(address, Self::User)
+        match usage.user.get() {
+            Some(user) => Self::User(Arc::clone(user)),
+            None => Self::Address(usage.peer.map(|peer| network_of(peer.ip()))),
+        }
     }
 
     /// Returns the owner of the current call.
     pub fn current() -> Self {
-        RequestContext::with(|call| call.user.clone().map_or_else(|| Self::of(call.usage()), Self::User))
-            .unwrap_or(Self::Address(None))
+        let owner = RequestContext::with(|call| match &call.user {
+            Some(user) => Self::User(Arc::clone(user)),
+            None => Self::of(call.usage()),
+        });
+        owner.unwrap_or(Self::Address(None))
     }
 }
 

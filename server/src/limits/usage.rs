@@ -91,9 +91,9 @@ impl Usage {
 
     /// Returns the estimated memory that closing the connection would free, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        self.open_calls.load(Relaxed) * CALL_BYTES
-            + self.balances.iter().map(|bytes| bytes.load(Relaxed)).sum::<usize>()
-            + self.queued_bytes.load(Relaxed)
+        let call_bytes = self.open_calls.load(Relaxed) * CALL_BYTES;
+        let charged_bytes: usize = self.balances.iter().map(|bytes| bytes.load(Relaxed)).sum();
+        call_bytes + charged_bytes + self.queued_bytes.load(Relaxed)
     }
 
     pub(super) fn balance(&self, purpose: Purpose) -> usize {
@@ -112,7 +112,8 @@ impl Usage {
     }
 
     pub(crate) fn end_call(&self) {
-        if self.open_calls.fetch_sub(1, Relaxed) == 1 {
+        let was_last = self.open_calls.fetch_sub(1, Relaxed) == 1;
+        if was_last {
             // No calls are left, so the HTTP/2 layer has discarded any unread request bodies.
             self.queued_bytes.store(0, Relaxed);
             self.queued_frames.store(0, Relaxed);
@@ -143,9 +144,11 @@ impl Usage {
     pub fn body_read(&self, frames: usize, bytes: usize) {
         let frames = self.queued_frames.load(Relaxed).saturating_sub(frames);
         self.queued_frames.store(frames, Relaxed);
+
         // HTTP/2 silently discards the bodies of refused calls. The bound keeps them from adding up.
         let bound = (frames + self.open_calls()) * FRAME_BUFFER_BYTES;
-        self.queued_bytes.store(self.queued_bytes.load(Relaxed).saturating_sub(bytes).min(bound), Relaxed);
+        let unread_bytes = self.queued_bytes.load(Relaxed).saturating_sub(bytes);
+        self.queued_bytes.store(unread_bytes.min(bound), Relaxed);
     }
 
     /// Signals the connection's task to close the connection.
@@ -194,10 +197,12 @@ impl Charge {
     /// Changes the charge to `bytes`.
     pub fn set(&mut self, bytes: usize) {
         // Atomic additions wrap, so this also subtracts.
-        let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
+        let change = bytes.wrapping_sub(self.bytes);
+        self.bytes = bytes;
         if change == 0 {
             return;
         }
+
         self.usage.balances[self.purpose as usize].fetch_add(change, Relaxed);
         if self.purpose != Purpose::Work {
             UNREAD_BYTES.fetch_add(change, Relaxed);
