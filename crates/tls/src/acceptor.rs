@@ -55,10 +55,8 @@ impl AcceptError {
 
 impl From<io::Error> for AcceptError {
     fn from(error: io::Error) -> Self {
-        match error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>()) {
-            true => Self::Refused { reason: explain(&error), certificate: None },
-            false => Self::Closed,
-        }
+        let is_tls_error = error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
+        if is_tls_error { Self::Refused { reason: explain(&error), certificate: None } } else { Self::Closed }
     }
 }
 
@@ -109,6 +107,7 @@ impl Acceptor {
     pub async fn accept(&self, socket: impl Into<Socket>) -> Result<Stream, AcceptError> {
         let socket = socket.into();
         let Some(tls) = &self.tls else { return Ok(Stream::plain(socket)?) };
+
         let accepted = async {
             match socket.first_byte().await? {
                 None => Err(AcceptError::Closed),
@@ -117,6 +116,7 @@ impl Acceptor {
                 Some(_) => Err(AcceptError::NotTls),
             }
         };
+
         tokio::time::timeout(tls.timeout, accepted).await.unwrap_or(Err(AcceptError::TimedOut(tls.timeout)))
     }
 }
@@ -140,21 +140,25 @@ impl Handshakes {
         let permits = Semaphore::new(protocol.handshakes_max.get().into());
         let protocol = protocol.parse()?;
         options.check()?;
+
         let identity = Identity::of_server(options);
         let identity = identity.ok_or_else(|| TlsError("TLS requires cert-file and key-file".into()))?;
         let files: Vec<PathBuf> =
             identity.paths().into_iter().chain(options.trusted_ca_file.clone()).collect();
         let alpn: Vec<Vec<u8>> = alpn.iter().map(|name| name.to_vec()).collect();
         let revocations = Revocations::start(options.crl_file.as_deref())?;
+
         let options = options.clone();
         let revoked = Arc::clone(&revocations);
         let make = move || Settings::load(&options, &protocol, &identity, &revoked, &alpn);
-        Ok(Self { settings: Reloaded::start(files, make, |_| ())?, permits, timeout, revocations })
+        let settings = Reloaded::start(files, make, |_| ())?;
+        Ok(Self { settings, permits, timeout, revocations })
     }
 
     async fn perform(&self, socket: Socket) -> Result<Stream, AcceptError> {
         socket.set_nodelay()?;
         let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
+
         let handshake = {
             let _permit = self.permits.acquire().await.expect("the semaphore is never closed");
             // Computes the keys and the signature, which takes up to a millisecond.
@@ -162,6 +166,7 @@ impl Handshakes {
             tokio::task::yield_now().await;
             handshake
         };
+
         let (result, Remote { certificate, chain }) = with_remote(handshake).await;
         let result = result.and_then(|stream| Ok((stream, self.revocations.register(&chain)?)));
         match result.map_err(AcceptError::from) {
@@ -184,6 +189,7 @@ impl Settings {
         let key = identity.load(provider)?;
         identity.warn_unless_valid(&key);
         let expiries = Credentials::load(options, Some(identity), provider)?.expiries;
+
         let builder = ServerConfig::builder_with_provider(Arc::clone(provider))
             .with_protocol_versions(versions)
             .map_err(|error| TlsError(format!("versions and cipher suites of TLS do not fit: {error}")))?;
@@ -194,6 +200,7 @@ impl Settings {
                 builder.with_client_cert_verifier(verifier(trust, revocations, options, provider))
             }
         };
+
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
         config.alpn_protocols = alpn.to_vec();
         if options.trusted_ca_file.is_some() {

@@ -38,6 +38,13 @@ struct Settings {
     credentials: Credentials,
 }
 
+/// Whether the connector's own certificate may have a Common Name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CommonName {
+    Allowed,
+    Forbidden,
+}
+
 /// Returns whether verification of server certificates is skipped. It is skipped with auto-TLS, whose self-signed
 /// certificates cannot be verified.
 fn trusts_any(options: &TlsOptions) -> bool {
@@ -51,7 +58,7 @@ impl Connector {
     /// # Errors
     /// A setting is invalid, or a file cannot be used. The error names it.
     pub fn new(options: &TlsOptions, protocol: &TlsProtocol) -> Result<Self, TlsError> {
-        Self::start(options, protocol, false)
+        Self::start(options, protocol, CommonName::Allowed)
     }
 
     /// Like [`Self::new`], but never presents a certificate with a Common Name. A proxy needs this: members treat the
@@ -60,7 +67,7 @@ impl Connector {
     /// # Errors
     /// Like [`Self::new`], or the certificate has a Common Name.
     pub fn anonymous(options: &TlsOptions, protocol: &TlsProtocol) -> Result<Self, TlsError> {
-        Self::start(options, protocol, true)
+        Self::start(options, protocol, CommonName::Forbidden)
     }
 
     /// Returns a connector for servers of other programs, which offers the protocol `alpn` and presents no certificate.
@@ -71,17 +78,24 @@ impl Connector {
     pub fn for_third_parties(skip_verify: bool, alpn: &'static [u8]) -> Result<Self, TlsError> {
         let options = TlsOptions { auto_tls: skip_verify, ..TlsOptions::default() };
         let revocations = Revocations::start(None)?;
-        let mut config = load(&options, &TlsProtocol::default().parse()?, None, &revocations, true)?;
+        let protocol = TlsProtocol::default().parse()?;
+        let mut config = load(&options, &protocol, None, &revocations, CommonName::Forbidden)?;
         config.alpn_protocols = vec![alpn.to_vec()];
+
         let make =
             move || Ok(Settings { client: Arc::new(config.clone()), credentials: Credentials::default() });
         let config = Reloaded::start(Vec::new(), make, |_| ())?;
         Ok(Self { tls: Some(Arc::new(Handshakes { options, config, revocations })) })
     }
 
-    fn start(options: &TlsOptions, protocol: &TlsProtocol, is_anonymous: bool) -> Result<Self, TlsError> {
+    fn start(
+        options: &TlsOptions,
+        protocol: &TlsProtocol,
+        common_name: CommonName,
+    ) -> Result<Self, TlsError> {
         options.check()?;
         let protocol = protocol.parse()?;
+
         if !options.is_on() && options.trusted_ca_file.is_none() {
             return Ok(Self::default());
         }
@@ -89,14 +103,16 @@ impl Connector {
             let text = "auto-tls verifies no certificates, so it cannot be combined with trusted-ca-file";
             return Err(TlsError(text.into()));
         }
+
         let identity = Identity::of_client(options);
         let files: Vec<PathBuf> =
             identity.iter().flat_map(Identity::paths).chain(options.trusted_ca_file.clone()).collect();
         let revocations = Revocations::start(options.crl_file.as_deref())?;
+
         let loaded = options.clone();
         let revoked = Arc::clone(&revocations);
         let make = move || {
-            let client = Arc::new(load(&loaded, &protocol, identity.as_ref(), &revoked, is_anonymous)?);
+            let client = Arc::new(load(&loaded, &protocol, identity.as_ref(), &revoked, common_name)?);
             let credentials = Credentials::load(&loaded, identity.as_ref(), &protocol.provider)?;
             Ok(Settings { client, credentials })
         };
@@ -125,12 +141,15 @@ impl Connector {
         let Some(tls) = &self.tls else {
             return Err(io::Error::other("TLS is not configured, set trusted-ca-file"));
         };
+
         let socket = socket.into();
         socket.set_nodelay()?;
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+
         let handshake = TlsConnector::from(Arc::clone(&tls.config.current().client)).connect(name, socket);
         let (result, Remote { certificate, chain }) = with_remote(handshake).await;
         let stream = TlsStream::Client(result?);
+
         if let Some(certificate) = &certificate {
             tls.options.check_name(certificate).map_err(io::Error::other)?;
         }
@@ -144,12 +163,13 @@ fn load(
     protocol: &Protocol,
     identity: Option<&Identity>,
     revocations: &Arc<Revocations>,
-    is_anonymous: bool,
+    common_name: CommonName,
 ) -> Result<ClientConfig, TlsError> {
     let Protocol { provider, versions } = protocol;
     let builder = ClientConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(versions)
         .map_err(|error| TlsError(format!("versions and cipher suites of TLS do not fit: {error}")))?;
+
     let verifying = |trust| verifier(trust, revocations, options, provider);
     let verifier = match &options.trusted_ca_file {
         _ if trusts_any(options) => Verifier::accepting_any(provider),
@@ -160,10 +180,11 @@ fn load(
         },
     };
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
+
     let mut config = match identity {
         Some(identity) => {
             let key = identity.load(provider)?;
-            if is_anonymous {
+            if common_name == CommonName::Forbidden {
                 identity.check_anonymous(&key)?;
             }
             identity.warn_unless_valid(&key);
@@ -171,6 +192,7 @@ fn load(
         }
         None => builder.with_no_client_auth(),
     };
+
     // Disable session resumption: the certificate of a resumed session would not be verified again.
     config.resumption = Resumption::disabled();
     Ok(config)

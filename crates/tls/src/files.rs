@@ -36,6 +36,7 @@ impl SettingFile {
             if !fs::metadata(&self.path)?.is_file() {
                 return Err(io::Error::other("not a regular file"));
             }
+
             let mut content = Vec::new();
             File::open(&self.path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut content)?;
             if content.len() as u64 > FILE_BYTES_MAX {
@@ -55,6 +56,7 @@ impl SettingFile {
     pub fn trust(&self, provider: &CryptoProvider) -> Result<Trust, TlsError> {
         let trust = Trust::new(folkmoot_trust::authorities(&self.read()?), provider);
         let trust = trust.ok_or_else(|| self.error(NO_CERTIFICATE))?;
+
         for subject in trust.invalid_at(UnixTime::now()) {
             let path = self.path.display();
             tracing::warn!(%path, subject, "authority has expired or is not valid yet, its certificates are refused");
@@ -107,6 +109,7 @@ impl Identity {
         if chain.is_empty() {
             return Err(certificate.error(NO_CERTIFICATE));
         }
+
         folkmoot_trust::identity(chain, &key.read()?, provider).map_err(|error| match error {
             KeyError::Mismatch => {
                 let certificate = certificate.path.display();

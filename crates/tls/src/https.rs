@@ -29,6 +29,7 @@ pub fn https_config(setting: &'static str, ca_file: Option<&Path>) -> Result<Cli
         }
     };
     let trust = Reloaded::start(Vec::from_iter(ca_file.map(Path::to_owned)), load, |_| ())?;
+
     let verifier = Verifier::new(&provider, Vec::new(), move |presented| match &*trust.current() {
         Some(trust) => trust.verify(presented, &HashSet::new()).map(drop),
         None => Err(CertificateError::UnknownIssuer),

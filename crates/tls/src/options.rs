@@ -1,7 +1,7 @@
 //! TLS settings, as configured by the operator.
 
 use std::num::NonZeroU16;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::{Certificate, TlsError};
@@ -52,18 +52,16 @@ impl TlsOptions {
     /// # Errors
     /// Returns a message that lists the certificate's names and the allowed ones.
     pub fn check_name(&self, certificate: &Certificate) -> Result<(), String> {
-        let (setting, allowed) = if !self.allowed_cn.is_empty() {
-            ("allowed-cn", &self.allowed_cn)
-        } else {
-            ("allowed-hostname", &self.allowed_hostname)
-        };
-        let is_allowed = |name: &String| match self.allowed_cn.is_empty() {
-            false => certificate.common_name() == name,
-            true => certificate.covers(name),
+        let by_common_name = !self.allowed_cn.is_empty();
+        let allowed = if by_common_name { &self.allowed_cn } else { &self.allowed_hostname };
+        let is_allowed = |name: &String| {
+            if by_common_name { certificate.common_name() == name } else { certificate.covers(name) }
         };
         if allowed.is_empty() || allowed.iter().any(is_allowed) {
             return Ok(());
         }
+
+        let setting = if by_common_name { "allowed-cn" } else { "allowed-hostname" };
         let allowed = allowed.join(",");
         Err(format!(
             "certificate has none of the allowed names: certificate=\"{certificate}\" {setting}={allowed}"
@@ -82,20 +80,19 @@ impl TlsOptions {
         ];
         for (text, key, certificate) in pairs {
             if key.is_some() != certificate.is_some() {
-                let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
-                let key = path(key);
-                let certificate = path(certificate);
-                let key = key.unwrap_or_default();
-                let certificate = certificate.unwrap_or_default();
+                let key = key.as_deref().unwrap_or(Path::new("")).display();
+                let certificate = certificate.as_deref().unwrap_or(Path::new("")).display();
                 return Err(TlsError(format!("{text}[key: {key}, cert: {certificate}]")));
             }
         }
+
         if !self.allowed_cn.is_empty() && !self.allowed_hostname.is_empty() {
             return Err(TlsError(format!(
                 "AllowedCNs and AllowedHostnames are mutually exclusive (cns={:?}, hostnames={:?})",
                 self.allowed_cn, self.allowed_hostname
             )));
         }
+
         // Without a CA file, etcd accepts any certificate from a public authority. Folkmoot requires the file for these
         // settings.
         let needs_authority = [

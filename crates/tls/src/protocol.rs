@@ -28,6 +28,13 @@ const WEAK: [&str; 16] = [
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
 ];
 
+/// A supported version of TLS, the older one first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Version {
+    Tls12,
+    Tls13,
+}
+
 /// Checked versions and cipher suites.
 #[derive(Clone)]
 pub(crate) struct Protocol {
@@ -50,39 +57,41 @@ impl TlsProtocol {
     }
 
     pub(crate) fn parse(&self) -> Result<Protocol, TlsError> {
-        let min = minor(&self.min_version)?.unwrap_or(2);
-        let max = minor(&self.max_version)?.unwrap_or(3);
+        let min = parse_version(&self.min_version)?.unwrap_or(Version::Tls12);
+        let max = parse_version(&self.max_version)?.unwrap_or(Version::Tls13);
         if min > max {
             let min = &self.min_version;
             let max = &self.max_version;
             return Err(TlsError(format!("min version ({min}) is greater than max version ({max})")));
         }
-        if min == 3 && !self.cipher_suites.is_empty() {
+        if min == Version::Tls13 && !self.cipher_suites.is_empty() {
             return Err(TlsError("cipher suites cannot be configured when only TLS1.3 is enabled".into()));
         }
+
         let cipher_suites = suites(&self.cipher_suites)?;
         let mut versions = Vec::new();
-        if min == 2 {
+        if min == Version::Tls12 {
             versions.push(&TLS12);
         }
-        if max == 3 {
+        if max == Version::Tls13 {
             versions.push(&TLS13);
         }
         if !cipher_suites.iter().any(|suite| versions.contains(&suite.version())) {
             let names = self.cipher_suites.join(",");
             return Err(TlsError(format!("none of the cipher suites is supported: cipher-suites={names}")));
         }
+
         let provider = Arc::new(CryptoProvider { cipher_suites, ..ring::default_provider() });
         Ok(Protocol { provider, versions })
     }
 }
 
-/// Parses `TLS1.x` and returns `x`; `None` if the string is empty.
-fn minor(version: &str) -> Result<Option<u8>, TlsError> {
+/// Parses `TLS1.x`; `None` if the string is empty.
+fn parse_version(version: &str) -> Result<Option<Version>, TlsError> {
     match version {
         "" => Ok(None),
-        "TLS1.2" => Ok(Some(2)),
-        "TLS1.3" => Ok(Some(3)),
+        "TLS1.2" => Ok(Some(Version::Tls12)),
+        "TLS1.3" => Ok(Some(Version::Tls13)),
         _ => Err(TlsError(format!("unexpected TLS version {version:?} (must be one of: TLS1.2, TLS1.3)"))),
     }
 }
@@ -92,6 +101,7 @@ fn suites(names: &[String]) -> Result<Vec<SupportedCipherSuite>, TlsError> {
     if names.is_empty() {
         return Ok(suites);
     }
+
     for name in names {
         if !WEAK.contains(&name.as_str()) && !suites.iter().any(|suite| is_named(suite, name)) {
             let known: Vec<_> = suites.iter().map(iana_name).collect();
@@ -99,6 +109,7 @@ fn suites(names: &[String]) -> Result<Vec<SupportedCipherSuite>, TlsError> {
             return Err(TlsError(format!("unexpected TLS cipher suite {name:?} (supported are: {known})")));
         }
     }
+
     // As in etcd, the suites of TLS 1.3 are always enabled.
     suites.retain(|suite| suite.version() == &TLS13 || names.iter().any(|name| is_named(suite, name)));
     Ok(suites)

@@ -25,14 +25,30 @@ pub(crate) struct Reloaded<T> {
     _alive: Option<mpsc::Sender<()>>,
 }
 
-/// Each file's device, inode, size and time of change; `None` for a file that cannot be found.
-type Stamps = Vec<Option<[i64; 5]>>;
+/// The properties of a file that reveal a change.
+#[derive(PartialEq, Eq)]
+struct Stamp {
+    device: u64,
+    inode: u64,
+    bytes: u64,
+    /// Unlike the modification time, this one also changes with `cp -p` and `chmod`.
+    changed_seconds: i64,
+    changed_nanos: i64,
+}
+
+/// One stamp for each file; `None` for a file that cannot be found.
+type Stamps = Vec<Option<Stamp>>;
 
 fn stamps(files: &[PathBuf]) -> Stamps {
     let stamp = |file: &PathBuf| {
         let found = fs::metadata(file).ok()?;
-        // Unlike the modification time, this one also changes with `cp -p` and `chmod`.
-        Some([found.dev() as i64, found.ino() as i64, found.size() as i64, found.ctime(), found.ctime_nsec()])
+        Some(Stamp {
+            device: found.dev(),
+            inode: found.ino(),
+            bytes: found.size(),
+            changed_seconds: found.ctime(),
+            changed_nanos: found.ctime_nsec(),
+        })
     };
     files.iter().map(stamp).collect()
 }
@@ -56,6 +72,7 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
         if files.is_empty() {
             return Ok(Self { current, is_stale, _alive: None });
         }
+
         let mut watcher = Watcher {
             files,
             seen,
@@ -71,6 +88,7 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
                 watcher.check();
             }
         };
+
         let thread = std::thread::Builder::new().name("tls-files".into()).spawn(work);
         thread.map_err(|error| {
             TlsError(format!("cannot start a thread that watches the TLS files: {error}"))
@@ -106,6 +124,7 @@ impl<T, M: Fn() -> Result<T, TlsError>, C: Fn(&T)> Watcher<T, M, C> {
         if found == self.seen {
             return;
         }
+
         match (self.make)() {
             Ok(value) => {
                 let Some(current) = self.current.upgrade() else { return };
@@ -113,7 +132,9 @@ impl<T, M: Fn() -> Result<T, TlsError>, C: Fn(&T)> Watcher<T, M, C> {
                 *current.write() = Arc::clone(&value);
                 self.is_stale.store(false, Ordering::Relaxed);
                 (self.changed)(&value);
-                (self.seen, self.failure) = (found, None);
+
+                self.seen = found;
+                self.failure = None;
                 tracing::info!("loaded changed TLS files");
             }
             // A poll can land between the updates of two related files, so log an error only if it recurs at the next

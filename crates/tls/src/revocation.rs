@@ -25,6 +25,9 @@ use crate::TlsError;
 use crate::files::SettingFile;
 use crate::reload::Reloaded;
 
+/// The ASN.1 tag of a sequence, with which a list in DER starts.
+const SEQUENCE_TAG: u8 = 0x30;
+
 type Revoked = HashSet<CertificateId>;
 
 /// The revoked certificates, and the connections to end when there are more.
@@ -42,7 +45,11 @@ impl Revocations {
         let file = path.map(|path| SettingFile::new("crl-file", path));
         let open = Arc::new(OpenConnections::default());
         let connections = path.map(|_| Arc::clone(&open));
-        let make = move || file.as_ref().map_or_else(|| Ok(Revoked::new()), load);
+
+        let make = move || match &file {
+            Some(file) => load(file),
+            None => Ok(Revoked::new()),
+        };
         let files = Vec::from_iter(path.map(Path::to_owned));
         let revoked = Reloaded::start(files, make, move |revoked| open.end_revoked(revoked))?;
         Ok(Arc::new(Self { revoked, connections }))
@@ -60,10 +67,10 @@ impl Revocations {
     /// Registers a connection with its verified chain. Fails if a certificate was revoked during the handshake.
     pub fn register(&self, chain: &[CertificateId]) -> io::Result<Option<OpenConnection>> {
         let open = self.connections.as_ref().map(|connections| connections.register(chain.to_vec()));
-        match contains_any(&self.current(), chain) {
-            true => Err(io::Error::other(Error::from(CertificateError::Revoked))),
-            false => Ok(open),
+        if contains_any(&self.current(), chain) {
+            return Err(io::Error::other(Error::from(CertificateError::Revoked)));
         }
+        Ok(open)
     }
 }
 
@@ -75,8 +82,7 @@ fn load(file: &SettingFile) -> Result<Revoked, TlsError> {
         file.error(&format!("revocation list cannot be parsed, expected PEM or DER: {error}"))
     };
     let lists = match text.first() {
-        // A list in DER starts with the ASN.1 tag of a sequence.
-        Some(0x30) => vec![CertificateRevocationListDer::from(text)],
+        Some(&SEQUENCE_TAG) => vec![CertificateRevocationListDer::from(text)],
         _ => CertificateRevocationListDer::pem_slice_iter(&text)
             .collect::<Result<_, _>>()
             .map_err(|error| malformed(&error))?,
@@ -84,16 +90,19 @@ fn load(file: &SettingFile) -> Result<Revoked, TlsError> {
     if lists.iter().all(|list| list.is_empty()) {
         return Err(malformed(&"file contains no list"));
     }
+
     let mut revoked = HashSet::new();
     let lists: Vec<u8> = lists.iter().flat_map(|list| list.iter().copied()).collect();
     let mut unread = lists.as_slice();
     while !unread.trim_ascii().is_empty() {
         let (rest, list) = CertificateRevocationList::from_der(unread).map_err(|error| malformed(&error))?;
         unread = rest;
+
         let issuer = list.issuer().to_string();
         if list.next_update().is_some_and(|next| next < ASN1Time::now()) {
             tracing::warn!(issuer, "revocation list is outdated, replace the file");
         }
+
         let entries = list.iter_revoked_certificates();
         revoked.extend(entries.map(|entry| CertificateId::new(list.issuer(), entry.serial())));
     }

@@ -37,6 +37,7 @@ impl TlsOptions {
             tracing::warn!("certificate files are given, ignoring auto-tls");
             return Ok(self.clone());
         }
+
         let years = protocol.self_signed_cert_validity;
         if !YEARS.contains(&years) {
             return Err(TlsError(format!(
@@ -45,6 +46,7 @@ impl TlsOptions {
                 YEARS.end()
             )));
         }
+
         let cert_file = Some(dir.join("cert.pem"));
         let key_file = Some(dir.join("key.pem"));
         let options = Self { cert_file, key_file, ..self.clone() };
@@ -58,12 +60,11 @@ impl TlsOptions {
     }
 
     fn is_usable_for(&self, hosts: &[String]) -> bool {
-        let key = Identity::of_server(self).and_then(|files| files.load(&ring::default_provider()).ok());
-        key.is_some_and(|key| {
-            let certificate = key.cert.first().and_then(Certificate::parse);
-            is_valid_now(&key)
-                && certificate.is_some_and(|certificate| hosts.iter().all(|host| certificate.covers(host)))
-        })
+        let Some(files) = Identity::of_server(self) else { return false };
+        let Ok(key) = files.load(&ring::default_provider()) else { return false };
+        let Some(certificate) = key.cert.first().and_then(Certificate::parse) else { return false };
+
+        is_valid_now(&key) && hosts.iter().all(|host| certificate.covers(host))
     }
 }
 
@@ -72,10 +73,13 @@ fn create(dir: &Path, hosts: &[String], valid: Duration) -> io::Result<()> {
     let mut params = CertificateParams::new(hosts).map_err(io::Error::other)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, "folkmoot");
+
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let epoch = date_time_ymd(1970, 1, 1);
-    (params.not_before, params.not_after) = (epoch + now.saturating_sub(BACKDATED), epoch + now + valid);
+    params.not_before = epoch + now.saturating_sub(BACKDATED);
+    params.not_after = epoch + now + valid;
     let certificate = params.self_signed(&key).map_err(io::Error::other)?;
+
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     // Write the key first: a certificate without its key would be replaced at the next start.
     write(dir, "key.pem", &key.serialize_pem(), 0o600)?;
@@ -85,10 +89,12 @@ fn create(dir: &Path, hosts: &[String], valid: Duration) -> io::Result<()> {
 /// Replaces a file atomically, so that no reader finds half of it.
 fn write(dir: &Path, name: &str, text: &str, mode: u32) -> io::Result<()> {
     let temp = dir.join(format!("{name}.new"));
-    match fs::remove_file(&temp) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
+    if let Err(error) = fs::remove_file(&temp)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        return Err(error);
     }
+
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temp)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;

@@ -94,9 +94,11 @@ impl AsyncWrite for Socket {
         if let [only] = bufs {
             return self.poll_write(cx, only);
         }
-        if bufs.iter().map(|buf| buf.len()).sum::<usize>() > JOINED_BYTES_MAX {
+        let total_bytes: usize = bufs.iter().map(|buf| buf.len()).sum();
+        if total_bytes > JOINED_BYTES_MAX {
             return either!(self.get_mut(), stream => Pin::new(stream).poll_write_vectored(cx, bufs));
         }
+
         let mut joined = [0; JOINED_BYTES_MAX];
         let mut length = 0;
         for buf in bufs {

@@ -40,6 +40,7 @@ impl Expiry {
             let time_seconds = latest.entry(entity).or_insert(i64::MIN);
             *time_seconds = certificate.validity().not_after.timestamp().max(*time_seconds);
         }
+
         latest.into_iter().map(|((subject, _), time_seconds)| Self { time_seconds, subject }).min()
     }
 }
@@ -84,7 +85,10 @@ impl Credentials {
         identity: Option<&Identity>,
         provider: &CryptoProvider,
     ) -> Result<Self, TlsError> {
-        let chain = identity.map(Identity::chain).transpose()?.unwrap_or_default();
+        let chain = match identity {
+            Some(identity) => identity.chain()?,
+            None => Vec::new(),
+        };
         let authorities = match &options.trusted_ca_file {
             Some(path) => folkmoot_trust::authorities(&SettingFile::new("trusted-ca-file", path).read()?),
             None => Vec::new(),
@@ -102,6 +106,7 @@ impl Credentials {
     pub fn refuses_itself(&self, revocations: &Revocations) -> bool {
         let Some(trust) = &self.trust else { return false };
         let Some((leaf, intermediates)) = self.chain.split_first() else { return false };
+
         let presented = Presented { leaf, intermediates, server: None, now: UnixTime::now() };
         trust.verify(&presented, &revocations.current()).is_err()
     }

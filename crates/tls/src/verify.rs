@@ -27,7 +27,11 @@ tokio::task_local! {
 
 /// Runs a handshake, and returns its result with the findings of the verifier.
 pub(crate) async fn with_remote<F: Future>(handshake: F) -> (F::Output, Remote) {
-    REMOTE.scope(RefCell::default(), async { (handshake.await, REMOTE.with(RefCell::take)) }).await
+    let with_findings = async {
+        let result = handshake.await;
+        (result, REMOTE.with(RefCell::take))
+    };
+    REMOTE.scope(RefCell::default(), with_findings).await
 }
 
 /// Returns the verifier for handshakes that run inside [`with_remote`].
@@ -39,12 +43,14 @@ pub(crate) fn verifier(
 ) -> Arc<Verifier> {
     let revocations = Arc::clone(revocations);
     let options = options.clone();
+
     Verifier::new(provider, trust.subjects(), move |presented| {
         let certificate = Certificate::parse(presented.leaf).ok_or(CertificateError::BadEncoding)?;
         let verified = REMOTE.try_with(|remote| {
             let remote = &mut *remote.borrow_mut();
             let certificate = remote.certificate.insert(certificate);
             remote.chain = trust.verify(presented, &revocations.current())?;
+
             // The connector checks the name itself, for a more detailed error.
             if presented.server.is_none() && options.check_name(certificate).is_err() {
                 // This makes rustls send the same TLS alert that etcd would send.
