@@ -17,6 +17,18 @@ use crate::signature::Algorithms;
 /// Most issuers and signatures that one search checks. A few certificates with equal names form very many chains.
 const STEPS_MAX: usize = 100;
 
+// The last numbers of the extensions 2.5.29.x (RFC 5280, section 4.2.1).
+const KEY_USAGE: u8 = 15;
+const ALTERNATIVE_NAMES: u8 = 17;
+const BASIC_CONSTRAINTS: u8 = 19;
+const NAME_CONSTRAINTS: u8 = 30;
+const DISTRIBUTION_POINTS: u8 = 31;
+const POLICIES: u8 = 32;
+const POLICY_MAPPINGS: u8 = 33;
+const POLICY_CONSTRAINTS: u8 = 36;
+const EXTENDED_KEY_USAGE: u8 = 37;
+const INHIBIT_ANY_POLICY: u8 = 54;
+
 type Result<T = ()> = std::result::Result<T, CertificateError>;
 
 /// Issuer and serial number, by which a revocation list identifies a certificate.
@@ -73,7 +85,10 @@ impl Trust {
             Some(Anchor { der, subject, lineage: OnceLock::new() })
         };
         let anchors: Vec<_> = certificates.into_iter().filter_map(anchor).collect();
-        (!anchors.is_empty()).then(|| Self { anchors, algorithms: Algorithms::new(provider) })
+        if anchors.is_empty() {
+            return None;
+        }
+        Some(Self { anchors, algorithms: Algorithms::new(provider) })
     }
 
     /// Returns the subjects of all certificates. A server sends them, so that a client can choose its certificate.
@@ -99,14 +114,20 @@ impl Trust {
         let leaf = parse(presented.leaf)?;
         check_usable(&leaf, presented)?;
         let sent = presented.intermediates.iter().map(|der| parse(der)).collect::<Result<Vec<_>>>()?;
+
         let anchor = match self.anchors.iter().find(|anchor| anchor.der == *presented.leaf) {
             Some(anchor) => anchor,
-            None => Search { trust: self, presented, sent: &sent, revoked, steps: 0 }.extend(&[&leaf])?,
+            None => {
+                let mut search = Search { trust: self, presented, sent: &sent, revoked, steps: 0 };
+                search.extend(&[&leaf])?
+            }
         };
+
         // As in etcd, a revoked certificate is refused even if the chain does not need it.
         let mut ids: Vec<_> = sent.iter().chain([&leaf]).map(CertificateId::of).collect();
         ids.extend_from_slice(self.lineage(anchor));
         check_not_revoked(&ids, revoked)?;
+
         match presented.server {
             Some(_) if leaf.version() != X509Version::V3 => {
                 Err(refusal("certificate is not X.509 version 3, issue one with subject alternative names"))
@@ -165,25 +186,28 @@ impl<'a> Search<'a> {
         let trusted = self.trust.named(name);
         let trusted = trusted.iter().map(|(anchor, issuer)| (Some(*anchor), issuer));
         let sent = self.sent.iter().filter(|issuer| issuer.subject().as_raw() == name.as_raw());
+
         let mut reason = CertificateError::UnknownIssuer;
         for (anchor, issuer) in trusted.chain(sent.map(|issuer| (None, issuer))) {
             if chain.iter().any(|below| is_same_entity(below, issuer)) {
                 continue;
             }
+
             self.step()?;
             let chain = [chain, &[issuer]].concat();
             let result = match anchor {
                 Some(anchor) => self.check(&chain, anchor).map(|()| anchor),
                 None => self.extend(&chain),
             };
-            match (result, &reason) {
-                (Ok(anchor), _) => return Ok(anchor),
-                (Err(CertificateError::UnknownIssuer), _) => {}
-                // These two reasons say only that an earlier candidate was not the issuer.
-                (Err(error), CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-                    reason = error
-                }
-                (Err(_), _) => {}
+
+            // These two reasons say only that an earlier candidate was not the issuer.
+            let is_reason_vague =
+                matches!(reason, CertificateError::UnknownIssuer | CertificateError::BadSignature);
+            match result {
+                Ok(anchor) => return Ok(anchor),
+                Err(CertificateError::UnknownIssuer) => {}
+                Err(error) if is_reason_vague => reason = error,
+                Err(_) => {}
             }
         }
         Err(reason)
@@ -194,9 +218,12 @@ impl<'a> Search<'a> {
     fn check(&mut self, chain: &[&X509Certificate<'_>], anchor: &Anchor) -> Result {
         for at in (1..chain.len()).rev() {
             self.step()?;
-            self.trust.algorithms.check_issued(chain[at - 1], chain[at])?;
-            check_may_sign(chain[at], at + 1 == chain.len()).map_err(|error| of_issuer(chain[at], &error))?;
+            let issuer = chain[at];
+            let is_trusted = at + 1 == chain.len();
+            self.trust.algorithms.check_issued(chain[at - 1], issuer)?;
+            check_may_sign(issuer, is_trusted).map_err(|error| of_issuer(issuer, &error))?;
         }
+
         for (at, issuer) in chain.iter().enumerate().skip(1) {
             check_usable(issuer, self.presented)
                 .and_then(|()| check_limits(issuer, &chain[..at]))
@@ -219,6 +246,7 @@ pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>> {
     if certificate.signature_algorithm != certificate.signature || certificate.extensions_map().is_err() {
         return Err(CertificateError::BadEncoding);
     }
+
     let has_no_extensions =
         certificate.version().0 < X509Version::V3.0 && certificate.extensions().is_empty();
     require(
@@ -238,27 +266,41 @@ fn is_same_entity<'a>(one: &X509Certificate<'a>, other: &X509Certificate<'a>) ->
 fn check_usable(certificate: &X509Certificate<'_>, presented: &Presented<'_>) -> Result {
     check_period(certificate, presented.now)?;
     for extension in certificate.extensions() {
-        match (extension.oid.as_bytes(), extension.parsed_extension()) {
-            (_, ParsedExtension::ExtendedKeyUsage(usage)) => {
-                let has_usage =
-                    if presented.server.is_some() { usage.server_auth } else { usage.client_auth };
-                if !has_usage && !usage.any {
-                    return Err(CertificateError::InvalidPurpose);
-                }
+        let parsed = extension.parsed_extension();
+        if let ParsedExtension::ExtendedKeyUsage(usage) = parsed {
+            let has_usage = if presented.server.is_some() { usage.server_auth } else { usage.client_auth };
+            if !has_usage && !usage.any {
+                return Err(CertificateError::InvalidPurpose);
             }
-            // The extensions 2.5.29.x that are enforced: key usage, alternative names, basic constraints, name
-            // constraints, policy constraints and extended key usage.
-            ([0x55, 0x1d, 15 | 17 | 19 | 30 | 36 | 37], parsed) => {
-                parsed.error().map_or(Ok(()), |_| Err(CertificateError::BadEncoding))?;
-            }
+            continue;
+        }
+
+        match standard_extension(extension.oid.as_bytes()) {
+            // These extensions are enforced, so they must be readable.
+            Some(
+                KEY_USAGE | ALTERNATIVE_NAMES | BASIC_CONSTRAINTS | NAME_CONSTRAINTS | POLICY_CONSTRAINTS
+                | EXTENDED_KEY_USAGE,
+            ) => check_readable(parsed)?,
             // Distribution points of revocation lists restrict nothing. Neither do policies, their mappings and
             // `inhibitAnyPolicy`, unless a policy is required.
-            ([0x55, 0x1d, 31 | 32 | 33 | 54], _) => {}
+            Some(DISTRIBUTION_POINTS | POLICIES | POLICY_MAPPINGS | INHIBIT_ANY_POLICY) => {}
             _ if extension.critical => return Err(CertificateError::UnhandledCriticalExtension),
             _ => {}
         }
     }
     Ok(())
+}
+
+fn check_readable(extension: &ParsedExtension<'_>) -> Result {
+    if extension.error().is_some() { Err(CertificateError::BadEncoding) } else { Ok(()) }
+}
+
+/// Returns `x` if `oid` is the encoding of 2.5.29.x.
+fn standard_extension(oid: &[u8]) -> Option<u8> {
+    match oid {
+        [0x55, 0x1d, number] => Some(*number),
+        _ => None,
+    }
 }
 
 fn check_period(certificate: &X509Certificate<'_>, now: UnixTime) -> Result {
@@ -268,6 +310,7 @@ fn check_period(certificate: &X509Certificate<'_>, now: UnixTime) -> Result {
     };
     let not_before = unix(certificate.validity.not_before);
     let not_after = unix(certificate.validity.not_after);
+
     if now < not_before {
         return Err(CertificateError::NotValidYetContext { time: now, not_before });
     }
@@ -290,13 +333,16 @@ fn check_may_sign(issuer: &X509Certificate<'_>, is_trusted: bool) -> Result {
 
 /// Checks the limits that an authority sets for the certificates below it.
 fn check_limits(issuer: &X509Certificate<'_>, below: &[&X509Certificate<'_>]) -> Result {
-    let path_length =
-        issuer.basic_constraints().ok().flatten().and_then(|found| found.value.path_len_constraint);
+    let path_length = match issuer.basic_constraints() {
+        Ok(Some(constraints)) => constraints.value.path_len_constraint,
+        _ => None,
+    };
     let intermediates = below.len() - 1;
     require(
         path_length.is_none_or(|max| intermediates <= max as usize),
         "the chain is longer than its pathlen allows",
     )?;
+
     // Policies are not evaluated. RFC 5280 ignores the policy constraints of the trusted certificate itself.
     let policy = below[intermediates].policy_constraints().ok().flatten();
     require(

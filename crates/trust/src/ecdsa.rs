@@ -75,13 +75,19 @@ pub(crate) fn load_key(der: &[u8], provider: &CryptoProvider) -> Option<Arc<dyn 
     if provider.fips() {
         return None;
     }
+
     // Java omits the public key, which ring requires. Encoding the key again adds it.
-    let complete = p256::SecretKey::from_der(der).map(|key| key.to_pkcs8_der());
-    if let Ok(complete) = complete.or_else(|_| p384::SecretKey::from_der(der).map(|key| key.to_pkcs8_der())) {
-        let key = PrivateKeyDer::Pkcs8(complete.ok()?.as_bytes().to_vec().into());
-        return provider.key_provider.load_private_key(key).ok();
-    }
-    Some(Arc::new(P521Key(p521::SecretKey::from_der(der).ok()?.into())))
+    let complete = if let Ok(key) = p256::SecretKey::from_der(der) {
+        key.to_pkcs8_der().ok()?
+    } else if let Ok(key) = p384::SecretKey::from_der(der) {
+        key.to_pkcs8_der().ok()?
+    } else {
+        let key = p521::SecretKey::from_der(der).ok()?;
+        return Some(Arc::new(P521Key(key.into())));
+    };
+
+    let key = PrivateKeyDer::Pkcs8(complete.as_bytes().to_vec().into());
+    provider.key_provider.load_private_key(key).ok()
 }
 
 #[derive(Clone, Debug)]

@@ -13,6 +13,9 @@ use crate::error::refusal;
 /// Most comparisons of a name with a constraint, for one authority.
 const COMPARISONS_MAX: usize = 250_000;
 
+const IPV4_BYTES: usize = 4;
+const IPV6_BYTES: usize = 16;
+
 /// Returns the common name of the subject: empty if there is none, the last if there are several, and `None` if it is
 /// malformed.
 pub fn common_name(certificate: &X509Certificate<'_>) -> Option<String> {
@@ -52,12 +55,18 @@ pub fn covers(certificate: &X509Certificate<'_>, host: &str) -> bool {
 }
 
 pub(crate) fn alternative_names<'a>(certificate: &'a X509Certificate<'a>) -> &'a [GeneralName<'a>] {
-    certificate.subject_alternative_name().ok().flatten().map_or(&[], |names| &names.value.general_names)
+    match certificate.subject_alternative_name() {
+        Ok(Some(names)) => &names.value.general_names,
+        _ => &[],
+    }
 }
 
 fn address(bytes: &[u8]) -> Option<IpAddr> {
-    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok().map(|ip| ip.to_canonical())
+    if let Ok(v4) = <[u8; IPV4_BYTES]>::try_from(bytes) {
+        return Some(IpAddr::from(v4));
+    }
+    let v6 = <[u8; IPV6_BYTES]>::try_from(bytes).ok()?;
+    Some(IpAddr::from(v6).to_canonical())
 }
 
 fn is_domain(name: &str) -> bool {
@@ -66,8 +75,9 @@ fn is_domain(name: &str) -> bool {
 
 /// A wildcard stands for exactly one label, the first.
 fn is_wildcard_for(pattern: &str, host: &str) -> bool {
-    let parents = pattern.strip_prefix("*.").zip(host.split_once('.'));
-    parents.is_some_and(|(pattern, (_, parent))| pattern.eq_ignore_ascii_case(parent))
+    let Some(pattern_parent) = pattern.strip_prefix("*.") else { return false };
+    let Some((_, host_parent)) = host.split_once('.') else { return false };
+    pattern_parent.eq_ignore_ascii_case(host_parent)
 }
 
 /// Checks the alternative names of the certificates below an authority against its name constraints.
@@ -78,11 +88,13 @@ pub(crate) fn check_constraints(
     let Some(found) = issuer.name_constraints().map_err(|_| CertificateError::BadEncoding)? else {
         return Ok(());
     };
-    let [permitted, excluded] = [&found.value.permitted_subtrees, &found.value.excluded_subtrees]
-        .map(|trees| trees.iter().flatten().map(|tree| &tree.base).collect::<Vec<_>>());
+    let permitted: Vec<_> = found.value.permitted_subtrees.iter().flatten().map(|tree| &tree.base).collect();
+    let excluded: Vec<_> = found.value.excluded_subtrees.iter().flatten().map(|tree| &tree.base).collect();
     let count = permitted.len() + excluded.len();
+
     let can_apply = |base: &&GeneralName<'_>| match base {
-        GeneralName::IPAddress(network) => matches!(network.len(), 8 | 32),
+        // A network is an address and its mask.
+        GeneralName::IPAddress(network) => network.len() == 2 * IPV4_BYTES || network.len() == 2 * IPV6_BYTES,
         GeneralName::Invalid(..) => false,
         _ => is_constrained(base) || !found.critical,
     };
@@ -90,11 +102,11 @@ pub(crate) fn check_constraints(
         count > 0 && permitted.iter().chain(&excluded).all(can_apply),
         "its name constraints are malformed or of an unsupported type",
     )?;
+
     let names = below.iter().flat_map(|certificate| alternative_names(certificate));
-    require(
-        names.clone().count().saturating_mul(count) <= COMPARISONS_MAX,
-        "it has too many name constraints",
-    )?;
+    let comparisons = names.clone().count().saturating_mul(count);
+    require(comparisons <= COMPARISONS_MAX, "it has too many name constraints")?;
+
     for name in names.filter(|name| is_constrained(name)) {
         let has_same_type = |base: &&&GeneralName<'_>| discriminant(**base) == discriminant(name);
         let mut bases = permitted.iter().filter(has_same_type).peekable();
@@ -104,6 +116,7 @@ pub(crate) fn check_constraints(
             _ => is_within(name, base) != Some(false),
         });
         let is_malformed = matches!(name, GeneralName::DNSName(name) if !is_domain(name));
+
         if is_malformed || !is_permitted || is_excluded {
             return Err(refusal(format!("its name constraints do not allow {name}")));
         }
@@ -123,13 +136,12 @@ fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> Option<bool> {
         (GeneralName::DNSName(name), GeneralName::DNSName(base)) => is_in_domain(name, base),
         (GeneralName::IPAddress(bytes), GeneralName::IPAddress(base)) => {
             // An IPv4 address in IPv6 form covers the IPv4 host, so the constraints for IPv4 apply.
-            let bytes = if address(bytes)?.is_ipv4() { &bytes[bytes.len() - 4..] } else { bytes };
+            let bytes = if address(bytes)?.is_ipv4() { &bytes[bytes.len() - IPV4_BYTES..] } else { bytes };
             let (network, mask) = base.split_at(base.len() / 2);
-            let mut all = bytes.iter().zip(network).zip(mask);
-            Some(
-                bytes.len() == network.len()
-                    && all.all(|((byte, network), mask)| (byte ^ network) & mask == 0),
-            )
+            if bytes.len() != network.len() {
+                return Some(false);
+            }
+            Some((0..bytes.len()).all(|at| bytes[at] & mask[at] == network[at] & mask[at]))
         }
         (GeneralName::RFC822Name(name), GeneralName::RFC822Name(base)) => {
             let (user, domain) = name.rsplit_once('@')?;
@@ -139,8 +151,11 @@ fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> Option<bool> {
             }
         }
         (GeneralName::URI(name), GeneralName::URI(base)) => {
-            let authority = name.split_once("://")?.1.split(['/', '?', '#']).next()?;
-            is_in_domain(authority.rsplit('@').next()?.split(':').next()?, base)
+            let (_, after_scheme) = name.split_once("://")?;
+            let authority = after_scheme.split(['/', '?', '#']).next()?;
+            let host_and_port = authority.rsplit('@').next()?;
+            let host = host_and_port.split(':').next()?;
+            is_in_domain(host, base)
         }
         _ => None,
     }
@@ -150,6 +165,10 @@ fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> Option<bool> {
 fn is_in_domain(name: &str, base: &str) -> Option<bool> {
     let name = name.to_ascii_lowercase();
     let base = base.to_ascii_lowercase();
+    if !is_domain(&name) {
+        return None;
+    }
+
     let ends_at_label = |rest: &str| rest.is_empty() || rest.ends_with('.') || base.starts_with('.');
-    is_domain(&name).then(|| base.is_empty() || name.strip_suffix(&base).is_some_and(ends_at_label))
+    Some(base.is_empty() || name.strip_suffix(&base).is_some_and(ends_at_label))
 }

@@ -14,19 +14,27 @@ use x509_parser::public_key::{PublicKey, RSAPublicKey};
 use crate::KeyError;
 use crate::chain::parse;
 
+/// Accepted sizes of a public RSA key.
+const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
+
 /// Returns the contents of the blocks with a wanted label. As in Go, headers and damaged blocks are skipped.
 fn blocks(text: &[u8], is_wanted: fn(&[u8]) -> bool) -> Vec<Vec<u8>> {
     let mut blocks = Vec::new();
     let mut label = None;
     let mut content = Vec::new();
+
     for line in text.split(|byte| b"\r\n".contains(byte)) {
         let marker = |start: &[u8]| line.trim_ascii_end().strip_prefix(start)?.strip_suffix(b"-----");
         if let Some(begin) = marker(b"-----BEGIN ") {
             label = Some(begin);
             content.clear();
         } else if let Some(end) = marker(b"-----END ") {
-            if label.take() == Some(end) && is_wanted(end) {
-                blocks.extend(BASE64_STANDARD.decode(&content));
+            let ends_block = label.take() == Some(end);
+            if ends_block
+                && is_wanted(end)
+                && let Ok(block) = BASE64_STANDARD.decode(&content)
+            {
+                blocks.push(block);
             }
         } else if !line.contains(&b':') {
             content.extend(line.iter().copied().filter(|byte| !byte.is_ascii_whitespace()));
@@ -58,12 +66,18 @@ pub fn identity(
     let keys = blocks(text, |label| label.ends_with(b"PRIVATE KEY"));
     let der = keys.first().ok_or(KeyError::Missing)?.as_slice();
     let key = load_key(der, provider).ok_or(KeyError::Unsupported)?;
+
+    if !chain.first().is_some_and(|leaf| has_key(leaf, key.as_ref())) {
+        return Err(KeyError::Mismatch);
+    }
+    Ok(CertifiedKey::new(chain, key))
+}
+
+/// Returns whether a certificate is well-formed and has the public part of `key`.
+fn has_key(certificate: &CertificateDer<'_>, key: &dyn SigningKey) -> bool {
+    let Ok(certificate) = parse(certificate) else { return false };
     // A program's own provider may not expose the public key.
-    let has_key = chain
-        .first()
-        .and_then(|leaf| parse(leaf).ok())
-        .is_some_and(|leaf| key.public_key().is_none_or(|public| public.as_ref() == leaf.public_key().raw));
-    has_key.then(|| CertifiedKey::new(chain, key)).ok_or(KeyError::Mismatch)
+    key.public_key().is_none_or(|public| public.as_ref() == certificate.public_key().raw)
 }
 
 fn load_key(der: &[u8], provider: &CryptoProvider) -> Option<Arc<dyn SigningKey>> {
@@ -92,8 +106,10 @@ pub fn public_key(text: &[u8]) -> Option<SubjectPublicKeyInfoDer<'static>> {
             RSAPublicKey::from_der(&der).ok().map(|_| public_key_to_spki(&alg_id::RSA_ENCRYPTION, &der))
         }
     })?;
-    let is_usable = match SubjectPublicKeyInfo::from_der(&key).ok()?.1.parsed().ok()? {
-        PublicKey::RSA(rsa) => (2048..=8192).contains(&rsa.key_size()),
+
+    let (_, info) = SubjectPublicKeyInfo::from_der(&key).ok()?;
+    let is_usable = match info.parsed().ok()? {
+        PublicKey::RSA(rsa) => RSA_BITS.contains(&rsa.key_size()),
         _ => true,
     };
     is_usable.then_some(key)

@@ -87,9 +87,11 @@ fn algorithm_id(certificate: &X509Certificate<'_>) -> Option<Vec<u8>> {
             return Some(id.to_vec());
         }
     }
+
     let (_, fields) = Any::from_der(certificate.as_raw()).ok()?;
     let (after_tbs, _) = Any::from_der(fields.data).ok()?;
-    Some(Any::from_der(after_tbs).ok()?.1.data.to_vec())
+    let (_, algorithm) = Any::from_der(after_tbs).ok()?;
+    Some(algorithm.data.to_vec())
 }
 
 /// Verifies a signature with the first candidate that fits the type of the signer's key.
@@ -101,15 +103,16 @@ fn verify(
 ) -> Result<(), CertificateError> {
     let key = SubjectPublicKeyInfoDer::from(signer.public_key().raw);
     let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
+
     for candidate in candidates {
         match key.verify_signature(*candidate, message, signature) {
             Err(webpki::Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_)) => {}
             result => return result.map_err(|_| CertificateError::BadSignature),
         }
     }
-    let (signature_algorithm_id, supported_algorithms) = Default::default();
+
     Err(CertificateError::UnsupportedSignatureAlgorithmContext {
-        signature_algorithm_id,
-        supported_algorithms,
+        signature_algorithm_id: Vec::new(),
+        supported_algorithms: Vec::new(),
     })
 }
