@@ -25,22 +25,36 @@ mod engine {
     }
 }
 
-/// The engines for text with padding, and those for text without. Each pair is the standard and the URL-safe alphabet.
-static ENGINES: LazyLock<[[engine::Engine; 2]; 2]> = LazyLock::new(|| {
-    let config = GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true);
-    [DecodePaddingMode::RequireCanonical, DecodePaddingMode::RequireNone]
-        .map(|padding| engine::for_alphabets(config.with_decode_padding_mode(padding)))
-});
+static PADDED: LazyLock<Engines> = LazyLock::new(|| Engines::new(DecodePaddingMode::RequireCanonical));
+static UNPADDED: LazyLock<Engines> = LazyLock::new(|| Engines::new(DecodePaddingMode::RequireNone));
+
+/// One engine for each alphabet.
+struct Engines {
+    standard: engine::Engine,
+    url_safe: engine::Engine,
+}
+
+impl Engines {
+    fn new(padding: DecodePaddingMode) -> Self {
+        let config = GeneralPurposeConfig::new()
+            .with_decode_allow_trailing_bits(true)
+            .with_decode_padding_mode(padding);
+        let [standard, url_safe] = engine::for_alphabets(config);
+        Self { standard, url_safe }
+    }
+}
 
 /// Appends `bytes` to `out`, in the standard alphabet and with padding.
 pub fn encode(bytes: &[u8], out: &mut Vec<u8>) {
     let start = out.len();
     out.resize(start + bytes.len().div_ceil(3) * 4, 0);
-    ENGINES[0][0].encode_slice(bytes, &mut out[start..]).expect("the buffer has the exact length");
+    PADDED.standard.encode_slice(bytes, &mut out[start..]).expect("the buffer has the exact length");
 }
 
 /// Appends the decoded `text` to `out`; `None` if it is not base64. The text may use either alphabet.
 pub fn decode(text: &str, is_padded: bool, out: &mut Vec<u8>) -> Option<()> {
     let is_url_safe = memchr::memchr2(b'-', b'_', text.as_bytes()).is_some();
-    ENGINES[usize::from(!is_padded)][usize::from(is_url_safe)].decode_vec(text, out).ok()
+    let engines = if is_padded { &PADDED } else { &UNPADDED };
+    let engine = if is_url_safe { &engines.url_safe } else { &engines.standard };
+    engine.decode_vec(text, out).ok()
 }

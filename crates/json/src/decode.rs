@@ -28,8 +28,10 @@ pub fn decode(message: MessageId, text: &[u8]) -> Result<Bytes, Status> {
     // Most of a request is base64, which decodes to three quarters of its length.
     let mut out = Vec::with_capacity(PREFIX_BYTES + text.len() * 3 / 4);
     out.resize(PREFIX_BYTES, 0);
+
     let mut decoder = Decoder { text, at: 0, out };
     decoder.message(message, 0)?;
+
     let mut out = decoder.out;
     let length = u32::try_from(out.len() - PREFIX_BYTES).unwrap_or(u32::MAX);
     out[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
@@ -48,28 +50,31 @@ impl<'a> Decoder<'a> {
         if depth == DEPTH_MAX {
             return Err(Status::invalid_argument("etcdserver: too many operations in txn request"));
         }
+
         self.open(b'{')?;
         // Bit sets, indexed by field and by oneof.
         let mut seen = 0_u64;
         let mut seen_oneofs = 0_u64;
+
         while self.has_more(b'}') {
             let name_at = self.at;
             let name = self.string()?;
-            self.peek();
-            // The colon.
-            self.at += 1;
+            self.skip_colon();
             let Some((index, field)) = message.get().field_named(&name) else {
                 self.skip_value()?;
                 continue;
             };
+
             if seen & (1 << index) != 0 {
                 return Err(self.error(name_at, &format!("duplicate field {}", self.token(name_at))));
             }
             seen |= 1 << index;
+
             if self.peek() == b'n' {
                 self.at += "null".len();
                 continue;
             }
+
             if let Some(oneof) = &field.oneof {
                 if seen_oneofs & (1 << oneof.index) != 0 {
                     let name = self.token(name_at);
@@ -78,6 +83,7 @@ impl<'a> Decoder<'a> {
                 }
                 seen_oneofs |= 1 << oneof.index;
             }
+
             match field.repeated {
                 true => self.list(field, depth)?,
                 false => self.value(field, depth)?,
@@ -94,6 +100,7 @@ impl<'a> Decoder<'a> {
             }
             return Ok(());
         }
+
         self.delimited(field.number, |decoder| {
             while decoder.has_more(b']') {
                 if let Some(number) = decoder.number(field)? {
@@ -108,6 +115,7 @@ impl<'a> Decoder<'a> {
         let quoted = self.peek() == b'"';
         // Repeated and oneof fields are always encoded. Other fields are omitted if they have their default value.
         let explicit = field.repeated || field.oneof.is_some();
+
         match field.kind {
             Kind::Message(message) => {
                 return self.delimited(field.number, |decoder| decoder.message(message, depth + 1));
@@ -123,10 +131,11 @@ impl<'a> Decoder<'a> {
                 let value_at = self.at;
                 let start = self.out.len();
                 let text = self.string()?;
-                let length = self.base64(field.number, &text);
-                match length.ok_or_else(|| self.invalid(value_at, field))? {
-                    0 if !explicit => self.out.truncate(start),
-                    _ => {}
+                let Some(length) = self.base64(field.number, &text) else {
+                    return Err(self.invalid(value_at, field));
+                };
+                if length == 0 && !explicit {
+                    self.out.truncate(start);
                 }
             }
             Kind::String | Kind::Bytes => return Err(self.invalid(self.at, field)),
@@ -147,6 +156,7 @@ impl<'a> Decoder<'a> {
         let quoted = self.peek() == b'"';
         let value_at = self.at;
         let text = if quoted { self.string()? } else { self.word() };
+
         let signed = |value: i64| value.cast_unsigned();
         let number = match field.kind {
             Kind::Enum(values) if quoted => return Ok(values.number_of(&text).map(|n| signed(n.into()))),
@@ -162,7 +172,10 @@ impl<'a> Decoder<'a> {
             Kind::Uint32 => integer::<u32>(&text).map(u64::from),
             _ => integer::<u64>(&text),
         };
-        number.map(Some).ok_or_else(|| self.invalid(value_at, field))
+        if number.is_none() {
+            return Err(self.invalid(value_at, field));
+        }
+        Ok(number)
     }
 
     /// Decodes `text` into a `bytes` field, and returns the decoded length; `None` if `text` is not base64.
@@ -173,8 +186,10 @@ impl<'a> Decoder<'a> {
             Some(_) => Cow::Owned(text.replace(['\r', '\n'], "")),
             None => Cow::Borrowed(text),
         };
+
         let length = text.trim_end_matches('=').len() * 3 / 4;
         self.put_length(number, length);
+
         let start = self.out.len();
         base64::decode(&text, is_padded, &mut self.out)?;
         (self.out.len() - start == length).then_some(length)
@@ -194,6 +209,7 @@ impl<'a> Decoder<'a> {
         encode_key(number, WireType::LengthDelimited, &mut self.out);
         let start = self.out.len();
         write(self)?;
+
         let end = self.out.len();
         encode_varint((end - start) as u64, &mut self.out);
         let length_bytes = self.out.len() - end;
@@ -212,6 +228,11 @@ impl<'a> Decoder<'a> {
         0
     }
 
+    fn skip_colon(&mut self) {
+        self.peek();
+        self.at += 1;
+    }
+
     fn open(&mut self, bracket: u8) -> Result<(), Status> {
         if self.peek() != bracket {
             let text = format!("unexpected token {}", self.token(self.at));
@@ -226,9 +247,11 @@ impl<'a> Decoder<'a> {
         if self.peek() == b',' {
             self.at += 1;
         }
-        let ended = self.peek() == bracket;
-        self.at += usize::from(ended);
-        !ended
+        if self.peek() == bracket {
+            self.at += 1;
+            return false;
+        }
+        true
     }
 
     /// Skips the value of an unknown field.
@@ -237,8 +260,14 @@ impl<'a> Decoder<'a> {
         loop {
             match self.peek() {
                 b'"' => drop(self.string()?),
-                b'{' | b'[' => (depth, self.at) = (depth + 1, self.at + 1),
-                b'}' | b']' => (depth, self.at) = (depth - 1, self.at + 1),
+                b'{' | b'[' => {
+                    depth += 1;
+                    self.at += 1;
+                }
+                b'}' | b']' => {
+                    depth -= 1;
+                    self.at += 1;
+                }
                 b',' | b':' => self.at += 1,
                 0 => return Ok(()),
                 _ => drop(self.word()),
@@ -258,19 +287,22 @@ impl<'a> Decoder<'a> {
 
     fn word_at(&self, at: usize) -> Range<usize> {
         let belongs = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'+' | b'.');
-        at..at + self.text[at..].iter().take_while(|byte| belongs(byte)).count()
+        let length = self.text[at..].iter().take_while(|byte| belongs(byte)).count();
+        at..at + length
     }
 
     fn string(&mut self) -> Result<Cow<'a, str>, Status> {
         let start = self.at;
         let (range, escaped) = self.string_at(start);
         self.at = range.end;
+
         let Ok(text) = std::str::from_utf8(&self.text[range]) else {
             return Err(self.syntax_error(start, "invalid UTF-8 in string"));
         };
         if !escaped {
             return Ok(Cow::Borrowed(&text[1..text.len() - 1]));
         }
+
         // The syntax is already checked, so only an unpaired surrogate can fail here.
         let unescaped = serde_json::from_str(text).map(Cow::Owned);
         unescaped.map_err(|_| self.syntax_error(start, &format!("invalid escape code {text} in string")))
@@ -284,7 +316,9 @@ impl<'a> Decoder<'a> {
             if self.text[at + next] == b'"' {
                 return (start..at + next + 1, escaped);
             }
-            (at, escaped) = (at + next + 2, true);
+            // Skip the backslash and the character that it escapes.
+            at += next + 2;
+            escaped = true;
         }
         (start..self.text.len(), escaped)
     }
@@ -318,7 +352,8 @@ impl<'a> Decoder<'a> {
     fn position(&self, at: usize) -> String {
         let before = String::from_utf8_lossy(&self.text[..at]);
         let line = before.matches('\n').count() + 1;
-        let column = before.rsplit('\n').next().unwrap_or("").chars().count() + 1;
+        let last_line = before.rsplit('\n').next().unwrap_or("");
+        let column = last_line.chars().count() + 1;
         format!("line {line}:{column}")
     }
 }
@@ -334,20 +369,28 @@ fn is_number(text: &str) -> bool {
 fn integer<T: TryFrom<i128>>(text: &str) -> Option<T> {
     let value = match text.parse::<i128>() {
         Ok(value) => value,
-        Err(_) => {
-            let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-            let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-            let fraction = fraction.trim_end_matches('0');
-            let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
-            let exponent: i64 = exponent.parse().ok()?;
-            let zeros = exponent.checked_sub(i64::try_from(fraction.len()).ok()?)?;
-            let power = 10_i128.checked_pow(u32::try_from(zeros.unsigned_abs()).ok()?)?;
-            match zeros {
-                0.. => digits.checked_mul(power)?,
-                _ if digits % power == 0 => digits / power,
-                _ => return None,
-            }
-        }
+        Err(_) => integer_of_decimal(text)?,
     };
     T::try_from(value).ok()
+}
+
+/// Returns the value of a number with a fraction or an exponent; `None` if it is not an integer.
+fn integer_of_decimal(text: &str) -> Option<i128> {
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let fraction = fraction.trim_end_matches('0');
+
+    // The value is `digits` times ten to the power of `zeros`.
+    let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
+    let exponent: i64 = exponent.parse().ok()?;
+    let zeros = exponent.checked_sub(i64::try_from(fraction.len()).ok()?)?;
+
+    let power = 10_i128.checked_pow(u32::try_from(zeros.unsigned_abs()).ok()?)?;
+    if zeros >= 0 {
+        digits.checked_mul(power)
+    } else if digits % power == 0 {
+        Some(digits / power)
+    } else {
+        None
+    }
 }

@@ -67,17 +67,20 @@ impl Encoder {
             self.levels.pop();
             return Ok(if self.levels.is_empty() { Step::Ended } else { Step::Continue });
         }
+
         let mut rest: &[u8] = wire;
         let Some((number, wire_type, value)) = read_field(&mut rest) else {
             return if wire.len() < level.end - self.at { Ok(Step::Incomplete) } else { Err(malformed()) };
         };
+
         let field = level.message.field_numbered(number).ok_or_else(malformed)?;
         let length = usize::try_from(value).map_err(|_| malformed())?;
         let header_bytes = wire.len() - rest.len();
-        if wire_type == WireType::LengthDelimited && length > level.end.saturating_sub(self.at + header_bytes)
-        {
+        let left_in_message = level.end.saturating_sub(self.at + header_bytes);
+        if wire_type == WireType::LengthDelimited && length > left_in_message {
             return Err(malformed());
         }
+
         let content_bytes = match (field.kind, wire_type) {
             (Kind::Message(_), WireType::LengthDelimited) => 0,
             (_, WireType::LengthDelimited) => length,
@@ -85,6 +88,7 @@ impl Encoder {
             _ => return Err(malformed()),
         };
         let Some(content) = rest.get(..content_bytes) else { return Ok(Step::Incomplete) };
+
         level.begin_value(field, out);
         match (field.kind, wire_type) {
             (Kind::Message(_), _) => {}
@@ -97,6 +101,7 @@ impl Encoder {
             (_, WireType::Varint) => put_number(field.kind, value, out),
             (..) => put_packed(field.kind, content, out)?,
         }
+
         wire.advance(header_bytes + content_bytes);
         self.at += header_bytes + content_bytes;
         if let Kind::Message(message) = field.kind {
@@ -113,12 +118,15 @@ impl Level {
             out.push(b',');
             return;
         }
+
         if self.list.take().is_some() {
             out.push(b']');
         }
-        if std::mem::replace(&mut self.written, true) {
+        if self.written {
             out.push(b',');
         }
+        self.written = true;
+
         out.push(b'"');
         out.extend_from_slice(field.name.as_bytes());
         out.extend_from_slice(b"\":");
@@ -139,6 +147,7 @@ fn put_number(kind: Kind, value: u64, out: &mut Vec<u8>) {
     let signed = value.cast_signed();
     // Protobuf sign-extends an `int32` to 64 bits.
     let short = signed as i32;
+
     let written = match kind {
         Kind::Int64 => write!(out, "\"{signed}\""),
         Kind::Uint64 => write!(out, "\"{value}\""),
@@ -155,12 +164,12 @@ fn put_number(kind: Kind, value: u64, out: &mut Vec<u8>) {
 
 /// Writes the elements of a packed repeated field.
 fn put_packed(kind: Kind, mut content: &[u8], out: &mut Vec<u8>) -> Result<(), Status> {
-    let mut first = true;
     while !content.is_empty() {
-        if !std::mem::replace(&mut first, false) {
+        let value = decode_varint(&mut content).map_err(|_| malformed())?;
+        put_number(kind, value, out);
+        if !content.is_empty() {
             out.push(b',');
         }
-        put_number(kind, decode_varint(&mut content).map_err(|_| malformed())?, out);
     }
     Ok(())
 }

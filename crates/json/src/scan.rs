@@ -110,6 +110,7 @@ impl Scanner {
                 if let Some(control) = control_character(&rest[..length]) {
                     return Err(invalid(control, IN_STRING));
                 }
+
                 at += length;
                 match text.get(at) {
                     None => break,
@@ -117,9 +118,13 @@ impl Scanner {
                     Some(_) => self.place = Position::Escape,
                 }
                 at += 1;
-            } else if self.step(byte).map_err(|place| invalid(byte, &place))? {
-                at += 1;
+            } else {
+                let is_consumed = self.step(byte).map_err(|place| invalid(byte, &place))?;
+                if is_consumed {
+                    at += 1;
+                }
             }
+
             if self.open.is_empty() && matches!(self.place, Position::Separator) {
                 self.place = Position::Value;
                 return Ok(Some(at));
@@ -165,10 +170,8 @@ impl Scanner {
                 if byte != word.as_bytes()[read] {
                     return Err(format!("in literal {word} (expecting '{}')", &word[read..=read]));
                 }
-                self.place = Position::Word(word, read + 1);
-                if read + 1 == word.len() {
-                    self.place = Position::Separator;
-                }
+                let is_complete = read + 1 == word.len();
+                self.place = if is_complete { Position::Separator } else { Position::Word(word, read + 1) };
             }
             Position::Number(digits) => match digits.after(byte)? {
                 Some(digits) => self.place = Position::Number(digits),
@@ -194,6 +197,7 @@ impl Scanner {
             b'1'..=b'9' => Position::Number(Digits::Integer),
             _ => return Err(NO_VALUE),
         };
+
         match byte {
             b'{' => self.open.push(Container::Key),
             b'[' => self.open.push(Container::Array),
@@ -205,8 +209,14 @@ impl Scanner {
     fn separate(&mut self, byte: u8) -> Result<(), &'static str> {
         let Some(open) = self.open.last_mut() else { return Err("after top-level value") };
         match (*open, byte) {
-            (Container::Key, b':') => (*open, self.place) = (Container::Member, Position::Value),
-            (Container::Member, b',') => (*open, self.place) = (Container::Key, Position::Key),
+            (Container::Key, b':') => {
+                *open = Container::Member;
+                self.place = Position::Value;
+            }
+            (Container::Member, b',') => {
+                *open = Container::Key;
+                self.place = Position::Key;
+            }
             (Container::Array, b',') => self.place = Position::Value,
             (Container::Member, b'}') | (Container::Array, b']') => self.close(),
             (Container::Key, _) => return Err("after object key"),
@@ -257,7 +267,8 @@ mod tests {
                 match scanner.scan(part)? {
                     Some(end) => {
                         lengths.push(length + end);
-                        (part, length) = (&part[end..], 0);
+                        part = &part[end..];
+                        length = 0;
                     }
                     None => {
                         length += part.len();

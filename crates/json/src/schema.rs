@@ -166,6 +166,7 @@ impl Schema {
             types.collect_enums(&package, &file.enum_type);
             types.collect_messages(&package, &file.message_type);
         }
+
         let message = |name: &str| MessageId(types.message_ids[name]);
         let mut methods = HashMap::new();
         for file in &set.file {
@@ -178,6 +179,7 @@ impl Schema {
                 }
             }
         }
+
         let messages = types.messages.iter().map(|(name, message)| types.message(name, message)).collect();
         Self { methods, messages, enums: types.enums }
     }
@@ -224,6 +226,7 @@ impl<'a> Types<'a> {
             repeated: field.label() == Label::Repeated,
             oneof: field.oneof_index.map(oneof),
         };
+
         Message { fields: message.field.iter().map(field).collect() }
     }
 
