@@ -4,6 +4,12 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 use std::hash::Hash;
 
+/// Inactive connections have a reserve of this fraction (1/n) of the slots, but at least [`RESERVE_MIN`].
+const RESERVE_DIVISOR: usize = 16;
+const RESERVE_MIN: usize = 2;
+/// A batch of inactive connections is at most this fraction (1/n) of the slots.
+const BATCH_DIVISOR: usize = 32;
+
 /// The state of an open connection, for [`evictions`].
 pub struct Connection<O> {
     /// Its user, or its address.
@@ -37,21 +43,25 @@ pub fn evictions<O: Hash + Eq>(connections: &[Connection<O>], capacity: usize) -
     }
 
     // The reserve gives logins and health checks the time to finish.
-    let missing = (capacity / 16).max(2).saturating_sub(inactive.len());
-    let mut most = active.into_values().max_by_key(Vec::len).unwrap_or_default();
-    if missing > 0 && most.len() > 1 {
-        most.sort_unstable_by_key(|&at| Reverse(connections[at].number));
-        most.truncate(missing.min(most.len() / 2));
-        return most;
+    let reserve = (capacity / RESERVE_DIVISOR).max(RESERVE_MIN);
+    let missing = reserve.saturating_sub(inactive.len());
+    let mut of_largest_owner = active.into_values().max_by_key(Vec::len).unwrap_or_default();
+    if missing > 0 && of_largest_owner.len() > 1 {
+        of_largest_owner.sort_unstable_by_key(|&at| Reverse(connections[at].number));
+        of_largest_owner.truncate(missing.min(of_largest_owner.len() / 2));
+        return of_largest_owner;
     }
 
     inactive.sort_by_cached_key(|&at| {
         let Connection { owner, number, is_new, is_used, .. } = &connections[at];
         (*is_new, *is_used, Reverse(inactive_counts[owner]), *number)
     });
+
     // Close several at once, so that a connection flood does not trigger one scan per connection.
-    let old = inactive.iter().filter(|&&at| !connections[at].is_new).count();
-    inactive.truncate(old.min(capacity.div_ceil(32)).max(1));
+    let old_count = inactive.iter().filter(|&&at| !connections[at].is_new).count();
+    let batch_size = old_count.min(capacity.div_ceil(BATCH_DIVISOR));
+    // A new connection is closed only alone, and if there is no other.
+    inactive.truncate(batch_size.max(1));
     inactive
 }
 

@@ -13,6 +13,13 @@ use std::net::IpAddr;
 
 pub use closing::{Connection, evictions, heaviest};
 
+/// A resource is scarce once only this fraction (1/n) of it is free.
+const SCARCE_DIVISOR: usize = 8;
+/// The reserve is this fraction (1/n) of a resource.
+const RESERVE_DIVISOR: usize = 64;
+/// Bits of an IPv6 address that follow its network.
+const HOST_BITS: u32 = 64;
+
 /// The holder of a share.
 pub trait Holder: Ord + Clone {
     /// Returns whether this owner may use the last 64th of a resource.
@@ -22,7 +29,7 @@ pub trait Holder: Ord + Clone {
 /// Reduces an IPv6 address to its /64 network, because one machine can use the whole network.
 pub fn network_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
-        IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
+        IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> HOST_BITS << HOST_BITS).into()),
         address => address,
     }
 }
@@ -57,8 +64,13 @@ impl<O: Holder> Shares<O> {
     /// Returns whether `units` more are within the share of `owner`.
     pub fn allows(&self, owner: &O, units: usize, used: usize, capacity: usize) -> bool {
         let taken = self.taken_after(owner, units, used, capacity);
-        let reserve = if owner.may_use_reserve() { 0 } else { capacity / 64 };
-        taken == 0 || used + units + (taken - 1) + reserve <= capacity
+        if taken == 0 {
+            return true;
+        }
+
+        let reserve = if owner.may_use_reserve() { 0 } else { capacity / RESERVE_DIVISOR };
+        let must_stay_free = (taken - 1) + reserve;
+        used + units + must_stay_free <= capacity
     }
 
     /// Records that `owner` takes `units` more, also beyond its share.
@@ -93,5 +105,5 @@ impl<O: Holder> Shares<O> {
 
 /// Returns the used units of the last eighth.
 fn scarce(used: usize, capacity: usize) -> usize {
-    used.saturating_sub(capacity - capacity / 8)
+    used.saturating_sub(capacity - capacity / SCARCE_DIVISOR)
 }
