@@ -269,6 +269,19 @@ def test_a_member_that_was_forced_without_its_backups_reports_that_it_is_behind(
     refuses(member.launch("--force-new-cluster"), "an earlier recovery has skipped")
 
 
+def test_a_refused_force_names_the_survivor_and_not_an_empty_member_before_it(site):
+    members = start_all(site.cluster(flags=QUICK))
+    forced, *others = members
+    until(lambda: forced.put("key", "value"))
+    ids = {one["name"]: int(one["ID"]) for one in forced.call("cluster/member/list")["members"]}
+    empty, survivor = sorted(others, key=lambda member: ids[member.name])
+    forced.kill()
+    wipe(empty)
+    waits(empty.launch("--initial-cluster-state=auto"), "waiting for")
+
+    refuses(forced.launch("--force-new-cluster"), f"responding: {survivor.name}=")
+
+
 def test_a_member_is_not_forced_beside_a_restored_cluster_that_lists_it(site):
     members = site.cluster(flags=QUICK)
     start_all(members)

@@ -160,11 +160,12 @@ fn find_survivors(tls: &PeerTls, me: DirIdentity, members: &[Member]) -> Result<
     let others = members.iter().filter(|member| member.id != me.member_id);
     let (owners, urls): (Vec<&Member>, Vec<String>) =
         others.flat_map(|member| member.peer_urls.iter().map(move |url| (member, url.clone()))).unzip();
-    let responses = peer::fetch_all(tls, &urls).map_err(StartError::Thread)?;
+    let responses = peer::fetch_each(tls, &urls).map_err(StartError::Thread)?;
 
     let mut survivors = Survivors::default();
     for (member, response) in owners.into_iter().zip(responses) {
         let name = match response {
+            Ok(info) if info.is_of_newcomer() => continue,
             Ok(info) if info.cluster_id == me.cluster_id => {
                 survivors.has_leader |= info.leader.is_some_and(|leader| leader != me.member_id);
                 format!("{}={}", member.name, member.peer_urls.join(","))
