@@ -12,6 +12,7 @@ use super::keys::check_name;
 use super::mutex::{Guard, owner_or_default};
 use super::shared_lock::LockMode;
 use super::wait_queue::{self, WITHDRAWAL_MAX, WaiterOptions};
+use super::waiter::WhenTaken;
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
@@ -56,8 +57,9 @@ impl Client {
     #[doc(hidden)]
     pub async fn lock_as(&self, name: &str, mode: LockMode, options: AcquireOptions) -> Result<Guard> {
         let waiter = &WaiterOptions { value: owner_or_default(options.value), ..WaiterOptions::default() };
-        let attempt =
-            |session| async move { wait_queue::acquire_as(&session, name, mode, true, waiter.clone()).await };
+        let attempt = |session| async move {
+            wait_queue::acquire_as(&session, name, mode, WhenTaken::Wait, waiter.clone()).await
+        };
         let open = self.session_with_ttl(options.ttl);
         in_private_session(open, name, options.timeout, "lock not acquired", attempt).await.map(Guard)
     }
@@ -76,6 +78,7 @@ impl Client {
     /// As [`Client::try_lock`], with options. The timeout limits the wait for the store.
     pub async fn try_lock_with(&self, name: &str, options: AcquireOptions) -> Result<Guard> {
         check_name(name)?;
+
         let attempt = async {
             let session = self.session_with_ttl(options.ttl).private().open_or_revoke().await?;
             let guard = session.mutex(name).owner(owner_or_default(options.value)).try_lock().await;
@@ -84,8 +87,9 @@ impl Client {
             }
             guard
         };
-        runtime::within(&self.connections()?.handle, in_time(options.timeout, "lock not acquired", attempt))
-            .await
+
+        let attempt = in_time(options.timeout, "lock not acquired", attempt);
+        runtime::within(&self.connections()?.handle, attempt).await
     }
 
     /// Runs `work` under [`Client::lock`], and unlocks. If the lock is lost, `work` is dropped.

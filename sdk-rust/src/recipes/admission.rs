@@ -15,7 +15,11 @@ pub(crate) fn limit_of(key: &[u8]) -> u32 {
 
 /// Returns whether a waiter may enter: fewer keys are ahead of it than its own limit, and than each of theirs.
 pub(crate) fn admits(own_limit: u32, limits_ahead: impl IntoIterator<Item = u32>) -> bool {
-    let (count, limit) =
-        limits_ahead.into_iter().fold((0, own_limit), |(count, least), limit| (count + 1, least.min(limit)));
-    count < limit
+    let mut count_ahead = 0;
+    let mut least_limit = own_limit;
+    for limit in limits_ahead {
+        count_ahead += 1;
+        least_limit = least_limit.min(limit);
+    }
+    count_ahead < least_limit
 }

@@ -104,11 +104,12 @@ impl Client {
         if count == 0 {
             return Err(Error::invalid("count must be at least 1 count=0"));
         }
+
         let timeout = options.timeout;
         // A loss causes no further attempt: the others may have counted this participant, and gone on.
         let entered = |session: Session| async move {
             let cleanup = Cleanup(Some((session.clone(), name.to_owned())));
-            Ok(match session.unless_lost(enter(&session, name, count)).await {
+            let entered = match session.unless_lost(enter(&session, name, count)).await {
                 Ok((own, opened)) => {
                     Ok(Claim::new(own, Kind::Participant { opened, cleanup, timeout }, ClaimInfo::default()))
                 }
@@ -116,8 +117,10 @@ impl Client {
                     cleanup.run().await;
                     Err(error)
                 }
-            })
+            };
+            Ok(entered)
         };
+
         in_private_session(self.session_with_ttl(options.ttl), name, timeout, "barrier not complete", entered)
             .await?
     }
@@ -151,16 +154,23 @@ impl Cleanup {
     }
 
     fn start(&mut self) -> Option<JoinHandle<Result<()>>> {
-        let (session, name) = self.0.take().filter(|(session, _)| !session.connections().is_foreign())?;
-        Some(session.connections().handle.clone().spawn(async move {
+        let (session, name) = self.0.take()?;
+        if session.connections().is_foreign() {
+            return None;
+        }
+
+        let handle = session.connections().handle.clone();
+        let task = handle.spawn(async move {
             // `close` would not wait if another task is closing the session.
             let client = session.client().clone();
             let lease = session.lease();
             session.detach();
             client.lease_revoke(lease).await?;
+
             let is_empty = Compare::absent(Keys::prefix(format!("{name}/waiters/")));
             client.commit_idempotent(delete_marker(&format!("{name}/ready")).when(is_empty)).await.map(drop)
-        }))
+        });
+        Some(task)
     }
 }
 
@@ -176,48 +186,73 @@ async fn enter(session: &Session, name: &str, count: u32) -> Result<(Waiter, i64
     let ready = format!("{name}/ready");
     let value = count.to_string();
     let key = key_of(&folder, session.lease());
+
     // The view starts before the put, so that it passes through every state after it.
     let mut view = through_outages(|| PrefixView::open(session.client(), prefix(name))).await?;
     let put =
         Txn::new().when(Compare::absent(key.clone())).and_then(Put::new(&key, &value).lease(session.lease()));
     commit_with_retry(session, &put).await?;
+
     let own = loop {
         match view.get(&key) {
             Some(own) => break Waiter::of(session, name, own),
             None => view.next().await?,
         };
     };
+
     // The check follows the put, because `ready` is overwritten below only if it has not changed since then.
     let foreign_ready = view.get(ready.as_bytes()).filter(|kv| kv.lease != 0 || !kv.value.is_empty());
-    if let Some(kv) = foreign_ready.or_else(|| view.below(prefix(&folder)).find(|kv| kv.lease == 0)) {
+    let foreign = foreign_ready.or_else(|| view.below(prefix(&folder)).find(|kv| kv.lease == 0));
+    if let Some(kv) = foreign {
         return Err(foreign_key(kv));
     }
+
     let opened = |view: &PrefixView| view.get(ready.as_bytes()).map_or(0, |kv| kv.mod_revision);
     if opened(&view) < own.created {
-        // Go's participants state no count.
-        let stated = view.below(prefix(&folder)).filter(|kv| !kv.value.is_empty());
-        if let Some(other) = stated.min_by_key(|kv| kv.create_revision).filter(|kv| kv.value != value) {
-            return Err(disagreement("count", name, &value, other));
-        }
-        let agreeing = view.below(prefix(&folder)).filter(|kv| kv.value.is_empty() || kv.value == value);
-        let earlier: Vec<_> =
-            agreeing.map(|kv| kv.create_revision).filter(|created| *created < own.created).collect();
-        if earlier.len() >= count as usize || earlier.iter().any(|created| *created < opened(&view)) {
-            let text =
-                format!("barrier is full until all participants have left name={name:?} count={count}");
-            return Err(Error::new(ErrorKind::FailedPrecondition, text));
-        }
-        if earlier.len() + 1 == count as usize {
+        let earlier = count_earlier(&view, &own, count, opened(&view))?;
+        let is_last = earlier + 1 == count as usize;
+        if is_last {
             let once =
                 Txn::new().when(own.fence()).when(Compare::mod_revision(&*ready, Is::Less, own.created));
             commit_with_retry(session, &once.and_then(Put::new(&ready, ""))).await?;
         }
     }
+
     while opened(&view) < own.created {
-        view.get(&key).ok_or_else(|| own.missing_key())?;
+        if view.get(&key).is_none() {
+            return Err(own.missing_key());
+        }
         view.next().await?;
     }
     Ok((own, opened(&view)))
+}
+
+/// Returns the number of participants that have entered before `own`. `opened` is the revision at which the barrier
+/// last opened, or 0.
+///
+/// Fails if the oldest participant states another `count`, or if the barrier has no place for `own`.
+fn count_earlier(view: &PrefixView, own: &Waiter, count: u32, opened: i64) -> Result<usize> {
+    let name = &own.name;
+    let value = count.to_string();
+    let participants = || view.below(format!("{name}/waiters/"));
+
+    // Go's participants state no count.
+    let oldest_stating = participants().filter(|kv| !kv.value.is_empty()).min_by_key(|kv| kv.create_revision);
+    if let Some(other) = oldest_stating
+        && other.value != value
+    {
+        return Err(disagreement("count", name, &value, other));
+    }
+
+    let agreeing = participants().filter(|kv| kv.value.is_empty() || kv.value == value);
+    let earlier: Vec<_> =
+        agreeing.map(|kv| kv.create_revision).filter(|created| *created < own.created).collect();
+    let previous_round_remains = earlier.iter().any(|created| *created < opened);
+    if earlier.len() >= count as usize || previous_round_remains {
+        let text = format!("barrier is full until all participants have left name={name:?} count={count}");
+        return Err(Error::new(ErrorKind::FailedPrecondition, text));
+    }
+    Ok(earlier.len())
 }
 
 /// Leaves, and waits for all that had entered at the revision `opened`. Newer keys belong to the next round.
@@ -226,6 +261,7 @@ pub(super) async fn leave(own: &Waiter, opened: i64) -> Result<()> {
     if !own.leave().await? {
         return Err(own.missing_key());
     }
+
     let wait = async {
         let mut view =
             through_outages(|| PrefixView::open(session.client(), format!("{name}/waiters/"))).await?;

@@ -19,6 +19,7 @@ use crate::session::Session;
 
 /// Pause before the work of a partition starts again.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
+/// Most characters of the error of a work that the store keeps.
 const ERROR_CHARS_MAX: usize = 1000;
 
 /// The subject of a [`Claim`]. Fields of other kinds of claim are zero or empty.
@@ -34,6 +35,28 @@ pub struct ClaimInfo {
     pub attempt: u32,
     /// Content of a message.
     pub value: Bytes,
+}
+
+/// The kind of subject of a [`Claim`].
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClaimKind {
+    Tick,
+    Partition,
+    Message,
+    Participant,
+}
+
+impl ClaimKind {
+    /// Returns the word for the subject in errors.
+    pub fn noun(self) -> &'static str {
+        match self {
+            Self::Tick => "tick",
+            Self::Partition => "partition",
+            Self::Message => "message",
+            Self::Participant => "place in the barrier",
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -78,13 +101,13 @@ impl Claim {
         &self.info
     }
 
-    /// Returns the word for the subject in errors.
-    pub fn noun(&self) -> &'static str {
+    /// Returns the kind of the subject.
+    pub fn kind(&self) -> ClaimKind {
         match self.kind {
-            Kind::Tick(_) => "tick",
-            Kind::Partition(_) => "partition",
-            Kind::Message(_) => "message",
-            Kind::Participant { .. } => "place in the barrier",
+            Kind::Tick(_) => ClaimKind::Tick,
+            Kind::Partition(_) => ClaimKind::Partition,
+            Kind::Message(_) => ClaimKind::Message,
+            Kind::Participant { .. } => ClaimKind::Participant,
         }
     }
 
@@ -139,6 +162,7 @@ impl Claim {
         if let Kind::Message(delivery) = self.kind {
             return delivery.give_back(self.held, None).await;
         }
+
         let was_held = self.held.release().await;
         if let Kind::Participant { cleanup, .. } = self.kind {
             cleanup.run().await;
@@ -156,12 +180,17 @@ impl Claim {
     pub fn finish(self, error: Option<String>) -> impl Future<Output = Result<()>> + Send + use<> {
         let connections = self.session().connections().clone();
         let (alive, cancelled) = watch::channel(());
-        let task = (!connections.is_foreign()).then(|| connections.handle.spawn(self.end(error, cancelled)));
+        let task = if connections.is_foreign() {
+            None
+        } else {
+            Some(connections.handle.spawn(self.end(error, cancelled)))
+        };
+
         runtime::within(&connections.handle, async move {
+            // Dropping this future closes the channel, which ends the wait at a barrier.
             let _alive = alive;
-            task.ok_or_else(Error::forked)?
-                .await
-                .map_err(|error| Error::internal(format!("task failed: {error}")))?
+            let Some(task) = task else { return Err(Error::forked()) };
+            task.await.map_err(|error| Error::internal(format!("task failed: {error}")))?
         })
     }
 
@@ -174,18 +203,23 @@ impl Claim {
                     let index = self.info.index;
                     tracing::error!(name, index, error, "work of a partition failed, will start again");
                 }
+
                 let _ = tokio::time::timeout(RESTART_DELAY, self.lost()).await;
                 let released = self.release().await;
                 tracing::debug!(?released, "partition released");
             }
-            Kind::Message(delivery) if error.is_some() => drop(delivery.give_back(self.held, error).await?),
+            Kind::Message(delivery) if error.is_some() => {
+                delivery.give_back(self.held, error).await?;
+            }
             Kind::Message(delivery) => delivery.acknowledge(self.held).await?,
             Kind::Participant { opened, cleanup, timeout } => {
                 let waiter = self.held.into_waiter();
+                let leaving = barrier::leave(&waiter, opened);
                 let left = tokio::select! {
-                    left = in_time(timeout, "other participants have not left", barrier::leave(&waiter, opened)) => left,
+                    left = in_time(timeout, "other participants have not left", leaving) => left,
                     _ = cancelled.changed() => Ok(()),
                 };
+
                 cleanup.run().await;
                 left?;
             }

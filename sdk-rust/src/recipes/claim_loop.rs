@@ -36,9 +36,10 @@ impl Working {
     pub async fn any_ended(&self, indexes: Vec<u32>) {
         let ends: Vec<_> =
             indexes.iter().filter_map(|index| self.0.get(index)).map(|work| work.closed().boxed()).collect();
-        match ends.is_empty() {
-            true => std::future::pending().await,
-            false => drop(select_all(ends).await),
+        if ends.is_empty() {
+            std::future::pending::<()>().await;
+        } else {
+            select_all(ends).await;
         }
     }
 
@@ -90,7 +91,8 @@ impl Claims {
         };
 
         let mut claim = claimed.inspect_err(|error| log_end(name, error))?;
-        claim.working = Some(working.0.entry(claim.info().index).or_default().subscribe());
+        let work = working.0.entry(claim.info().index).or_default();
+        claim.working = Some(work.subscribe());
         Ok(claim)
     }
 
@@ -100,6 +102,7 @@ impl Claims {
         if self.grace.is_zero() {
             return;
         }
+
         let ended = async { tokio::time::timeout(self.grace, self.working.all_ended()).await };
         if runtime::within(&connections.handle, ended).await.is_err() {
             tracing::warn!(name = self.name, grace = ?self.grace, "run has not ended within the grace, interrupting it");

@@ -69,7 +69,8 @@ impl Field {
 
 /// Parses digits without a sign.
 fn number(text: &str) -> Option<u32> {
-    text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?
+    let has_only_digits = text.bytes().all(|byte| byte.is_ascii_digit());
+    if has_only_digits { text.parse().ok() } else { None }
 }
 
 impl Dialect {
@@ -77,6 +78,7 @@ impl Dialect {
         if self == Self::Debian && field == Field::Weekday && text == "SUN" {
             return Ok(0);
         }
+
         let (least, greatest) = field.bounds();
         let named = field.names().iter().position(|name| *name == text).map(|index| index as u32 + 1);
         let value = named.or_else(|| number(text)).filter(|value| (least..=greatest).contains(value));
@@ -144,7 +146,10 @@ impl Dialect {
                 let week = number(week).filter(|week| (1..=WEEKS_OF_A_MONTH).contains(week))?;
                 Some(format!("{}#{week}", self.value(field, weekday).ok()?))
             }
-            (_, Field::Weekday, _) => Some(format!("{}#L", self.value(field, text.strip_suffix('L')?).ok()?)),
+            (_, Field::Weekday, _) => {
+                let weekday = self.value(field, text.strip_suffix('L')?).ok()?;
+                Some(format!("{weekday}#L"))
+            }
             _ => None,
         }
     }

@@ -37,7 +37,7 @@ use crate::session::{Session, SessionState};
 use crate::view::{PrefixView, ViewEvent};
 
 /// Longest pause before a former leader campaigns again.
-const STAND_AGAIN: Duration = Duration::from_secs(1);
+const CAMPAIGN_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// A handle to a named election. Creating it sends no request.
 #[derive(Clone, Debug)]
@@ -166,7 +166,7 @@ impl Election {
         F: Future<Output = ()>,
     {
         let value = value.as_ref();
-        let mut backoff = Backoff::new(STAND_AGAIN, STAND_AGAIN);
+        let mut backoff = Backoff::new(CAMPAIGN_PAUSE_MAX, CAMPAIGN_PAUSE_MAX);
         loop {
             match self.run(value, &mut work).await {
                 Ok(()) => {}
@@ -291,23 +291,26 @@ impl Leadership {
     pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<()> {
         let waiter = self.lock.waiter();
         waiter.check()?;
+
         let value = value.as_ref();
         let mut proclaimed = self.proclaimed.lock().await;
         loop {
-            let last = Compare::mod_revision(waiter.key.clone(), Is::Equal, *proclaimed);
+            let unchanged = Compare::mod_revision(waiter.key.clone(), Is::Equal, *proclaimed);
             let put = Put::new(&waiter.key, value).lease(waiter.session.lease());
-            let txn = Txn::new().when(waiter.fence()).when(last);
+            let txn = Txn::new().when(waiter.fence()).when(unchanged);
             let txn = txn.and_then(put).or_else(Get::new(waiter.key.clone()));
             let response = waiter.session.client().commit_idempotent(txn).await?;
             if response.succeeded {
                 *proclaimed = response.header.revision;
                 return Ok(());
             }
+
             let own = response.get(0).and_then(|get| get.first());
             let Some(kv) = own.filter(|kv| kv.create_revision == waiter.created) else {
                 let text = format!("leadership lost token={}", waiter.created);
                 return Err(Error::new(ErrorKind::NotLeader, text));
             };
+
             // An earlier attempt modified the key, but its response was lost. That attempt may belong to this call or
             // to a previous one.
             *proclaimed = kv.mod_revision;

@@ -98,12 +98,14 @@ impl FencedTxn {
     /// If the future is dropped, the change may or may not be applied.
     pub async fn commit(self) -> Result<TxnResponse> {
         self.waiter.check()?;
+
         let client = self.waiter.session.client();
         let fence = Txn::new().when(self.waiter.fence());
         // If the caller has conditions, nest its transaction, so that the response shows whether the fencing condition
         // or one of the caller's conditions failed.
         let nested = !self.txn.compare.is_empty() || !self.txn.failure.is_empty();
         let txn = if nested { fence.and_then(self.txn) } else { Txn { success: self.txn.success, ..fence } };
+
         let response = client.commit(txn).await?;
         if !response.succeeded {
             let text = format!(
@@ -112,6 +114,7 @@ impl FencedTxn {
             );
             return Err(Error::new(self.kind, text));
         }
+
         if !nested {
             return Ok(response);
         }

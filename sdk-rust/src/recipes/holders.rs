@@ -90,9 +90,9 @@ fn is_count(value: &str) -> bool {
 
 /// Distinguishes a schedule from `host:pid`, because the name of a lock may end with `/members`, too.
 fn is_schedule(value: &str) -> bool {
-    value.split_whitespace().next().is_some_and(|word| {
-        word.starts_with(|first: char| first.is_ascii_digit() || "*@".contains(first)) && !word.contains(':')
-    })
+    let Some(word) = value.split_whitespace().next() else { return false };
+    let begins_like_schedule = word.starts_with(|first: char| first.is_ascii_digit() || "*@".contains(first));
+    begins_like_schedule && !word.contains(':')
 }
 
 fn is_admitted(name: &str, own: &Contender, ahead: &[Contender]) -> bool {
@@ -110,7 +110,8 @@ fn admitted(name: &str, queue: &[Contender]) -> Vec<LockStatus> {
     let repeats_max = REPEATED_BYTES_MAX / waiters_bytes.max(1);
     let describe = |(index, holder): (usize, &Contender)| {
         let kind = split(&holder.key).map_or("lock", |(folder, _)| lock_of(folder).1);
-        status(kind, name, Some(holder.clone()), if index <= repeats_max { waiters } else { &[] })
+        let shown_waiters = if index <= repeats_max { waiters } else { &[] };
+        status(kind, name, Some(holder.clone()), shown_waiters)
     };
     holders.iter().enumerate().map(describe).collect()
 }
@@ -118,11 +119,24 @@ fn admitted(name: &str, queue: &[Contender]) -> Vec<LockStatus> {
 /// Reports a queue whose first contender waits for one of the `others`, the keys that are no contenders.
 fn blocked(name: &str, queue: &[Contender], others: &[Contender]) -> Option<LockStatus> {
     let first = queue.first()?;
-    let ahead = &others[..others.partition_point(|other| other.revision < first.revision)];
-    let oldest = ahead.first().filter(|_| !is_admitted(name, first, ahead))?;
+    let count_ahead = others.partition_point(|other| other.revision < first.revision);
+    let ahead = &others[..count_ahead];
+    let oldest = ahead.first()?;
+    if is_admitted(name, first, ahead) {
+        return None;
+    }
+
     // Only the name of the key is shown, because its value may be a secret.
     let holder = Contender { key: Bytes::new(), owner: oldest.key.clone(), lease: 0, revision: 0 };
     Some(status("blocked", name, Some(holder), queue))
+}
+
+/// The deletion of the key of an earlier waiter. Departures sort by revision.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Departure {
+    revision: i64,
+    time_ms: Option<i64>,
+    lease: i64,
 }
 
 /// The result of reading the names of keys.
@@ -140,6 +154,7 @@ impl Scan {
     /// Notes the recipe of a key. Returns whether that took memory.
     fn add(&mut self, kv: &KeyValue, is_alive: impl Fn(i64) -> bool) -> bool {
         let Some((folder, _)) = split(&kv.key) else { return false };
+
         let mut has_grown = false;
         if lease_in(&kv.key).is_some_and(|lease| kv.lease == lease || is_alive(lease)) {
             has_grown |= self.folders.insert(lock_of(folder).0.to_owned());
@@ -152,8 +167,11 @@ impl Scan {
         if let Some(name) = folder.strip_suffix("/claims") {
             has_grown |= self.with_claims.insert(name.to_owned());
         }
-        let queue = folder.strip_suffix("/items").and_then(|name| self.with_claims.take(name));
-        self.folders.extend(queue.map(|name| format!("{name}/claims")));
+        if let Some(name) = folder.strip_suffix("/items")
+            && self.with_claims.remove(name)
+        {
+            self.folders.insert(format!("{name}/claims"));
+        }
         has_grown
     }
 }
@@ -177,6 +195,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn locks_in(&self, ranges: Vec<Keys>, limit: usize) -> Result<Vec<LockStatus>> {
         let Scan { folders, elections, .. } = self.scan(ranges).await?;
+
         let mut reads =
             stream::iter(folders).map(|folder| self.holders_within_limit(folder)).buffered(CONCURRENT_READS);
         let mut locks = Vec::new();
@@ -191,6 +210,7 @@ impl Client {
             }
         }
         drop(reads);
+
         locks.truncate(limit);
         let complete = |lock| self.complete(lock, &elections);
         Ok(stream::iter(locks).map(complete).buffered(CONCURRENT_READS).collect().await)
@@ -229,6 +249,7 @@ impl Client {
         // Newer stores omit the leases from a list of keys. Without the right to list leases, each name is a candidate.
         let leases = self.leases().await.ok().map(HashSet::<i64>::from_iter);
         let is_alive = |lease: i64| leases.as_ref().is_none_or(|leases| leases.contains(&lease));
+
         let mut scan = Scan::default();
         let mut bytes = 0;
         for keys in ranges {
@@ -255,44 +276,64 @@ impl Client {
     async fn holders_in(&self, folder: String) -> Result<Vec<LockStatus>> {
         let mut kvs = self.get(Get::prefix(keys::prefix(&folder))).await?.kvs;
         kvs.sort_by_key(|kv| kv.create_revision);
-        let (mut queue, others): (Vec<_>, Vec<_>) =
+        let (queue, others): (Vec<_>, Vec<_>) =
             kvs.into_iter().map(contender).partition(|one| lease_in(&one.key) == Some(one.lease));
+
         let value =
             queue.first().map(|one| String::from_utf8_lossy(&one.owner).into_owned()).unwrap_or_default();
-        Ok(match folder.rsplit_once('/') {
-            Some((name, "members")) if is_count(&value) => self.partition_owners(name).await?,
-            Some((name, "members")) if is_schedule(&value) => {
-                let runner = self.leased_keys(Get::new(format!("{name}/runner").as_bytes())).await?.pop();
-                queue.retain(|replica| runner.as_ref().is_none_or(|runner| runner.lease != replica.lease));
-                vec![status("job", name, runner, &queue)]
-            }
-            Some((name, "waiters")) if is_count(&value) => {
-                queue.iter_mut().for_each(|one| one.owner.clear());
-                match self.get(Get::new(format!("{name}/ready").as_bytes())).await?.kvs.is_empty() {
-                    true => vec![status("barrier", name, None, &queue)],
-                    false => queue.into_iter().map(|one| status("barrier", name, Some(one), &[])).collect(),
-                }
-            }
+        match folder.rsplit_once('/') {
+            Some((name, "members")) if is_count(&value) => self.partition_owners(name).await,
+            Some((name, "members")) if is_schedule(&value) => self.job_runner(name, queue).await,
+            Some((name, "waiters")) if is_count(&value) => self.barrier_participants(name, queue).await,
             Some((name, "claims")) if queue.is_empty() => {
                 let claims = others.into_iter().filter(|one| one.lease != 0);
-                claims.map(|one| status("message", name, Some(one), &[])).collect()
+                Ok(claims.map(|one| status("message", name, Some(one), &[])).collect())
             }
             _ => match blocked(&folder, &queue, &others) {
-                Some(blocked) => vec![blocked],
-                None => admitted(&folder, &queue),
+                Some(blocked) => Ok(vec![blocked]),
+                None => Ok(admitted(&folder, &queue)),
             },
-        })
+        }
+    }
+
+    /// Returns one row: the replica that runs the job is the holder, and the idle replicas are the waiters.
+    async fn job_runner(&self, name: &str, mut replicas: Vec<Contender>) -> Result<Vec<LockStatus>> {
+        let runner = self.leased_keys(Get::new(format!("{name}/runner").as_bytes())).await?.pop();
+        if let Some(runner) = &runner {
+            replicas.retain(|replica| replica.lease != runner.lease);
+        }
+        Ok(vec![status("job", name, runner, &replicas)])
+    }
+
+    /// Returns the participants as the waiters of one row while the barrier is not full, and then as holders.
+    async fn barrier_participants(
+        &self,
+        name: &str,
+        mut participants: Vec<Contender>,
+    ) -> Result<Vec<LockStatus>> {
+        // The value of a participant is the count, not an owner.
+        for participant in &mut participants {
+            participant.owner.clear();
+        }
+
+        let ready = self.get(Get::new(format!("{name}/ready").as_bytes())).await?;
+        if ready.kvs.is_empty() {
+            return Ok(vec![status("barrier", name, None, &participants)]);
+        }
+        Ok(participants.into_iter().map(|one| status("barrier", name, Some(one), &[])).collect())
     }
 
     async fn partition_owners(&self, name: &str) -> Result<Vec<LockStatus>> {
         let owners = self.leased_keys(Get::prefix(format!("{name}/partitions/"))).await?;
-        let mut owners: Vec<(u32, _)> =
-            owners.into_iter().filter_map(|one| Some((split(&one.key)?.1.parse().ok()?, one))).collect();
+        let index_of = |owner: &Contender| split(&owner.key)?.1.parse::<u32>().ok();
+        let mut owners: Vec<_> = owners.into_iter().filter_map(|one| Some((index_of(&one)?, one))).collect();
         owners.sort_by_key(|(index, _)| *index);
+
         let describe = |(index, one)| status("partition", &format!("{name}/{index}"), Some(one), &[]);
         Ok(owners.into_iter().map(describe).collect())
     }
 
+    /// Returns the time at which a holder joined, or the time of the later departure that admitted it.
     async fn held_since(&self, LockStatus { name, holder, kind, .. }: &LockStatus) -> Option<i64> {
         if holder.lease == 0 {
             return None;
@@ -301,22 +342,31 @@ impl Client {
         if !matches!(&kind[..], "lock" | "read" | "write" | "semaphore") {
             return since;
         }
+
         let at_join = Get::prefix(keys::prefix(name)).at_revision(holder.revision);
         let mut ahead = self.leased_keys(at_join).await.unwrap_or_default();
         ahead.retain(|one| one.key != holder.key && lease_in(&one.key) == Some(one.lease));
         if is_admitted(name, holder, &ahead) {
             return since;
         }
+
         let mut departures = Vec::new();
         for earlier in ahead.iter().rev().take(LOOKUPS_MAX as usize) {
             let versions = self.history_without_values(&earlier.key, LOOKUPS_MAX).await.ok()?;
             let left = versions
                 .iter()
                 .rfind(|version| version.revision > holder.revision && version.value.is_none());
-            departures.extend(left.map(|version| (version.revision, version.time_ms, earlier.lease)));
+            if let Some(left) = left {
+                departures.push(Departure {
+                    revision: left.revision,
+                    time_ms: left.time_ms,
+                    lease: earlier.lease,
+                });
+            }
         }
+
         departures.sort_unstable();
-        for (_, time_ms, lease) in departures {
+        for Departure { time_ms, lease, .. } in departures {
             since = since.max(time_ms);
             ahead.retain(|one| one.lease != lease);
             if is_admitted(name, holder, &ahead) {

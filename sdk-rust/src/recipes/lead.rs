@@ -58,11 +58,16 @@ impl Client {
         loop {
             let leadership = candidate.campaign().await?;
             let run = LeaderRun::of(&leadership);
-            let (was_lost, error) = match leadership.run(&mut work).await {
+            let mut was_lost = false;
+            let error = match leadership.run(&mut work).await {
                 Ok(Ok(done)) => return Ok(done),
-                Ok(Err(error)) => (false, error),
-                Err(error) => (is_loss(&error), error.into()),
+                Ok(Err(error)) => error,
+                Err(error) => {
+                    was_lost = is_loss(&error);
+                    error.into()
+                }
             };
+
             if !run.should_retry(was_lost, &format!("{error:?}")) {
                 return Err(error);
             }
@@ -126,9 +131,8 @@ impl Candidate {
         };
         if self.is_etcdctl {
             let session = self.open.clone().private().open_or_revoke().await?;
-            return in_time(self.timeout, NOT_WON, wait(session, self.value.clone()))
-                .await
-                .map(Leadership::new);
+            let lock = in_time(self.timeout, NOT_WON, wait(session, self.value.clone())).await?;
+            return Ok(Leadership::new(lock));
         }
 
         let value = &owner_or_default(self.value.clone());

@@ -27,7 +27,10 @@ use crate::view::PrefixView;
 
 /// Longest wait after a claim. A compaction can hide a key that made the claim fail and is gone again.
 const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest time for which a member that leaves waits for the record of its last run.
 const RECORD_WAIT: Duration = Duration::from_secs(2);
+/// An error shows this much of the value that another client states.
+const SHOWN_CHARS_MAX: usize = 20;
 
 /// The membership of one session.
 #[derive(Debug)]
@@ -45,19 +48,22 @@ impl Group {
         let key = key_of(&folder, session.lease());
         let members = Keys::prefix(prefix(&folder));
         let put = Txn::new().and_then(Put::new(&key, value).lease(session.lease()));
+
         loop {
             let mut txn = put.clone();
             if let Some(what) = agreed {
-                txn = txn.when(
-                    match session.client().get_bounded(Get::new(members.clone())).await?.kvs.as_slice() {
-                        [] => Compare::absent(members.clone()),
-                        others => match others.iter().find(|other| other.value != value) {
-                            Some(other) => return Err(disagreement(what, name, value, other)),
-                            None => Compare::value(members.clone(), Is::Equal, value),
-                        },
-                    },
-                );
+                let others = session.client().get_bounded(Get::new(members.clone())).await?.kvs;
+                if let Some(other) = others.iter().find(|other| other.value != value) {
+                    return Err(disagreement(what, name, value, other));
+                }
+                let still_agreed = if others.is_empty() {
+                    Compare::absent(members.clone())
+                } else {
+                    Compare::value(members.clone(), Is::Equal, value)
+                };
+                txn = txn.when(still_agreed);
             }
+
             if commit_with_retry(&session, &txn).await?.succeeded {
                 let view = PrefixView::open(session.client(), prefix(name)).await?;
                 return Ok(Self { name: name.to_owned(), session, view, key });
@@ -70,15 +76,19 @@ impl Group {
         let mut members: Vec<_> =
             self.view.below(format!("{}/members/", self.name)).filter(|kv| kv.lease != 0).collect();
         members.sort_by_key(|kv| kv.create_revision);
+
         let is_member = members.iter().any(|kv| kv.key == self.key);
-        is_member
-            .then_some(members)
-            .ok_or_else(|| Error::new(ErrorKind::NotHeld, "key of this member was deleted"))
+        if !is_member {
+            return Err(Error::new(ErrorKind::NotHeld, "key of this member was deleted"));
+        }
+        Ok(members)
     }
 
     /// Applies the changes that have arrived.
     pub fn catch_up(&mut self) -> Result<()> {
-        while self.view.next().now_or_never().transpose()?.is_some() {}
+        while let Some(event) = self.view.next().now_or_never() {
+            event?;
+        }
         Ok(())
     }
 
@@ -91,7 +101,7 @@ impl Group {
 
 /// Returns the error for a client whose setting `what` differs from the one in the key `other`.
 pub(super) fn disagreement(what: &str, name: &str, own: &str, other: &KeyValue) -> Error {
-    let theirs: String = other.value_text().chars().take(20).collect();
+    let theirs: String = other.value_text().chars().take(SHOWN_CHARS_MAX).collect();
     let text = format!("{what} differs from that of other clients, stop them first or choose another name");
     Error::new(ErrorKind::FailedPrecondition, format!("{text} name={name:?} own={own} theirs={theirs:?}"))
 }
@@ -100,6 +110,22 @@ pub(super) fn disagreement(what: &str, name: &str, own: &str, other: &KeyValue) 
 pub(super) enum Recipe {
     Job(Box<Job>),
     Shards(Shards),
+}
+
+impl Recipe {
+    /// Records the recipe in the catalog, and joins its group.
+    async fn join(&self, session: Session, name: &str) -> Result<Group> {
+        match self {
+            Self::Job(job) => {
+                catalog::record(&session, name, RecipeKind::Job).await;
+                Group::join(session, name, &job.schedule.to_string(), None).await
+            }
+            Self::Shards(shards) => {
+                catalog::record(&session, name, RecipeKind::Shards).await;
+                Group::join(session, name, &shards.count.to_string(), Some("number of partitions")).await
+            }
+        }
+    }
 }
 
 /// A replica of a job or a member of a group, which joins again after each loss of its session.
@@ -120,6 +146,7 @@ impl Membership {
         if matches!(self.recipe, Recipe::Job(_)) {
             working.all_ended().await;
         }
+
         let mut backoff = Backoff::default();
         loop {
             let attempt = self.claim_once(client, name, working);
@@ -127,6 +154,7 @@ impl Membership {
                 Ok(claim) => return Ok(claim),
                 Err(error) => error,
             };
+
             // A full store must not cost the claims that are held.
             if error.kind() != ErrorKind::ResourceExhausted {
                 self.reset();
@@ -144,25 +172,18 @@ impl Membership {
             Some(group) => group,
             absent => {
                 let session = client.session_with_ttl(self.ttl).open_or_revoke().await?;
-                let (kind, value, agreed) = match &self.recipe {
-                    Recipe::Job(job) => (RecipeKind::Job, job.schedule.to_string(), None),
-                    Recipe::Shards(shards) => {
-                        (RecipeKind::Shards, shards.count.to_string(), Some("number of partitions"))
-                    }
-                };
-                catalog::record(&session, name, kind).await;
-                absent.insert(Group::join(session, name, &value, agreed).await?)
+                absent.insert(self.recipe.join(session, name).await?)
             }
         };
+
         let session = group.session.clone();
-        session
-            .unless_lost(async {
-                match &mut self.recipe {
-                    Recipe::Job(job) => job.claim(group).await,
-                    Recipe::Shards(shards) => shards.claim(group, working).await,
-                }
-            })
-            .await
+        let claim = async {
+            match &mut self.recipe {
+                Recipe::Job(job) => job.claim(group).await,
+                Recipe::Shards(shards) => shards.claim(group, working).await,
+            }
+        };
+        session.unless_lost(claim).await
     }
 
     /// Forgets the membership. Its session ends with the last claim.
@@ -180,6 +201,7 @@ impl Membership {
             let handle = group.session.connections().handle.clone();
             let recorded = async { tokio::time::timeout(RECORD_WAIT, job::until_released(&mut group)).await };
             let _ = runtime::within(&handle, recorded).await;
+
             let closed = group.session.close().await;
             tracing::debug!(?closed, name = group.name, "left the group");
         }

@@ -29,8 +29,8 @@ use super::fence::{FencedTxn, FencingToken};
 use super::shared_lock::LockMode;
 #[doc(hidden)]
 pub use super::wait_queue::WaiterOptions as MutexOptions;
-use super::wait_queue::{self, HeldLock};
-use super::waiter::{Waiter, blocked_by};
+use super::wait_queue::{self, Gate, HeldLock};
+use super::waiter::{Waiter, WhenTaken, blocked_by, lock_taken};
 use super::{keys, orphan_cleanup, retry};
 use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
@@ -74,13 +74,13 @@ pub(super) fn owner_or_default(owner: Bytes) -> Bytes {
 impl Session {
     /// Returns the lock with this name, which must not be empty or end with a slash.
     pub fn mutex(&self, name: impl Into<String>) -> Mutex {
-        Mutex {
+        let mutex = Mutex {
             session: self.clone(),
             name: name.into(),
             options: MutexOptions::default(),
             mode: LockMode::Exclusive,
-        }
-        .owner(environment::process())
+        };
+        mutex.owner(environment::process())
     }
 }
 
@@ -126,9 +126,12 @@ impl Mutex {
     /// Dropping the future removes this waiter from the queue in the background. If the lock had just been acquired, it
     /// is released.
     pub async fn lock(&self) -> Result<Guard> {
-        wait_queue::acquire_as(&self.session, &self.name, self.mode, true, self.options.clone())
-            .await
-            .map(Guard)
+        self.acquire(WhenTaken::Wait).await
+    }
+
+    async fn acquire(&self, when_taken: WhenTaken) -> Result<Guard> {
+        let options = self.options.clone();
+        wait_queue::acquire_as(&self.session, &self.name, self.mode, when_taken, options).await.map(Guard)
     }
 
     /// Acquires the lock if it is free and no other client waits for it. Needs one round trip.
@@ -143,88 +146,23 @@ impl Mutex {
     /// As for [`Mutex::lock`].
     pub async fn try_lock(&self) -> Result<Guard> {
         if self.mode != LockMode::Exclusive {
-            return wait_queue::acquire_as(&self.session, &self.name, self.mode, false, self.options.clone())
-                .await
-                .map(Guard);
+            return self.acquire(WhenTaken::Fail).await;
         }
+
         keys::check_name(&self.name)?;
         self.session.check()?;
-        let busy = || Error::new(ErrorKind::WouldBlock, format!("the lock is taken name={:?}", self.name));
         self.withdrawn().await;
-        let gate = self.session.gate(&self.name).try_lock_owned().map_err(|_| busy())?;
-        let key = keys::key_of(&self.name, self.session.lease());
-        let queue_keys = Keys::prefix(keys::prefix(&self.name));
-        let txn = Txn::new()
-            .when(Compare::create_revision(queue_keys, Is::Equal, 0))
-            .and_then(Put::new(&key, &self.options.value).lease(self.session.lease()))
-            .or_else(Get::new(key.clone()))
-            .or_else(keys::first(&self.name));
-        let session = self.session.clone();
-        let name = self.name.clone();
-        let value = self.options.value.clone();
+        let gate = self.session.gate(&self.name).try_lock_owned().map_err(|_| lock_taken(&self.name))?;
+
         // Run on this crate's own runtime, so that no key is left behind if the caller drops the future.
-        let taking = move |gate| async move {
-            let lost_before = session.connections().lost_responses();
-            let response = match session.client().commit_idempotent(txn).await {
-                Ok(response) => response,
-                Err(error) => {
-                    if error.maybe_applied() || session.connections().lost_responses() != lost_before {
-                        orphan_cleanup::withdraw(&session, &name).await;
-                    }
-                    drop(gate);
-                    return Err(retry::or_lost(&session, error));
-                }
-            };
-            // This session's key may already exist. If an earlier attempt of this call created it, the queue was empty
-            // then, so the lock is ours. But if a delayed request from an abandoned call created it, other waiters may
-            // be ahead. So check that the key is first in the queue.
-            let read = |n| (!response.succeeded).then(|| response.get(n)?.first()).flatten();
-            let own = read(0).filter(|kv| kv.lease == session.lease());
-            let is_first = own.is_some() && own.map(|kv| &kv.key) == read(1).map(|kv| &kv.key);
-            // The earlier attempt may have written a different value.
-            let stale = own.filter(|kv| kv.value != value).map(|kv| kv.mod_revision);
-            let own = own.map(|kv| kv.create_revision);
-            let created = if response.succeeded { Some(response.header.revision) } else { own };
-            let read_revision = response.header.revision;
-            let maybe_in_flight = session.connections().lost_responses() != lost_before;
-            let Some(created) = created else {
-                if maybe_in_flight {
-                    // A delayed attempt may still arrive after the lock is freed, and create a key that blocks it.
-                    orphan_cleanup::start(&session, &name, read_revision);
-                }
-                return match read(1) {
-                    Some(first) if first.lease == 0 => Err(blocked_by(&first.key)),
-                    _ => Ok(None),
-                };
-            };
-            let mut waiter = Waiter {
-                session,
-                name,
-                key,
-                created,
-                read_revision,
-                read_at: Instant::now(),
-                maybe_in_flight,
-            };
-            if !response.succeeded && !is_first {
-                waiter.leave().await?;
-                return Ok(None);
-            }
-            if let Some(modified) = stale
-                && let Err(error) = waiter.set_value(modified, &value).await
-            {
-                let left = waiter.leave().await;
-                tracing::debug!(?left, "existing queue key could not be updated");
-                return Err(error);
-            }
-            let held = HeldLock::new(waiter, gate);
-            held.waiter().check()?;
-            Ok(Some(held))
+        let spawn = |gate| {
+            let task =
+                take_if_free(self.session.clone(), self.name.clone(), self.options.value.clone(), gate);
+            self.session.connections().handle.spawn(task)
         };
-        let spawn = |gate| self.session.connections().handle.spawn(taking(gate));
-        let taken = wait_queue::attempt(&self.session, &self.name, gate, spawn).await;
-        let taken = taken.map_err(|error| Error::internal(format!("lock task failed: {error}")))?;
-        taken?.map(Guard).ok_or_else(busy)
+        let joined = wait_queue::attempt(&self.session, &self.name, gate, spawn).await;
+        let held = joined.map_err(|error| Error::internal(format!("lock task failed: {error}")))??;
+        held.map(Guard).ok_or_else(|| lock_taken(&self.name))
     }
 
     /// Acquires the lock, runs `work`, and unlocks. If the lock is lost, `work` is dropped.
@@ -256,6 +194,75 @@ impl Mutex {
     }
 }
 
+/// Puts the key of the session if the queue is empty. Returns `None` if the lock is taken.
+async fn take_if_free(session: Session, name: String, value: Bytes, gate: Gate) -> Result<Option<HeldLock>> {
+    let key = keys::key_of(&name, session.lease());
+    let queue_keys = Keys::prefix(keys::prefix(&name));
+    let txn = Txn::new()
+        .when(Compare::create_revision(queue_keys, Is::Equal, 0))
+        .and_then(Put::new(&key, &value).lease(session.lease()))
+        .or_else(Get::new(key.clone()))
+        .or_else(keys::first(&name));
+
+    let lost_before = session.connections().lost_responses();
+    let response = match session.client().commit_idempotent(txn).await {
+        Ok(response) => response,
+        Err(error) => {
+            if error.maybe_applied() || session.connections().lost_responses() != lost_before {
+                orphan_cleanup::withdraw(&session, &name).await;
+            }
+            drop(gate);
+            return Err(retry::or_lost(&session, error));
+        }
+    };
+    let read_revision = response.header.revision;
+    let maybe_in_flight = session.connections().lost_responses() != lost_before;
+
+    // Only the branch for a queue that is not empty reads keys.
+    let read = |index| if response.succeeded { None } else { response.get(index)?.first() };
+    let existing = read(0).filter(|kv| kv.lease == session.lease());
+    let first = read(1);
+
+    let created = match existing {
+        Some(existing) => existing.create_revision,
+        None if response.succeeded => read_revision,
+        None => {
+            if maybe_in_flight {
+                // A delayed attempt may still arrive after the lock is freed, and create a key that blocks it.
+                orphan_cleanup::start(&session, &name, read_revision);
+            }
+            return match first {
+                Some(first) if first.lease == 0 => Err(blocked_by(&first.key)),
+                _ => Ok(None),
+            };
+        }
+    };
+    let mut waiter =
+        Waiter { session, name, key, created, read_revision, read_at: Instant::now(), maybe_in_flight };
+
+    if let Some(existing) = existing {
+        // If an earlier attempt of this call created the key, the queue was empty then, so the lock is ours. But if a
+        // delayed request from an abandoned call created it, other waiters may be ahead.
+        let is_first = first.is_some_and(|first| first.key == existing.key);
+        if !is_first {
+            waiter.leave().await?;
+            return Ok(None);
+        }
+
+        // The earlier attempt may have written a different value.
+        if existing.value != value
+            && let Err(error) = waiter.set_value(existing.mod_revision, &value).await
+        {
+            let left = waiter.leave().await;
+            tracing::debug!(?left, "existing queue key could not be updated");
+            return Err(error);
+        }
+    }
+
+    let held = HeldLock::new(waiter, gate);
+    held.waiter().check()?;
+    Ok(Some(held))
+}
 /// A held lock. Dropping it unlocks in the background.
 #[derive(Debug)]
 #[must_use = "a guard that is dropped unlocks"]

@@ -39,9 +39,10 @@ async fn delete_own(session: &Session, key: &Bytes) -> Result<i64> {
         let Some(kv) = response.first().filter(|kv| kv.lease == session.lease()) else {
             return Ok(response.header.revision);
         };
+
         let exists = Compare::create_revision(key.clone(), Is::Equal, kv.create_revision);
-        let response =
-            commit_with_retry(session, &Txn::new().when(exists).and_then(Delete::new(key.clone()))).await?;
+        let txn = Txn::new().when(exists).and_then(Delete::new(key.clone()));
+        let response = commit_with_retry(session, &txn).await?;
         if response.succeeded {
             return Ok(response.header.revision);
         }
@@ -52,26 +53,28 @@ async fn delete_own(session: &Session, key: &Bytes) -> Result<i64> {
 /// when the network or a member delays a put until after the caller has left the queue.
 pub(crate) fn start(session: &Session, name: &str, from: i64) {
     let until = Instant::now() + CLEANUP_TIME;
-    if session.begin_orphan_cleanup(name, until) {
-        let cleanup = OrphanCleanup {
-            session: session.downgrade(),
-            client: session.client().clone(),
-            name: name.to_owned(),
-            key: key_of(name, session.lease()),
-            lease: session.lease(),
-        };
-        let deadline = session.deadline().clone();
-        session.connections().handle.spawn(async move {
-            tokio::select! {
-                // The store deletes the key together with the lease.
-                _ = deadline.lost() => {}
-                () = cleanup.expired() => {}
-                outcome = cleanup.run(from) => {
-                    tracing::debug!(?outcome, name = cleanup.name, "orphan cleanup ended");
-                }
-            }
-        });
+    if !session.begin_orphan_cleanup(name, until) {
+        return;
     }
+
+    let cleanup = OrphanCleanup {
+        session: session.downgrade(),
+        client: session.client().clone(),
+        name: name.to_owned(),
+        key: key_of(name, session.lease()),
+        lease: session.lease(),
+    };
+    let deadline = session.deadline().clone();
+    session.connections().handle.spawn(async move {
+        tokio::select! {
+            // The store deletes the key together with the lease.
+            _ = deadline.lost() => {}
+            () = cleanup.expired() => {}
+            outcome = cleanup.run(from) => {
+                tracing::debug!(?outcome, name = cleanup.name, "orphan cleanup ended");
+            }
+        }
+    });
 }
 
 /// Deletes orphaned keys of a session for a limited time. Does not keep the session alive.
@@ -104,6 +107,7 @@ impl OrphanCleanup {
                 }
                 Err(error) => error,
             };
+
             // Retry after any error, because even a permission error may be temporary.
             tracing::debug!(%error, name = self.name, "orphan cleanup failed, will retry");
             self.client.connections()?;
@@ -143,15 +147,17 @@ impl OrphanCleanup {
         if kv.lease != self.lease {
             return Ok(());
         }
+
         // The gate is a local mutex, held by whichever of this session's tasks is in the queue. That task adopts the
         // existing key as its own, so wait for the task to leave. Do not hold a strong session reference while waiting:
         // a lock kept with `forget` holds the gate until the session ends.
         let _alone = gate.lock_owned().await;
         let Some(session) = self.session.upgrade() else { return Ok(()) };
+
         let exists = Compare::create_revision(self.key.clone(), Is::Equal, kv.create_revision);
         let txn = Txn::new().when(exists).and_then(Delete::new(self.key.clone()));
-        let late = commit_with_retry(&session, &txn).await?.succeeded;
-        if late {
+        let was_deleted = commit_with_retry(&session, &txn).await?.succeeded;
+        if was_deleted {
             tracing::warn!(name = self.name, "deleted a queue key that a delayed request had put");
         }
         Ok(())

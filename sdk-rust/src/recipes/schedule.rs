@@ -10,6 +10,7 @@ use super::cron;
 use crate::error::{Error, Result};
 
 const INTERVAL_MIN_MS: i64 = 10;
+const MS_PER_SECOND: i64 = 1000;
 
 #[derive(Clone, Debug)]
 pub(super) enum Schedule {
@@ -24,28 +25,20 @@ impl Schedule {
     pub fn parse(text: &str, time_zone: Option<&str>, now: i64) -> Result<Self> {
         let invalid = |why: &str| Error::invalid(format!("{why} schedule={text:?}"));
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        let zone = time_zone.map_or(Ok(TimeZone::UTC), |name| {
-            let why =
-                "unknown time zone, use a name such as Europe/Berlin, and check that tzdata is installed";
-            TimeZone::get(name).map_err(|_| Error::invalid(format!("{why} time_zone={name:?}")))
-        })?;
+        let zone = zone_named(time_zone)?;
+
         let schedule = if let Ok(span) = text.parse::<Span>() {
-            if zone.iana_name() != Some("UTC") {
-                return Err(invalid("an interval has no time zone, use a cron expression"));
-            }
-            // The parser would read the time of day `03:00:00` as three hours.
-            let length =
-                span.to_duration(SpanRelativeTo::days_are_24_hours()).ok().filter(|_| !text.contains(':'));
-            let length =
-                length.ok_or_else(|| invalid("months, years and times of day need a cron expression"))?;
-            let millis = i64::try_from(length.as_millis()).ok().filter(|millis| *millis >= INTERVAL_MIN_MS);
-            Self::Interval(millis.ok_or_else(|| invalid("interval must be at least 10 ms"))?)
+            Self::Interval(interval_ms(span, &text, &zone).map_err(invalid)?)
         } else {
             let text = text.to_ascii_uppercase();
             let cron = cron::parse(&text).map_err(|why| invalid(&why))?;
             Self::Cron { text, cron: Box::new(cron), zone }
         };
-        schedule.after(now).map(|_| schedule.clone()).ok_or_else(|| invalid("schedule never fires"))
+
+        if schedule.after(now).is_none() {
+            return Err(invalid("schedule never fires"));
+        }
+        Ok(schedule)
     }
 
     /// Returns the first tick after `time`.
@@ -84,8 +77,36 @@ pub fn ticks_after(
     Ok(std::iter::successors(schedule.after(after_ms), move |tick| schedule.after(*tick)))
 }
 
+/// Returns the time zone with this name; UTC by default.
+fn zone_named(name: Option<&str>) -> Result<TimeZone> {
+    let Some(name) = name else { return Ok(TimeZone::UTC) };
+    let why = "unknown time zone, use a name such as Europe/Berlin, and check that tzdata is installed";
+    TimeZone::get(name).map_err(|_| Error::invalid(format!("{why} time_zone={name:?}")))
+}
+
+/// Returns the length of the interval `span`, which was parsed from `text`. The error says why it is no interval.
+fn interval_ms(span: Span, text: &str, zone: &TimeZone) -> Result<i64, &'static str> {
+    if zone.iana_name() != Some("UTC") {
+        return Err("an interval has no time zone, use a cron expression");
+    }
+
+    // The parser would read the time of day `03:00:00` as three hours.
+    let is_time_of_day = text.contains(':');
+    let length = match span.to_duration(SpanRelativeTo::days_are_24_hours()) {
+        Ok(length) if !is_time_of_day => length,
+        _ => return Err("months, years and times of day need a cron expression"),
+    };
+
+    match i64::try_from(length.as_millis()) {
+        Ok(millis) if millis >= INTERVAL_MIN_MS => Ok(millis),
+        _ => Err("interval must be at least 10 ms"),
+    }
+}
+
+/// Rounds a time in milliseconds down to its second.
 fn second(time: i64, zone: &TimeZone) -> Option<ZonedDateTime> {
-    Some(Timestamp::from_second(time.div_euclid(1000)).ok()?.to_zoned_datetime(zone.clone()))
+    let timestamp = Timestamp::from_second(time.div_euclid(MS_PER_SECOND)).ok()?;
+    Some(timestamp.to_zoned_datetime(zone.clone()))
 }
 
 fn millis(time: &ZonedDateTime) -> i64 {
@@ -96,7 +117,7 @@ fn millis(time: &ZonedDateTime) -> i64 {
 impl fmt::Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Interval(millis) if millis % 1000 == 0 => write!(f, "{}s", millis / 1000),
+            Self::Interval(millis) if millis % MS_PER_SECOND == 0 => write!(f, "{}s", millis / MS_PER_SECOND),
             Self::Interval(millis) => write!(f, "{millis}ms"),
             Self::Cron { text, zone, .. } => write!(f, "{text} {}", zone.iana_name().unwrap_or("UTC")),
         }

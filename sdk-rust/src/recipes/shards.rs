@@ -52,19 +52,42 @@ fn assign(members: &[i64], owners: &[Option<i64>]) -> Vec<Option<i64>> {
     let share = |rank| owners.len().saturating_sub(rank).div_ceil(members.len());
     let mut room: BTreeMap<_, _> =
         members.iter().enumerate().map(|(rank, member)| (*member, share(rank))).collect();
-    let mut keeps =
-        |owner: &i64| room.get_mut(owner).filter(|room| **room > 0).map(|room| *room -= 1).is_some();
-    let kept: Vec<_> = owners.iter().map(|owner| owner.filter(&mut keeps)).collect();
+
+    let mut assignees = Vec::with_capacity(owners.len());
+    for owner in owners {
+        match owner.and_then(|owner| room.get_mut(&owner)) {
+            Some(room) if *room > 0 => {
+                *room -= 1;
+                assignees.push(*owner);
+            }
+            _ => assignees.push(None),
+        }
+    }
+
     let mut vacancies = room.into_iter().flat_map(|(member, room)| std::iter::repeat_n(member, room));
-    kept.into_iter().map(|owner| owner.or_else(|| vacancies.next())).collect()
+    for assignee in &mut assignees {
+        if assignee.is_none() {
+            *assignee = vacancies.next();
+        }
+    }
+    assignees
+}
+
+/// A partition whose key belongs to this member.
+#[derive(Debug)]
+struct Owned {
+    /// Create revision of the key.
+    token: i64,
+    /// Dropping the sender stops the work. `None` once the partition must move.
+    assigned: Option<watch::Sender<()>>,
 }
 
 /// One member of a group.
 #[derive(Debug)]
 pub(super) struct Shards {
     pub count: u32,
-    /// The token of each owned partition, by index. Dropping the sender stops its work.
-    owned: BTreeMap<u32, (i64, Option<watch::Sender<()>>)>,
+    /// By index.
+    owned: BTreeMap<u32, Owned>,
     undelivered: Vec<Claim>,
 }
 
@@ -79,6 +102,7 @@ impl Shards {
             if let Some(claim) = self.deliver(working) {
                 return Ok(claim);
             }
+
             group.catch_up()?;
             let txn = self.rebalance(group)?;
             if let Some(claim) = self.deliver(working) {
@@ -113,32 +137,40 @@ impl Shards {
     /// Starts and stops work to match the view. Returns a transaction that claims free partitions.
     fn rebalance(&mut self, group: &Group) -> Result<Txn> {
         let lease = group.session.lease();
-        let mut txn = Txn::new();
         let key = |index| format!("{}/partitions/{index}", group.name);
+
         // A job with the same name has members too, which would never claim their shares.
         let count = self.count.to_string();
         let members: Vec<_> =
             group.members()?.iter().filter(|kv| kv.value == count).map(|kv| kv.lease).collect();
         let kvs: Vec<_> = (0..self.count).map(|index| group.view.get(key(index).as_bytes())).collect();
         let owners: Vec<_> = kvs.iter().map(|kv| kv.map(|kv| kv.lease)).collect();
+        let assignees = assign(&members, &owners);
+
         self.owned
-            .retain(|index, (token, _)| kvs[*index as usize].is_some_and(|kv| kv.create_revision == *token));
-        for ((index, kv), assignee) in (0..).zip(kvs).zip(assign(&members, &owners)) {
+            .retain(|index, owned| kvs[*index as usize].is_some_and(|kv| kv.create_revision == owned.token));
+
+        let mut txn = Txn::new();
+        for ((index, kv), assignee) in (0..).zip(kvs).zip(assignees) {
+            let is_assigned = assignee == Some(lease);
             let Some(kv) = kv else {
-                if assignee == Some(lease) && txn.success.len() < BATCH {
+                if is_assigned && txn.success.len() < BATCH {
                     let put = Put::new(key(index), environment::process()).lease(lease);
                     txn = txn.when(Compare::absent(key(index))).and_then(put);
                 }
                 continue;
             };
+
             let Some(waiter) = Waiter::if_own(&group.session, &group.name, kv)? else { continue };
-            let (_, assigned) = self.owned.entry(index).or_insert_with(|| {
+            let owned = self.owned.entry(index).or_insert_with(|| {
                 let (sender, receiver) = watch::channel(());
                 let info = ClaimInfo { index, ..ClaimInfo::default() };
                 self.undelivered.push(Claim::new(waiter, Kind::Partition(receiver), info));
-                (kv.create_revision, Some(sender))
+                Owned { token: kv.create_revision, assigned: Some(sender) }
             });
-            assigned.take_if(|_| assignee != Some(lease));
+            if !is_assigned {
+                owned.assigned = None;
+            }
         }
         Ok(txn)
     }
@@ -186,6 +218,7 @@ impl Client {
                 "partitions must be between 1 and {PARTITIONS_MAX} partitions={count}"
             )));
         }
+
         let shards = Shards { count, owned: BTreeMap::new(), undelivered: Vec::new() };
         Claims::new(self, name, Membership::source(Recipe::Shards(shards), ttl), Duration::ZERO)
     }

@@ -60,6 +60,7 @@ impl Stm {
         if let Some(value) = self.0.writes.lock().get(&key) {
             return Ok(value.clone());
         }
+
         let revision = *self.0.revision.get_or_try_init(|| self.read(&key, 0)).await?;
         if !self.0.reads.lock().contains_key(&key) {
             self.read(&key, revision).await?;
@@ -76,10 +77,9 @@ impl Stm {
 
     /// Stores a value, without a lease, at the commit.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        self.0
-            .writes
-            .lock()
-            .insert(Bytes::copy_from_slice(key.as_ref()), Some(Bytes::copy_from_slice(value.as_ref())));
+        let key = Bytes::copy_from_slice(key.as_ref());
+        let value = Bytes::copy_from_slice(value.as_ref());
+        self.0.writes.lock().insert(key, Some(value));
     }
 
     /// Deletes a key at the commit.
@@ -91,14 +91,14 @@ impl Stm {
         let reads = self.0.reads.lock();
         let mut txn = Txn::new();
         for (key, kv) in reads.iter() {
-            txn = txn.when(Compare::mod_revision(
-                key.clone(),
-                Is::Equal,
-                kv.as_ref().map_or(0, |kv| kv.mod_revision),
-            ));
+            let mod_revision = kv.as_ref().map_or(0, |kv| kv.mod_revision);
+            txn = txn.when(Compare::mod_revision(key.clone(), Is::Equal, mod_revision));
         }
+
         for (key, value) in self.0.writes.lock().iter() {
-            if let Some(revision) = self.0.revision.get().filter(|_| !reads.contains_key(key)) {
+            if let Some(revision) = self.0.revision.get()
+                && !reads.contains_key(key)
+            {
                 txn = txn.when(Compare::mod_revision(key.clone(), Is::Less, revision + 1));
             }
             txn = match value {
@@ -116,6 +116,7 @@ impl Stm {
         if txn.success.is_empty() || self.0.client.commit(txn).await?.succeeded {
             return Ok(None);
         }
+
         let mut backoff = self.0.backoff.clone();
         backoff.wait().await;
         Ok(Some(Self::new(self.0.client.clone(), backoff)))
@@ -157,10 +158,15 @@ impl Client {
         let refuse = move |why| {
             Error::new(ErrorKind::FailedPrecondition, format!("{why} key=\"{}\" by={by}", key.escape_ascii()))
         };
+
         self.stm(|stm| async move {
-            let number =
-                stm.get(key).await?.map_or(Ok(0), |text| String::from_utf8_lossy(&text).parse::<i64>());
-            let number = number.map_err(|_| refuse("value is no decimal 64-bit integer"))?;
+            let number = match stm.get(key).await? {
+                Some(text) => String::from_utf8_lossy(&text)
+                    .parse::<i64>()
+                    .map_err(|_| refuse("value is no decimal 64-bit integer"))?,
+                None => 0,
+            };
+
             let sum = number.checked_add(by).ok_or_else(|| refuse("counter would overflow"))?;
             if by != 0 {
                 stm.put(key, sum.to_string());

@@ -72,13 +72,15 @@ async fn follow(mut source: PrefixView, state: watch::Sender<State>) {
         if let Err(error) = &event
             && is_too_large(error)
         {
-            if state.send_if_modified(|state| !std::mem::replace(&mut state.stale, true)) {
+            let became_stale = state.send_if_modified(|state| !std::mem::replace(&mut state.stale, true));
+            if became_stale {
                 tracing::warn!(%error, "view is stale until its keys fit again");
             }
             source.set_stale();
             tokio::time::sleep(REREAD_PAUSE).await;
             continue;
         }
+
         state.send_modify(|state| {
             state.revision = source.revision();
             match event {
@@ -98,8 +100,15 @@ async fn follow(mut source: PrefixView, state: watch::Sender<State>) {
 
 impl View {
     fn read(&self) -> Result<watch::Ref<'_, State>> {
-        let state = (self.pid == runtime::pid()).then(|| self.state.borrow()).ok_or_else(Error::forked)?;
-        state.end.clone().map_or(Ok(state), Err)
+        if self.pid != runtime::pid() {
+            return Err(Error::forked());
+        }
+
+        let state = self.state.borrow();
+        match &state.end {
+            Some(error) => Err(error.clone()),
+            None => Ok(state),
+        }
     }
 
     /// Returns a key, given with its prefix.
@@ -125,9 +134,11 @@ impl View {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn wait_for(&self, revision: i64) -> Result<()> {
-        let before = self.read()?.revision..revision;
+        let too_old = self.read()?.revision..revision;
+        let is_over = |state: &State| state.end.is_some() || !too_old.contains(&state.revision);
+
         let mut changes = self.state.subscribe();
-        drop(changes.wait_for(|state| state.end.is_some() || !before.contains(&state.revision)).await);
+        drop(changes.wait_for(is_over).await);
         self.read().map(drop)
     }
 

@@ -15,10 +15,10 @@ use super::keys::{check_name, first, key_of, prefix};
 use super::orphan_cleanup::withdraw;
 use super::retry::{commit_with_retry, is_transient, or_lost};
 use super::shared_lock::LockMode;
-use super::waiter::{Position, Waiter, position};
+use super::waiter::{Position, Waiter, WhenTaken, position};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Compare, Delete, Get, Put, Txn, TxnResponse};
+use crate::kv::{Compare, Delete, Get, GetResponse, KeyValue, Put, Txn, TxnResponse};
 use crate::session::Session;
 
 /// How long a call that has timed out waits for the deletion of its key. The deletion then continues without it.
@@ -36,11 +36,13 @@ fn check_not_held(session: &Session, name: &str) -> Result<()> {
     let is_own = |holder: &Waiter| {
         let other = &holder.session;
         let are_private = other.is_private() && session.is_private();
-        Arc::ptr_eq(other.connections(), session.connections())
-            && (are_private || other.lease() == session.lease())
+        let is_same_client = Arc::ptr_eq(other.connections(), session.connections());
+        let is_same_session = is_same_client && (are_private || other.lease() == session.lease());
+        is_same_session
             && other.client().keys().key(holder.name.as_bytes())
                 == session.client().keys().key(name.as_bytes())
     };
+
     if SCOPES.try_with(|holders| holders.iter().any(is_own)) == Ok(true) {
         let text = format!("already held by this work, which would wait for itself name={name:?}");
         return Err(Error::new(ErrorKind::FailedPrecondition, text));
@@ -62,18 +64,27 @@ pub(crate) async fn attempt<F: Future>(
     guard: OwnedMutexGuard<()>,
     run: impl FnOnce(Gate) -> F,
 ) -> F::Output {
-    struct OnCancel<'a>(&'a Session, &'a str, Option<watch::Receiver<()>>);
+    struct OnCancel<'a> {
+        session: &'a Session,
+        name: &'a str,
+        /// `None` after the attempt has completed.
+        pending: Option<watch::Receiver<()>>,
+    }
+
     impl Drop for OnCancel<'_> {
         fn drop(&mut self) {
-            if let Some(pending) = self.2.take().filter(|_| !self.0.connections().is_foreign()) {
-                self.0.begin_withdrawal(self.1, pending);
+            if let Some(pending) = self.pending.take()
+                && !self.session.connections().is_foreign()
+            {
+                self.session.begin_withdrawal(self.name, pending);
             }
         }
     }
+
     let (pending, receiver) = watch::channel(());
-    let mut on_cancel = OnCancel(session, name, Some(receiver));
+    let mut on_cancel = OnCancel { session, name, pending: Some(receiver) };
     let output = run(Gate { guard, pending }).await;
-    on_cancel.2.take();
+    on_cancel.pending.take();
     output
 }
 
@@ -103,6 +114,7 @@ impl HeldLock {
     pub async fn release_with(self, txn: Txn) -> Result<TxnResponse> {
         let waiter = self.waiter();
         let txn = txn.when(waiter.fence()).and_then(Delete::new(waiter.key.clone()));
+
         let mut backoff = Backoff::default();
         let response = loop {
             match commit_with_retry(&waiter.session, &txn).await {
@@ -114,6 +126,7 @@ impl HeldLock {
                 response => break response?,
             }
         };
+
         if response.succeeded || waiter.session.is_private() {
             close_if_private(self.into_waiter().session).await;
         }
@@ -128,11 +141,13 @@ impl HeldLock {
     pub async fn run<F: Future>(self, noun: &str, work: F) -> Result<F::Output> {
         let mut scopes = SCOPES.try_with(Vec::clone).unwrap_or_default();
         scopes.push(self.waiter().clone());
+
         let done = tokio::select! {
             biased;
             why = self.waiter().lost() => return Err(why),
             done = SCOPES.scope(scopes, work) => done,
         };
+
         match self.release().await? {
             true => Ok(done),
             // `work` finished before the loss was noticed.
@@ -147,6 +162,7 @@ impl HeldLock {
         if waiter.session.connections().is_foreign() {
             return Err(Error::forked());
         }
+
         let handle = waiter.session.connections().handle.clone();
         // Run on this crate's own runtime, so that the delete completes even if the caller drops the future.
         let leaving = handle.spawn(leave(waiter, gate));
@@ -174,6 +190,7 @@ impl Drop for HeldLock {
             std::mem::forget((waiter, gate));
             return;
         }
+
         if let Some(gate) = &gate {
             waiter.session.begin_withdrawal(waiter.folder(), gate.pending.subscribe());
         }
@@ -215,7 +232,7 @@ pub struct WaiterOptions {
 /// # Cancel safety
 /// If the future is dropped, the key is deleted in the background.
 pub(crate) async fn acquire(session: &Session, name: &str, options: WaiterOptions) -> Result<HeldLock> {
-    acquire_as(session, name, LockMode::Exclusive, true, options).await
+    acquire_as(session, name, LockMode::Exclusive, WhenTaken::Wait, options).await
 }
 
 /// The request of one waiter.
@@ -224,30 +241,32 @@ struct Request {
     /// See [`Waiter::folder`].
     folder: String,
     limit: u32,
-    may_wait: bool,
+    when_taken: WhenTaken,
     options: WaiterOptions,
 }
 
-/// As [`acquire`], in any mode. Unless `may_wait` is set, fails with `WouldBlock` if other sessions hold the lock.
+/// As [`acquire`], in any mode.
 pub(crate) async fn acquire_as(
     session: &Session,
     name: &str,
     mode: LockMode,
-    may_wait: bool,
+    when_taken: WhenTaken,
     options: WaiterOptions,
 ) -> Result<HeldLock> {
     check_name(name)?;
     let folder = mode.folder(name)?;
     session.check()?;
     check_not_held(session, name)?;
+
     let gate = session.gate(&folder);
     let gate = tokio::select! {
         biased;
         why = session.lost() => return Err(why),
         gate = gate.lock_owned() => gate,
     };
+
     let request =
-        Request { name: name.to_owned(), folder: folder.clone(), limit: mode.limit(), may_wait, options };
+        Request { name: name.to_owned(), folder: folder.clone(), limit: mode.limit(), when_taken, options };
     let delivered = attempt(session, &folder, gate, |gate| {
         let (deliver, delivered) = oneshot::channel();
         let task = wait_until_admitted(session.clone(), request, gate, deliver);
@@ -265,7 +284,8 @@ async fn wait_until_admitted(
     mut deliver: oneshot::Sender<Result<HeldLock>>,
 ) {
     let lost_before = session.connections().lost_responses();
-    let Request { name, folder, limit, may_wait, options } = &request;
+    let Request { name, folder, limit, when_taken, options } = &request;
+
     let outcome = match join(&session, &request, &mut deliver).await {
         Ok(None) => {
             // The caller is gone, and it is unknown whether the key exists.
@@ -274,9 +294,10 @@ async fn wait_until_admitted(
         }
         Ok(Some(Joined { mut waiter, is_first, other_lease, behind })) => {
             let wait = async {
-                match (limit, may_wait) {
-                    (1, true) => waiter.wait(options.lock_delay, other_lease, behind).await,
-                    _ => session.unless_lost(waiter.wait_for_admission(*limit, *may_wait)).await,
+                if *limit == 1 && *when_taken == WhenTaken::Wait {
+                    waiter.wait(options.lock_delay, other_lease, behind).await
+                } else {
+                    session.unless_lost(waiter.wait_for_admission(*limit, *when_taken)).await
                 }
             };
             let waited = tokio::select! {
@@ -285,6 +306,7 @@ async fn wait_until_admitted(
                 () = std::future::ready(()), if is_first => Some(session.check()),
                 waited = wait => Some(waited),
             };
+
             let held = HeldLock::new(waiter, gate);
             match waited {
                 Some(Ok(())) => Ok(held),
@@ -298,14 +320,14 @@ async fn wait_until_admitted(
             }
         }
         Err(error) => {
-            if session.check().is_ok()
-                && (error.maybe_applied() || session.connections().lost_responses() != lost_before)
-            {
+            let has_lost_response = || session.connections().lost_responses() != lost_before;
+            if session.check().is_ok() && (error.maybe_applied() || has_lost_response()) {
                 withdraw(&session, folder).await;
             }
             Err(error)
         }
     };
+
     // If the caller is gone, the result is dropped here, which releases the lock.
     let _ = deliver.send(outcome);
 }
@@ -322,6 +344,31 @@ struct Joined {
     behind: Option<Position>,
 }
 
+/// Builds the transaction that puts `key` if it is absent. Both branches then read it, and other keys of the queue.
+fn join_txn(name: &str, key: &Bytes, lease: i64, options: &WaiterOptions) -> Txn {
+    // Any other key shows that this waiter must wait, and a short queue also shows its predecessor. Fetch the oldest
+    // key only if the lock delay needs it, because sorting makes every etcd member read the whole queue.
+    let others =
+        if options.lock_delay.is_zero() { Get::prefix(prefix(name)).limit(SHORT_QUEUE) } else { first(name) };
+
+    Txn::new()
+        .when(Compare::absent(key.clone()))
+        .and_then(Put::new(key, &options.value).lease(lease))
+        .and_then(Get::new(key.clone()))
+        .and_then(others.clone())
+        .or_else(Get::new(key.clone()))
+        .or_else(others)
+}
+
+/// Returns the key just ahead of `own`, if there is one and `queue` holds the whole queue.
+fn predecessor<'a>(own: &KeyValue, queue: &'a GetResponse) -> Option<&'a KeyValue> {
+    if queue.more {
+        return None;
+    }
+    let ahead = queue.kvs.iter().filter(|other| other.create_revision < own.create_revision);
+    ahead.max_by_key(|other| other.create_revision)
+}
+
 /// Puts the key of this session. Returns `None` if the caller went away before the key was confirmed.
 async fn join(
     session: &Session,
@@ -329,20 +376,8 @@ async fn join(
     deliver: &mut oneshot::Sender<Result<HeldLock>>,
 ) -> Result<Option<Joined>> {
     let key = key_of(folder, session.lease());
-    // Any other key shows that this waiter must wait, and a short queue also shows its predecessor.
-    // Fetch the oldest key only if the lock delay
-    // needs it, because sorting makes every etcd member read the whole queue.
-    let others = match options.lock_delay.is_zero() {
-        true => Get::prefix(prefix(name)).limit(SHORT_QUEUE),
-        false => first(name),
-    };
-    let txn = Txn::new()
-        .when(Compare::absent(key.clone()))
-        .and_then(Put::new(&key, &options.value).lease(session.lease()))
-        .and_then(Get::new(key.clone()))
-        .and_then(others.clone())
-        .or_else(Get::new(key.clone()))
-        .or_else(others);
+    let txn = join_txn(name, &key, session.lease(), options);
+
     let lost_before = session.connections().lost_responses();
     let mut backoff = Backoff::default();
     loop {
@@ -359,24 +394,20 @@ async fn join(
             }
             Err(error) => return Err(or_lost(session, error)),
         };
+
         // If the key was absent, the first response is the put's, and the range responses follow.
         let first_get = usize::from(response.succeeded);
         let Some(kv) = response.get(first_get).and_then(|get| get.first()) else { continue };
         let Some(others) = response.get(first_get + 1) else { continue };
-        let other_lease = others.kvs.iter().find(|other| other.key != key).map(|other| other.lease);
-        let ahead =
-            others.kvs.iter().filter(|other| !others.more && other.create_revision < kv.create_revision);
-        let behind = ahead.max_by_key(|other| other.create_revision).map(|other| position(true, Some(other)));
-        let has_value = kv.value == options.value;
         if kv.lease != session.lease() {
-            return Err(Error::new(
-                ErrorKind::Conflict,
-                format!(
-                    "queue key of this session was overwritten by another client key={:?}",
-                    kv.key_text()
-                ),
-            ));
+            let text = "queue key of this session was overwritten by another client";
+            return Err(Error::new(ErrorKind::Conflict, format!("{text} key={:?}", kv.key_text())));
         }
+
+        let other_lease = others.kvs.iter().find(|other| other.key != key).map(|other| other.lease);
+        let behind = predecessor(kv, others).map(|other| position(true, Some(other)));
+        let has_value = kv.value == options.value;
+
         let mut waiter = Waiter {
             session: session.clone(),
             name: name.to_owned(),
@@ -386,11 +417,13 @@ async fn join(
             read_at: Instant::now(),
             maybe_in_flight: session.connections().lost_responses() != lost_before,
         };
+
         if !has_value && let Err(error) = waiter.set_value(kv.mod_revision, &options.value).await {
             let left = waiter.leave().await;
             tracing::debug!(?left, name, "existing queue key could not be updated");
             return Err(error);
         }
+
         // If the value had to be replaced, the key may have been deleted meanwhile, so do not assume it is first.
         return Ok(Some(Joined {
             waiter,

@@ -42,6 +42,14 @@ pub(crate) fn position(exists: bool, predecessor: Option<&KeyValue>) -> Position
     }
 }
 
+/// The reaction of a waiter to a lock that other sessions hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WhenTaken {
+    Wait,
+    /// Fail with [`ErrorKind::WouldBlock`].
+    Fail,
+}
+
 /// The key of a waiter in the queue.
 #[derive(Clone, Debug)]
 pub(crate) struct Waiter {
@@ -82,10 +90,11 @@ impl Waiter {
 
     /// Returns the key without its last segment. Gates and cleanups use it as their name.
     pub fn folder(&self) -> &str {
-        std::str::from_utf8(&self.key)
-            .ok()
-            .and_then(|key| key.rsplit_once('/'))
-            .map_or(&self.name, |(folder, _)| folder)
+        let split = std::str::from_utf8(&self.key).ok().and_then(|key| key.rsplit_once('/'));
+        match split {
+            Some((folder, _)) => folder,
+            None => &self.name,
+        }
     }
 
     /// Returns a condition that holds only while the key exists.
@@ -100,10 +109,13 @@ impl Waiter {
         let lost_before = self.session.connections().lost_responses();
         let txn = Txn::new().when(self.fence()).and_then(Delete::new(self.key.clone()));
         let response = commit_with_retry(&self.session, &txn).await?;
+
         if self.maybe_in_flight {
             orphan_cleanup::start(&self.session, self.folder(), response.header.revision);
         }
-        Ok(response.succeeded || self.session.connections().lost_responses() != lost_before)
+
+        let has_lost_response = self.session.connections().lost_responses() != lost_before;
+        Ok(response.succeeded || has_lost_response)
     }
 
     /// Reads the position in the queue. The key and its predecessor are read at one revision, so a missing predecessor
@@ -115,7 +127,9 @@ impl Waiter {
             .limit(1);
         let txn = Txn::new().when(self.fence()).and_then(predecessor.clone()).or_else(predecessor);
         let response = commit_with_retry(&self.session, &txn).await?;
-        (self.read_revision, self.read_at) = (response.header.revision, Instant::now());
+
+        self.read_revision = response.header.revision;
+        self.read_at = Instant::now();
         Ok(position(response.succeeded, response.get(0).and_then(|get| get.first())))
     }
 
@@ -142,12 +156,14 @@ impl Waiter {
     pub async fn deleted(&self) -> Result<()> {
         let delay = async { tokio::time::sleep_until(self.read_at + OWN_WATCH_DELAY).await };
         runtime::within(&self.session.connections().handle, delay).await;
+
         let mut waiter = self.clone();
         loop {
             let response = read_key(&waiter.session, &waiter.key).await?;
             if response.first().is_none_or(|kv| kv.create_revision != waiter.created) {
                 return Ok(());
             }
+
             // Watch from the revision just read. Starting at the key's create revision would make the store replay
             // every change since then.
             waiter.read_revision = response.header.revision;
@@ -178,6 +194,7 @@ impl Waiter {
         let own = self.clone();
         let mut lost = std::pin::pin!(own.lost());
         let session = self.session.clone();
+
         loop {
             let position = match known.take() {
                 Some(position) => position,
@@ -198,6 +215,7 @@ impl Waiter {
                     key
                 }
             };
+
             let mut predecessor = self.watch(&key)?;
             tokio::select! {
                 biased;
@@ -213,11 +231,12 @@ impl Waiter {
 
     /// Waits until this waiter may share the lock with all keys ahead of it. The deletion of any of them can admit it,
     /// so it watches the whole queue.
-    pub async fn wait_for_admission(&self, limit: u32, may_wait: bool) -> Result<()> {
+    pub async fn wait_for_admission(&self, limit: u32, when_taken: WhenTaken) -> Result<()> {
         let prefix = prefix(&self.name);
         let read = Txn::new()
             .when(self.fence())
             .and_then(Get::prefix(&prefix).max_create_revision(self.created - 1));
+
         loop {
             let reading = commit_with_retry(&self.session, &read);
             let response = self.session.client().bounded(self.name.as_bytes(), reading).await?;
@@ -225,17 +244,16 @@ impl Waiter {
             if let Some(kv) = ahead.iter().find(|kv| kv.lease == 0) {
                 return Err(blocked_by(&kv.key));
             }
+
             let mut limits: HashMap<_, _> =
                 ahead.iter().map(|kv| (&kv.key, limit_of(&kv.key[prefix.len()..]))).collect();
             if admits(limit, limits.values().copied()) {
                 return Ok(());
             }
-            if !may_wait {
-                return Err(Error::new(
-                    ErrorKind::WouldBlock,
-                    format!("the lock is taken name={:?}", self.name),
-                ));
+            if when_taken == WhenTaken::Fail {
+                return Err(lock_taken(&self.name));
             }
+
             let watch = self.session.client().watch(Keys::prefix(&prefix)).no_puts();
             let mut deletions = watch.open_at(response.header.revision + 1)?;
             while !admits(limit, limits.values().copied()) {
@@ -263,6 +281,7 @@ impl Waiter {
                 Err(error) => return Err(error),
             }
         }
+
         tokio::time::sleep(lock_delay).await;
         Ok(())
     }
@@ -291,6 +310,10 @@ impl Waiter {
     pub fn check(&self) -> Result<()> {
         self.session.check()
     }
+}
+
+pub(super) fn lock_taken(name: &str) -> Error {
+    Error::new(ErrorKind::WouldBlock, format!("the lock is taken name={name:?}"))
 }
 
 pub(super) fn blocked_by(key: &Bytes) -> Error {
