@@ -102,10 +102,17 @@ pub(super) struct Job {
     since: i64,
     /// Create revision of the key of the record.
     record_created: i64,
-    /// Lease and token of the last claim that was returned.
-    delivered: (i64, i64),
+    /// The last claim that was returned.
+    delivered: ClaimId,
     /// The reason for which this replica runs nothing. It is logged once.
     warning: Option<String>,
+}
+
+/// Identifies one creation of the key `<name>/runner`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct ClaimId {
+    lease: i64,
+    token: i64,
 }
 
 /// A run that may be claimed once its time has come.
@@ -136,7 +143,7 @@ impl Job {
             limit,
             since: now_ms(),
             record_created: 0,
-            delivered: (0, 0),
+            delivered: ClaimId::default(),
             warning: None,
         }
     }
@@ -155,6 +162,7 @@ impl Job {
         if first > now || self.options.missed == MissedTicks::All {
             return Some(first);
         }
+
         let newest = self.schedule.until(now)?.max(first);
         let is_skipped = self.options.missed == MissedTicks::Skip && now - newest > LATE_MAX_MS;
         if is_skipped { self.schedule.after(now) } else { Some(newest) }
@@ -166,6 +174,7 @@ impl Job {
         if request.is_none() && group.view.get(self.keys.paused.as_bytes()).is_some() {
             return None;
         }
+
         match last {
             Some(Record { run, done_ms, .. }) if run.state == RunState::Running && self.options.repeat => {
                 Some(NextRun {
@@ -183,7 +192,8 @@ impl Job {
 
     fn warn(&mut self, name: &str, text: String) {
         if self.warning.as_ref() != Some(&text) {
-            tracing::warn!(name, "{}", self.warning.insert(text));
+            tracing::warn!(name, "{text}");
+            self.warning = Some(text);
         }
     }
 
@@ -193,24 +203,29 @@ impl Job {
         loop {
             group.catch_up()?;
             let in_force = group.members()?[0].value_text().into_owned();
+
             // A claim that only required a missing record would repeat a tick after an operator has deleted it.
             let Some(stored) = group.view.get(self.keys.last.as_bytes()) else {
                 let create = Txn::new().when(Compare::absent(&*self.keys.last));
                 group.try_claim(create.and_then(Put::new(&*self.keys.last, "null"))).await?;
                 continue;
             };
+
             let last = Record::parse(stored)?;
             let now = now_ms();
-            if std::mem::replace(&mut self.record_created, stored.create_revision) != stored.create_revision {
+            if self.record_created != stored.create_revision {
+                self.record_created = stored.create_revision;
                 self.since = now;
             }
-            let mut wake = now + SLEEP_MAX_MS;
+
             let runner = group.view.get(self.keys.runner.as_bytes());
             if let Some(runner) = runner
                 && let Some(claim) = self.deliver(group, runner, last.clone())?
             {
                 return Ok(claim);
             }
+
+            let mut wake = now + SLEEP_MAX_MS;
             if in_force != schedule {
                 let text = "job stands by until the replicas with another schedule have stopped";
                 self.warn(&name, format!("{text} own={schedule:?} theirs={in_force:?}"));
@@ -226,6 +241,7 @@ impl Job {
                 }
                 wake = wake.min(next.tick_ms);
             }
+
             let pause = Duration::from_millis(wake.abs_diff(now));
             group.view.next_within(pause).await?;
         }
@@ -257,6 +273,7 @@ impl Job {
             .when(Compare::create_revision(&*keys.paused, Is::Equal, paused))
             .and_then(Put::new(&keys.runner, &record.run.runner).lease(group.session.lease()))
             .and_then(record.put(&keys.last));
+
         if let Some(last) = last {
             txn = txn.and_then(last.archive(keys));
         }
@@ -270,10 +287,12 @@ impl Job {
     /// Returns the claim in `runner`, if it belongs to this replica and is new.
     fn deliver(&mut self, group: &Group, runner: &KeyValue, last: Option<Record>) -> Result<Option<Claim>> {
         let Some(waiter) = Waiter::if_own(&group.session, &group.name, runner)? else { return Ok(None) };
-        let id = (runner.lease, runner.create_revision);
-        if std::mem::replace(&mut self.delivered, id) == id {
+        let id = ClaimId { lease: runner.lease, token: runner.create_revision };
+        if self.delivered == id {
             return Ok(None);
         }
+        self.delivered = id;
+
         let record = last.ok_or_else(|| Error::new(ErrorKind::NotHeld, "record of the job was deleted"))?;
         let info =
             ClaimInfo { time_ms: record.run.tick_ms, attempt: record.run.attempt, ..ClaimInfo::default() };
@@ -354,14 +373,11 @@ impl Client {
         if time_limit == Some(Duration::ZERO) {
             return Err(Error::invalid("time limit must be greater than 0, omit it for no limit"));
         }
+
         let schedule = Schedule::parse(schedule, options.time_zone.as_deref(), now_ms())?;
         let job = Job::new(name, schedule, options, kill_after.saturating_add(STOP_MAX));
-        Claims::new(
-            self,
-            name,
-            Membership::source(Recipe::Job(Box::new(job)), ttl),
-            grace.unwrap_or_default(),
-        )
+        let source = Membership::source(Recipe::Job(Box::new(job)), ttl);
+        Claims::new(self, name, source, grace.unwrap_or_default())
     }
 }
 

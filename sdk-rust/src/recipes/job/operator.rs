@@ -54,10 +54,14 @@ impl Client {
             .await?;
 
         let Some(last) = last.first() else { return Ok(None) };
-        let last =
-            Record::parse(last)?.map(|last| if runner.count == 0 { last.without_claim() } else { last });
-        let in_force = members.first().map(|oldest| oldest.value_text().into_owned());
-        let schedule = in_force.or_else(|| Some(last.as_ref()?.schedule.clone()));
+        let mut last = Record::parse(last)?;
+        if runner.count == 0 {
+            last = last.map(Record::without_claim);
+        }
+        let schedule = match members.first() {
+            Some(oldest) => Some(oldest.value_text().into_owned()),
+            None => last.as_ref().map(|last| last.schedule.clone()),
+        };
         let earlier = earlier.kvs.iter().filter_map(|kv| Record::parse(kv).ok()?);
 
         Ok(Some(JobStatus {
@@ -107,21 +111,24 @@ impl Client {
     /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) if it still has a replica.
     pub async fn delete_job(&self, name: &str) -> Result<()> {
         self.existing_job(name).await?;
+
         let keys = JobKeys::of(name);
         // Each key is named, because another recipe may lie below this one.
         let runs = (0..RUNS_KEPT - 1).map(|place| format!("{}{place}", keys.runs));
         let own = runs.chain([keys.last, keys.paused, keys.requested]);
 
-        let if_retired = Txn::new().when(Compare::absent(Keys::prefix(keys.members)));
-        if self.commit(own.map(Delete::new).fold(if_retired, Txn::and_then)).await?.succeeded {
-            // A record that the user may not delete names no job, and is harmless.
-            let _ = self.delete(Delete::new(RecipeKind::Job.key(name))).await;
-            return Ok(());
+        let mut txn = Txn::new().when(Compare::absent(Keys::prefix(keys.members)));
+        for key in own {
+            txn = txn.and_then(Delete::new(key));
         }
-        Err(Error::new(
-            ErrorKind::FailedPrecondition,
-            format!("job still has replicas, stop them first name={name:?}"),
-        ))
+        if !self.commit(txn).await?.succeeded {
+            let text = format!("job still has replicas, stop them first name={name:?}");
+            return Err(Error::new(ErrorKind::FailedPrecondition, text));
+        }
+
+        // A record that the user may not delete names no job, and is harmless.
+        let _ = self.delete(Delete::new(RecipeKind::Job.key(name))).await;
+        Ok(())
     }
 
     async fn existing_job(&self, name: &str) -> Result<JobStatus> {

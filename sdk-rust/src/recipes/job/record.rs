@@ -91,11 +91,14 @@ pub(super) struct Record {
 
 impl Record {
     pub fn parse(kv: &KeyValue) -> Result<Option<Self>> {
-        let parsed = (kv.value.len() <= RECORD_BYTES_MAX).then(|| serde_json::from_slice(&kv.value).ok());
-        parsed.flatten().ok_or_else(|| {
-            let text = "key holds no record of a job, delete it or choose another name";
-            Error::new(ErrorKind::Conflict, format!("{text} key={:?}", kv.key_text()))
-        })
+        if kv.value.len() <= RECORD_BYTES_MAX
+            && let Ok(record) = serde_json::from_slice(&kv.value)
+        {
+            return Ok(record);
+        }
+
+        let text = "key holds no record of a job, delete it or choose another name";
+        Err(Error::new(ErrorKind::Conflict, format!("{text} key={:?}", kv.key_text())))
     }
 
     /// Returns the time up to which the ticks of the schedule are done.

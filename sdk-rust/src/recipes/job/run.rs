@@ -57,7 +57,10 @@ impl Run {
 
     /// Fails after the time limit.
     pub fn check(&self) -> Result<()> {
-        self.overdue.borrow().clone().map_or(Ok(()), Err)
+        match &*self.overdue.borrow() {
+            Some(error) => Err(error.clone()),
+            None => Ok(()),
+        }
     }
 
     /// Waits for the time limit.
@@ -112,12 +115,10 @@ async fn enforce(
         name = runner.name,
         "work ignores its time limit, and only other replicas run ticks until it ends"
     );
+
     // In a task of its own, so that the end of the work does not cancel the record.
-    tokio::spawn(record_end(
-        HeldLock::without_gate(runner),
-        record,
-        Some(format!("work did not stop: {text}")),
-    ));
+    let error = format!("work did not stop: {text}");
+    tokio::spawn(record_end(HeldLock::without_gate(runner), record, Some(error)));
 }
 
 async fn record_end(held: HeldLock, mut record: Record, error: Option<String>) {

@@ -45,6 +45,7 @@ impl RetryPolicy {
                 "retry delay must be at most 24 h retry_delay={first_delay:?}"
             )));
         }
+
         match options.max_attempts.unwrap_or(ATTEMPTS_DEFAULT) {
             0 => Err(Error::invalid("a message needs at least 1 attempt max_attempts=0")),
             attempts_max => Ok(Self { first_delay, attempts_max }),
@@ -57,7 +58,8 @@ impl RetryPolicy {
             return 0;
         }
         let doubled = self.first_delay.saturating_mul(2u32.saturating_pow(attempt - 1));
-        doubled.min(DOUBLES_UP_TO).max(self.first_delay).as_millis() as i64
+        let delay_max = DOUBLES_UP_TO.max(self.first_delay);
+        doubled.min(delay_max).as_millis() as i64
     }
 }
 
@@ -149,6 +151,7 @@ impl Receiver<'_> {
             .filter(|message| !claimed_ids.contains(&message.id) && !skipped.contains(&message.id));
         let (mut candidates, later): (Vec<_>, Vec<_>) =
             free.partition(|message| message.attempts.due_ms <= now);
+
         candidates.sort_by_key(|message| message.position);
         let next_due_ms = later.iter().map(|message| message.attempts.due_ms).min();
         Ok(Head { candidates, next_due_ms, revision: claimed.header.revision })
@@ -158,9 +161,14 @@ impl Receiver<'_> {
     async fn wait_for_change(&self, head: &Head) -> Result<()> {
         let queue = Keys::prefix(prefix(&self.keys.name));
         let mut changes = self.session.client().watch(queue).open_at(head.revision + 1)?;
-        let until_due = head.next_due_ms.map_or(Duration::MAX, |due| {
-            Duration::from_millis(due.saturating_sub(now_ms()).clamp(0, SLEEP_MAX_MS).unsigned_abs())
-        });
+        let until_due = match head.next_due_ms {
+            Some(due_ms) => {
+                let left_ms = due_ms.saturating_sub(now_ms()).clamp(0, SLEEP_MAX_MS);
+                Duration::from_millis(left_ms.unsigned_abs())
+            }
+            None => Duration::MAX,
+        };
+
         match tokio::time::timeout(until_due, changes.next()).await {
             Ok(Some(Err(error))) if !matches!(error.kind(), ErrorKind::Compacted { .. }) => Err(error),
             _ => Ok(()),
@@ -170,11 +178,9 @@ impl Receiver<'_> {
     /// Starts a transaction that applies only if no other receiver has touched the message since it was read.
     fn if_untouched(&self, candidate: &Candidate) -> Txn {
         let attempts = self.keys.attempts.key(&candidate.id);
-        Txn::new().when(Compare::absent(self.keys.claims.key(&candidate.id))).when(Compare::mod_revision(
-            attempts,
-            Is::Equal,
-            candidate.attempts_revision,
-        ))
+        let is_unclaimed = Compare::absent(self.keys.claims.key(&candidate.id));
+        let has_no_new_attempt = Compare::mod_revision(attempts, Is::Equal, candidate.attempts_revision);
+        Txn::new().when(is_unclaimed).when(has_no_new_attempt)
     }
 
     async fn try_claim(&self, candidate: &Candidate) -> Result<Option<Claim>> {
@@ -188,9 +194,9 @@ impl Receiver<'_> {
         let since_ms = if before.count == 0 { now } else { before.since_ms };
         let attempts = Attempts { due_ms: now + delay_ms, count, since_ms, error: before.error.clone() };
 
-        let claim = Put::new(keys.claims.key(id), environment::process()).lease(session.lease());
+        let put_claim = Put::new(keys.claims.key(id), environment::process()).lease(session.lease());
         let claim =
-            self.if_untouched(candidate).and_then(store_attempts(keys, id, &attempts).and_then(claim));
+            self.if_untouched(candidate).and_then(store_attempts(keys, id, &attempts).and_then(put_claim));
         // The lease of the claim shows success, also that of an attempt whose response was lost.
         let txn = Txn::new().and_then(claim).and_then(keys.claims.get(id)).and_then(keys.items.get(id));
         let response = commit_with_retry(session, &txn).await?;
@@ -222,6 +228,7 @@ impl Receiver<'_> {
             .and_then(attempts.put(keys.dead_attempts.key(&dead_id)).lease(item.lease))
             .and_then(Delete::new(item.key.clone()))
             .and_then(Delete::new(keys.attempts.key(id)));
+
         let name = &keys.name;
         match commit_with_retry(session, &txn).await {
             Ok(response) if response.succeeded => {
@@ -280,9 +287,11 @@ impl Delivery {
         let response = held.release_with(remove).await?;
 
         let is_gone = response.get(0).is_some_and(|item| item.count == 0);
-        if response.succeeded || (is_gone && connections.lost_responses() != lost_before) {
+        let has_lost_response = connections.lost_responses() != lost_before;
+        if response.succeeded || (is_gone && has_lost_response) {
             return Ok(());
         }
+
         let text = "message was lost before its acknowledgement, another receiver may get it";
         tracing::warn!(name = keys.name, id = %id.escape_ascii(), "{text}");
         Err(Error::new(ErrorKind::NotHeld, text))

@@ -175,13 +175,8 @@ impl Client {
             catalog::record_queue(self, name).await;
             session.unless_lost(Receiver { session: &session, keys, policy }.receive()).await
         };
-        in_private_session(
-            self.session_with_ttl(options.ttl),
-            name,
-            options.timeout,
-            "no message received",
-            attempt,
-        )
-        .await
+
+        let open = self.session_with_ttl(options.ttl);
+        in_private_session(open, name, options.timeout, "no message received", attempt).await
     }
 }

@@ -86,7 +86,8 @@ impl Client {
             [keys.items, keys.claims, keys.attempts, keys.dead].map(|folder| folder.all().count_only());
         let [messages, held, attempted, dead] =
             self.get_together(reads).await?.map(|range| range.count.unsigned_abs());
-        Ok(QueueStatus { messages, held, retrying: attempted.min(messages).saturating_sub(held), dead })
+        let retrying = attempted.min(messages).saturating_sub(held);
+        Ok(QueueStatus { messages, held, retrying, dead })
     }
 
     /// Returns the ids of the oldest messages of a queue, without dead letters. A `limit` of 0 means all.
@@ -152,12 +153,9 @@ impl Client {
         if message.state != MessageState::Held && self.commit(change(&message)).await?.succeeded {
             return Ok(());
         }
-        Err(error_about(
-            ErrorKind::Conflict,
-            "message is in use by another client, try again later",
-            &keys.name,
-            id,
-        ))
+
+        let text = "message is in use by another client, try again later";
+        Err(error_about(ErrorKind::Conflict, text, &keys.name, id))
     }
 
     async fn oldest_ids(&self, folder: &Folder, limit: u32) -> Result<Vec<Bytes>> {
@@ -174,6 +172,7 @@ impl Client {
             let attempts_key = keys.dead_attempts.key(id);
             return Ok(Stored { item, attempts_key, attempts: dead_attempts, state: MessageState::Dead });
         }
+
         let item = item.ok_or_else(|| {
             error_about(ErrorKind::NotFound, "message not found, check its id", &keys.name, id)
         })?;
