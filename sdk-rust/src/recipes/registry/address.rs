@@ -2,15 +2,29 @@
 
 use std::net::IpAddr;
 
+/// The limits of DNS on a name, and on each part between its dots.
+const NAME_BYTES_MAX: usize = 253;
+const LABEL_BYTES_MAX: usize = 63;
+
 /// Splits `host:port` or `[IPv6]:port`. Any other text is returned whole, with the port 0.
 pub(super) fn split(address: &str) -> (String, u16) {
-    let parts = address.rsplit_once(':').and_then(|(host, port)| {
-        let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-        let port = port.parse().ok().filter(|number| *number != 0 && !port.starts_with('+'))?;
-        (host.contains(':') == bracketed.is_some()).then_some((bracketed.unwrap_or(host), port))
-    });
-    let (host, port) = parts.unwrap_or((address, 0));
+    let (host, port) = host_and_port(address).unwrap_or((address, 0));
     (host.to_owned(), port)
+}
+
+fn host_and_port(address: &str) -> Option<(&str, u16)> {
+    let (host, digits) = address.rsplit_once(':')?;
+    let port = digits.parse().ok()?;
+    if port == 0 || digits.starts_with('+') {
+        return None;
+    }
+
+    let is_ipv6 = host.contains(':');
+    match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+        Some(bracketed) if is_ipv6 => Some((bracketed, port)),
+        None if !is_ipv6 => Some((host, port)),
+        _ => None,
+    }
 }
 
 /// Returns whether `host` is the IP address of one machine, or a host name (RFC 1123, and underscores).
@@ -21,16 +35,25 @@ pub(super) fn is_callable(host: &str) -> bool {
             IpAddr::V6(ip) => !(ip.is_unspecified() || ip.is_multicast() || ip.is_unicast_link_local()),
         };
     }
+
     let name = host.strip_suffix('.').unwrap_or(host);
-    let is_label = |label: &str| {
-        (1..=63).contains(&label.len())
-            && label.trim_matches('-') == label
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-    };
-    // Resolvers read `0`, `10.1` and `0x0` as IP addresses. The id of a container can have twelve digits.
+    name.len() <= NAME_BYTES_MAX && name.split('.').all(is_label) && !ends_with_number(name)
+}
+
+fn is_label(label: &str) -> bool {
+    (1..=LABEL_BYTES_MAX).contains(&label.len())
+        && label.trim_matches('-') == label
+        && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+}
+
+/// Resolvers read `0`, `10.1` and `0x0` as IP addresses. The id of a container can have twelve digits, so only numbers
+/// of 32 bits count.
+fn ends_with_number(name: &str) -> bool {
     let last = name.rsplit('.').next().unwrap_or(name).to_ascii_lowercase();
-    let number = last.strip_prefix("0x").map_or_else(|| last.parse(), |hex| u32::from_str_radix(hex, 16));
-    name.len() <= 253 && name.split('.').all(is_label) && number.is_err()
+    match last.strip_prefix("0x") {
+        Some(hex) => u32::from_str_radix(hex, 16).is_ok(),
+        None => last.parse::<u32>().is_ok(),
+    }
 }
 
 #[cfg(test)]

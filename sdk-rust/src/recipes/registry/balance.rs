@@ -39,19 +39,50 @@ pub enum Outcome {
     Failure,
 }
 
+/// Consecutive failures after which an instance is ejected.
 const FAILURES_MAX: u32 = 5;
 /// Each failure since the last success multiplies an instance's estimated load by this factor.
 const FAILURE_WEIGHT: u32 = 10;
 /// Idle time after which a measured latency has decayed to about a third.
 const FADES_IN: Duration = Duration::from_secs(3);
+/// Latency of an instance before its first answer. It counts as fast, so that it receives a call.
+const LATENCY_MIN_SECONDS: f64 = 1e-6;
+/// Greatest weight of the smoothed latency against a new measurement.
+const OLD_LATENCY_WEIGHT_MAX: f64 = 0.8;
+
+/// Each further ejection of an instance lasts longer by this time, up to [`EJECTION_MAX`].
 const EJECTION_FIRST: Duration = Duration::from_secs(30);
 const EJECTION_MAX: Duration = Duration::from_secs(300);
+/// At most one in this many instances is ejected at a time.
+const INSTANCES_PER_EJECTION: usize = 10;
+
+/// Period over which the rates of success are compared.
 const WINDOW: Duration = Duration::from_secs(10);
+/// The comparison counts only instances with this many calls, and needs [`WINDOW_HOSTS_MIN`] of them.
 const WINDOW_REQUESTS_MIN: u32 = 100;
 const WINDOW_HOSTS_MIN: usize = 5;
+/// An instance is ejected if its rate of success is more than this many standard deviations below the mean.
 const DEVIATIONS: f64 = 1.9;
+
+/// Usable instances that a preference for the client's zone needs: in all, and in that zone.
 const ZONE_INSTANCES_MIN: usize = 6;
 const ZONE_OWN_MIN: usize = 2;
+/// The client's zone receives all calls if it has at least this part of the instances of an average zone.
+const ZONE_SHARE_MIN: f64 = 0.5;
+
+/// The calls to one instance that have ended in the current [`WINDOW`].
+#[derive(Clone, Copy, Debug, Default)]
+struct Window {
+    calls: u32,
+    successes: u32,
+}
+
+impl Window {
+    /// Returns `None` if there were too few calls.
+    fn success_rate(self) -> Option<f64> {
+        (self.calls >= WINDOW_REQUESTS_MIN).then(|| f64::from(self.successes) / f64::from(self.calls))
+    }
+}
 
 #[derive(Clone, Debug)]
 struct InstanceStats {
@@ -67,7 +98,7 @@ struct InstanceStats {
     ejected_until: Option<BootInstant>,
     /// Current weight in the smooth weighted round robin.
     current: i64,
-    window: (u32, u32),
+    window: Window,
 }
 
 impl InstanceStats {
@@ -81,7 +112,7 @@ impl InstanceStats {
             ejections: 0,
             ejected_until: None,
             current: 0,
-            window: (0, 0),
+            window: Window::default(),
         }
     }
 
@@ -96,12 +127,25 @@ impl InstanceStats {
     }
 
     fn load(&self, now: BootInstant) -> f64 {
-        // Before its first answer, an instance counts as fast, so that it receives a call.
-        let latency = (self.latency * self.freshness(now)).max(1e-6);
+        let latency = (self.latency * self.freshness(now)).max(LATENCY_MIN_SECONDS);
         let load = (f64::from(self.inflight) + 1.0) * latency;
         // An instance that fails immediately has no open calls, and would look like the least loaded one.
-        load * f64::from(FAILURE_WEIGHT.pow(self.failures.min(FAILURES_MAX)))
-            / f64::from(self.instance.weight.max(1))
+        let penalty = f64::from(FAILURE_WEIGHT.pow(self.failures.min(FAILURES_MAX)));
+        load * penalty / f64::from(self.instance.weight.max(1))
+    }
+
+    fn record_success(&mut self, latency: Duration, now: BootInstant) {
+        let old_weight =
+            if self.latency == 0.0 { 0.0 } else { self.freshness(now).min(OLD_LATENCY_WEIGHT_MAX) };
+        self.latency = self.latency * old_weight + latency.as_secs_f64() * (1.0 - old_weight);
+        self.window.successes += 1;
+        self.failures = 0;
+    }
+
+    fn record_failure(&mut self, latency: Duration) {
+        // A quick failure does not prove that the instance is fast, but a timeout proves that it is slow.
+        self.latency = self.latency.max(latency.as_secs_f64());
+        self.failures += 1;
     }
 }
 
@@ -151,24 +195,22 @@ impl Picker {
         }
     }
 
+    /// Returns the indexes of the instances that have a weight, and one of the `wanted` states.
+    fn with_health(&self, wanted: &[Health]) -> Vec<usize> {
+        let is_wanted = |instance: &Instance| instance.weight > 0 && wanted.contains(&instance.health);
+        (0..self.hosts.len()).filter(|index| is_wanted(&self.hosts[*index].instance)).collect()
+    }
+
     fn by_health(&self) -> Vec<usize> {
-        let weighty = |index: &usize| self.hosts[*index].instance.weight > 0;
-        let with = |wanted: Health| -> Vec<usize> {
-            let all = (0..self.hosts.len()).filter(weighty);
-            all.filter(|index| self.hosts[*index].instance.health == wanted).collect()
-        };
-        let mut usable = with(Health::Up);
+        let mut usable = self.with_health(&[Health::Up]);
         if usable.is_empty() {
-            usable = with(Health::Degraded);
+            usable = self.with_health(&[Health::Degraded]);
         }
+
         // Draining, starting and maintenance are deliberate states, so they do not count as failures.
-        let possible: Vec<usize> = (0..self.hosts.len())
-            .filter(weighty)
-            .filter(|index| {
-                matches!(self.hosts[*index].instance.health, Health::Up | Health::Degraded | Health::Down)
-            })
-            .collect();
-        if usable.len() * 2 < possible.len() { possible } else { usable }
+        let possible = self.with_health(&[Health::Up, Health::Degraded, Health::Down]);
+        let is_below_half = usable.len() * 2 < possible.len();
+        if is_below_half { possible } else { usable }
     }
 
     /// Narrows `usable` to the client's zone, provided that zone has enough instances to handle its share of the calls.
@@ -176,18 +218,20 @@ impl Picker {
         if self.zone.is_empty() || usable.len() < ZONE_INSTANCES_MIN {
             return usable;
         }
+
         let (own, other): (Vec<usize>, Vec<usize>) =
             usable.iter().partition(|index| self.hosts[**index].instance.zone == self.zone);
+        if own.len() < ZONE_OWN_MIN || other.is_empty() {
+            return usable;
+        }
+
         let mut zones: Vec<&str> =
             usable.iter().map(|index| self.hosts[*index].instance.zone.as_str()).collect();
         zones.sort_unstable();
         zones.dedup();
         let fair = usable.len() as f64 / zones.len() as f64;
         let share = own.len() as f64 / fair;
-        if own.len() < ZONE_OWN_MIN || other.is_empty() {
-            return usable;
-        }
-        if share >= 0.5 {
+        if share >= ZONE_SHARE_MIN {
             return own;
         }
         // The client's zone is too small, so the excess calls spill over to the other zones.
@@ -201,6 +245,7 @@ impl Picker {
         let kept: Vec<usize> =
             usable.iter().copied().filter(|index| !self.hosts[*index].is_ejected(now)).collect();
         let candidates = if kept.is_empty() { usable } else { kept };
+
         let chosen = self.choose(&candidates, key, now, rng)?;
         self.hosts[chosen].inflight += 1;
         Some(self.hosts[chosen].instance.clone())
@@ -227,10 +272,13 @@ impl Picker {
             }
             Policy::WeightedRandom => {
                 let mut at = rng.random_range(0..total.max(1));
-                candidates.iter().copied().find(|index| {
-                    at -= weight(&self.hosts[*index]);
-                    at < 0
-                })
+                for &index in candidates {
+                    at -= weight(&self.hosts[index]);
+                    if at < 0 {
+                        return Some(index);
+                    }
+                }
+                None
             }
             Policy::P2c => match candidates {
                 [] => None,
@@ -253,35 +301,33 @@ impl Picker {
 
     /// Records the end of a call to the instance. If the instance has restarted since, the result is ignored.
     pub fn done(&mut self, instance: &Instance, outcome: Outcome, latency: Duration, now: BootInstant) {
-        let count = self.hosts.len();
-        let ejected = self.hosts.iter().filter(|host| host.is_ejected(now)).count();
-        // Eject at most a tenth of the instances, but allow one ejection even in a small service.
-        let may_eject = ejected < (count / 10).max(1) && count > 1;
+        let may_eject = self.ejections_left(now) > 0 && self.hosts.len() > 1;
         let same = |host: &&mut InstanceStats| {
             host.instance.id == instance.id && host.instance.incarnation == instance.incarnation
         };
         let Some(host) = self.hosts.iter_mut().find(same) else { return };
+
         host.inflight = host.inflight.saturating_sub(1);
-        host.window.0 += 1;
+        host.window.calls += 1;
         match outcome {
-            Outcome::Success => {
-                let seconds = latency.as_secs_f64();
-                let old = if host.latency == 0.0 { 0.0 } else { host.freshness(now).min(0.8) };
-                host.latency = host.latency * old + seconds * (1.0 - old);
-                host.window.1 += 1;
-                host.failures = 0;
-            }
+            Outcome::Success => host.record_success(latency, now),
             Outcome::Failure => {
-                // A quick failure does not prove that the instance is fast, but a timeout proves that it is slow.
-                host.latency = host.latency.max(latency.as_secs_f64());
-                host.failures += 1;
+                host.record_failure(latency);
                 if host.failures >= FAILURES_MAX && may_eject {
                     eject(host, now);
                 }
             }
         }
+
         host.last_call = Some(now);
         self.evaluate_window(now);
+    }
+
+    /// Returns how many more instances may be ejected. Even a small service allows one ejection.
+    fn ejections_left(&self, now: BootInstant) -> usize {
+        let ejected_max = (self.hosts.len() / INSTANCES_PER_EJECTION).max(1);
+        let ejected = self.hosts.iter().filter(|host| host.is_ejected(now)).count();
+        ejected_max.saturating_sub(ejected)
     }
 
     /// At the end of each window, ejects instances that succeed much less often than the others.
@@ -291,34 +337,36 @@ impl Picker {
             return;
         }
         self.window_end = Some(now + WINDOW);
-        let rate = |host: &InstanceStats| f64::from(host.window.1) / f64::from(host.window.0);
-        let rates: Vec<f64> =
-            self.hosts.iter().filter(|host| host.window.0 >= WINDOW_REQUESTS_MIN).map(rate).collect();
+
+        let rates: Vec<f64> = self.hosts.iter().filter_map(|host| host.window.success_rate()).collect();
         if rates.len() >= WINDOW_HOSTS_MIN {
-            let count = rates.len() as f64;
-            let mean = rates.iter().sum::<f64>() / count;
-            let deviation = (rates.iter().map(|rate| (rate - mean).powi(2)).sum::<f64>() / count).sqrt();
-            let bound = mean - DEVIATIONS * deviation;
-            let mut ejections_left = (self.hosts.len() / 10).max(1);
-            ejections_left =
-                ejections_left.saturating_sub(self.hosts.iter().filter(|host| host.is_ejected(now)).count());
+            let rate_min = least_normal_rate(&rates);
+            let mut ejections_left = self.ejections_left(now);
             for host in &mut self.hosts {
-                if ejections_left > 0
-                    && host.window.0 >= WINDOW_REQUESTS_MIN
-                    && rate(host) < bound
-                    && !host.is_ejected(now)
-                {
+                let is_outlier = host.window.success_rate().is_some_and(|rate| rate < rate_min);
+                if ejections_left > 0 && is_outlier && !host.is_ejected(now) {
                     eject(host, now);
                     ejections_left -= 1;
                 }
             }
         }
-        self.hosts.iter_mut().for_each(|host| host.window = (0, 0));
+
+        for host in &mut self.hosts {
+            host.window = Window::default();
+        }
     }
 
     pub fn instances(&self) -> Vec<Instance> {
         self.hosts.iter().map(|host| host.instance.clone()).collect()
     }
+}
+
+/// Returns the rate that lies [`DEVIATIONS`] standard deviations below the mean.
+fn least_normal_rate(rates: &[f64]) -> f64 {
+    let count = rates.len() as f64;
+    let mean = rates.iter().sum::<f64>() / count;
+    let variance = rates.iter().map(|rate| (rate - mean).powi(2)).sum::<f64>() / count;
+    mean - DEVIATIONS * variance.sqrt()
 }
 
 fn eject(host: &mut InstanceStats, now: BootInstant) {
@@ -333,7 +381,10 @@ fn eject(host: &mut InstanceStats, now: BootInstant) {
 fn score(key: &[u8], instance: &Instance) -> f64 {
     let digest = Sha256::new().chain_update(key).chain_update([0]).chain_update(&instance.id).finalize();
     let head: [u8; 8] = digest[..8].try_into().expect("a digest is longer");
-    let unit = (u64::from_be_bytes(head) >> 11) as f64 / (1_u64 << 53) as f64;
+
+    // A number from 0 to 1, with as many bits as a float holds exactly.
+    let mantissa = u64::from_be_bytes(head) >> (u64::BITS - f64::MANTISSA_DIGITS);
+    let unit = mantissa as f64 / (1_u64 << f64::MANTISSA_DIGITS) as f64;
     -f64::from(instance.weight) / unit.max(f64::MIN_POSITIVE).ln()
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use super::instance::{Health, Instance, unique};
-use super::{Registry, limits, segment};
+use super::{Registry, WRITE_ATTEMPTS_MAX, limits, segment};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
@@ -78,10 +78,13 @@ impl RegistrationGroup {
         self.registry.layout.namespace().clone_into(&mut instance.namespace);
         instance.incarnation.clone_from(&self.incarnation);
         instance.ttl = self.ttl.as_secs();
+
         let mut record = json!({"Op": 0, "Addr": instance.addr(), "Metadata": instance});
         record["Metadata"]["reported"] = json!(instance.health);
+        let record = record.to_string().into_bytes().into_boxed_slice();
+
         let key = instance.check_for_group().and_then(|()| self.key(&instance.service, &instance.id));
-        self.queue(key, Some(record.to_string().into_bytes().into_boxed_slice().into()))
+        self.queue(key, Some(record.into()))
     }
 
     /// Removes an instance of this group. The future is like that of [`put`](Self::put).
@@ -98,7 +101,15 @@ impl RegistrationGroup {
 
     fn queue(&self, key: Result<Bytes>, record: Option<Bytes>) -> impl Future<Output = Result<()>> + use<> {
         let (outcome, receiver) = oneshot::channel();
-        let queued = key.map(|key| drop(self.changes.send(Change { key, record, outcome })));
+        let queued = match key {
+            Ok(key) => {
+                // If the task has ended, `outcome` is dropped, and the future reports that.
+                let _ = self.changes.send(Change { key, record, outcome });
+                Ok(())
+            }
+            Err(error) => Err(error),
+        };
+
         async move {
             queued?;
             receiver.await.unwrap_or_else(|_| Err(Error::closed("the group")))
@@ -128,7 +139,7 @@ impl Entry {
 
     /// Makes the stored record match. `leases` are those that records of this group may have.
     async fn store(&mut self, key: &Bytes, session: &Session, leases: &[i64]) -> Result<()> {
-        for _ in 0..16 {
+        for _ in 0..WRITE_ATTEMPTS_MAX {
             let write: Op = match self.value() {
                 Some(value) => Put::new(key, value).lease(session.lease()).into(),
                 None => Delete::new(key.clone()).into(),
@@ -136,22 +147,26 @@ impl Entry {
             let same = Compare::mod_revision(key.clone(), Is::Equal, self.revision);
             let txn = Txn::new().when(same).and_then(write).or_else(Get::new(key.clone()));
             let response = session.client().commit_idempotent(txn).await?;
+
             if response.succeeded {
                 self.revision = response.header.revision;
                 return Ok(());
             }
+
             let Some(kv) = response.get(0).and_then(|get| get.first()) else {
                 self.revision = 0;
                 continue;
             };
             let has_lost_lease = kv.lease == 0 && (self.revision != 0 || self.record.is_some());
-            if !(self.is_new || has_lost_lease || leases.contains(&kv.lease)) {
+            let may_replace = self.is_new || has_lost_lease || leases.contains(&kv.lease);
+            if !may_replace {
+                if self.record.is_none() {
+                    return Ok(());
+                }
                 let text = format!("another process has taken over this id key={:?}", kv.key_text());
-                return self
-                    .record
-                    .as_ref()
-                    .map_or(Ok(()), |_| Err(Error::new(ErrorKind::AlreadyRegistered, text)));
+                return Err(Error::new(ErrorKind::AlreadyRegistered, text));
             }
+
             self.revision = kv.mod_revision;
             self.operator_health = operator_health(&kv.value);
             if kv.lease == session.lease() && self.value().as_ref() == Some(&kv.value) {
@@ -196,6 +211,7 @@ impl GroupTask {
         let mut retry_at = None;
         let mut reported = None;
         let mut received = Vec::new();
+
         loop {
             let lost = async {
                 let Some(session) = &self.session else { return pending().await };
@@ -211,12 +227,7 @@ impl GroupTask {
                     0 => break,
                     _ => received.drain(..).for_each(|change| self.accept(change)),
                 },
-                _ = lost => {
-                    self.session = None;
-                    // A restored store has records with the leases of any earlier time.
-                    self.entries.values_mut().for_each(|entry| entry.is_new |= entry.record.is_some());
-                    self.dirty.extend(self.entries.keys().cloned());
-                }
+                _ = lost => self.forget_session(),
                 batch = batch => self.observe(batch.and_then(Result::ok)),
                 () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {
                     self.dirty.append(&mut self.failed);
@@ -224,17 +235,21 @@ impl GroupTask {
                 }
                 () = async {}, if !self.dirty.is_empty() => is_due = true,
             }
+
             if is_due && let Err(error) = self.write().await {
                 if error.kind() == ErrorKind::Closed {
                     break;
                 }
-                if reported.replace(error.kind()) != Some(error.kind()) {
+                if reported != Some(error.kind()) {
+                    reported = Some(error.kind());
                     tracing::warn!(%error, "registration failed, will retry");
                 }
             }
+
             if !self.failed.is_empty() {
                 retry_at.get_or_insert_with(|| Instant::now() + backoff.next());
             } else if self.dirty.is_empty() {
+                // All records have the newest lease now.
                 self.leases.drain(..self.leases.len().saturating_sub(1));
                 backoff.reset();
                 reported = None;
@@ -242,12 +257,24 @@ impl GroupTask {
         }
     }
 
+    /// Marks all records for a write with the next session.
+    fn forget_session(&mut self) {
+        self.session = None;
+        // A restored store has records with the leases of any earlier time.
+        for entry in self.entries.values_mut() {
+            entry.is_new |= entry.record.is_some();
+        }
+        self.dirty.extend(self.entries.keys().cloned());
+    }
+
     fn accept(&mut self, Change { key, record, outcome }: Change) {
         let is_pending = self.dirty.contains(&key) || self.failed.contains(&key);
-        if !is_pending && self.entries.get(&key).and_then(|entry| entry.record.as_ref()) == record.as_ref() {
+        let wanted = self.entries.get(&key).and_then(|entry| entry.record.as_ref());
+        if !is_pending && wanted == record.as_ref() {
             let _ = outcome.send(Ok(()));
             return;
         }
+
         let entry = self.entries.entry(key.clone()).or_default();
         entry.is_new |= entry.record.is_none() && record.is_some();
         entry.record = record;
@@ -260,17 +287,21 @@ impl GroupTask {
     fn observe(&mut self, batch: Option<WatchBatch>) {
         let Some(batch) = batch else {
             self.watcher = None;
-            return self.failed.extend(self.entries.keys().cloned());
+            self.failed.extend(self.entries.keys().cloned());
+            return;
         };
+
         for event in batch.events {
             match self.entries.get_key_value(&event.kv.key) {
                 Some((key, entry)) if event.kv.mod_revision > entry.revision => {
-                    self.dirty.insert(key.clone())
+                    self.dirty.insert(key.clone());
                 }
                 // A put that timed out can take effect after the removal, and would last as long as the lease.
-                None if self.leases.contains(&event.kv.lease) => self.dirty.insert(event.kv.key),
-                _ => continue,
-            };
+                None if self.leases.contains(&event.kv.lease) => {
+                    self.dirty.insert(event.kv.key);
+                }
+                _ => {}
+            }
         }
     }
 
@@ -279,18 +310,13 @@ impl GroupTask {
             let revision = self.client.get(Get::new(&self.prefix)).await?.header.revision;
             self.watcher = Some(self.client.watch(Keys::prefix(&self.prefix)).open_at(revision + 1)?);
         }
+
         if let Some(session) = &self.session {
             return Ok(session.clone());
         }
-        let session = self
-            .client
-            .session()
-            .ttl(self.ttl)
-            .allow_short_ttl()
-            .keep_lease_on_loss()
-            .bind(false)
-            .open()
-            .await?;
+
+        let open = self.client.session().ttl(self.ttl).allow_short_ttl().keep_lease_on_loss();
+        let session = open.bind(false).open().await?;
         self.leases.push(session.lease());
         Ok(self.session.insert(session).clone())
     }
@@ -301,9 +327,13 @@ impl GroupTask {
         let count = if session.is_ok() { WRITES_MAX } else { usize::MAX };
         let session = &session;
         let leases = &self.leases;
-        let writes = std::iter::from_fn(|| self.dirty.pop_first()).take(count).map(|key| {
+
+        let mut writes = Vec::new();
+        while writes.len() < count
+            && let Some(key) = self.dirty.pop_first()
+        {
             let mut entry = self.entries.remove(&key).unwrap_or_default();
-            async move {
+            writes.push(async move {
                 let outcome = match session {
                     Ok(session) => {
                         entry.store(&key, session, leases).await.map_err(|error| or_lost(session, error))
@@ -311,31 +341,41 @@ impl GroupTask {
                     Err(error) => Err(error.clone()),
                 };
                 (key, entry, outcome)
-            }
-        });
-        let writes: Vec<_> = writes.collect();
+            });
+        }
+        let written = join_all(writes).await;
+
         let mut first = Ok(());
-        for (key, mut entry, outcome) in join_all(writes).await {
-            for waiter in std::mem::take(&mut entry.waiters) {
-                let _ = waiter.send(outcome.clone());
-            }
-            entry.is_new &= outcome.is_err();
-            // The record was never written, so there is nothing to remove.
-            let is_refused = entry.is_new
-                && entry.record.is_none()
-                && outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
-            let retries = outcome.is_err() && !is_refused;
-            if retries {
-                self.failed.insert(key.clone());
-            } else {
-                self.failed.remove(&key);
-            }
-            if retries || entry.record.is_some() {
-                self.entries.insert(key, entry);
-            }
+        for (key, entry, outcome) in written {
+            self.settle(key, entry, &outcome);
             first = first.and(outcome);
         }
         first
+    }
+
+    /// Reports the outcome of a write to its callers. Keeps the entry if it has a record, or must be written again.
+    fn settle(&mut self, key: Bytes, mut entry: Entry, outcome: &Result<()>) {
+        for waiter in std::mem::take(&mut entry.waiters) {
+            let _ = waiter.send(outcome.clone());
+        }
+        if outcome.is_ok() {
+            entry.is_new = false;
+        }
+
+        // The record was never written, so there is nothing to remove.
+        let is_refused = entry.is_new
+            && entry.record.is_none()
+            && outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+        let retries = outcome.is_err() && !is_refused;
+        if retries {
+            self.failed.insert(key.clone());
+        } else {
+            self.failed.remove(&key);
+        }
+
+        if retries || entry.record.is_some() {
+            self.entries.insert(key, entry);
+        }
     }
 }
 

@@ -9,9 +9,10 @@ use tokio::sync::watch;
 
 use super::instance::Health;
 
-const HEALTH_EVERY: Duration = Duration::from_secs(5);
-const HEALTH_MAX: Duration = Duration::from_secs(3);
-const FAILS: u32 = 3;
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+/// Consecutive results of a kind that change the health.
+const FAILURES_MIN: u32 = 3;
 const SUCCESSES_MIN: u32 = 2;
 
 /// The health status to write to the instance's registry record.
@@ -51,26 +52,29 @@ impl Hysteresis {
             self.good = 0;
             self.bad += 1;
         }
-        let change = result != self.shown && (self.good >= SUCCESSES_MIN || self.bad >= FAILS);
-        if change {
-            self.shown = result;
+
+        let is_confirmed = self.good >= SUCCESSES_MIN || self.bad >= FAILURES_MIN;
+        if result == self.shown || !is_confirmed {
+            return None;
         }
-        change.then_some(result)
+        self.shown = result;
+        Some(result)
     }
 }
 
 /// Waits for the result of one check.
 pub(super) async fn result_of(check: impl Future<Output = Health>) -> Health {
-    tokio::time::timeout(HEALTH_MAX, check).await.unwrap_or(Health::Down)
+    tokio::time::timeout(CHECK_TIMEOUT, check).await.unwrap_or(Health::Down)
 }
 
 /// Applies the verdict of a health check. Draining and maintenance were set on purpose, so they stay.
 pub(super) fn report(desired: &watch::Sender<DesiredHealth>, health: Health) {
     desired.send_if_modified(|shown| {
-        let changes =
-            !matches!(shown.health, Health::Draining | Health::Maintenance) && shown.health != health;
+        let is_deliberate = matches!(shown.health, Health::Draining | Health::Maintenance);
+        let changes = !is_deliberate && shown.health != health;
         if changes {
-            (shown.health, shown.by) = (health, HealthSetter::Check);
+            shown.health = health;
+            shown.by = HealthSetter::Check;
         }
         shown.checked = Some(health);
         changes
@@ -86,6 +90,7 @@ where
     let mut hysteresis = Hysteresis { shown: health.borrow().health, bad: 0, good: 0 };
     while !health.is_closed() {
         let result = result_of(check()).await;
+
         // If the process or an operator has changed the health meanwhile, start counting results again.
         let shown = health.borrow().health;
         if shown != hysteresis.shown {
@@ -94,8 +99,9 @@ where
         if let Some(change) = hysteresis.on(result) {
             report(&health, change);
         }
+
         tokio::select! {
-            () = tokio::time::sleep(HEALTH_EVERY) => {}
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
             () = health.closed() => {}
         }
     }

@@ -190,6 +190,7 @@ impl Instance {
                 )));
             }
         }
+
         if !is_callable(&self.host) || self.port == 0 {
             // The address is left out, because a URL can contain a password.
             return Err(Error::invalid(format!(
@@ -198,6 +199,7 @@ impl Instance {
                 self.service
             )));
         }
+
         match self.ports.iter().find(|(_, port)| **port == 0) {
             Some((name, _)) => Err(Error::invalid(format!("named port must not be 0 name={name:?}"))),
             None => limits::check_written(self),
@@ -225,9 +227,13 @@ impl Instance {
             None | Some("") => (text(&fields["addr"]), or_default(&fields["port"])),
             Some(address) => split(address),
         };
+        if !is_callable(&host) {
+            return None;
+        }
+
         let entries = |name: &str| fields[name].as_object().into_iter().flatten();
         let default = Self::default();
-        is_callable(&host).then(|| Self {
+        Some(Self {
             v: u32::deserialize(&fields["v"]).unwrap_or(default.v),
             id: id.to_owned(),
             service: service.to_owned(),
@@ -320,10 +326,15 @@ fn or_default<T: DeserializeOwned + Default>(value: &Value) -> T {
 /// Returns a unique name that sorts by time: a 48-bit millisecond timestamp followed by 80 random bits.
 pub(crate) fn unique() -> String {
     const DIGITS: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
+    const DIGIT_BITS: u32 = 5;
+    const RANDOM_BITS: u32 = 80;
+
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    let chance: u128 = rand::rng().random::<u128>() >> 48;
-    let number = (since.as_millis() << 80) | chance;
-    (0..26).rev().map(|digit| DIGITS[(number >> (digit * 5)) as usize & 31] as char).collect()
+    let random = rand::rng().random::<u128>() >> (u128::BITS - RANDOM_BITS);
+    let number = (since.as_millis() << RANDOM_BITS) | random;
+
+    let digit = |place: u32| DIGITS[(number >> (place * DIGIT_BITS)) as usize % DIGITS.len()] as char;
+    (0..u128::BITS.div_ceil(DIGIT_BITS)).rev().map(digit).collect()
 }
 
 #[cfg(test)]

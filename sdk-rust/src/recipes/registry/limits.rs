@@ -41,6 +41,7 @@ fn has_too_many_parts(json: &[u8]) -> bool {
     let mut commas = 0;
     let mut is_in_string = false;
     let mut bytes = json.iter();
+
     while let Some(byte) = bytes.next() {
         match byte {
             b'\\' => _ = bytes.next(),

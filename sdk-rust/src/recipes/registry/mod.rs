@@ -48,6 +48,9 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Get, Is, KeyValue, Put, Txn};
 
+/// Most attempts to write a record that other clients change at the same time.
+const WRITE_ATTEMPTS_MAX: usize = 16;
+
 /// The service registry of a namespace.
 #[derive(Clone, Debug)]
 pub struct Registry {
@@ -83,7 +86,10 @@ fn segment<'a>(what: &str, text: &'a str) -> Result<&'a str> {
 #[doc(hidden)]
 pub fn read(kv: &KeyValue) -> Option<Instance> {
     let mut names = std::str::from_utf8(&kv.key).ok()?.splitn(4, '/').skip(1);
-    Instance::read(names.next()?, names.next().filter(|service| !service.is_empty())?, names.next()?, kv)
+    let namespace = names.next()?;
+    let service = names.next().filter(|service| !service.is_empty())?;
+    let id = names.next()?;
+    Instance::read(namespace, service, id, kv)
 }
 
 impl Registry {
@@ -124,7 +130,8 @@ impl Registry {
     pub async fn services(&self) -> Result<Vec<String>> {
         let all = self.layout.get(&self.client, None).await?;
         let instances = all.into_iter().filter(|instance| self.accepts(instance));
-        Ok(instances.map(|instance| instance.service).collect::<BTreeSet<_>>().into_iter().collect())
+        let names: BTreeSet<_> = instances.map(|instance| instance.service).collect();
+        Ok(names.into_iter().collect())
     }
 
     /// Returns the registered instances of a service.
@@ -154,13 +161,18 @@ impl Registry {
     /// If the future is dropped, the change may or may not be applied.
     pub async fn set_health(&self, service: &str, id: &str, health: Health) -> Result<()> {
         let key = format!("{}{}", self.writable_prefix(service)?, segment("id", id)?);
-        for _ in 0..16 {
+        for _ in 0..WRITE_ATTEMPTS_MAX {
             let response = self.client.get(Get::new(&key)).await?;
             let Some(kv) = response.first() else {
                 let text = format!("instance not found service={service:?} id={id:?}");
                 return Err(Error::new(ErrorKind::NotFound, text));
             };
-            let health = group::reported_health(&kv.value).filter(|_| health == Health::Up).unwrap_or(health);
+
+            // After a drain, a record of a group returns to the health that the group has reported.
+            let health = match group::reported_health(&kv.value) {
+                Some(reported) if health == Health::Up => reported,
+                _ => health,
+            };
             let has_health = |kv: &KeyValue| self.layout.read(kv).is_some_and(|read| read.health == health);
             let record = Instance::with_health(&kv.value, health).unwrap_or_default();
             if !has_health(&KeyValue { value: record.clone().into(), ..kv.clone() }) {
@@ -171,6 +183,7 @@ impl Registry {
             if has_health(kv) {
                 return Ok(());
             }
+
             let same = Compare::mod_revision(key.clone(), Is::Equal, kv.mod_revision);
             let put = Put::new(&key, record).keep_lease();
             if self.client.commit_idempotent(Txn::new().when(same).and_then(put)).await?.succeeded {

@@ -15,6 +15,8 @@ use crate::error::{Error, Result};
 use crate::runtime;
 
 const TTL_DEFAULT: Duration = Duration::from_secs(15);
+/// Most events that wait for the caller. Further ones are dropped.
+const EVENTS_MAX: usize = 64;
 
 /// The action to take if another instance is already registered under the same id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -110,6 +112,7 @@ impl RegisterBuilder {
             };
             self.instance.health = runtime::within(&handle, result_of(first)).await;
         }
+
         let registration = self.open().await?;
         let checks = run_checks(check, registration.health.clone());
         // The check must not delay the threads that renew leases.
@@ -146,6 +149,7 @@ impl RegisterBuilder {
         instance.ttl = ttl.as_secs();
         instance.check()?;
         registry.writable_prefix(&instance.service)?;
+
         let connections = registry.client.connections()?;
         let (health, wanted) = watch::channel(DesiredHealth {
             health: instance.health,
@@ -153,10 +157,11 @@ impl RegisterBuilder {
             checked: None,
         });
         let (stop, stopped) = mpsc::channel(1);
-        let (events, receiver) = mpsc::channel(64);
+        let (events, receiver) = mpsc::channel(EVENTS_MAX);
         let (begun, begins) = oneshot::channel();
         let health = Arc::new(health);
-        let (written, draining) = watch::channel(None);
+        let (written, written_receiver) = watch::channel(None);
+
         let mut task = RegistrationTask {
             client: registry.client.clone(),
             instance,
@@ -172,13 +177,14 @@ impl RegisterBuilder {
             task.run(begun, stopped).await;
             task.end_sessions();
         });
+
         let id = begins
             .await
             .unwrap_or_else(|_| Err(Error::internal("registration task ended without a result")))?;
         Ok(Registration {
             id,
             health,
-            written: draining,
+            written: written_receiver,
             stop,
             events: receiver,
             handle: connections.handle.clone(),
@@ -261,6 +267,7 @@ impl Registration {
         if self.pid != runtime::pid() {
             return Err(Error::forked());
         }
+
         self.set_health(Health::Draining);
         let mut written = self.written.clone();
         runtime::within(&self.handle, async move {
@@ -285,6 +292,7 @@ impl Registration {
         if self.pid != runtime::pid() {
             return Err(Error::forked());
         }
+
         let (response, answered) = oneshot::channel();
         if self.stop.send(response).await.is_err() {
             return Ok(());

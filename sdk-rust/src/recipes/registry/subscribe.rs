@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -81,12 +82,14 @@ impl Subscription {
             known: BTreeMap::new(),
             ready: VecDeque::new(),
         };
+
         let all: Vec<KeyValue> = subscription.view.values().cloned().collect();
         for kv in &all {
             if let Some(instance) = subscription.read(kv) {
                 subscription.known.insert(kv.key.clone(), Box::new(instance));
             }
         }
+
         let instances = subscription.instances();
         let revision = subscription.view.revision();
         subscription.ready.push_back(ServiceEvent::Snapshot { instances, revision });
@@ -121,6 +124,7 @@ impl Subscription {
         if let Some(event) = self.ready.pop_front() {
             return Ok(event);
         }
+
         loop {
             let change = match self.view.next().await? {
                 ViewEvent::Change(change) => change,
@@ -128,6 +132,7 @@ impl Subscription {
                 ViewEvent::Fresh => return Ok(ServiceEvent::Fresh),
                 ViewEvent::Reset => continue,
             };
+
             let mut added = Vec::new();
             let mut updated = Vec::new();
             let mut removed = Vec::new();
@@ -146,12 +151,17 @@ impl Subscription {
             for kv in &change.gone {
                 removed.extend(self.known.remove(&kv.key).map(|old| *old));
             }
+
             if added.is_empty() && updated.is_empty() && removed.is_empty() {
                 continue;
             }
-            let revision = change.revision;
-            let resync = change.resync;
-            return Ok(ServiceEvent::Delta { added, updated, removed, revision, resync });
+            return Ok(ServiceEvent::Delta {
+                added,
+                updated,
+                removed,
+                revision: change.revision,
+                resync: change.resync,
+            });
         }
     }
 
@@ -167,7 +177,7 @@ struct Shared {
     pid: u32,
     service: String,
     engine: Mutex<Picker>,
-    revision: std::sync::atomic::AtomicI64,
+    revision: AtomicI64,
 }
 
 impl Shared {
@@ -202,9 +212,32 @@ impl Drop for SubscriptionTask {
     }
 }
 
+/// Passes the changes of a service to the balancer, until the client is closed.
+async fn follow(mut subscription: Subscription, shared: Arc<Shared>) {
+    let mut backoff = Backoff::default();
+    loop {
+        match subscription.next().await {
+            Ok(event) => {
+                backoff.reset();
+                if let ServiceEvent::Delta { added, updated, removed, revision, .. } = event {
+                    shared.engine.lock().update(added.into_iter().chain(updated), &removed);
+                    shared.revision.store(revision, Ordering::Relaxed);
+                }
+            }
+            Err(error) if matches!(error.kind(), ErrorKind::Closed | ErrorKind::Forked) => return,
+            // The cause may be temporary, such as a revoked permission. Without a retry, the balancer would send calls
+            // to dead instances for ever.
+            Err(error) => {
+                tracing::warn!(%error, service = shared.service, "service subscription failed, will retry");
+                backoff.wait().await;
+            }
+        }
+    }
+}
+
 impl Balancer {
     pub(crate) fn start(
-        mut subscription: Subscription,
+        subscription: Subscription,
         service: &str,
         policy: Policy,
         zone: String,
@@ -217,28 +250,8 @@ impl Balancer {
             revision: subscription.revision().into(),
         });
         shared.engine.lock().set(subscription.instances());
-        let follower = shared.clone();
-        let task = handle.spawn(async move {
-            let mut backoff = Backoff::default();
-            loop {
-                match subscription.next().await {
-                    Ok(event) => {
-                        backoff.reset();
-                        if let ServiceEvent::Delta { added, updated, removed, revision, .. } = event {
-                            follower.engine.lock().update(added.into_iter().chain(updated), &removed);
-                            follower.revision.store(revision, std::sync::atomic::Ordering::Relaxed);
-                        }
-                    }
-                    Err(error) if matches!(error.kind(), ErrorKind::Closed | ErrorKind::Forked) => return,
-                    // The cause may be temporary, such as a revoked permission. Without a retry, the balancer would
-                    // send calls to dead instances for ever.
-                    Err(error) => {
-                        tracing::warn!(%error, service = follower.service, "service subscription failed, will retry");
-                        backoff.wait().await;
-                    }
-                }
-            }
-        });
+
+        let task = handle.spawn(follow(subscription, shared.clone()));
         let following = SubscriptionTask { shared: shared.clone(), task: task.abort_handle() };
         Self { shared, _following: Arc::new(following) }
     }
@@ -260,12 +273,13 @@ impl Balancer {
         if self.shared.is_foreign() {
             return Err(Error::forked());
         }
+
         let now = BootInstant::now();
         let picked = self.shared.engine.lock().pick(now, key.as_ref(), &mut rand::rng());
         match picked {
             Some(instance) => Ok(Pick { shared: self.shared.clone(), instance, begun: now, done: false }),
             None => {
-                let revision = self.shared.revision.load(std::sync::atomic::Ordering::Relaxed);
+                let revision = self.shared.revision.load(Ordering::Relaxed);
                 let text = format!(
                     "no instance available service={:?} last_seen_revision={revision}",
                     self.shared.service
@@ -314,7 +328,12 @@ impl Pick {
     }
 
     fn finish(&mut self, outcome: Outcome, latency: Duration) {
-        if !std::mem::replace(&mut self.done, true) && !self.shared.is_foreign() {
+        if self.done {
+            return;
+        }
+        self.done = true;
+
+        if !self.shared.is_foreign() {
             self.shared.engine.lock().done(&self.instance, outcome, latency, BootInstant::now());
         }
     }
