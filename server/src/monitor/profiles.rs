@@ -13,11 +13,12 @@ use prost::encoding::{bytes, string, uint64};
 use super::view::View;
 use crate::limits::{WorkLength, in_background};
 use crate::member::NodeHandle;
-use crate::os::resident_bytes;
+use crate::os::{cpu_time, resident_bytes};
 use crate::wire::{ResponseBody, plain_text};
 
 /// Samples per second of CPU time.
 const FREQUENCY: u16 = 100;
+const NANOS_PER_SAMPLE: u64 = 1_000_000_000 / FREQUENCY as u64;
 /// Maximum duration of a CPU profile, in seconds.
 const SECONDS_MAX: u64 = 3600;
 
@@ -28,29 +29,34 @@ const INDEX: &str = "\
 
 /// Answers a request for the profile with this name. An empty name lists the profiles.
 pub async fn respond(node: &NodeHandle, name: &str, query: &str) -> Response<ResponseBody> {
-    let profile = match name {
-        "" => return plain_text(StatusCode::OK, INDEX.into()),
-        "profile" => {
-            let given = query.split('&').find_map(|part| part.strip_prefix("seconds=")).unwrap_or("30");
-            let Ok(seconds @ 1..=SECONDS_MAX) = given.parse() else {
-                let text = format!("seconds must be a number from 1 to {SECONDS_MAX}: seconds={given}\n");
-                return plain_text(StatusCode::BAD_REQUEST, text);
-            };
-            match processor_time(Duration::from_secs(seconds)).await {
-                Ok(profile) => profile,
-                Err(error) => {
-                    let text =
-                        format!("cannot profile the process, another profile may be running: {error}\n");
-                    return plain_text(StatusCode::INTERNAL_SERVER_ERROR, text);
-                }
-            }
-        }
+    match name {
+        "" => plain_text(StatusCode::OK, INDEX.into()),
+        "profile" => respond_with_processor_time(query).await,
         "heap" => {
             let node = node.clone();
-            in_background(WorkLength::Short, move || memory(&node)).await
+            response_of(in_background(WorkLength::Short, move || memory(&node)).await)
         }
-        _ => return plain_text(StatusCode::NOT_FOUND, format!("Unknown profile\n{INDEX}")),
+        _ => plain_text(StatusCode::NOT_FOUND, format!("Unknown profile\n{INDEX}")),
+    }
+}
+
+async fn respond_with_processor_time(query: &str) -> Response<ResponseBody> {
+    let given = query.split('&').find_map(|part| part.strip_prefix("seconds=")).unwrap_or("30");
+    let Ok(seconds @ 1..=SECONDS_MAX) = given.parse() else {
+        let text = format!("seconds must be a number from 1 to {SECONDS_MAX}: seconds={given}\n");
+        return plain_text(StatusCode::BAD_REQUEST, text);
     };
+
+    match processor_time(Duration::from_secs(seconds)).await {
+        Ok(profile) => response_of(profile),
+        Err(error) => {
+            let text = format!("cannot profile the process, another profile may be running: {error}\n");
+            plain_text(StatusCode::INTERNAL_SERVER_ERROR, text)
+        }
+    }
+}
+
+fn response_of(profile: Vec<u8>) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::Plain(profile.into()));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     response
@@ -62,24 +68,22 @@ async fn processor_time(duration: Duration) -> pprof::Result<Vec<u8>> {
         .frequency(FREQUENCY.into())
         .blocklist(&["libc", "libgcc", "pthread", "vdso"]);
     let guard = in_background(WorkLength::Long, || sampler.build()).await?;
-    let start = process_time();
+
+    let start = cpu_time();
     tokio::time::sleep(duration).await;
-    let used = process_time().saturating_sub(start);
+    let used = cpu_time().saturating_sub(start);
+
     in_background(WorkLength::Long, move || {
         let mut profile = Profile::new("cpu", "nanoseconds");
         for (stack, count) in guard.report().build()?.data {
             let functions = stack.frames.iter().flatten().map(pprof::Symbol::name);
-            let nanos = count.unsigned_abs() as u64 * 1_000_000_000 / u64::from(FREQUENCY);
+            let nanos = count.unsigned_abs() as u64 * NANOS_PER_SAMPLE;
             profile.add(functions.chain([format!("thread {}", stack.thread_name)]), nanos);
         }
         profile.add_rest("system calls and C library", used.as_nanos() as u64);
         Ok(profile.finish(duration))
     })
     .await
-}
-
-fn process_time() -> Duration {
-    rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime).try_into().unwrap_or_default()
 }
 
 fn memory(node: &NodeHandle) -> Vec<u8> {
@@ -98,8 +102,15 @@ const LOCATION: u32 = 4;
 const FUNCTION: u32 = 5;
 const STRING_TABLE: u32 = 6;
 const DURATION_NANOS: u32 = 10;
-/// Number of string table entries that precede the function names: the empty string, the sample type and its unit.
-const FIRST_STRINGS: u64 = 3;
+// Field numbers of the messages `Sample` and `Location`.
+const SAMPLE_LOCATION_ID: u32 = 1;
+const SAMPLE_VALUE: u32 = 2;
+const LOCATION_LINE: u32 = 4;
+
+// The string table begins with the empty string, the sample type and its unit. The function names follow.
+const SAMPLE_TYPE_STRING: u64 = 1;
+const UNIT_STRING: u64 = 2;
+const FIRST_FUNCTION_STRING: u64 = 3;
 
 /// A profile that is being encoded.
 #[derive(Default)]
@@ -114,12 +125,9 @@ struct Profile {
 impl Profile {
     fn new(sample_type: &str, unit: &str) -> Self {
         let mut profile = Self::default();
-        string::encode_repeated(
-            STRING_TABLE,
-            &["", sample_type, unit].map(String::from),
-            &mut profile.encoded,
-        );
-        bytes::encode(SAMPLE_TYPE, &message_of(&[1, 2]), &mut profile.encoded);
+        let strings = ["", sample_type, unit].map(String::from);
+        string::encode_repeated(STRING_TABLE, &strings, &mut profile.encoded);
+        bytes::encode(SAMPLE_TYPE, &message_of(&[SAMPLE_TYPE_STRING, UNIT_STRING]), &mut profile.encoded);
         profile
     }
 
@@ -127,8 +135,8 @@ impl Profile {
     fn add(&mut self, stack: impl IntoIterator<Item = String>, value: u64) {
         let locations: Vec<u64> = stack.into_iter().map(|name| self.location(name)).collect();
         let mut sample = Vec::new();
-        uint64::encode_packed(1, &locations, &mut sample);
-        uint64::encode(2, &value, &mut sample);
+        uint64::encode_packed(SAMPLE_LOCATION_ID, &locations, &mut sample);
+        uint64::encode(SAMPLE_VALUE, &value, &mut sample);
         bytes::encode(SAMPLE, &sample, &mut self.encoded);
         self.total += value;
     }
@@ -138,17 +146,22 @@ impl Profile {
         self.add([name.to_owned()], total.saturating_sub(self.total));
     }
 
+    /// Returns the id of a function's location, and encodes both on first use.
     fn location(&mut self, function: String) -> u64 {
-        const LINE: u32 = 4;
-        let id = FIRST_STRINGS + self.ids.len() as u64;
-        *self.ids.entry(function).or_insert_with_key(|name| {
-            string::encode(STRING_TABLE, name, &mut self.encoded);
-            bytes::encode(FUNCTION, &message_of(&[id, id]), &mut self.encoded);
-            let mut location = message_of(&[id]);
-            bytes::encode(LINE, &message_of(&[id]), &mut location);
-            bytes::encode(LOCATION, &location, &mut self.encoded);
-            id
-        })
+        if let Some(id) = self.ids.get(&function) {
+            return *id;
+        }
+
+        let id = FIRST_FUNCTION_STRING + self.ids.len() as u64;
+        string::encode(STRING_TABLE, &function, &mut self.encoded);
+        bytes::encode(FUNCTION, &message_of(&[id, id]), &mut self.encoded);
+
+        let mut location = message_of(&[id]);
+        bytes::encode(LOCATION_LINE, &message_of(&[id]), &mut location);
+        bytes::encode(LOCATION, &location, &mut self.encoded);
+
+        self.ids.insert(function, id);
+        id
     }
 
     fn finish(mut self, duration: Duration) -> Vec<u8> {
@@ -161,6 +174,8 @@ impl Profile {
 /// Encodes a message that has these numbers in its fields 1, 2, and so on.
 fn message_of(numbers: &[u64]) -> Vec<u8> {
     let mut message = Vec::new();
-    (1..).zip(numbers).for_each(|(field, number)| uint64::encode(field, number, &mut message));
+    for (field, number) in (1..).zip(numbers) {
+        uint64::encode(field, number, &mut message);
+    }
     message
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use folkmoot_core::command::Kind;
+use tonic::Code;
 
 use super::text::{Samples, Type};
 use super::view::View;
@@ -217,7 +218,12 @@ metrics! {
     "etcd_server_leader_changes_seen_total" Counter [] "Changes of the leader." =>
         |view, out| out.value(view.status.leader_changes());
     "etcd_server_learner_promote_successes" Counter [] "Learners promoted through this member." =>
-        |view, out| out.value(view.sum(|runtime| runtime.calls.methods[Method::MemberPromote as usize].handled[0].get()));
+        |view, out| {
+            let promoted = |runtime: &RuntimeMetrics| {
+                runtime.calls.methods[Method::MemberPromote as usize].handled[Code::Ok as usize].get()
+            };
+            out.value(view.sum(promoted));
+        };
     "etcd_server_proposals_applied_total" Gauge [] "Index of the last applied log entry." =>
         |view, out| out.value(view.status.applied());
     "etcd_server_proposals_committed_total" Gauge [] "Index of the last committed log entry." =>
@@ -259,14 +265,18 @@ metrics! {
     "folkmoot_backup_failures_total" Counter [] "Failed attempts to list, upload, verify or delete backups." =>
         |view, out| out.value(view.metrics.backups.failures.get());
     "folkmoot_backup_found" Gauge [] "Whether this member finds a recent full backup at its destination. Lone members and observers omit it." =>
-        |view, out| if view.can_lead() && view.others().next().is_some() {
-            view.vitals.backup_setup.iter().for_each(|setup| out.value(setup.finds_backups));
+        |view, out| if view.can_lead() && view.others().next().is_some() && let Some(setup) = &view.vitals.backup_setup {
+            out.value(setup.finds_backups);
         };
     "folkmoot_backup_interval_seconds" Gauge ["kind"] "Time between full backups, and between change files." =>
-        |view, out| backup_kinds(view).for_each(|(kind, seconds, _)| out.labelled(&[kind], seconds));
+        |view, out| for kind in backup_kinds(view) {
+            out.labelled(&[kind.name], kind.interval_seconds);
+        };
     "folkmoot_backup_last_success_timestamp_seconds" Gauge ["kind"]
         "Time of the newest state in the backups, as of the last time that this member led; 0 for none." =>
-        |view, out| backup_kinds(view).for_each(|(kind, _, ms)| out.labelled(&[kind], ms as f64 / 1e3));
+        |view, out| for kind in backup_kinds(view) {
+            out.labelled(&[kind.name], kind.last_success_ms as f64 / 1e3);
+        };
     "folkmoot_build_info" Gauge ["version"] "Version of Folkmoot, as a label." =>
         |_, out| out.labelled(&[env!("CARGO_PKG_VERSION")], true);
     "folkmoot_certificate_expiry_timestamp_seconds" Gauge ["purpose"] "First expiry of the TLS certificates and authorities in use, in seconds since 1970." =>
@@ -287,9 +297,13 @@ metrics! {
     "folkmoot_data_missing" Gauge [] "Whether the data directory was deleted, moved or cannot be read." =>
         |view, out| out.value(view.vitals.data_missing);
     "folkmoot_disk_free_bytes" Gauge [] "Free space on the disk of the data directory." =>
-        |view, out| view.disk.iter().for_each(|disk| out.value(disk.free_bytes));
+        |view, out| if let Some(disk) = &view.disk {
+            out.value(disk.free_bytes);
+        };
     "folkmoot_disk_reserved_bytes" Gauge [] "Free space below which this member raises the alarm NOSPACE." =>
-        |view, out| view.disk.iter().for_each(|disk| out.value(disk.reserved_bytes()));
+        |view, out| if let Some(disk) = &view.disk {
+            out.value(disk.reserved_bytes());
+        };
     "folkmoot_leases" Gauge [] "Leases." =>
         |view, out| out.value(view.counts.leases);
     "folkmoot_limit_used_ratio" Gauge ["limit"] "Used part of a limit that all clients share." =>
@@ -331,11 +345,17 @@ metrics! {
     "folkmoot_write_queue_connections" Gauge [] "Connections whose writes wait for their fair share." =>
         |view, out| out.value(view.node.budgets().writes.queued_connections());
     "folkmoot_write_queue_length" Gauge ["prefix"] "Writes that wait for their fair share." =>
-        |view, out| view.node.budgets().writes.counts().for_each(|(prefix, counts)| out.labelled(&[prefix], counts.queued));
+        |view, out| for (prefix, counts) in view.node.budgets().writes.counts() {
+            out.labelled(&[prefix], counts.queued);
+        };
     "folkmoot_write_queue_seconds_total" Counter ["prefix"] "Time that writes have waited for their fair share." =>
-        |view, out| view.node.budgets().writes.counts().for_each(|(prefix, counts)| out.labelled(&[prefix], counts.waited.as_secs_f64()));
+        |view, out| for (prefix, counts) in view.node.budgets().writes.counts() {
+            out.labelled(&[prefix], counts.waited.as_secs_f64());
+        };
     "folkmoot_writes_total" Counter ["prefix"] "Writes of this member's clients by --write-prefixes; the label is empty for all others." =>
-        |view, out| view.node.budgets().writes.counts().for_each(|(prefix, counts)| out.labelled(&[prefix], counts.writes));
+        |view, out| for (prefix, counts) in view.node.budgets().writes.counts() {
+            out.labelled(&[prefix], counts.writes);
+        };
     "grpc_server_handled_total" Counter ["grpc_code" "grpc_method" "grpc_service" "grpc_type"] "Calls that ended, by status." =>
         |view, out| for (number, method) in Method::ALL.iter().enumerate() {
             let (service, name) = method.names();
@@ -386,21 +406,35 @@ metrics! {
         |view, out| out.labelled(&["200"], view.metrics.scrapes.get());
 }
 
-/// Returns the enabled kinds of backups, with their interval in seconds and their last success in milliseconds.
-fn backup_kinds(view: &View<'_>) -> impl Iterator<Item = (&'static str, f64, u64)> {
+/// Full backups, or change files.
+struct BackupKind {
+    name: &'static str,
+    interval_seconds: f64,
+    last_success_ms: u64,
+}
+
+/// Returns the enabled kinds of backups.
+fn backup_kinds(view: &View<'_>) -> impl Iterator<Item = BackupKind> {
     let settings = &view.node.settings().config.backups;
     let metrics = &view.metrics.backups;
-    let all = [
-        ("changes", settings.changes_interval.as_secs_f64(), metrics.current_ms.get()),
-        ("full", settings.interval.as_secs_f64(), metrics.full_ms.get()),
-    ];
-    all.into_iter().filter(|(_, seconds, _)| !settings.to.is_empty() && *seconds > 0.0)
+    let changes = BackupKind {
+        name: "changes",
+        interval_seconds: settings.changes_interval.as_secs_f64(),
+        last_success_ms: metrics.current_ms.get(),
+    };
+    let full = BackupKind {
+        name: "full",
+        interval_seconds: settings.interval.as_secs_f64(),
+        last_success_ms: metrics.full_ms.get(),
+    };
+    [changes, full].into_iter().filter(|kind| !settings.to.is_empty() && kind.interval_seconds > 0.0)
 }
 
 fn text_of(success: bool) -> &'static str {
     if success { "true" } else { "false" }
 }
 
+/// Returns each operation twice: as failed, and as successful.
 fn results() -> impl Iterator<Item = (Operation, bool)> {
     Operation::all().flat_map(|operation| [(operation, false), (operation, true)])
 }

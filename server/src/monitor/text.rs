@@ -60,13 +60,15 @@ pub struct Samples<'a> {
 /// Writes a metric with its header to `text`; nothing if `write` writes no samples.
 pub fn write_metric(
     text: &mut String,
-    (name, metric_type): (&'static str, Type),
+    name: &'static str,
+    metric_type: Type,
     labels: &'static [&'static str],
     help: &str,
     write: impl FnOnce(&mut Samples<'_>),
 ) {
     let start = text.len();
     let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {}", metric_type.name());
+
     let mut samples = Samples { text, name, labels, count: 0 };
     write(&mut samples);
     if samples.count == 0 {
@@ -94,7 +96,10 @@ impl Samples<'_> {
     pub fn histograms<'h>(&mut self, values: &[&str], histograms: impl IntoIterator<Item = &'h Histogram>) {
         let mut histograms = histograms.into_iter();
         let Some(mut total) = histograms.next().map(Histogram::read) else { return };
-        histograms.for_each(|histogram| histogram.add_to(&mut total));
+        for histogram in histograms {
+            histogram.add_to(&mut total);
+        }
+
         let mut below: u64 = 0;
         let bounds = total.bounds.iter().copied().chain([f64::INFINITY]);
         for (bound, count) in bounds.zip(&total.counts) {
@@ -110,6 +115,7 @@ impl Samples<'_> {
         self.count += 1;
         self.text.push_str(self.name);
         self.text.push_str(suffix);
+
         let mut separator = '{';
         for (label, value) in self.labels.iter().zip(values) {
             self.text.push(separator);
@@ -128,6 +134,7 @@ impl Samples<'_> {
         if separator == ',' {
             self.text.push('}');
         }
+
         self.text.push(' ');
         push_number(self.text, value);
         self.text.push('\n');
@@ -152,8 +159,10 @@ fn push_number(text: &mut String, number: f64) {
         text.push_str(if number > 0.0 { "+Inf" } else { "-Inf" });
         return;
     }
+
     let magnitude = number.abs();
-    let _ = if magnitude == 0.0 || (1e-4..1e6).contains(&magnitude) || number.is_nan() {
+    let is_plain = magnitude == 0.0 || (1e-4..1e6).contains(&magnitude) || number.is_nan();
+    let _ = if is_plain {
         write!(text, "{number}")
     } else {
         let scientific = format!("{number:e}");
@@ -173,7 +182,7 @@ mod tests {
 
     fn text_of(labels: &'static [&'static str], write: impl FnOnce(&mut Samples<'_>)) -> String {
         let mut text = String::new();
-        write_metric(&mut text, ("m", Type::Gauge), labels, "Help.", write);
+        write_metric(&mut text, "m", Type::Gauge, labels, "Help.", write);
         text
     }
 

@@ -81,9 +81,12 @@ impl<'a> View<'a> {
             disk: DiskSpace::of(node.data_dir().path()).ok(),
             process: ProcessUsage::read(),
         };
+
         for member in view.others() {
             let peer = metrics.peers.of(member);
-            node.peers().take_round_trips(member).into_iter().for_each(|time| peer.round_trips.observe(time));
+            for time in node.peers().take_round_trips(member) {
+                peer.round_trips.observe(time);
+            }
         }
         let peers = metrics.peers.all().into_iter().map(|(id, peer)| (id.to_string(), peer)).collect();
         Self { peers, ..view }
@@ -108,7 +111,8 @@ impl<'a> View<'a> {
         let members = self.status.members();
         let labels = |alarm: &Alarm| {
             let is_member = members.iter().any(|member| member.id == alarm.member);
-            (alarm.kind.name(), if is_member { alarm.member.to_string() } else { "unknown".into() })
+            let member = if is_member { alarm.member.to_string() } else { "unknown".into() };
+            (alarm.kind.name(), member)
         };
         self.status.alarms().iter().map(labels).collect()
     }
@@ -139,8 +143,9 @@ pub fn render(node: &NodeHandle) -> String {
     let view = View::of(node);
     let mut text = String::with_capacity(TEXT_BYTES);
     for metric in METRICS {
-        let name_and_type = (metric.name, metric.metric_type);
-        write_metric(&mut text, name_and_type, metric.labels, metric.help, |out| (metric.write)(&view, out));
+        write_metric(&mut text, metric.name, metric.metric_type, metric.labels, metric.help, |out| {
+            (metric.write)(&view, out)
+        });
     }
     text
 }
@@ -156,12 +161,14 @@ pub async fn respond(node: &NodeHandle) -> Response<ResponseBody> {
         client.wait_for_response_capacity().await;
     }
     acquire_permit().await;
+
     let handle = node.clone();
     let Ok(text) = metrics.renderer.next(move || render(&handle)).await else {
         let mut response = Response::new(ResponseBody::End);
         *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
         return response;
     };
+
     metrics.scrapes.increment();
     let mut response = Response::new(ResponseBody::Plain(text));
     response.headers_mut().insert(header::CONTENT_TYPE, TEXT_FORMAT);
