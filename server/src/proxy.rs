@@ -37,6 +37,8 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Number of unanswered connections with the same first bytes from which the proxy assumes a loop.
 const REPEATS_MAX: usize = 4096;
+/// Number of classes into which the hash of their first bytes divides the connections.
+const REPEAT_CLASSES: usize = 4096;
 
 static WARNINGS: LogThrottle = LogThrottle::new(10, Duration::from_secs(10));
 
@@ -77,14 +79,17 @@ pub struct Proxy {
 impl Proxy {
     /// Loads the certificates.
     ///
-    /// # Errors Fails if a file is unusable, or if the certificate that the proxy presents to members names a user.
-    /// Such a certificate would authenticate every client of the proxy as that user.
+    /// # Errors
+    /// Fails if a file is unusable, or if the certificate that the proxy presents to members names a user. Such a
+    /// certificate would authenticate every client of the proxy as that user.
     pub fn new(config: ProxyConfig) -> Result<Self, TlsError> {
         let connector = Connector::anonymous(&config.member_tls, &TlsProtocol::default())?;
-        let acceptor = match config.client_tls.is_on() {
-            true => Acceptor::new(&config.client_tls, &config.protocol, &[b"h2", b"http/1.1"])?,
-            false => Acceptor::plain(),
+        let acceptor = if config.client_tls.is_on() {
+            Acceptor::new(&config.client_tls, &config.protocol, &[b"h2", b"http/1.1"])?
+        } else {
+            Acceptor::plain()
         };
+
         let members = Mutex::new(config.members.into_iter().map(|url| (url, None)).collect());
         crate::os::raise_file_limit();
         let connections = ConnectionTable::of_proxy();
@@ -98,7 +103,7 @@ impl Proxy {
             next_endpoint: AtomicUsize::new(0),
             own: None,
             connections,
-            repeats: (0..4096).map(|_| Semaphore::new(repeats_max)).collect(),
+            repeats: (0..REPEAT_CLASSES).map(|_| Semaphore::new(repeats_max)).collect(),
             hasher: RandomState::new(),
         })
     }
@@ -110,6 +115,7 @@ impl Proxy {
         if !proxy.sync_interval.is_zero() {
             tokio::spawn(Arc::clone(&proxy).follow_members());
         }
+
         loop {
             match folkmoot_tls::listen::accept(&listener).await {
                 Ok((socket, peer)) => {
@@ -142,20 +148,26 @@ impl Proxy {
                 tracing::warn!(%error, suppressed, "rejected a connection");
             }
         };
+
         enable_keepalive(&socket)?;
-        let (requests, mut client) =
-            split(self.acceptor.accept(socket).await.inspect_err(|error| rejected(error))?);
+        let stream = self.acceptor.accept(socket).await.inspect_err(|error| rejected(error))?;
+        let (requests, mut client) = split(stream);
         let mut requests = BufReader::new(requests);
+
         let first =
             tokio::time::timeout(self.connections.limits.header_timeout, requests.fill_buf()).await??;
         if first.is_empty() {
             return Ok(());
         }
-        let repeats = &self.repeats[self.hasher.hash_one(first) as usize % self.repeats.len()];
+
+        let class = self.hasher.hash_one(first) as usize % REPEAT_CLASSES;
+        let repeats = &self.repeats[class];
         let unanswered = repeats.try_acquire().inspect_err(|_| {
             rejected(&"too many equal requests are unanswered, check that --endpoints names members");
         })?;
-        let (responses, mut member) = split(self.connect().await.ok_or("no member is reachable")?);
+
+        let stream = self.connect().await.ok_or("no member is reachable")?;
+        let (responses, mut member) = split(stream);
         let send = async {
             tokio::io::copy(&mut requests, &mut member).await?;
             member.shutdown().await?;
@@ -175,6 +187,7 @@ impl Proxy {
             tokio::io::copy(&mut responses, &mut client).await?;
             client.shutdown().await
         };
+
         // The member's close ends the connection, even if the client keeps its side open.
         tokio::select! {
             ended = receive => Ok(ended?),
@@ -187,20 +200,22 @@ impl Proxy {
         let schemes: Vec<Scheme> = self.members.lock().keys().map(|url| url.scheme).collect();
         loop {
             tokio::time::sleep(self.sync_interval).await;
-            let listed = tokio::time::timeout(SYNC_TIMEOUT, self.list_members()).await;
-            let listed = listed.unwrap_or_else(|elapsed| Err(elapsed.into()));
-            let error = match listed.map(|members| endpoints_of(&members, &schemes, self.own)) {
-                Ok(urls) if urls.is_empty() => "no member advertises a usable client URL".into(),
-                Ok(urls) => {
-                    self.set_endpoints(urls);
-                    continue;
-                }
-                Err(error) => error,
-            };
-            if let Some(suppressed) = WARNINGS.admit() {
+            if let Err(error) = self.sync_endpoints(&schemes).await
+                && let Some(suppressed) = WARNINGS.admit()
+            {
                 tracing::warn!(%error, suppressed, "cannot sync the endpoints, keeping the current ones");
             }
         }
+    }
+
+    async fn sync_endpoints(self: &Arc<Self>, schemes: &[Scheme]) -> Result<(), tower::BoxError> {
+        let members = tokio::time::timeout(SYNC_TIMEOUT, self.list_members()).await??;
+        let urls = endpoints_of(&members, schemes, self.own);
+        if urls.is_empty() {
+            return Err("no member advertises a usable client URL".into());
+        }
+        self.set_endpoints(urls);
+        Ok(())
     }
 
     async fn list_members(self: &Arc<Self>) -> Result<Vec<Member>, tower::BoxError> {
@@ -210,6 +225,7 @@ impl Proxy {
             async move { proxy.connect().await.map(TokioIo::new).ok_or("no member is reachable") }
         });
         let channel = Endpoint::from_static("http://localhost").connect_with_connector(connector).await?;
+
         // A member that is cut off must not bring back an old list.
         let request = MemberListRequest { linearizable: true };
         Ok(ClusterClient::new(channel).member_list(request).await?.into_inner().members)
@@ -227,22 +243,33 @@ impl Proxy {
         }
     }
 
+    /// Returns the members in the order in which to try them. They take turns, and those that have just failed come last.
+    fn dial_order(&self) -> Vec<ServiceUrl> {
+        let mut usable = Vec::new();
+        let mut failed = Vec::new();
+        for (url, failed_at) in self.members.lock().iter() {
+            if failed_at.is_none_or(|at| at.elapsed() >= self.retry_delay) {
+                usable.push(url.clone());
+            } else {
+                failed.push(url.clone());
+            }
+        }
+
+        let first = self.next_endpoint.fetch_add(1, Ordering::Relaxed) % usable.len().max(1);
+        usable.rotate_left(first);
+        usable.append(&mut failed);
+        usable
+    }
+
     /// Connects to the next member that is reachable.
     async fn connect(&self) -> Option<Stream> {
-        let (mut members, failed): (Vec<_>, Vec<_>) = self
-            .members
-            .lock()
-            .clone()
-            .into_iter()
-            .partition(|(_, failed)| failed.is_none_or(|at| at.elapsed() >= self.retry_delay));
-        let first = self.next_endpoint.fetch_add(1, Ordering::Relaxed) % members.len().max(1);
-        members.rotate_left(first);
-        for (url, _) in members.into_iter().chain(failed) {
+        for url in self.dial_order() {
             let dialed = tokio::time::timeout(DIAL_TIMEOUT, self.dial(&url)).await;
             let dialed = dialed.unwrap_or_else(|elapsed| Err(elapsed.into()));
             if let Some(failed) = self.members.lock().get_mut(&url) {
                 *failed = dialed.is_err().then(Instant::now);
             }
+
             match dialed {
                 Ok(stream) => return Some(stream),
                 Err(error) => {
@@ -257,12 +284,15 @@ impl Proxy {
 
     async fn dial(&self, url: &ServiceUrl) -> io::Result<Stream> {
         let socket = TcpStream::connect((url.host.as_str(), url.port)).await?;
+
         // `is_own` alone would refuse remote members on a machine that may bind foreign addresses.
         let local = socket.local_addr()?;
         let target = socket.peer_addr()?;
-        if (local.ip() == target.ip() || target.ip().is_loopback()) && is_own(self.own, target) {
+        let is_this_machine = local.ip() == target.ip() || target.ip().is_loopback();
+        if is_this_machine && is_own(self.own, target) {
             return Err(io::Error::other("endpoint is this proxy, name a member in --endpoints"));
         }
+
         enable_keepalive(&socket)?;
         if url.is_secure() { self.connector.connect(socket, &url.host).await } else { Stream::plain(socket) }
     }
@@ -270,13 +300,18 @@ impl Proxy {
 
 /// Returns whether a connection to `target` reaches the listener at `own`.
 fn is_own(own: Option<SocketAddr>, target: SocketAddr) -> bool {
+    let Some(own) = own else { return false };
+    if own.port() != target.port() {
+        return false;
+    }
+
     let ip = target.ip().to_canonical();
-    // Only an address of this machine can be bound.
-    let is_local = || std::net::UdpSocket::bind((ip, 0)).is_ok();
-    own.is_some_and(|own| {
-        own.port() == target.port()
-            && (own.ip() == ip || ip.is_unspecified() || own.ip().is_unspecified() && is_local())
-    })
+    if own.ip() == ip || ip.is_unspecified() {
+        return true;
+    }
+
+    // A listener on all addresses has each address of this machine, and only those can be bound.
+    own.ip().is_unspecified() && std::net::UdpSocket::bind((ip, 0)).is_ok()
 }
 
 /// Returns the client URLs to forward to. Only the configured `schemes` count, so that a sync never turns TLS off.

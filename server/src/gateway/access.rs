@@ -15,6 +15,8 @@ use crate::wire::{ResponseBody, plain_text};
 
 /// Value that allows every origin or host.
 const ANY: &str = "*";
+/// Most characters of a host or an origin in a warning.
+const SHOWN_CHARS_MAX: usize = 255;
 
 static WARNINGS: LogThrottle = LogThrottle::new(1, Duration::from_secs(1));
 
@@ -72,18 +74,20 @@ impl AccessRules {
         if is_grpc && !request.headers().contains_key(header::ORIGIN) {
             return None;
         }
+
         let host = without_port(authority(request));
         if !self.accepts_host(host, security) {
             if let Some(suppressed) = WARNINGS.admit() {
-                let host = format!("{host:.255}");
+                let host = format!("{host:.SHOWN_CHARS_MAX$}");
                 tracing::warn!(host, suppressed, "rejecting HTTP request to prevent DNS rebinding attacks");
             }
             return Some(plain_text(StatusCode::MISDIRECTED_REQUEST, unrecognized(host)));
         }
+
         if self.accepts_page(request, security) {
             return None;
         }
-        let origin = format!("{:.255}", text_of(request.headers(), "origin").unwrap_or(""));
+        let origin = format!("{:.SHOWN_CHARS_MAX$}", text_of(request.headers(), "origin").unwrap_or(""));
         if let Some(suppressed) = WARNINGS.admit() {
             tracing::warn!(
                 origin,
@@ -100,10 +104,12 @@ impl AccessRules {
         if security.tls || allows(&self.hosts, host) {
             return true;
         }
+
         // As in etcd, the list does not restrict Prometheus, which may scrape this machine under any name.
         let has_default_rule = self.hosts.is_empty() || security.metrics_only;
         // A name without a dot cannot be registered in the public DNS.
-        has_default_rule && (!security.loopback || !host.contains('.') || self.is_own_name(host))
+        let is_local_name = || !host.contains('.') || self.is_own_name(host);
+        has_default_rule && (!security.loopback || is_local_name())
     }
 
     fn accepts_page<B>(&self, request: &Request<B>, security: Security) -> bool {
@@ -115,10 +121,14 @@ impl AccessRules {
                 || text_of(headers, "sec-fetch-dest") == Some("document")
                 || allows(&self.origins, ANY);
         };
+
         let authority = authority(request);
         // A proxy may have ended TLS, so `https` also fits a plain connection.
-        let page =
-            origin.strip_prefix("https://").or(origin.strip_prefix("http://").filter(|_| !security.tls));
+        let page = match origin.split_once("://") {
+            Some(("https", page)) => Some(page),
+            Some(("http", page)) if !security.tls => Some(page),
+            _ => None,
+        };
         // After DNS rebinding, a foreign page has the same origin as its requests. Only the name shows the difference.
         // TLS is no proof either: the user may have accepted a warning about the certificate.
         let is_own = page.is_some_and(|page| page.eq_ignore_ascii_case(authority))
@@ -148,6 +158,7 @@ impl AccessRules {
                         expected\n";
             return Err(Box::new(plain_text(StatusCode::BAD_REQUEST, text.into())));
         }
+
         let origin = self.allowed_origin(request.headers());
         if *request.method() == Method::OPTIONS {
             return Err(Box::new(origin.add_to(Response::new(ResponseBody::End))));
@@ -168,17 +179,17 @@ impl AccessRules {
 impl AllowedOrigin {
     /// Adds the headers that browsers require.
     pub fn add_to(self, mut response: Response<ResponseBody>) -> Response<ResponseBody> {
-        if let Some(origin) = self.0 {
-            let headers = response.headers_mut();
-            if origin != ANY {
-                headers.append(header::VARY, HeaderValue::from_static("origin"));
-            }
-            let methods = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
-            let names = HeaderValue::from_static("accept, content-type, authorization");
-            headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
-            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-            headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names);
+        let Some(origin) = self.0 else { return response };
+
+        let headers = response.headers_mut();
+        if origin != ANY {
+            headers.append(header::VARY, HeaderValue::from_static("origin"));
         }
+        let methods = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
+        let names = HeaderValue::from_static("accept, content-type, authorization");
+        headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names);
         response
     }
 }
@@ -199,9 +210,13 @@ fn authority<B>(request: &Request<B>) -> &str {
 }
 
 fn without_port(authority: &str) -> &str {
-    let ipv6 = authority.strip_prefix('[').and_then(|rest| rest.split_once(']'));
-    let other = authority.split_once(':').filter(|(_, port)| !port.contains(':'));
-    ipv6.or(other).map_or(authority, |(host, _)| host)
+    if let Some((ipv6, _)) = authority.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+        return ipv6;
+    }
+    match authority.split_once(':') {
+        Some((host, port)) if !port.contains(':') => host,
+        _ => authority,
+    }
 }
 
 fn unrecognized(host: &str) -> String {

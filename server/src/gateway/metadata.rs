@@ -20,6 +20,11 @@ const RESERVED: [&str; 8] = [
     "te",
     "user-agent",
 ];
+/// The units of a gRPC timeout up to minutes, the finest first, with their lengths in nanoseconds.
+const TIMEOUT_UNITS: [(&str, u128); 5] =
+    [("n", 1), ("u", 1_000), ("m", 1_000_000), ("S", 1_000_000_000), ("M", 60_000_000_000)];
+/// gRPC allows up to eight digits in a timeout.
+const TIMEOUT_AMOUNT_MAX: u128 = 99_999_999;
 
 /// Returns the metadata that the client sends with a call.
 pub fn metadata(headers: &HeaderMap) -> HeaderMap {
@@ -28,6 +33,7 @@ pub fn metadata(headers: &HeaderMap) -> HeaderMap {
         if name == header::AUTHORIZATION {
             metadata.append(name, value.clone());
         }
+
         let Some(key) = name.as_str().strip_prefix(PREFIX) else { continue };
         // Drop `grpcgateway-*` too. etcd marks gateway calls with those keys, but this server needs no mark.
         if RESERVED.contains(&key) || key.starts_with("grpcgateway-") {
@@ -52,20 +58,28 @@ pub fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let text = String::from_utf8_lossy(value.as_bytes());
     let invalid = || Status::invalid_argument(format!("invalid grpc-timeout: {text}"));
     let (amount, unit) = split_timeout(&text).ok_or_else(invalid)?;
-    let nanos = amount.parse::<i64>().map_err(|_| invalid())?.saturating_mul(unit.as_nanos() as i64);
+    let amount = amount.parse::<i64>().map_err(|_| invalid())?;
+
     // Zero means no limit. A negative timeout has already expired.
-    Ok((nanos != 0).then(|| Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))))
+    let nanos = amount.saturating_mul(unit.as_nanos() as i64);
+    if nanos == 0 {
+        return Ok(None);
+    }
+    Ok(Some(Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))))
 }
 
-/// Sets the timeout of a gRPC call. gRPC allows up to eight digits, so a long timeout is rounded up to a coarser unit.
+/// Sets the timeout of a gRPC call. A long timeout is rounded up to a coarser unit.
+///
+/// A timeout too large for any unit is longer than the member will run, so none is set.
 pub fn set_timeout(metadata: &mut HeaderMap, timeout: Duration) {
-    let nanos = timeout.as_nanos();
-    let units = [("n", 1), ("u", 1_000), ("m", 1_000_000), ("S", 1_000_000_000), ("M", 60_000_000_000)];
-    let mut amounts = units.iter().map(|(unit, unit_nanos)| (unit, nanos.div_ceil(*unit_nanos)));
-    // A timeout too large for any unit is longer than the member will run, so none is set.
-    let Some((unit, amount)) = amounts.find(|(_, amount)| *amount < 100_000_000) else { return };
-    let text = format!("{amount}{unit}");
-    metadata.insert(GRPC_TIMEOUT, HeaderValue::from_str(&text).expect("digits and a letter"));
+    for (unit, unit_nanos) in TIMEOUT_UNITS {
+        let amount = timeout.as_nanos().div_ceil(unit_nanos);
+        if amount <= TIMEOUT_AMOUNT_MAX {
+            let text = format!("{amount}{unit}");
+            metadata.insert(GRPC_TIMEOUT, HeaderValue::from_str(&text).expect("digits and a letter"));
+            return;
+        }
+    }
 }
 
 #[cfg(test)]

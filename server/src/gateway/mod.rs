@@ -47,13 +47,17 @@ pub fn open(
     if head.method != http::Method::POST {
         return Err(refused(Status::unimplemented("Method Not Allowed")));
     }
+
     let timeout = metadata::timeout(&head.headers).map_err(refused)?;
     let mut metadata = metadata::metadata(&head.headers);
     let mut deadline = None;
     if let Some(timeout) = timeout {
         metadata::set_timeout(&mut metadata, timeout);
-        deadline = Instant::now().checked_add(timeout).filter(|_| method.server_streams());
+        if method.server_streams() {
+            deadline = Instant::now().checked_add(timeout);
+        }
     }
+
     let mut request = Request::new(JsonRequest::new(body, method, limit));
     *request.method_mut() = http::Method::POST;
     *request.uri_mut() = Uri::from_static(method.path());
@@ -67,8 +71,10 @@ impl GatewayCall {
     pub async fn close(self, response: Response<ResponseBody>) -> Response<ResponseBody> {
         let code = initial_code(&response);
         let response = response::convert(response, self.method, self.deadline).await;
+
         // A watch or keepalive stream counts as active until its body is dropped.
-        if !(self.method.client_streams() && matches!(response.body(), ResponseBody::Json(_))) {
+        let stays_active = self.method.client_streams() && matches!(response.body(), ResponseBody::Json(_));
+        if !stays_active {
             RequestContext::with(|call| call.end(code));
         }
         response

@@ -59,8 +59,12 @@ impl JsonRequest {
 
     /// Returns the numbers of frames and bytes read so far, and the size of the largest buffered value.
     pub fn progress(&self) -> (usize, usize, usize) {
-        let kept = self.only.iter().flatten().map(Bytes::len).sum::<usize>();
-        (self.read_frames, self.read_bytes, self.text_bytes.max(self.values.begun.len() + kept))
+        let kept = match &self.only {
+            Some(Ok(text)) => text.len(),
+            _ => 0,
+        };
+        let buffered = self.text_bytes.max(self.values.begun.len() + kept);
+        (self.read_frames, self.read_bytes, buffered)
     }
 
     /// Returns whether this is a client-streaming call or a WebSocket, where the client is allowed to idle
@@ -70,12 +74,12 @@ impl JsonRequest {
     }
 
     fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, BoxError>> {
-        self.body.poll_data(cx).map_ok(|data| {
-            data.inspect(|data| {
-                self.read_frames += 1;
-                self.read_bytes += data.len();
-            })
-        })
+        let data = ready!(self.body.poll_data(cx))?;
+        if let Some(data) = &data {
+            self.read_frames += 1;
+            self.read_bytes += data.len();
+        }
+        Poll::Ready(Ok(data))
     }
 
     /// Converts the first JSON value to the call's only message. As in etcd, the rest of the body is read and
@@ -95,6 +99,7 @@ impl JsonRequest {
                 None => Some(self.values.last()),
             };
         }
+
         let text = self.only.take().transpose()?;
         self.convert(text, cx).map(Result::transpose).map_err(BoxError::from)
     }
@@ -108,6 +113,7 @@ impl JsonRequest {
                 Ok(text) => ready!(self.convert(text, cx)),
                 Err(status) => Err(status),
             };
+
             match message {
                 Ok(Some(message)) => return Poll::Ready(Some(Ok(message))),
                 Ok(None) => match ready!(self.poll_data(cx))? {
@@ -176,7 +182,7 @@ impl Body for JsonRequest {
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = self.get_mut();
         let message = if this.method.client_streams() { this.poll_next(cx) } else { this.poll_only(cx) };
-        message.map(|message| message.map(|message| message.map(Frame::data)))
+        message.map_ok(Frame::data)
     }
 }
 
@@ -206,17 +212,20 @@ impl Values {
         if self.input.is_empty() {
             return Ok(None);
         }
+
         let length = self.scanner.scan(&self.input).map_err(Status::invalid_argument)?;
         let part = self.input.split_to(length.unwrap_or(self.input.len()));
         let total = self.begun.len() + part.len();
         if total > self.limit {
             return Err(too_large(total, self.limit / TEXT_PER_BYTE));
         }
-        if length.is_some() && self.begun.is_empty() {
+
+        let is_complete = length.is_some();
+        if is_complete && self.begun.is_empty() {
             return Ok(Some(part));
         }
         self.begun.extend_from_slice(&part);
-        Ok(length.map(|_| self.begun.split().freeze()))
+        if is_complete { Ok(Some(self.begun.split().freeze())) } else { Ok(None) }
     }
 
     /// Called at the end of the body. Returns the final buffered value, or empty bytes if there is none.

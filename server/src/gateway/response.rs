@@ -34,6 +34,7 @@ pub async fn convert(
     if let Some(status) = Status::from_header_map(response.headers()) {
         return first_error(&status, method);
     }
+
     let (mut head, source) = response.into_parts();
     let mut body = JsonResponse::new(source, method, deadline);
     let first = match std::future::poll_fn(|cx| body.poll_part(cx)).await {
@@ -42,12 +43,12 @@ pub async fn convert(
         Some(Err(status)) => return first_error(&status, method),
         Some(Ok(part)) => part,
     };
-    let body = match body.ended {
-        true => ResponseBody::Plain(first),
-        false => {
-            body.first = Some(first);
-            ResponseBody::Json(Box::pin(body))
-        }
+
+    let body = if body.ended {
+        ResponseBody::Plain(first)
+    } else {
+        body.first = Some(first);
+        ResponseBody::Json(Box::pin(body))
     };
     head.headers.clear();
     head.headers.insert(header::CONTENT_TYPE, JSON);
@@ -111,6 +112,16 @@ fn http_status(code: Code) -> StatusCode {
     }
 }
 
+/// Returns the capacity to reserve for the JSON of a message of `length` bytes.
+fn estimated_json_bytes(length: usize) -> usize {
+    const FIXED_BYTES: usize = 128;
+
+    let if_small = PART_BYTES.min(FIXED_BYTES + length * 2);
+    // Large messages consist mostly of keys and values, which base64 makes a third longer.
+    let if_large = length + length / 2;
+    if_small.max(if_large)
+}
+
 /// Body of a gRPC response as JSON. The messages of a stream are one line each.
 struct JsonResponse {
     source: ResponseBody,
@@ -153,6 +164,7 @@ impl JsonResponse {
             if self.ended {
                 return Poll::Ready(None);
             }
+
             let wire_bytes = self.wire.len();
             let part = self.convert()?;
             if self.wire.is_empty() {
@@ -165,12 +177,14 @@ impl JsonResponse {
             if !part.is_empty() {
                 return Poll::Ready(Some(Ok(part.into())));
             }
+
             if let Some(deadline) = &mut self.deadline
                 && deadline.as_mut().poll(cx).is_ready()
             {
                 self.ended = true;
                 return Poll::Ready(Some(Err(Status::deadline_exceeded("context deadline exceeded"))));
             }
+
             match ready!(Pin::new(&mut self.source).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) if self.wire.is_empty() => self.wire = data,
@@ -178,7 +192,10 @@ impl JsonResponse {
                     Err(frame) => {
                         self.ended = true;
                         let status = frame.into_trailers().ok().and_then(|map| Status::from_header_map(&map));
-                        return Poll::Ready(status.filter(|status| status.code() != Code::Ok).map(Err));
+                        return match status {
+                            Some(status) if status.code() != Code::Ok => Poll::Ready(Some(Err(status))),
+                            _ => Poll::Ready(None),
+                        };
                     }
                 },
                 Some(Err(status)) => {
@@ -192,24 +209,25 @@ impl JsonResponse {
 
     /// Converts the bytes received so far, up to the end of the message or the size limit of a chunk.
     fn convert(&mut self) -> Result<Vec<u8>, Status> {
-        let mut out = Vec::new();
         // With whole lines, clients that never read would make memory grow faster than they can be closed.
         let is_whole = self.method.server_streams() && self.client.has_member_capacity();
         let limit = if is_whole { LINE_BYTES_MAX } else { PART_BYTES };
+
+        let mut out = Vec::new();
         while out.len() < limit {
             let Some(message) = &mut self.message else {
                 let [_flag, a, b, c, d, ..] = self.wire[..] else { break };
                 let length = u32::from_be_bytes([a, b, c, d]) as usize;
                 self.wire.advance(PREFIX_BYTES);
-                // Large messages consist mostly of keys and values, which base64 makes a third longer.
-                let estimate = PART_BYTES.min(128 + length * 2).max(length + length / 2);
-                out.reserve(limit.min(estimate));
+
+                out.reserve(limit.min(estimated_json_bytes(length)));
                 if self.method.server_streams() {
                     out.extend_from_slice(b"{\"result\":");
                 }
                 self.message = Some(Encoder::begin(signature(self.method).response, length, &mut out));
                 continue;
             };
+
             match message.step(&mut self.wire, &mut out)? {
                 Step::Continue => {}
                 Step::Incomplete => break,
@@ -231,10 +249,8 @@ impl JsonResponse {
     /// connection is closed before the body is complete.
     fn fail(&mut self, status: Status) -> Result<Frame<Bytes>, Status> {
         self.ended = true;
-        match self.method.server_streams() && self.message.is_none() {
-            true => Ok(Frame::data(error_line(&status))),
-            false => Err(status),
-        }
+        let is_between_lines = self.method.server_streams() && self.message.is_none();
+        if is_between_lines { Ok(Frame::data(error_line(&status))) } else { Err(status) }
     }
 }
 
@@ -247,7 +263,12 @@ impl Body for JsonResponse {
         if let Some(first) = this.first.take() {
             return Poll::Ready(Some(Ok(Frame::data(first))));
         }
-        let part = ready!(this.poll_part(cx));
-        Poll::Ready(part.map(|part| part.map(Frame::data).or_else(|status| this.fail(status))))
+
+        let frame = match ready!(this.poll_part(cx)) {
+            Some(Ok(part)) => Some(Ok(Frame::data(part))),
+            Some(Err(status)) => Some(this.fail(status)),
+            None => None,
+        };
+        Poll::Ready(frame)
     }
 }

@@ -3,6 +3,8 @@
 //! [`accept`] upgrades an HTTP request, and the connection then serves the WebSocket. As in etcd, the auth token is the
 //! only metadata forwarded to the gRPC call. Clients send it as `Sec-WebSocket-Protocol: Bearer, <token>`.
 
+use std::time::Duration;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -24,6 +26,11 @@ use crate::wire::{ResponseBody, plain_text};
 
 /// Appended to the client's key in the response to its handshake (RFC 6455, section 1.3).
 const HANDSHAKE_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+/// The version of the protocol in RFC 6455.
+const VERSION: &str = "13";
+const READ_BUFFER_BYTES: usize = 8 << 10;
+/// Pause after each ping, because the WebSocket library buffers its pong replies without limit.
+const PING_PAUSE: Duration = Duration::from_millis(100);
 
 /// An accepted WebSocket whose HTTP connection has not been upgraded yet.
 pub struct WebSocket {
@@ -49,30 +56,37 @@ pub fn accept(
     mut request: Request<Incoming>,
 ) -> Result<(Response<ResponseBody>, WebSocket), Box<Response<ResponseBody>>> {
     let headers = request.headers();
-    let known_version = headers.get(header::SEC_WEBSOCKET_VERSION).is_some_and(|version| version == "13");
-    let Some(key) = headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| known_version) else {
-        return Err(Box::new(plain_text(StatusCode::BAD_REQUEST, "Bad Request\n".into())));
+    let is_known_version =
+        headers.get(header::SEC_WEBSOCKET_VERSION).is_some_and(|version| version == VERSION);
+    let key = match headers.get(header::SEC_WEBSOCKET_KEY) {
+        Some(key) if is_known_version => key,
+        _ => return Err(Box::new(plain_text(StatusCode::BAD_REQUEST, "Bad Request\n".into()))),
     };
+
     let hash = Sha1::new().chain_update(key.as_bytes()).chain_update(HANDSHAKE_SUFFIX).finalize();
-    let handle = HeaderValue::from_str(&STANDARD.encode(hash)).expect("base64 is valid in a header");
-    let token = headers.get(header::SEC_WEBSOCKET_PROTOCOL).and_then(|value| value.to_str().ok()).and_then(
-        |protocols| {
-            let (_, token) = protocols.split_once("Bearer,")?;
-            HeaderValue::from_str(&format!("Bearer {}", token.trim())).ok()
-        },
-    );
+    let accepted_key = HeaderValue::from_str(&STANDARD.encode(hash)).expect("base64 is valid in a header");
+    let token = bearer_token(headers);
+
     let mut response = Response::new(ResponseBody::End);
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
     headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
-    headers.insert(header::SEC_WEBSOCKET_ACCEPT, handle);
+    headers.insert(header::SEC_WEBSOCKET_ACCEPT, accepted_key);
     if token.is_some() {
         headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("Bearer"));
     }
+
     let path = request.uri().clone();
     let socket = WebSocket { upgrade: hyper::upgrade::on(&mut request), path, authorization: token };
     Ok((response, socket))
+}
+
+/// Converts the token in the handshake to a value of the header `Authorization`.
+fn bearer_token(headers: &HeaderMap) -> Option<HeaderValue> {
+    let protocols = headers.get(header::SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()?;
+    let (_, token) = protocols.split_once("Bearer,")?;
+    HeaderValue::from_str(&format!("Bearer {}", token.trim())).ok()
 }
 
 impl WebSocket {
@@ -84,12 +98,13 @@ impl WebSocket {
     {
         let Ok(upgraded) = self.upgrade.await else { return };
         let config = WebSocketConfig::default()
-            .read_buffer_size(8 << 10)
+            .read_buffer_size(READ_BUFFER_BYTES)
             .max_message_size(Some(limit))
             .max_frame_size(Some(limit));
         let socket =
             WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
         let (responses, requests) = socket.split();
+
         let (sender, receiver) = mpsc::channel(1);
         let mut request = Request::new(JsonBody::Messages(receiver));
         *request.method_mut() = Method::POST;
@@ -97,6 +112,7 @@ impl WebSocket {
         if let Some(token) = self.authorization {
             request.headers_mut().insert(header::AUTHORIZATION, token);
         }
+
         tokio::select! {
             () = receive(requests, sender) => {}
             () = async { respond(responses, handle(request).await.into_body()).await } => {}
@@ -112,9 +128,8 @@ async fn receive(mut requests: SplitStream<Socket>, sender: mpsc::Sender<Bytes>)
         let data = match message {
             Message::Text(_) | Message::Binary(_) => message.into_data(),
             Message::Close(_) => return,
-            // Throttle pings, because the WebSocket library buffers its pong replies without limit.
             _ => {
-                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+                tokio::time::sleep(PING_PAUSE).await;
                 continue;
             }
         };
@@ -134,13 +149,13 @@ async fn respond(mut responses: SplitSink<Socket, Message>, mut body: ResponseBo
         for part in data.split_inclusive(|byte| *byte == b'\n') {
             charge.raise_to(data.len() + text.len() + part.len());
             text.extend_from_slice(part);
-            if text.pop_if(|byte| *byte == b'\n').is_some()
-                && send(&mut responses, std::mem::take(&mut text)).await.is_err()
-            {
+            let is_complete = text.pop_if(|byte| *byte == b'\n').is_some();
+            if is_complete && send(&mut responses, std::mem::take(&mut text)).await.is_err() {
                 return;
             }
         }
     }
+
     if !text.is_empty() && send(&mut responses, text).await.is_err() {
         return;
     }
