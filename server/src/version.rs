@@ -9,14 +9,18 @@ pub const CLUSTER_VERSION: &str = "3.7.0";
 
 /// Parses the major and minor numbers of a version such as `3.7.0` or `3.7`.
 pub(crate) fn major_minor(version: &str) -> Option<(u64, u64)> {
-    let number = |part: &str| part.bytes().all(|b| b.is_ascii_digit()).then(|| part.parse().ok())?;
     let release = version.split(['-', '+']).next()?;
-    let parts: Vec<&str> = release.split('.').collect();
-    match parts.as_slice() {
-        [major, minor] => Some((number(major)?, number(minor)?)),
-        [major, minor, patch] => number(patch).and(Some((number(major)?, number(minor)?))),
+    let numbers: Vec<u64> = release.split('.').map(number).collect::<Option<_>>()?;
+    match numbers[..] {
+        [major, minor] | [major, minor, _] => Some((major, minor)),
         _ => None,
     }
+}
+
+/// Parses digits without a sign.
+fn number(text: &str) -> Option<u64> {
+    let has_only_digits = text.bytes().all(|byte| byte.is_ascii_digit());
+    if has_only_digits { text.parse().ok() } else { None }
 }
 
 #[cfg(test)]

@@ -43,8 +43,9 @@ impl HealthMetrics {
 
     /// Records the result of one `/livez` or `/readyz` check.
     pub fn checked(&self, endpoint: &str, name: &str, success: bool) {
-        let Some(check) = CHECKS.iter().position(|check| *check == (endpoint, name)) else { return };
-        let check = &self.checks[check];
+        let Some(index) = CHECKS.iter().position(|check| *check == (endpoint, name)) else { return };
+
+        let check = &self.checks[index];
         if success {
             check.successes.increment()
         } else {

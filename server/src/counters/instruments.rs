@@ -6,6 +6,9 @@ use std::time::{Duration, Instant};
 
 use folkmoot_core::command::Kind;
 
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
+const NANOS_PER_MILLISECOND: u64 = 1_000_000;
+
 /// A number that only grows.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
@@ -95,12 +98,12 @@ pub struct Histogram {
 impl Histogram {
     /// Creates a histogram exported in seconds. It has `buckets` bounds, starting at `first` and doubling.
     pub fn in_seconds(first: Duration, buckets: usize) -> Self {
-        Self::new(doubling(nanos(first), buckets), 1_000_000_000)
+        Self::new(doubling(nanos(first), buckets), NANOS_PER_SECOND)
     }
 
     /// Creates a histogram exported in milliseconds. It has `buckets` bounds, starting at `first` and doubling.
     pub fn in_milliseconds(first: Duration, buckets: usize) -> Self {
-        Self::new(doubling(nanos(first), buckets), 1_000_000)
+        Self::new(doubling(nanos(first), buckets), NANOS_PER_MILLISECOND)
     }
 
     /// Creates a unitless histogram. It has `buckets` bounds, starting at `first` and doubling.
@@ -110,7 +113,7 @@ impl Histogram {
 
     /// Creates a histogram exported in seconds. `bounds` must be in nanoseconds and in ascending order.
     pub fn with_bounds(bounds: &'static [u64]) -> Self {
-        Self::new(bounds.to_vec(), 1_000_000_000)
+        Self::new(bounds.to_vec(), NANOS_PER_SECOND)
     }
 
     fn new(bounds: Vec<u64>, per_unit: u64) -> Self {
@@ -273,9 +276,9 @@ impl Stages {
     /// Returns the part of `total` that no stage accounts for. This is mostly time spent waiting for a permit or a
     /// thread.
     pub fn queue(&self, total: Duration) -> Duration {
-        total.saturating_sub(
-            self.receive + self.log + self.sync + self.apply + self.quorum + self.read + self.send,
-        )
+        let accounted =
+            self.receive + self.log + self.sync + self.apply + self.quorum + self.read + self.send;
+        total.saturating_sub(accounted)
     }
 }
 
@@ -295,9 +298,13 @@ impl Default for BusyClock {
 }
 
 impl BusyClock {
+    /// The bit of `state` that is set while the clock runs.
+    const RUNNING: i64 = 1;
+
     /// Starts the clock at `now`.
     pub fn start(&self, now: Instant) {
-        self.state.store((self.nanos(now) - self.age(now)) << 1 | 1, Ordering::Relaxed);
+        let offset = self.nanos(now) - self.age(now);
+        self.state.store((offset << 1) | Self::RUNNING, Ordering::Relaxed);
     }
 
     /// Stops the clock at `now`.
@@ -307,13 +314,15 @@ impl BusyClock {
 
     /// Returns whether the clock runs.
     pub fn is_running(&self) -> bool {
-        self.state.load(Ordering::Relaxed) & 1 == 1
+        self.state.load(Ordering::Relaxed) & Self::RUNNING != 0
     }
 
     /// Returns the reading at `now`.
     pub fn nanos(&self, now: Instant) -> i64 {
         let state = self.state.load(Ordering::Relaxed);
-        (state >> 1) + if state & 1 == 1 { self.age(now) } else { 0 }
+        let stored = state >> 1;
+        let is_running = state & Self::RUNNING != 0;
+        if is_running { stored + self.age(now) } else { stored }
     }
 
     fn age(&self, now: Instant) -> i64 {

@@ -172,8 +172,15 @@ pub struct ApplyTimer {
     metrics: Arc<Metrics>,
     warning: Duration,
     start: Instant,
-    /// Kind and success of the commands in the current entry, run-length encoded.
-    commands: Vec<((Kind, bool), u64)>,
+    /// The commands of the current entry, run-length encoded.
+    commands: Vec<CommandRun>,
+}
+
+/// Consecutive commands with the same kind and success.
+struct CommandRun {
+    kind: Kind,
+    success: bool,
+    count: u64,
 }
 
 impl ApplyTimer {
@@ -193,26 +200,29 @@ impl ApplyObserver for ApplyTimer {
         if let Ok(Reply::LeaseGrant { ttl, .. }) = result {
             self.metrics.core.lease_ttls.add(u64::try_from(*ttl).unwrap_or(0), 1);
         }
+
         // As in etcd, compacting an already compacted revision does not count as a failure.
-        let command = (kind, matches!(result, Ok(_) | Err(Error::Compacted)));
+        let success = matches!(result, Ok(_) | Err(Error::Compacted));
         match self.commands.last_mut() {
-            Some((last, count)) if *last == command => *count += 1,
-            _ => self.commands.push((command, 1)),
+            Some(last) if last.kind == kind && last.success == success => last.count += 1,
+            _ => self.commands.push(CommandRun { kind, success, count: 1 }),
         }
     }
 
     fn applied(&mut self, index: LogIndex) {
         let now = Instant::now();
         self.metrics.core.applying.stop(now);
-        let count: u64 = self.commands.iter().map(|(_, count)| count).sum();
-        let Some(((first, _), _)) = self.commands.first().copied() else { return };
+
+        let Some(first) = self.commands.first().map(|run| run.kind) else { return };
+        let count: u64 = self.commands.iter().map(|run| run.count).sum();
         let took = now - self.start;
         let each = took / u32::try_from(count).unwrap_or(u32::MAX);
-        for ((kind, success), count) in self.commands.drain(..) {
+        for CommandRun { kind, success, count } in self.commands.drain(..) {
             if let Some(histogram) = self.metrics.core.applies.of(Operation::Command(kind), success) {
                 histogram.observe_many(each, count);
             }
         }
+
         if took >= self.warning {
             self.metrics.core.slow_applies.increment();
             tracing::warn!(

@@ -26,8 +26,10 @@ impl NextStart {
             Ok(()) => self.failed.lock().remove(setting),
             Err(_) => self.failed.lock().insert(setting),
         };
+        if !has_changed {
+            return;
+        }
         match result {
-            _ if !has_changed => {}
             Ok(()) => tracing::info!(setting, "a setting is usable again"),
             Err(error) => {
                 tracing::warn!(setting, error, "the next start would fail, repair this before a restart")

@@ -70,6 +70,7 @@ impl PeerMetrics {
             self.snapshots_not_sent.increment();
             return;
         }
+
         self.snapshots_sent.increment();
         if let Some(start) = self.sending_since.lock().take() {
             self.snapshot_durations.observe(start.elapsed());

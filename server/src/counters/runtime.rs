@@ -71,15 +71,15 @@ impl RuntimeMetrics {
     /// Returns call counts by call type and client API version. Anything other than an etcd version is reported as
     /// `unknown`, so that clients cannot create arbitrary label values.
     pub fn client_requests(&self) -> impl Iterator<Item = (&'static str, String, u64)> {
-        let of_type = |(name, counts): (&'static str, &[Counter; CLIENT_MINORS + 1])| {
-            let version = |minor: usize| match minor {
-                CLIENT_MINORS => "unknown".to_owned(),
-                minor => format!("3.{minor}"),
-            };
-            let counts = counts.iter().map(Counter::get).enumerate();
-            counts.map(move |(minor, count)| (name, version(minor), count)).collect::<Vec<_>>()
-        };
-        ["unary", "stream"].into_iter().zip(&self.clients).flat_map(of_type)
+        let mut requests = Vec::new();
+        for (call_type, counts) in ["unary", "stream"].into_iter().zip(&self.clients) {
+            for (minor, count) in counts.iter().enumerate() {
+                let version =
+                    if minor == CLIENT_MINORS { "unknown".to_owned() } else { format!("3.{minor}") };
+                requests.push((call_type, version, count.get()));
+            }
+        }
+        requests.into_iter()
     }
 
     /// Measures a read request.
@@ -117,6 +117,7 @@ impl RuntimeMetrics {
     }
 }
 
+/// Returns the minor number of the versions `3.0` to `3.15`, and [`CLIENT_MINORS`] for all others.
 fn client_minor(version: Option<&HeaderValue>) -> usize {
     let minor = version.and_then(|version| version.as_bytes().strip_prefix(b"3."));
     match minor {
@@ -158,7 +159,8 @@ pub struct Proposal<'a> {
 impl Proposal<'_> {
     /// Records the result: success, or an error from the state machine.
     pub fn answered(mut self, success: bool) {
-        (self.is_answered, self.request.success) = (true, success);
+        self.is_answered = true;
+        self.request.success = success;
     }
 }
 

@@ -22,6 +22,8 @@ use crate::config::Tracing;
 
 /// How long to wait for the remaining spans to be exported when the member stops.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// The sampling rate counts the sampled requests among this many.
+const SAMPLING_RATE_BASE: f64 = 1e6;
 
 /// Names of the gRPC statuses by number, as the gRPC specification spells them.
 const STATUS_NAMES: [&str; 17] = [
@@ -70,12 +72,13 @@ impl Traces {
                 .with_endpoint(format!("http://{}", config.address))
                 .build()?
         };
+
         let instance = Some(&config.instance_id).filter(|id| !id.is_empty());
         let resource = Resource::builder()
             .with_service_name(config.service_name.clone())
             .with_attributes(instance.map(|id| KeyValue::new("service.instance.id", id.clone())))
             .build();
-        let share = Sampler::TraceIdRatioBased(f64::from(config.sampling_rate) / 1e6);
+        let share = Sampler::TraceIdRatioBased(f64::from(config.sampling_rate) / SAMPLING_RATE_BASE);
         let provider = SdkTracerProvider::builder()
             .with_batch_exporter(exporter)
             .with_sampler(Sampler::ParentBased(Box::new(share)))
@@ -120,16 +123,10 @@ impl RequestSpan {
     pub fn end(mut self, code: Code, peer: Option<SocketAddr>, stages: &Stages, total: Duration) {
         let name = STATUS_NAMES[code as usize];
         self.0.set_attribute(KeyValue::new("rpc.response.status_code", name));
-        // OpenTelemetry's conventions treat all other statuses as client errors, which do not mark the span as failed.
-        if let Code::Unknown
-        | Code::DeadlineExceeded
-        | Code::Unimplemented
-        | Code::Internal
-        | Code::Unavailable
-        | Code::DataLoss = code
-        {
+        if is_server_error(code) {
             self.0.set_status(Status::error(name));
         }
+
         self.0.set_attributes(peer.map(|peer| KeyValue::new("client.address", peer.ip().to_string())));
         let times = [
             ("folkmoot.receive.duration", stages.receive),
@@ -144,6 +141,19 @@ impl RequestSpan {
         self.0.set_attributes(times.map(|(name, time)| KeyValue::new(name, time.as_secs_f64())));
         self.0.end();
     }
+}
+
+/// OpenTelemetry's conventions treat all other statuses as client errors, which do not mark a span as failed.
+fn is_server_error(code: Code) -> bool {
+    matches!(
+        code,
+        Code::Unknown
+            | Code::DeadlineExceeded
+            | Code::Unimplemented
+            | Code::Internal
+            | Code::Unavailable
+            | Code::DataLoss
+    )
 }
 
 struct Headers<'a>(&'a HeaderMap);

@@ -19,6 +19,8 @@ use super::timestamp;
 use crate::config::LogRotation;
 
 const COMPRESSED: &str = ".gz";
+/// The form of the time in the name of an old file. Each `0` stands for a digit.
+const TIME_FORM: &str = "0000-00-00T00-00-00.000";
 /// Mode of new files. As in etcd, only their owner can read them.
 const MODE: u32 = 0o600;
 
@@ -54,15 +56,17 @@ impl RotatedFile {
     /// As [`Self::open`].
     pub fn open_with(path: &Path, rotation: LogRotation, on_expiry: OnExpiry) -> io::Result<Self> {
         let current = Mutex::new(ActiveFile::open(path)?);
+
         let (rotated, wake) = sync_channel(1);
-        let dir = path.to_owned();
+        let log_path = path.to_owned();
         let rules = rotation.clone();
         std::thread::Builder::new().name("log-files".into()).spawn(move || {
             for () in wake {
                 // Ignore errors: the cleanup runs again after the next rotation.
-                let _ = clean_up(&dir, &rules, on_expiry);
+                let _ = clean_up(&log_path, &rules, on_expiry);
             }
         })?;
+
         let file = Self { path: path.to_owned(), rotation, current, rotated };
         file.wake();
         Ok(file)
@@ -82,6 +86,7 @@ impl RotatedFile {
                 self.wake();
             }
         }
+
         current.file.write_all(line)?;
         current.bytes += bytes;
         Ok(())
@@ -94,6 +99,7 @@ impl RotatedFile {
             now += Duration::from_millis(1);
             old = old_path(&self.path, now, self.rotation.local_time);
         }
+
         fs::rename(&self.path, old)?;
         ActiveFile::open(&self.path)
     }
@@ -125,8 +131,9 @@ fn old_path(path: &Path, now: SystemTime, local_time: bool) -> PathBuf {
     let offset = if local_time { local_offset(now) } else { 0 };
     let shift = Duration::from_secs(offset.unsigned_abs());
     let shown = if offset < 0 { now - shift } else { now + shift };
+
     // Truncate the timestamp to milliseconds.
-    let time = timestamp(shown)[..23].replace(':', "-");
+    let time = timestamp(shown)[..TIME_FORM.len()].replace(':', "-");
     let (stem, suffix) = stem_and_suffix(path);
     path.with_file_name(format!("{stem}-{time}{suffix}"))
 }
@@ -150,6 +157,7 @@ fn old_files(path: &Path) -> io::Result<Vec<PathBuf>> {
         let time = name.strip_suffix(&suffix).and_then(|name| name.strip_prefix(&stem)?.strip_prefix('-'));
         time.is_some_and(is_time)
     };
+
     let dir = match path.parent() {
         Some(dir) if dir != Path::new("") => dir,
         _ => Path::new("."),
@@ -162,9 +170,8 @@ fn old_files(path: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Returns whether `text` is a timestamp in the format of [`old_path`]. Files without one are never removed.
 fn is_time(text: &str) -> bool {
-    let form = "0000-00-00T00-00-00.000";
     let fits = |(byte, form): (u8, u8)| if form == b'0' { byte.is_ascii_digit() } else { byte == form };
-    text.len() == form.len() && text.bytes().zip(form.bytes()).all(fits)
+    text.len() == TIME_FORM.len() && text.bytes().zip(TIME_FORM.bytes()).all(fits)
 }
 
 /// Removes old files beyond the limits, and compresses the others if compression is enabled.
@@ -173,8 +180,7 @@ fn clean_up(path: &Path, rotation: &LogRotation, on_expiry: OnExpiry) -> io::Res
     let mut uncompressed = Vec::new();
     let kept = rotation.max_backups.unwrap_or(usize::MAX);
     for (index, file) in old_files(path)?.into_iter().enumerate() {
-        let age = || file.metadata().ok()?.modified().ok()?.elapsed().ok();
-        let is_too_old = rotation.max_age.is_some_and(|max| age().is_some_and(|age| age > max));
+        let is_too_old = rotation.max_age.is_some_and(|max| age_of(&file).is_some_and(|age| age > max));
         if index >= kept || is_too_old {
             expired.push(file);
         } else if rotation.compress && file.extension() != Some(OsStr::new("gz")) {
@@ -188,6 +194,11 @@ fn clean_up(path: &Path, rotation: &LogRotation, on_expiry: OnExpiry) -> io::Res
     }
     expired.iter().try_for_each(fs::remove_file)?;
     uncompressed.iter().try_for_each(|file| compress(file))
+}
+
+fn age_of(file: &Path) -> Option<Duration> {
+    let modified = file.metadata().ok()?.modified().ok()?;
+    modified.elapsed().ok()
 }
 
 fn compress(path: &Path) -> io::Result<()> {

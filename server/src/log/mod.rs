@@ -74,9 +74,11 @@ impl Output {
             name if STREAM_OUTPUTS.contains(&name) => return Ok(Self::Stderr),
             _ => {}
         }
-        let opened = match config.enable_log_rotation {
-            true => RotatedFile::open(Path::new(name), config.log_rotation.clone()).map(Self::Rotated),
-            false => File::options().create(true).append(true).open(name).map(Self::File),
+
+        let opened = if config.enable_log_rotation {
+            RotatedFile::open(Path::new(name), config.log_rotation.clone()).map(Self::Rotated)
+        } else {
+            File::options().create(true).append(true).open(name).map(Self::File)
         };
         opened.map_err(|error| format!("cannot open the log file of --log-outputs: {error}; path={name}"))
     }
@@ -121,16 +123,12 @@ impl<S: Subscriber> Layer<S> for LineLayer {
 fn render(event: &Event<'_>, format: LogFormat, now: SystemTime) -> String {
     let mut fields = Fields::default();
     event.record(&mut fields);
+
     let metadata = event.metadata();
-    let level = match *metadata.level() {
-        Level::ERROR if metadata.target() == FATAL => "fatal",
-        Level::ERROR => "error",
-        Level::WARN => "warn",
-        Level::INFO => "info",
-        _ => "debug",
-    };
+    let level = level_name(metadata);
     let caller = caller(metadata.file().unwrap_or("unknown.rs"), metadata.line().unwrap_or(0));
     let ts = timestamp(now);
+
     match format {
         LogFormat::Json => {
             let mut line = format!(
@@ -148,6 +146,16 @@ fn render(event: &Event<'_>, format: LogFormat, now: SystemTime) -> String {
             let named = Value::Object(fields.named);
             format!("{ts}\t{level}\t{caller}\t{message}\t{named}\n")
         }
+    }
+}
+
+fn level_name(metadata: &Metadata<'_>) -> &'static str {
+    match *metadata.level() {
+        Level::ERROR if metadata.target() == FATAL => "fatal",
+        Level::ERROR => "error",
+        Level::WARN => "warn",
+        Level::INFO => "info",
+        _ => "debug",
     }
 }
 

@@ -33,8 +33,10 @@ impl LogThrottle {
     pub fn admit_if(&self, has_room: impl FnOnce(usize, usize) -> bool) -> Option<u64> {
         let mut state = self.state.lock();
         if state.period_start.is_none_or(|start| start.elapsed() >= self.period) {
-            (state.period_start, state.lines) = (Some(Instant::now()), 0);
+            state.period_start = Some(Instant::now());
+            state.lines = 0;
         }
+
         if !has_room(state.lines, self.lines_max) {
             state.suppressed += 1;
             return None;

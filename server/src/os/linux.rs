@@ -17,6 +17,8 @@ pub const BOOT_CLOCK: ClockId = ClockId::Boottime;
 
 /// Clock ticks per second in `/proc` (`USER_HZ`), which is the same on all current Linux platforms.
 const TICKS_PER_SECOND: f64 = 100.0;
+/// See [`limit_unsent_bytes`].
+const UNSENT_BYTES_MAX: libc::c_int = 256 << 10;
 
 /// Lets the calling thread run only on otherwise idle processors. If that fails, the thread keeps its priority.
 pub fn set_thread_idle() {
@@ -26,12 +28,11 @@ pub fn set_thread_idle() {
 /// Switches the calling thread between the default policy and one in which it preempts no other thread when it wakes. Its
 /// share of the processors stays the same. Does nothing if an operator has chosen a policy for the process.
 pub fn set_batch_policy(is_batch: bool) {
-    let (from, to) = if is_batch {
-        (libc::SCHED_OTHER, libc::SCHED_BATCH)
-    } else {
-        (libc::SCHED_BATCH, libc::SCHED_OTHER)
-    };
-    if policy(0) == from && policy(std::process::id().cast_signed()) == libc::SCHED_OTHER {
+    let from = if is_batch { libc::SCHED_OTHER } else { libc::SCHED_BATCH };
+    let to = if is_batch { libc::SCHED_BATCH } else { libc::SCHED_OTHER };
+
+    let is_process_default = || policy(std::process::id().cast_signed()) == libc::SCHED_OTHER;
+    if policy(0) == from && is_process_default() {
         set_policy(to);
     }
 }
@@ -60,7 +61,7 @@ pub fn abstract_address(name: &[u8]) -> io::Result<SocketAddr> {
 /// Limits the unsent bytes that the kernel buffers for each accepted connection. By default, the kernel would buffer
 /// megabytes for a client that stops reading, outside the server's own limits. Bytes in flight are not limited.
 pub fn limit_unsent_bytes(listener: &TcpListener) {
-    let bytes: libc::c_int = 256 << 10;
+    let bytes = UNSENT_BYTES_MAX;
     let value = (&raw const bytes).cast();
     let size = size_of_val(&bytes) as libc::socklen_t;
     // SAFETY: the socket is open, and `value` points to `size` bytes. If the call fails, the default stays.
@@ -88,10 +89,12 @@ fn usage_below(proc: &Path) -> ProcessUsage {
     let text = |path: &str| fs::read_to_string(proc.join(path)).unwrap_or_default();
     let memory = text("self/status");
     let network = text("self/net/netstat");
+    // Subtract the descriptor that is used to list this directory.
+    let open_files =
+        fs::read_dir(proc.join("self/fd")).map_or(0, |files| (files.count() as u64).saturating_sub(1));
+
     ProcessUsage {
-        // Subtract the descriptor that is used to list this directory.
-        open_files: fs::read_dir(proc.join("self/fd"))
-            .map_or(0, |files| (files.count() as u64).saturating_sub(1)),
+        open_files,
         resident_bytes: memory_bytes(&memory, "VmRSS:"),
         virtual_bytes: memory_bytes(&memory, "VmSize:"),
         started_at: started_at(&text("self/stat"), &text("stat")).unwrap_or(0.0),
@@ -114,11 +117,15 @@ fn memory_bytes(status: &str, name: &str) -> u64 {
 }
 
 fn started_at(own: &str, machine: &str) -> Option<f64> {
-    // The name of the program may contain spaces and parentheses. The start time is the 20th field after it.
+    // Counted from 0, after the name of the program. That name may contain spaces and parentheses.
+    const START_TIME_FIELD: usize = 19;
+
     let (_, fields) = own.rsplit_once(')')?;
-    let ticks = fields.split_whitespace().nth(19)?.parse::<f64>().ok()?;
-    let boot = machine.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse::<f64>().ok()?;
-    Some(boot + ticks / TICKS_PER_SECOND)
+    let ticks_since_boot = fields.split_whitespace().nth(START_TIME_FIELD)?.parse::<f64>().ok()?;
+
+    let boot = machine.lines().find_map(|line| line.strip_prefix("btime "))?;
+    let boot_seconds = boot.trim().parse::<f64>().ok()?;
+    Some(boot_seconds + ticks_since_boot / TICKS_PER_SECOND)
 }
 
 /// Reads a counter from `/proc/self/net/netstat`, where one `IpExt:` line holds the names and the next holds the

@@ -27,9 +27,13 @@ pub fn request_count(method: Method) -> i64 {
 
 /// Returns the number of keys that a range matched or a delete removed.
 pub fn response_count(method: Method, response: &[u8]) -> i64 {
+    // Field numbers in `RangeResponse` and `DeleteRangeResponse`.
+    const COUNT: u32 = 4;
+    const DELETED: u32 = 2;
+
     match method {
-        Method::Range => number_field(response, 4),
-        Method::DeleteRange => number_field(response, 2),
+        Method::Range => number_field(response, COUNT),
+        Method::DeleteRange => number_field(response, DELETED),
         _ => UNKNOWN,
     }
 }
@@ -53,24 +57,30 @@ fn number_field(mut message: &[u8], number: u32) -> i64 {
 pub fn content(method: Method, encoded: &[u8]) -> String {
     let mut text = String::new();
     // An undecodable request has no description.
-    let _ = match method {
-        Method::Put => pb::PutRequest::decode(encoded).map(|put| push_put(&mut text, &put)),
-        Method::Range | Method::RangeStream => {
-            pb::RangeRequest::decode(encoded).map(|range| push_range(&mut text, &range))
-        }
-        Method::DeleteRange => pb::DeleteRangeRequest::decode(encoded)
-            .map(|delete| push_keys(&mut text, &delete.key, &delete.range_end)),
-        Method::Txn => pb::TxnRequest::decode(encoded).map(|txn| push_txn(&mut text, &txn)),
-        _ => Ok(()),
-    };
+    let _ = push_request(&mut text, method, encoded);
     text.trim_end().to_owned()
+}
+
+fn push_request(text: &mut String, method: Method, encoded: &[u8]) -> Result<(), prost::DecodeError> {
+    match method {
+        Method::Put => push_put(text, &pb::PutRequest::decode(encoded)?),
+        Method::Range | Method::RangeStream => push_range(text, &pb::RangeRequest::decode(encoded)?),
+        Method::DeleteRange => {
+            let delete = pb::DeleteRangeRequest::decode(encoded)?;
+            push_keys(text, &delete.key, &delete.range_end);
+        }
+        Method::Txn => push_txn(text, &pb::TxnRequest::decode(encoded)?),
+        _ => {}
+    }
+    Ok(())
 }
 
 fn push_keys(text: &mut String, key: &[u8], range_end: &[u8]) {
     for (name, key) in [("key", key), ("range_end", range_end)] {
         if !key.is_empty() {
+            let shown = key[..key.len().min(KEY_BYTES_MAX)].escape_ascii();
             let cut = if key.len() > KEY_BYTES_MAX { "..." } else { "" };
-            let _ = write!(text, "{name}:\"{}{cut}\" ", key[..key.len().min(KEY_BYTES_MAX)].escape_ascii());
+            let _ = write!(text, "{name}:\"{shown}{cut}\" ");
         }
     }
 }
@@ -96,6 +106,7 @@ fn push_txn(text: &mut String, txn: &pb::TxnRequest) {
             push_keys(text, &compare.key, &compare.range_end);
         }
     }
+
     for (name, ops) in [("success", &txn.success), ("failure", &txn.failure)] {
         let _ = write!(text, "> {name}:<");
         for op in ops {
@@ -103,25 +114,30 @@ fn push_txn(text: &mut String, txn: &pb::TxnRequest) {
                 text.push_str("...");
                 break;
             }
-            match &op.request {
-                Some(Op::RequestPut(put)) => {
-                    text.push_str("put ");
-                    push_put(text, put);
-                }
-                Some(Op::RequestRange(range)) => {
-                    text.push_str("range ");
-                    push_range(text, range);
-                }
-                Some(Op::RequestDeleteRange(delete)) => {
-                    text.push_str("delete_range ");
-                    push_keys(text, &delete.key, &delete.range_end);
-                }
-                Some(Op::RequestTxn(inner)) => push_txn(text, inner),
-                None => {}
+            if let Some(op) = &op.request {
+                push_op(text, op);
             }
         }
     }
     text.push('>');
+}
+
+fn push_op(text: &mut String, op: &Op) {
+    match op {
+        Op::RequestPut(put) => {
+            text.push_str("put ");
+            push_put(text, put);
+        }
+        Op::RequestRange(range) => {
+            text.push_str("range ");
+            push_range(text, range);
+        }
+        Op::RequestDeleteRange(delete) => {
+            text.push_str("delete_range ");
+            push_keys(text, &delete.key, &delete.range_end);
+        }
+        Op::RequestTxn(inner) => push_txn(text, inner),
+    }
 }
 
 #[cfg(test)]

@@ -18,6 +18,10 @@ const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
 /// Bytes of the prefix of a gRPC message: compressed flag and length (gRPC over HTTP/2, "Length-Prefixed-Message").
 pub const PREFIX_BYTES: usize = 5;
+/// The first byte of that prefix, for a message that is not compressed.
+const UNCOMPRESSED: u8 = 0;
+/// Most digits in the header `grpc-timeout`.
+const TIMEOUT_DIGITS_MAX: usize = 8;
 
 /// Responses of a streaming call.
 pub type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -99,6 +103,8 @@ impl Body for ResponseBody {
             },
             _ => {}
         }
+
+        // The other bodies need no polling. Each returns one frame, and leaves what follows it in `self`.
         let frame = match std::mem::replace(&mut *self, Self::End) {
             Self::Message(message) => {
                 *self = Self::OkTrailer;
@@ -158,7 +164,7 @@ impl<M: Message> Received<M> {
 pub fn frame_message(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut buf = BytesMut::with_capacity(PREFIX_BYTES + length);
-    buf.put_u8(0);
+    buf.put_u8(UNCOMPRESSED);
     buf.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
     // A `BytesMut` grows as needed.
     message.encode(&mut buf).expect("the buffer has room");
@@ -237,10 +243,12 @@ impl Messages {
                 data = &data[content..];
                 continue;
             }
+
             let part = (PREFIX_BYTES - self.prefix_bytes).min(data.len());
             self.prefix[self.prefix_bytes..self.prefix_bytes + part].copy_from_slice(&data[..part]);
             self.prefix_bytes += part;
             data = &data[part..];
+
             if self.prefix_bytes == PREFIX_BYTES {
                 let [_, length @ ..] = self.prefix;
                 self.length = u32::from_be_bytes(length) as usize;
@@ -263,19 +271,25 @@ pub const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// Fails unless the header consists of one to eight digits followed by a unit.
 pub fn time_left(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(value) = headers.get(GRPC_TIMEOUT) else { return Ok(None) };
-    let parsed = value.to_str().ok().and_then(parse_timeout);
-    parsed.map(Some).ok_or_else(|| Status::internal(format!("malformed grpc-timeout: {value:?}")))
+    match value.to_str().ok().and_then(parse_timeout) {
+        Some(timeout) => Ok(Some(timeout)),
+        None => Err(Status::internal(format!("malformed grpc-timeout: {value:?}"))),
+    }
 }
 
 fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = split_timeout(text)?;
-    let is_valid = digits.len() <= 8 && digits.bytes().all(|byte| byte.is_ascii_digit());
-    unit.checked_mul(digits.parse().ok().filter(|_| is_valid)?)
+    let is_valid = digits.len() <= TIMEOUT_DIGITS_MAX && digits.bytes().all(|byte| byte.is_ascii_digit());
+    if !is_valid {
+        return None;
+    }
+    unit.checked_mul(digits.parse().ok()?)
 }
 
 /// Splits a timeout into its amount and its unit.
 pub fn split_timeout(text: &str) -> Option<(&str, Duration)> {
-    let (amount, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit_start = text.len().checked_sub(1)?;
+    let (amount, unit) = text.split_at_checked(unit_start)?;
     let unit = match unit {
         "H" => Duration::from_secs(3600),
         "M" => Duration::from_secs(60),

@@ -9,11 +9,14 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 /// The total number of operations, across all branches and nesting levels, is limited to `--max-txn-ops` times this
 /// factor.
 const TOTAL_FACTOR: usize = 64;
+/// Size of an empty operation on the wire.
+const OP_BYTES_MIN: usize = 2;
 
 /// Returns whether an encoded `TxnRequest` has too many conditions and operations. `ops_max` is `--max-txn-ops`.
 pub fn has_too_many_ops(encoded: &[u8], ops_max: usize) -> bool {
-    let total_max = ops_max.saturating_mul(TOTAL_FACTOR);
-    encoded.len() / 2 > total_max && count(encoded, 1, &mut { total_max }).is_none()
+    let mut left = ops_max.saturating_mul(TOTAL_FACTOR);
+    let may_have_too_many = encoded.len() / OP_BYTES_MIN > left;
+    may_have_too_many && count(encoded, 1, &mut left).is_none()
 }
 
 /// Returns the memory of a decoded transaction without its keys and values, in bytes.
@@ -27,12 +30,23 @@ pub fn decoded_bytes(txn: &TxnRequest) -> usize {
 
 /// Subtracts the number of operations from `left`. Returns `None` if `left` runs out or the nesting is too deep.
 fn count(txn: &[u8], depth: usize, left: &mut usize) -> Option<()> {
+    // Field numbers in `TxnRequest` and `RequestOp`.
     const COMPARE: u32 = 1;
     const REQUEST_TXN: u32 = 4;
+
     for (number, op) in messages_in(txn) {
-        *left = left.checked_sub(1).filter(|_| depth <= TXN_DEPTH_MAX)?;
-        for (_, inner) in messages_in(op).filter(|(kind, _)| number != COMPARE && *kind == REQUEST_TXN) {
-            count(inner, depth + 1, left)?;
+        if depth > TXN_DEPTH_MAX {
+            return None;
+        }
+        *left = left.checked_sub(1)?;
+        if number == COMPARE {
+            continue;
+        }
+
+        for (kind, inner) in messages_in(op) {
+            if kind == REQUEST_TXN {
+                count(inner, depth + 1, left)?;
+            }
         }
     }
     Some(())
@@ -47,7 +61,8 @@ fn messages_in(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
             if wire_type == WireType::LengthDelimited {
                 let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
                 // Include a field whose length is wrong, because the decoder parses its content before rejecting it.
-                return Some((number, message.split_off(..length.min(message.len()))?));
+                let content = message.split_off(..length.min(message.len()))?;
+                return Some((number, content));
             }
             skip_field(wire_type, number, &mut message, DecodeContext::default()).ok()?;
         }
