@@ -17,7 +17,7 @@ use tokio_rustls::rustls::crypto::{self, CryptoProvider};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 
-use super::tls::{Tls, Trust};
+use super::tls::{Pem, Tls, Trust};
 use crate::error::{Error, Result};
 
 /// ALPN name of HTTP/2, the only protocol used.
@@ -92,6 +92,7 @@ impl Certificates {
             let _ = earlier.await;
             *reloading = None;
         }
+
         // A read may be slow, and must not block the threads of the runtime.
         let this = self.clone();
         let outcome = reloading.insert(tokio::task::spawn_blocking(move || this.refresh())).await;
@@ -99,20 +100,24 @@ impl Certificates {
         outcome
     }
 
+    /// Reads the files. Returns `None` if the current configuration was made from the same content.
+    fn load_changed(&self) -> Result<Option<LoadedConfig>> {
+        let texts = Texts::read(&self.tls)?;
+        let digest = texts.digest();
+        if self.current.lock().digest == digest {
+            return Ok(None);
+        }
+        Ok(Some(LoadedConfig { config: texts.config(&self.tls)?, digest, complaint: None }))
+    }
+
     fn refresh(&self) {
-        let made = Texts::read(&self.tls).and_then(|texts| {
-            let digest = texts.digest();
-            let is_new = self.current.lock().digest != digest;
-            Ok((digest, if is_new { Some(texts.config(&self.tls)?) } else { None }))
-        });
+        let loaded = self.load_changed();
         let mut current = self.current.lock();
-        match made {
-            Ok((digest, config)) => {
-                current.complaint = None;
-                if let Some(config) = config {
-                    tracing::info!("loaded changed TLS files");
-                    (current.config, current.digest) = (config, digest);
-                }
+        match loaded {
+            Ok(None) => current.complaint = None,
+            Ok(Some(changed)) => {
+                tracing::info!("loaded changed TLS files");
+                *current = changed;
             }
             // Logged once, not at each new connection.
             Err(error) if current.complaint.as_deref() != Some(error.message()) => {
@@ -146,11 +151,10 @@ impl Texts {
             Trust::Authorities(pem) => pem.read()?,
             Trust::System | Trust::AnyCertificate => Vec::new(),
         };
-        let (certificate, key) = match &tls.identity {
-            Some((certificate, key)) => (certificate.read()?, key.read()?),
-            None => Default::default(),
+        let Some((certificate, key)) = &tls.identity else {
+            return Ok(Self { authorities, certificate: Vec::new(), key: Vec::new() });
         };
-        Ok(Self { authorities, certificate, key })
+        Ok(Self { authorities, certificate: certificate.read()?, key: key.read()? })
     }
 
     fn digest(&self) -> [u8; 32] {
@@ -171,46 +175,60 @@ impl Texts {
             .map_err(|error| {
                 Error::invalid(format!("crypto provider does not support TLS: {error}")).caused_by(error)
             })?;
-        let verifier = match &tls.trust {
-            Trust::AnyCertificate => Verifier::accepting_any(&provider),
-            Trust::Authorities(pem) => trusting(folkmoot_trust::authorities(&self.authorities), &provider)
-                .ok_or_else(|| {
-                    let text = "no CA certificate found, expected PEM with \"-----BEGIN CERTIFICATE-----\"";
-                    Error::invalid(format!("{text} {}", pem.place()))
-                })?,
-            Trust::System => {
-                let found = rustls_native_certs::load_native_certs();
-                trusting(found.certs, &provider).ok_or_else(|| {
-                    Error::invalid(format!(
-                        "no usable CA certificate on this system errors={:?}",
-                        found.errors
-                    ))
-                })?
-            }
-        };
+
+        let verifier = self.verifier(&tls.trust, &provider)?;
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let mut config = match &tls.identity {
             Some((certificate, key)) => {
-                let certificate = certificate.place();
-                let key = key.place();
-                let chain = folkmoot_trust::certificates(&self.certificate);
-                if chain.is_empty() {
-                    return Err(Error::invalid(format!("no certificate found {certificate}")));
-                }
-                let identity = folkmoot_trust::identity(chain, &self.key, &provider).map_err(|error| {
-                    Error::invalid(match error {
-                        KeyError::Mismatch => format!("client {error} certificate: {certificate} key: {key}"),
-                        _ => format!("client {error} {key}"),
-                    })
-                })?;
-                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
+                builder.with_client_cert_resolver(Arc::new(self.identity(certificate, key, &provider)?))
             }
             None => builder.with_no_client_auth(),
         };
+
         config.alpn_protocols = vec![HTTP_2.to_vec()];
         // The chain of a resumed session would not be verified again, and may have expired meanwhile.
         config.resumption = Resumption::disabled();
         Ok(Arc::new(config))
+    }
+
+    /// Returns the verifier for the certificates of members.
+    fn verifier(&self, trust: &Trust, provider: &CryptoProvider) -> Result<Arc<Verifier>> {
+        match trust {
+            Trust::AnyCertificate => Ok(Verifier::accepting_any(provider)),
+            Trust::Authorities(pem) => {
+                let authorities = folkmoot_trust::authorities(&self.authorities);
+                trusting(authorities, provider).ok_or_else(|| {
+                    let text = "no CA certificate found, expected PEM with \"-----BEGIN CERTIFICATE-----\"";
+                    Error::invalid(format!("{text} {}", pem.place()))
+                })
+            }
+            Trust::System => {
+                let found = rustls_native_certs::load_native_certs();
+                trusting(found.certs, provider).ok_or_else(|| {
+                    let text = format!("no usable CA certificate on this system errors={:?}", found.errors);
+                    Error::invalid(text)
+                })
+            }
+        }
+    }
+
+    /// Returns the client certificate with its key. `certificate` and `key` name their sources in errors.
+    fn identity(&self, certificate: &Pem, key: &Pem, provider: &CryptoProvider) -> Result<SingleCertAndKey> {
+        let certificate = certificate.place();
+        let key = key.place();
+
+        let chain = folkmoot_trust::certificates(&self.certificate);
+        if chain.is_empty() {
+            return Err(Error::invalid(format!("no certificate found {certificate}")));
+        }
+
+        let identity = folkmoot_trust::identity(chain, &self.key, provider).map_err(|error| {
+            Error::invalid(match error {
+                KeyError::Mismatch => format!("client {error} certificate: {certificate} key: {key}"),
+                _ => format!("client {error} {key}"),
+            })
+        })?;
+        Ok(SingleCertAndKey::from(identity))
     }
 }
 

@@ -34,6 +34,8 @@ use crate::runtime;
 
 /// Minimum time to wait for a member's response before the call is retried at another member.
 const ATTEMPT_MIN: Duration = Duration::from_secs(1);
+/// A serializable read fails after more stale responses than this for each member.
+const STALE_ROUNDS_MAX: usize = 2;
 
 /// The state of a client in one process.
 #[derive(Debug)]
@@ -53,7 +55,7 @@ pub(crate) struct Connections {
     /// Result of the last DNS lookup of the endpoints. It is an error only if the client has no members to use.
     last_lookup: watch::Sender<Option<Result<()>>>,
     /// Triggers another DNS lookup.
-    again: Arc<Notify>,
+    lookup_trigger: Arc<Notify>,
     pub(super) token: TokenStore,
     pub seen: RevisionTracker,
     /// Number of write attempts whose response was lost. These writes may still be applied, even after later requests.
@@ -69,9 +71,11 @@ impl Connections {
             Some(handle) => handle.clone(),
             None => runtime::private()?,
         };
+
         let encrypted = options.endpoints.iter().any(ConfiguredEndpoint::is_encrypted);
         let mut dialer = Dialer::new(encrypted, options.tls.as_ref(), options.connect_timeout)?;
         dialer.sockets = options.sockets.clone();
+
         let links = {
             let _entered = handle.enter();
             let targets = options.endpoints.iter().map(ConfiguredEndpoint::placeholder);
@@ -79,6 +83,7 @@ impl Connections {
         };
         let pool = Mutex::new(Pool::new(links.len(), rand::random_range(0..links.len())));
         let roster = Mutex::new(Roster::new(&options.endpoints));
+
         let connections = Arc::new_cyclic(|this| Self {
             pid: runtime::pid(),
             this: this.clone(),
@@ -89,13 +94,14 @@ impl Connections {
             pool,
             roster,
             last_lookup: watch::Sender::new(None),
-            again: Arc::default(),
+            lookup_trigger: Arc::default(),
             token: TokenStore::default(),
             seen: RevisionTracker::default(),
             lost_responses: AtomicU64::new(0),
             closed: AtomicBool::new(false),
             closing: watch::Sender::new(false),
         });
+
         if connections.has_names() {
             connections.handle.spawn(super::names::follow(Arc::downgrade(&connections)));
         }
@@ -109,7 +115,8 @@ impl Connections {
     /// them: the client may reach a member under another name.
     pub fn set_members(&self, urls: &[String]) {
         let mut roster = self.roster.lock();
-        let targets = urls.iter().map(|url| Target::at(url)).filter(|target| self.link_to(target)).collect();
+        let mut targets: Vec<_> = urls.iter().map(|url| Target::at(url)).collect();
+        targets.retain(|target| self.link_to(target));
         roster.list(targets);
         self.update_pool(&roster);
     }
@@ -117,13 +124,14 @@ impl Connections {
     /// Prefers the members whose URL passes the filter.
     pub fn prefer(&self, filter: impl Fn(&str) -> bool) {
         let links = self.links.read();
-        self.pool.lock().prefer((0..links.len()).filter(|index| filter(&links[*index].target.url)).collect());
+        let preferred = (0..links.len()).filter(|index| filter(&links[*index].target.url));
+        self.pool.lock().prefer(preferred.collect());
     }
 
     /// Sets the members found by DNS for the endpoint with this index.
-    pub fn set_found(&self, index: usize, targets: Vec<Target>) {
+    pub fn set_found(&self, index: usize, mut targets: Vec<Target>) {
         let mut roster = self.roster.lock();
-        let targets = targets.into_iter().filter(|target| self.link_to(target)).collect();
+        targets.retain(|target| self.link_to(target));
         roster.find(index, targets);
         self.update_pool(&roster);
     }
@@ -135,6 +143,7 @@ impl Connections {
         if links.iter().any(|link| link.target == *target) {
             return true;
         }
+
         match self.dialer.link(target) {
             Ok(link) => {
                 tracing::info!(url = target.url, "added a member");
@@ -156,9 +165,14 @@ impl Connections {
         let is_retired = |link: &Link| !roster.wanted().any(|target| *target == link.target);
         let (retired, wanted): (Vec<_>, Vec<_>) =
             (0..links.len()).partition(|index| is_retired(&links[*index]));
+
         // Enable the wanted members first, because the pool refuses to retire its last member.
-        wanted.into_iter().for_each(|index| pool.retire(index, false));
-        retired.into_iter().for_each(|index| pool.retire(index, true));
+        for index in wanted {
+            pool.reinstate(index);
+        }
+        for index in retired {
+            pool.retire(index);
+        }
     }
 
     /// Returns whether any endpoint is a DNS name that expands to a list of members.
@@ -178,8 +192,11 @@ impl Connections {
 
     /// Publishes the result of a DNS lookup. A failure is ignored if the client already has members to use.
     pub fn looked_up(&self, failure: Option<Error>) {
-        let failure = failure.filter(|_| !self.roster.lock().has_members());
-        self.last_lookup.send_replace(Some(failure.map_or(Ok(()), Err)));
+        let outcome = match failure {
+            Some(error) if !self.roster.lock().has_members() => Err(error),
+            _ => Ok(()),
+        };
+        self.last_lookup.send_replace(Some(outcome));
     }
 
     /// Waits until the DNS names among the endpoints have been looked up, if there are any.
@@ -190,12 +207,19 @@ impl Connections {
         if !self.has_names() {
             return Ok(());
         }
+
         let mut last_lookup = self.last_lookup.subscribe();
-        let outcome =
-            async { last_lookup.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone()) };
+        let first_outcome = async {
+            match last_lookup.wait_for(Option::is_some).await {
+                Ok(outcome) => outcome.clone().expect("was waited for"),
+                Err(_) => Err(Error::closed("the client")),
+            }
+        };
+
         let bound = self.options.request_timeout;
-        match runtime::within(&self.handle, async { tokio::time::timeout(bound, outcome).await }).await {
-            Ok(outcome) => outcome.unwrap_or_else(|| Err(Error::closed("the client"))),
+        match runtime::within(&self.handle, async { tokio::time::timeout(bound, first_outcome).await }).await
+        {
+            Ok(outcome) => outcome,
             Err(_) if self.roster.lock().has_members() => Ok(()),
             Err(_) => {
                 let text = format!("no response from DNS, check the DNS servers request_timeout={bound:?}");
@@ -205,8 +229,8 @@ impl Connections {
     }
 
     /// Returns the `Notify` that triggers a DNS lookup ahead of schedule.
-    pub fn again(&self) -> Arc<Notify> {
-        self.again.clone()
+    pub fn lookup_trigger(&self) -> Arc<Notify> {
+        self.lookup_trigger.clone()
     }
 
     /// Returns whether this is a forked child of the process that created the client.
@@ -278,22 +302,24 @@ impl Connections {
 
     /// Records that the connection to a member failed.
     pub fn failed(&self, index: usize) {
-        self.note(index, Failure::Broken);
+        self.record_failure(index, Failure::Broken);
     }
 
     /// Records that a member did not answer in time.
     pub fn silent(&self, index: usize) {
-        self.note(index, Failure::Silent);
+        self.record_failure(index, Failure::Silent);
     }
 
-    fn note(&self, index: usize, failure: Failure) {
-        let (is_new_suspect, all_fail) = {
-            let mut pool = self.pool.lock();
-            (pool.failed(index, failure), pool.all_fail())
-        };
+    fn record_failure(&self, index: usize, failure: Failure) {
+        let mut pool = self.pool.lock();
+        let is_new_suspect = pool.failed(index, failure);
+        let all_fail = pool.all_fail();
+        drop(pool);
+
         if is_new_suspect {
             self.handle.spawn(super::probe::follow(self.this.clone(), index));
         }
+
         if self.has_names() {
             if all_fail {
                 let mut roster = self.roster.lock();
@@ -301,7 +327,7 @@ impl Connections {
                     self.update_pool(&roster);
                 }
             }
-            self.again.notify_one();
+            self.lookup_trigger.notify_one();
         }
     }
 
@@ -337,6 +363,7 @@ impl Connections {
         F: Future<Output = Result<Response<R>, Status>>,
     {
         self.check()?;
+
         let send = |link: Arc<Link>, token: UsedToken, attempt_timeout| {
             let mut request = Request::new(message.clone());
             if let Some(token) = token {
@@ -351,8 +378,10 @@ impl Connections {
                 }
             }
         };
+
         let timer = RequestTimer::start();
-        timer.finish(runtime::within(&self.handle, self.attempts(call, ChannelKind::General, send)).await)
+        let response = runtime::within(&self.handle, self.attempts(call, ChannelKind::General, send)).await;
+        timer.finish(response)
     }
 
     /// Like [`Self::unary`], but for KV requests, which use [`Link::kv_channel`].
@@ -366,11 +395,13 @@ impl Connections {
         R: HasHeader + Message + Default,
     {
         self.check()?;
+
         let message = unary_channel::framed(request);
         let send = |link: Arc<Link>, token, attempt_timeout| {
             let message = message.clone();
             async move { link.kv_channel.call(method, message, &token, attempt_timeout).await }
         };
+
         let timer = RequestTimer::start();
         let response = runtime::within(&self.handle, self.attempts(call, ChannelKind::Kv, send)).await;
         timer.finish(response).map_err(|error| self.name_rights(error, || request.rights()))
@@ -385,12 +416,14 @@ impl Connections {
         if !may_need_tls {
             return error;
         }
+
         let advice =
             "the port closed a plain connection; if it requires TLS, use https:// or set FOLKMOOT_CACERT";
         let text = format!("{advice}: {}", error.message());
         error.with_message(text)
     }
 
+    /// Sends a call until it succeeds, fails for good or runs out of time.
     async fn attempts<R, F>(
         &self,
         call: CallOptions,
@@ -401,53 +434,44 @@ impl Connections {
         R: HasHeader,
         F: Future<Output = Result<Result<R, Status>, TimedOut>>,
     {
-        let until = Instant::now() + call.timeout.unwrap_or(self.options.request_timeout);
-        let mut backoff = call.ttl.map_or_else(Backoff::default, Backoff::within_ttl);
-        let mut avoid = None;
-        let mut stale = 0;
-        let mut renewals = 0;
-        let mut last: Option<Error> = None;
-        // Whether the response to a write attempt was lost.
-        let mut is_in_doubt = false;
-        let mut refusers = BTreeSet::new();
+        let mut retries = Retries::new(call, self.options.request_timeout);
         loop {
             let now = Instant::now();
-            if now >= until {
-                return Err(out_of_time(is_in_doubt, last));
+            if now >= retries.until {
+                return Err(out_of_time(retries.is_in_doubt, retries.last_error));
             }
+
             let index = match call.only {
                 Some(index) => index,
-                None => self.pick(avoid).0,
+                None => self.pick(retries.avoid).0,
             };
             let link = self.link(index);
             let token = self.token.current();
             let mark = self.seen.mark();
-            let left = until - now;
-            // A member that accepts the request but does not answer must not use up the whole timeout.
-            let attempt_timeout = match call.safety {
-                Safety::Once => left,
-                _ if call.only.is_some() || self.member_count() == 1 => left,
-                _ => left.min((left / 2).max(ATTEMPT_MIN)),
-            };
+            let left = retries.until - now;
+            let attempt_timeout = self.attempt_timeout(call, left);
             let first_attempt = link.mark(kind);
+
             let waiting = AttemptGuard { connections: self, index, since: Instant::now() };
             let reply = send(link.clone(), token.clone(), attempt_timeout).await;
             // Skip the guard's `Drop`, which could mark the member as unresponsive. The outcome is handled below.
             std::mem::forget(waiting);
-            let (fault, error) = match reply {
+
+            let fault;
+            let error;
+            match reply {
                 Ok(Ok(response)) => {
                     self.succeeded(index);
                     match self.check_header(response.header(), mark, call.consistency) {
                         Freshness::Fresh => return Ok(response),
                         Freshness::Stale => {
-                            stale += 1;
-                            if stale > 2 * self.member_count() {
+                            retries.stale_responses += 1;
+                            if retries.stale_responses > STALE_ROUNDS_MAX * self.member_count() {
                                 let text = "all members that responded lag behind earlier reads";
                                 return Err(Error::new(ErrorKind::StaleRead, text).at(&link.name));
                             }
-                            avoid = Some(index);
-                            tokio::time::sleep_until(next_attempt(Instant::now(), backoff.next(), until))
-                                .await;
+                            retries.avoid = Some(index);
+                            retries.pause().await;
                             continue;
                         }
                         Freshness::Reset => {
@@ -458,79 +482,105 @@ impl Connections {
                     }
                 }
                 Ok(Err(status)) => {
-                    let fault = status::fault(&status);
-                    match fault {
-                        Fault::NotSent | Fault::Broken => {
-                            self.failed(index);
-                            if let Some(refusal) = link.refusal_since(kind, first_attempt) {
-                                let refusal = refusal.with_maybe_applied(is_in_doubt).caused_by(status);
-                                // Retrying this member would fail the same way, but another member may trust the
-                                // certificate's issuer.
-                                if self.all_refuse(&mut refusers, index) || call.only.is_some() {
-                                    return Err(refusal);
-                                }
-                                last = Some(refusal);
-                                avoid = Some(index);
-                                tokio::time::sleep_until(next_attempt(Instant::now(), backoff.next(), until))
-                                    .await;
-                                continue;
-                            }
-                        }
-                        _ => self.succeeded(index),
+                    fault = status::fault(&status);
+                    let has_connection_failed = matches!(fault, Fault::NotSent | Fault::Broken);
+                    if has_connection_failed {
+                        self.failed(index);
+                    } else {
+                        self.succeeded(index);
                     }
-                    (fault, self.explain(status, &link))
-                }
-                // This attempt started just before the deadline, so do not count its timeout against the member.
-                Err(TimedOut { was_sent })
-                    if last.is_some() && left < ATTEMPT_MIN && (!was_sent || call.safety == Safety::Read) =>
-                {
-                    return Err(out_of_time(is_in_doubt, last));
+
+                    if has_connection_failed && let Some(refusal) = link.refusal_since(kind, first_attempt) {
+                        let refusal = refusal.with_maybe_applied(retries.is_in_doubt).caused_by(status);
+                        // Retrying this member would fail the same way, but another member may trust the
+                        // certificate's issuer.
+                        if self.all_refuse(&mut retries.refusers, index) || call.only.is_some() {
+                            return Err(refusal);
+                        }
+                        retries.failed_at(index, refusal);
+                        retries.pause().await;
+                        continue;
+                    }
+                    error = self.explain(status, &link);
                 }
                 Err(TimedOut { was_sent }) => {
+                    // An attempt that started just before the deadline does not count against the member.
+                    let is_late_retry = retries.last_error.is_some() && left < ATTEMPT_MIN;
+                    let has_no_effect = !was_sent || call.safety == Safety::Read;
+                    if is_late_retry && has_no_effect {
+                        return Err(out_of_time(retries.is_in_doubt, retries.last_error));
+                    }
+
                     self.silent(index);
                     let text = match was_sent {
                         true => "no response from the member in time",
                         false => "member did not accept the request in time",
                     };
-                    (
-                        if was_sent { Fault::Ambiguous } else { Fault::NotSent },
-                        Error::new(ErrorKind::DeadlineExceeded, text).at(&link.name),
-                    )
+                    fault = if was_sent { Fault::Ambiguous } else { Fault::NotSent };
+                    error = Error::new(ErrorKind::DeadlineExceeded, text).at(&link.name);
                 }
-            };
+            }
+
             tracing::debug!(?fault, %error, "a call failed");
             if matches!(fault, Fault::Broken | Fault::Ambiguous) && call.safety != Safety::Read {
                 self.lost_responses.fetch_add(1, Ordering::AcqRel);
-                is_in_doubt = true;
+                retries.is_in_doubt = true;
             }
+
             match (fault, call.safety) {
                 (Fault::Refused, _) => return Err(error),
                 (Fault::Denied, _) if !self.lacks_login(&token) => return Err(error),
                 (Fault::Denied | Fault::Token, _) => {
-                    renewals += 1;
-                    if self.options.credentials.is_none() || renewals > RENEWALS_MAX {
-                        return Err(error.with_kind(ErrorKind::AuthFailed));
-                    }
-                    tokio::time::timeout_at(until, self.renew_token(&token))
-                        .await
-                        .map_err(|_| out_of_time(is_in_doubt, Some(error.clone())))??;
-                    // The login returned no token, so authentication is disabled and the denial has another cause.
-                    if fault == Fault::Denied && self.token.current().is_none() {
-                        return Err(error);
-                    }
-                    if renewals > 1 {
-                        tokio::time::sleep_until(next_attempt(Instant::now(), backoff.next(), until)).await;
-                    }
-                    continue;
+                    self.log_in_for_retry(&mut retries, &token, fault, error).await?;
                 }
-                (Fault::NotSent | Fault::Busy, _) => {}
-                (Fault::Broken | Fault::Ambiguous, Safety::Read | Safety::Idempotent) => {}
                 (Fault::Broken | Fault::Ambiguous, Safety::Once) => return Err(ambiguous(error)),
+                (Fault::NotSent | Fault::Busy, _)
+                | (Fault::Broken | Fault::Ambiguous, Safety::Read | Safety::Idempotent) => {
+                    retries.failed_at(index, error);
+                    retries.pause().await;
+                }
             }
-            last = Some(error);
-            avoid = Some(index);
-            tokio::time::sleep_until(next_attempt(Instant::now(), backoff.next(), until)).await;
         }
+    }
+
+    /// Returns how long one attempt may take, when the call has the time `left`.
+    fn attempt_timeout(&self, call: CallOptions, left: Duration) -> Duration {
+        let can_try_another = call.safety != Safety::Once && call.only.is_none() && self.member_count() != 1;
+        if !can_try_another {
+            return left;
+        }
+
+        // A member that accepts the request but does not answer must not use up the whole timeout.
+        let share = (left / 2).max(ATTEMPT_MIN);
+        share.min(left)
+    }
+
+    /// Renews the `token` with which an attempt has met `error`. Fails if another attempt would not help.
+    async fn log_in_for_retry(
+        &self,
+        retries: &mut Retries,
+        token: &UsedToken,
+        fault: Fault,
+        error: Error,
+    ) -> Result<()> {
+        retries.renewals += 1;
+        if self.options.credentials.is_none() || retries.renewals > RENEWALS_MAX {
+            return Err(error.with_kind(ErrorKind::AuthFailed));
+        }
+
+        match tokio::time::timeout_at(retries.until, self.renew_token(token)).await {
+            Ok(login) => login?,
+            Err(_) => return Err(out_of_time(retries.is_in_doubt, Some(error))),
+        }
+        // The login returned no token, so authentication is disabled and the denial has another cause.
+        if fault == Fault::Denied && self.token.current().is_none() {
+            return Err(error);
+        }
+
+        if retries.renewals > 1 {
+            retries.pause().await;
+        }
+        Ok(())
     }
 
     /// Checks a response header against what the client had seen before the call, to detect a stale read or a reset.
@@ -541,6 +591,48 @@ impl Connections {
         consistency: Consistency,
     ) -> Freshness {
         header.map_or(Freshness::Fresh, |header| self.seen.check_header(header, mark, consistency))
+    }
+}
+
+/// The state of one call between its attempts.
+struct Retries {
+    /// Deadline of the call.
+    until: Instant,
+    backoff: Backoff,
+    /// The member of the last failed attempt.
+    avoid: Option<usize>,
+    last_error: Option<Error>,
+    stale_responses: usize,
+    /// Number of token renewals.
+    renewals: u32,
+    /// Whether the response to a write attempt was lost.
+    is_in_doubt: bool,
+    /// The members that have rejected the client certificate.
+    refusers: BTreeSet<usize>,
+}
+
+impl Retries {
+    fn new(call: CallOptions, request_timeout: Duration) -> Self {
+        Self {
+            until: Instant::now() + call.timeout.unwrap_or(request_timeout),
+            backoff: call.ttl.map_or_else(Backoff::default, Backoff::within_ttl),
+            avoid: None,
+            last_error: None,
+            stale_responses: 0,
+            renewals: 0,
+            is_in_doubt: false,
+            refusers: BTreeSet::new(),
+        }
+    }
+
+    fn failed_at(&mut self, index: usize, error: Error) {
+        self.last_error = Some(error);
+        self.avoid = Some(index);
+    }
+
+    /// Sleeps until the next attempt is due.
+    fn pause(&mut self) -> tokio::time::Sleep {
+        tokio::time::sleep_until(next_attempt(Instant::now(), self.backoff.next(), self.until))
     }
 }
 

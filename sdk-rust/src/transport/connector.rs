@@ -73,9 +73,11 @@ impl Service<Uri> for Connector {
             let connecting = async {
                 let socket = sockets.open().await?.into_inner();
                 let config = certificates.config().await;
+
                 let attempt = attempts.begin();
                 let handshake = TlsConnector::from(config).connect(name, socket).await;
                 let tls = handshake.inspect_err(|error| attempt.failed(error)).map_err(explain)?;
+
                 match tls.get_ref().1.alpn_protocol() {
                     Some(HTTP_2) => {
                         Ok(TokioIo::new(Connection { tls, attempt, has_received: false, write_error: None }))
@@ -86,6 +88,7 @@ impl Service<Uri> for Connector {
                     }
                 }
             };
+
             let late = || format!("no TLS connection in time connect_timeout={timeout:?}");
             tokio::time::timeout(timeout, connecting)
                 .await
@@ -123,7 +126,7 @@ impl Connection {
     /// A member that rejects the client certificate sends a TLS alert and closes the connection. A write can fail
     /// before that alert is read, hiding the real cause. So the write reports success, and the next read returns the
     /// alert, or else the write error.
-    fn put_off<T>(&mut self, written: T, error: io::Error) -> io::Result<T> {
+    fn defer_error<T>(&mut self, written: T, error: io::Error) -> io::Result<T> {
         let has_ended = matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset);
         if self.has_received || !has_ended {
             return Err(error);
@@ -142,6 +145,7 @@ impl AsyncRead for Connection {
         let before = buffer.filled().len();
         let polled = Pin::new(&mut self.tls).poll_read(cx, buffer);
         self.has_received |= buffer.filled().len() > before;
+
         match (&polled, self.write_error.take()) {
             (Poll::Pending, write_error) => self.write_error = write_error,
             (Poll::Ready(Err(error)), _) if !self.has_received => self.attempt.failed(error),
@@ -155,7 +159,7 @@ impl AsyncRead for Connection {
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.tls).poll_write(cx, bytes));
-        Poll::Ready(written.or_else(|error| self.put_off(bytes.len(), error)))
+        Poll::Ready(written.or_else(|error| self.defer_error(bytes.len(), error)))
     }
 
     fn poll_write_vectored(
@@ -165,7 +169,7 @@ impl AsyncWrite for Connection {
     ) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.tls).poll_write_vectored(cx, bytes));
         let all = bytes.iter().map(|bytes| bytes.len()).sum();
-        Poll::Ready(written.or_else(|error| self.put_off(all, error)))
+        Poll::Ready(written.or_else(|error| self.defer_error(all, error)))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -174,7 +178,7 @@ impl AsyncWrite for Connection {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = ready!(Pin::new(&mut self.tls).poll_flush(cx));
-        Poll::Ready(flushed.or_else(|error| self.put_off((), error)))
+        Poll::Ready(flushed.or_else(|error| self.defer_error((), error)))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -188,8 +192,10 @@ struct State {
     latest: u64,
     /// Whether the latest attempt has ended.
     is_over: bool,
-    /// First and last attempt number in the latest run of consecutive rejections; both 0 if there is none.
-    refused: (u64, u64),
+    /// First attempt in the latest run of consecutive rejections; 0 if there is none.
+    first_refused: u64,
+    /// Last attempt in that run; 0 if there is none.
+    last_refused: u64,
     /// Alert of the last rejected attempt.
     alert: Option<AlertDescription>,
 }
@@ -219,8 +225,9 @@ impl Attempts {
     /// Returns the member's TLS alert if it rejected attempt `mark` and every attempt since.
     pub fn refusal_since(&self, mark: u64) -> Option<AlertDescription> {
         let state = self.0.lock();
-        let (first, last) = state.refused;
-        state.alert.filter(|_| first <= mark && mark <= last && last == state.latest)
+        let is_in_run = (state.first_refused..=state.last_refused).contains(&mark);
+        let is_run_unbroken = state.last_refused == state.latest;
+        if is_in_run && is_run_unbroken { state.alert } else { None }
     }
 }
 
@@ -236,10 +243,14 @@ impl Attempt {
     fn failed(&self, error: &io::Error) {
         let Some(alert) = refusal(error) else { return };
         let mut state = self.of.0.lock();
-        let (first, last) = state.refused;
+
+        let last = state.last_refused;
         // The same attempt can report a failure twice.
-        let is_next = last != 0 && (last == self.number || last + 1 == self.number);
-        state.refused = (if is_next { first } else { self.number }, self.number);
+        let continues_run = last != 0 && (last == self.number || last + 1 == self.number);
+        if !continues_run {
+            state.first_refused = self.number;
+        }
+        state.last_refused = self.number;
         state.alert = Some(alert);
     }
 }

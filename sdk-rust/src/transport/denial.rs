@@ -26,7 +26,7 @@ pub(crate) fn right(access: &str, key: &[u8], end: &[u8]) -> String {
     }
 }
 
-fn write(returns_previous: bool) -> &'static str {
+fn write_access(returns_previous: bool) -> &'static str {
     if returns_previous { "readwrite" } else { "write" }
 }
 
@@ -38,13 +38,13 @@ impl Rights for pb::RangeRequest {
 
 impl Rights for pb::PutRequest {
     fn rights(&self) -> Vec<String> {
-        vec![right(write(self.prev_kv), &self.key, &[])]
+        vec![right(write_access(self.prev_kv), &self.key, &[])]
     }
 }
 
 impl Rights for pb::DeleteRangeRequest {
     fn rights(&self) -> Vec<String> {
-        vec![right(write(self.prev_kv), &self.key, &self.range_end)]
+        vec![right(write_access(self.prev_kv), &self.key, &self.range_end)]
     }
 }
 
@@ -69,15 +69,18 @@ impl Connections {
         if error.kind() != ErrorKind::PermissionDenied {
             return error;
         }
+
         let user = match &self.options.credentials {
             Some((name, _)) => format!("{name:?}"),
             None => "<named by the client certificate or token>".to_owned(),
         };
+
         let mut rights = rights();
         if rights.len() > RIGHTS_MAX {
             let more = rights.drain(RIGHTS_MAX..).len();
             rights.push(format!("more={more}"));
         }
+
         let text = format!("{} user={user} {}", error.message(), rights.join(", "));
         error.with_message(text)
     }

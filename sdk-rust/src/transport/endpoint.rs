@@ -34,6 +34,8 @@ const BOUND_PING_TIMEOUT: Duration = Duration::from_secs(2 * 24 * 60 * 60);
 const KEEPALIVE: Duration = Duration::from_secs(10);
 /// HTTP/2 flow control window. With the default size, a large response would stall every 64 KiB.
 pub(super) const WINDOW_BYTES: u32 = 1 << 20;
+/// The window that all streams of a connection share.
+pub(super) const CONNECTION_WINDOW_BYTES: u32 = 4 * WINDOW_BYTES;
 
 pub(super) const USER_AGENT: &str = concat!("folkmoot-client/", env!("CARGO_PKG_VERSION"));
 
@@ -94,9 +96,7 @@ impl ConfiguredEndpoint {
     pub fn name(&self) -> String {
         match self {
             Self::Member(url) => url.clone(),
-            Self::Host { url, .. } => {
-                format!("dns:///{}", url.split_once("://").map_or(&**url, |(_, rest)| rest))
-            }
+            Self::Host { url, .. } => format!("dns:///{}", without_scheme(url)),
             Self::Service(service) => service.name.clone(),
         }
     }
@@ -142,25 +142,39 @@ impl Service {
             let why = "invalid endpoint, expected only a domain as in dns+srv://example.org";
             return refuse(endpoint, why);
         }
-        let (records, domain) = if name.starts_with('_') {
-            let mut labels = name.splitn(3, '.').skip(1);
-            match (labels.next(), labels.next()) {
-                (Some(protocol), Some(domain)) if protocol.starts_with('_') => (name.to_owned(), domain),
-                _ => {
-                    return refuse(
-                        endpoint,
-                        "invalid endpoint, expected a full service name as in dns+srv:///_name._tcp.example.org",
-                    );
-                }
-            }
+
+        let records;
+        let domain;
+        if name.starts_with('_') {
+            let Some(after_protocol) = domain_of_records(name) else {
+                let why =
+                    "invalid endpoint, expected a full service name as in dns+srv:///_name._tcp.example.org";
+                return refuse(endpoint, why);
+            };
+            records = name.to_owned();
+            domain = after_protocol;
         } else {
             let service = if tls { "_etcd-client-ssl" } else { "_etcd-client" };
-            (format!("{service}._tcp.{name}"), name)
-        };
+            records = format!("{service}._tcp.{name}");
+            domain = name;
+        }
+
         let domain = domain.trim_end_matches('.').to_owned();
         let scheme = if tls { "https" } else { "http" };
         Ok(Self { name: endpoint.to_owned(), scheme, records, domain })
     }
+}
+
+/// Returns the domain in a name of the form `_service._protocol.domain`.
+fn domain_of_records(name: &str) -> Option<&str> {
+    let (_service, rest) = name.split_once('.')?;
+    let (protocol, domain) = rest.split_once('.')?;
+    protocol.starts_with('_').then_some(domain)
+}
+
+/// Returns the part of a URL after `://`, or all of it if it has no scheme.
+fn without_scheme(url: &str) -> &str {
+    url.split_once("://").map_or(url, |(_, rest)| rest)
 }
 
 /// Address and name of a member.
@@ -264,12 +278,15 @@ pub(crate) fn check_no_credentials(endpoint: &str) -> Result<()> {
             "endpoint contains credentials or a query, pass user and password as options instead",
         ));
     }
-    let address = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest).trim_start_matches('/');
-    let after_ipv6 =
-        address.strip_prefix('[').and_then(|rest| rest.split_once(']')).map_or(address, |(_, rest)| rest);
-    if let Some((_, port)) = after_ipv6.split_once(':')
-        && port.split('/').next().is_some_and(|port| !port.is_empty() && port.parse::<u16>().is_err())
-    {
+
+    let address = without_scheme(endpoint).trim_start_matches('/');
+    let after_ipv6 = match address.split_once(']') {
+        Some((_, rest)) if address.starts_with('[') => rest,
+        _ => address,
+    };
+    let Some((_, after_host)) = after_ipv6.split_once(':') else { return Ok(()) };
+    let port = after_host.split('/').next().unwrap_or_default();
+    if !port.is_empty() && port.parse::<u16>().is_err() {
         return Err(Error::invalid("invalid endpoint, expected host:port with a port up to 65535"));
     }
     Ok(())
@@ -291,15 +308,16 @@ pub(crate) fn normalize(endpoint: &str, tls: bool) -> Result<String> {
     check_no_credentials(endpoint)?;
     let endpoint = endpoint.trim();
     if let Some(UnixEndpoint { path, is_encrypted }) = UnixEndpoint::parse(endpoint) {
+        if path.is_empty() {
+            return refuse(endpoint, "invalid endpoint, expected a path as in unix:///run/a.sock");
+        }
         return match tls || is_encrypted {
-            _ if path.is_empty() => {
-                refuse(endpoint, "invalid endpoint, expected a path as in unix:///run/a.sock")
-            }
             true if !HAS_TLS => refuse(endpoint, NO_TLS),
             true => Ok(format!("unixs://{path}")),
             false => Ok(format!("unix://{path}")),
         };
     }
+
     let scheme = if tls { "https" } else { "http" };
     let url = match endpoint.split_once("://") {
         Some(("http", rest)) if tls => {
@@ -326,6 +344,7 @@ pub(crate) fn normalize(endpoint: &str, tls: bool) -> Result<String> {
             _ => format!("{scheme}://{endpoint}"),
         },
     };
+
     if is_encrypted(&url) && !HAS_TLS {
         return refuse(endpoint, NO_TLS);
     }
@@ -369,21 +388,20 @@ impl Dialer {
 
     fn endpoint(&self, url: &str, origin: &str) -> Result<Endpoint> {
         let origin = parse(origin)?;
-        Endpoint::from_shared(url.to_owned())
+        let endpoint = Endpoint::from_shared(url.to_owned())
             .and_then(|endpoint| endpoint.user_agent(USER_AGENT))
-            .map(|endpoint| {
-                endpoint
-                    .origin(origin)
-                    .http2_keep_alive_interval(PING_INTERVAL)
-                    .keep_alive_timeout(PING_TIMEOUT)
-                    .keep_alive_while_idle(false)
-                    .initial_stream_window_size(WINDOW_BYTES)
-                    .initial_connection_window_size(WINDOW_BYTES * 4)
-            })
             .map_err(|error| {
                 let cause = super::status::innermost(&error);
                 Error::invalid(format!("invalid endpoint: {cause} endpoint={url:?}")).caused_by(error)
-            })
+            })?;
+
+        Ok(endpoint
+            .origin(origin)
+            .http2_keep_alive_interval(PING_INTERVAL)
+            .keep_alive_timeout(PING_TIMEOUT)
+            .keep_alive_while_idle(false)
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES))
     }
 
     fn plain(&self, target: &Target) -> Result<Endpoint> {
@@ -408,6 +426,7 @@ impl Dialer {
                 format!("member requires TLS, but no endpoint of this client uses it endpoint={url:?}");
             Error::invalid(text)
         })?;
+
         let sockets = match sockets.or_else(|| target.unix_sockets()) {
             Some(sockets) => sockets,
             None => Sockets::Tcp(self.tcp(), parse(&target.url)?),
@@ -443,18 +462,21 @@ impl Dialer {
             let channel = endpoint.connect_with_connector_lazy(connector);
             return Ok(Link { name, target: target.clone(), channel, kv_channel, attempts });
         }
-        let (channel, kv_channel) =
-            match self.sockets.clone().map(Sockets::Supplied).or_else(|| target.unix_sockets()) {
-                Some(sockets) => (
-                    self.endpoint(&target.origin, &target.origin)?
-                        .connect_with_connector_lazy(sockets.clone()),
-                    UnaryChannel::new(&origin, sockets, origin.clone(), self.connect_timeout),
-                ),
-                None => (
-                    self.plain(target)?.connect_lazy(),
-                    UnaryChannel::new(&origin, self.tcp(), parse(&target.url)?, self.connect_timeout),
-                ),
-            };
+
+        let channel;
+        let kv_channel;
+        match self.sockets.clone().map(Sockets::Supplied).or_else(|| target.unix_sockets()) {
+            Some(sockets) => {
+                let endpoint = self.endpoint(&target.origin, &target.origin)?;
+                channel = endpoint.connect_with_connector_lazy(sockets.clone());
+                kv_channel = UnaryChannel::new(&origin, sockets, origin.clone(), self.connect_timeout);
+            }
+            None => {
+                channel = self.plain(target)?.connect_lazy();
+                kv_channel =
+                    UnaryChannel::new(&origin, self.tcp(), parse(&target.url)?, self.connect_timeout);
+            }
+        }
         Ok(Link {
             name,
             target: target.clone(),
@@ -472,9 +494,11 @@ impl Dialer {
         std::future::poll_fn(|cx| tcp.poll_ready(cx)).await?;
         let socket = tcp.call(parse(&target.url)?).await?.into_inner();
         let address = socket.local_addr()?;
+
         let socket = Mutex::new(Some(Box::new(socket) as Box<dyn Socket>));
         let take = move || socket.lock().take().ok_or_else(|| std::io::Error::other("connection was closed"));
         let sockets = Sockets::Supplied(SocketSource(Arc::new(take)));
+
         #[cfg(feature = "tls")]
         if let Some((endpoint, connector)) = self.encrypted(target, Some(sockets.clone()))? {
             let endpoint = endpoint.keep_alive_timeout(BOUND_PING_TIMEOUT);
@@ -489,6 +513,7 @@ impl Dialer {
             let cause = super::status::innermost(&error).to_string();
             Error::new(ErrorKind::Unavailable, cause).at(&target.name).caused_by(error)
         };
+
         #[cfg(feature = "tls")]
         if let Some((endpoint, connector)) = self.encrypted(target, None)? {
             return endpoint.connect_with_connector(connector).await.map_err(unreachable);

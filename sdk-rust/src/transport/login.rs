@@ -60,23 +60,26 @@ impl Connections {
         let Some((name, password)) = &self.options.credentials else {
             return Err(Error::new(ErrorKind::AuthFailed, "authentication required, set user and password"));
         };
+
         let _only_one = self.token.renewing.lock().await;
         if !self.token.is_still(refused) {
             return Ok(());
         }
+
         let message = pb::AuthenticateRequest { name: name.clone(), password: password.read()? };
         let until = Instant::now() + self.options.request_timeout;
         let mut backoff = Backoff::default();
         let mut avoid = None;
         let mut refusers = BTreeSet::new();
+
         loop {
             let (index, link) = self.pick(avoid);
             let mut client = AuthClient::new(link.channel.clone());
             let first_attempt = link.mark(ChannelKind::General);
             let attempt_timeout = (until - Instant::now()).min(self.options.request_timeout / 2);
-            let error = match tokio::time::timeout(attempt_timeout, client.authenticate(message.clone()))
-                .await
-            {
+
+            let reply = tokio::time::timeout(attempt_timeout, client.authenticate(message.clone())).await;
+            let error = match reply {
                 Ok(Ok(response)) => {
                     self.succeeded(index);
                     let token = response.into_inner().token.parse();
@@ -101,6 +104,7 @@ impl Connections {
                         // this one.
                         Fault::Busy | Fault::Ambiguous | Fault::Token => self.succeeded(index),
                     }
+
                     match link.refusal_since(ChannelKind::General, first_attempt) {
                         Some(refusal) if self.all_refuse(&mut refusers, index) => return Err(refusal),
                         Some(refusal) => refusal,
@@ -112,6 +116,7 @@ impl Connections {
                     Error::new(ErrorKind::DeadlineExceeded, "no response from the member in time")
                 }
             };
+
             avoid = Some(index);
             let wait = backoff.next();
             if Instant::now() + wait >= until {

@@ -23,15 +23,16 @@ pub(crate) async fn follow(connections: Weak<Connections>) {
             return;
         };
         let mut closing = strong.closing();
-        let again = strong.again();
+        let trigger = strong.lookup_trigger();
         tokio::select! {
             () = look_up(&strong) => {}
             _ = closing.changed() => return,
         }
         drop(strong);
+
         let due = async {
             tokio::time::sleep(PAUSE).await;
-            tokio::time::timeout(INTERVAL - PAUSE, again.notified()).await
+            tokio::time::timeout(INTERVAL - PAUSE, trigger.notified()).await
         };
         tokio::select! {
             _ = due => {}
@@ -45,11 +46,13 @@ pub(crate) async fn look_up(connections: &Connections) {
     let endpoints = connections.options.endpoints.iter().enumerate();
     let lookups = endpoints.filter(|(_, given)| given.is_name()).map(|(index, given)| async move {
         let lookup = connections.options.resolver.look_up(given);
-        let outcome = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
-        let text = "DNS lookup timed out, check the DNS servers";
-        let late = || Err(Error::new(ErrorKind::Unavailable, text));
-        (index, given, outcome.unwrap_or_else(|_| late()))
+        let outcome = match tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await {
+            Ok(outcome) => outcome,
+            Err(_) => Err(Error::new(ErrorKind::Unavailable, "DNS lookup timed out, check the DNS servers")),
+        };
+        (index, given, outcome)
     });
+
     let mut failure = None;
     for (index, given, outcome) in join_all(lookups).await {
         match outcome {
@@ -84,6 +87,7 @@ impl Resolver {
             }
             ConfiguredEndpoint::Service(service) => self.targets(service).await?,
         };
+
         // The resolver may return an address once for each protocol.
         targets.sort_by(|one, other| one.url.cmp(&other.url));
         targets.dedup();
@@ -120,18 +124,20 @@ impl Resolver {
             }
             lookup_error(error)
         })?;
+
         let records = response.answers().iter().filter_map(|record| match &record.data {
             // An SRV record with the target `.` means that the service does not exist.
             RData::SRV(srv) if !srv.target.is_root() => Some(srv),
             _ => None,
         });
-        let first = records.clone().map(|srv| srv.priority).min();
+        let best_priority = records.clone().map(|srv| srv.priority).min();
+
         let target = |host: &str, port: u16| {
             let url = format!("{scheme}://{}:{port}", host.trim_end_matches('.'));
             Target::found(url, format!("{scheme}://{domain}:{port}"))
         };
-        let of_first = records.filter(|srv| Some(srv.priority) == first);
-        Ok(of_first.map(|srv| target(&srv.target.to_ascii(), srv.port)).collect())
+        let preferred = records.filter(|srv| Some(srv.priority) == best_priority);
+        Ok(preferred.map(|srv| target(&srv.target.to_ascii(), srv.port)).collect())
     }
 
     /// Creates a resolver for one lookup, so that no answers are cached and the current settings of the system apply.

@@ -53,11 +53,14 @@ impl Pool {
         let count = self.slots.len();
         let round_robin = (0..count).map(|step| (self.cursor + step) % count);
         // Retries do not prefer the client's zone, because that whole zone may be cut off from the leader.
-        let is_second =
-            |index| avoid.map_or_else(|| !self.preferred.contains(&index), |avoid| avoid == index);
+        let is_second_choice = |index| match avoid {
+            Some(avoid) => avoid == index,
+            None => !self.preferred.contains(&index),
+        };
+
         let chosen = round_robin
             .filter(|index| !self.slots[*index].retired)
-            .min_by_key(|index| (self.slots[*index].is_suspect, is_second(*index)))
+            .min_by_key(|index| (self.slots[*index].is_suspect, is_second_choice(*index)))
             .expect("there is at least one");
         self.cursor = (chosen + 1) % count;
         chosen
@@ -84,15 +87,18 @@ impl Pool {
         self.slots.push(MemberState::default());
     }
 
-    /// Retires a member or reinstates it. The last active member is never retired.
-    pub fn retire(&mut self, index: usize, retired: bool) {
-        if !retired || self.len() > 1 {
-            let slot = &mut self.slots[index];
-            if slot.retired && !retired {
-                // It was not probed while retired, so its health is unknown.
-                *slot = MemberState::default();
-            }
-            slot.retired = retired;
+    /// Retires a member, unless it is the last active one.
+    pub fn retire(&mut self, index: usize) {
+        if self.len() > 1 {
+            self.slots[index].retired = true;
+        }
+    }
+
+    /// Uses a member again, if it was retired.
+    pub fn reinstate(&mut self, index: usize) {
+        if self.slots[index].retired {
+            // It was not probed while retired, so its health is unknown.
+            self.slots[index] = MemberState::default();
         }
     }
 
@@ -105,8 +111,10 @@ impl Pool {
     pub fn failed(&mut self, index: usize, failure: Failure) -> bool {
         let slot = &mut self.slots[index];
         slot.failures = slot.failures.saturating_add(1);
-        let is_suspect = failure == Failure::Silent || slot.failures >= FAILURES_MAX;
-        is_suspect && !std::mem::replace(&mut slot.is_suspect, true)
+
+        let was_suspect = slot.is_suspect;
+        slot.is_suspect |= failure == Failure::Silent || slot.failures >= FAILURES_MAX;
+        slot.is_suspect && !was_suspect
     }
 }
 
@@ -163,17 +171,17 @@ mod tests {
         let mut pool = Pool::new(2, 0);
         pool.add();
         assert_eq!(picks(&mut pool), [0, 1, 2, 0]);
-        pool.retire(1, true);
+        pool.retire(1);
         pool.succeeded(1);
         assert_eq!(picks(&mut pool), [2, 0, 2, 0], "a response does not restore a retired member");
-        pool.retire(0, true);
-        pool.retire(2, true);
+        pool.retire(0);
+        pool.retire(2);
         assert_eq!((pool.len(), pool.pick(Some(2))), (1, 2));
         pool.failed(1, Silent);
         pool.failed(2, Silent);
         assert_eq!(pool.pick(None), 2, "a retired member is never picked");
         assert_eq!([1, 2].map(|index| pool.is_suspect(index)), [false, true]);
-        pool.retire(1, false);
+        pool.reinstate(1);
         assert_eq!(picks(&mut pool), [1, 1], "a restored member has no recorded failures");
     }
 
@@ -191,7 +199,7 @@ mod tests {
     #[test]
     fn all_fail_is_true_while_every_active_member_is_failing() {
         let mut pool = Pool::new(3, 0);
-        pool.retire(2, true);
+        pool.retire(2);
         for _ in 0..3 {
             pool.failed(0, Broken);
         }

@@ -27,6 +27,7 @@ pub(crate) async fn follow(connections: Weak<Connections>, index: usize) {
             response = probe(&strong, index) => response,
             _ = closing.changed() => return,
         };
+
         let url = strong.link(index).name.clone();
         // Stop probing once the member has responded or is no longer in use.
         if !strong.is_suspect(index) {
@@ -35,10 +36,11 @@ pub(crate) async fn follow(connections: Weak<Connections>, index: usize) {
             }
             return;
         }
-        if let (Err(error), false) = (response, was_reported) {
+        if !was_reported && let Err(error) = response {
             tracing::warn!(%url, %error, "member does not respond, using other members first");
             was_reported = true;
         }
+
         drop(strong);
         tokio::select! {
             () = backoff.wait() => {}

@@ -31,8 +31,10 @@ pub(crate) fn has_limit() -> bool {
 
 /// Counts a response against the limit of the current task, if it has one.
 pub(super) fn count_read(bytes: usize) -> Result<(), Status> {
-    match BYTES_LEFT.try_with(|left| left.get().checked_sub(bytes).map(|rest| left.set(rest))) {
-        Ok(None) => Err(Status::resource_exhausted(OVER_LIMIT)),
-        _ => Ok(()),
+    let Ok(left) = BYTES_LEFT.try_with(Cell::get) else { return Ok(()) };
+    if bytes > left {
+        return Err(Status::resource_exhausted(OVER_LIMIT));
     }
+    BYTES_LEFT.with(|limit| limit.set(left - bytes));
+    Ok(())
 }

@@ -110,13 +110,17 @@ impl RevisionTracker {
         if header.cluster_id == 0 {
             return Freshness::Fresh;
         }
+
         let mut state = self.state.lock();
         let epoch = *self.epoch.borrow();
-        let other = state.cluster_id != 0 && state.cluster_id != header.cluster_id;
-        let back = consistency == Consistency::Linearizable && header.revision < mark.revision;
-        if other || back {
+        let is_same_epoch = mark.epoch == epoch;
+        let is_behind = header.revision < mark.revision;
+
+        let is_other_cluster = state.cluster_id != 0 && state.cluster_id != header.cluster_id;
+        let has_gone_back = consistency == Consistency::Linearizable && is_behind;
+        if is_other_cluster || has_gone_back {
             // A call sent before the last reset may have reached the old store, so it must not trigger another reset.
-            if mark.epoch == epoch {
+            if is_same_epoch {
                 let after = State { cluster_id: header.cluster_id, revision: header.revision };
                 let before = State { revision: state.revision.max(mark.revision), ..*state };
                 let reset = Reset { before, after };
@@ -127,14 +131,12 @@ impl RevisionTracker {
             }
             return Freshness::Reset;
         }
+
         state.cluster_id = header.cluster_id;
+        if consistency == Consistency::Serializable && is_same_epoch && is_behind {
+            return Freshness::Stale;
+        }
         if consistency != Consistency::Unordered {
-            if consistency == Consistency::Serializable
-                && mark.epoch == epoch
-                && header.revision < mark.revision
-            {
-                return Freshness::Stale;
-            }
             state.revision = state.revision.max(header.revision);
         }
         Freshness::Fresh
@@ -147,10 +149,10 @@ impl RevisionTracker {
 
     /// Returns the description of the last reset, for errors.
     pub fn last_reset(&self) -> String {
-        self.last_reset
-            .lock()
-            .as_ref()
-            .map_or_else(|| "the store was replaced or restored".into(), Reset::to_string)
+        match &*self.last_reset.lock() {
+            Some(reset) => reset.to_string(),
+            None => "the store was replaced or restored".into(),
+        }
     }
 
     /// Returns a receiver that is notified of resets.

@@ -29,8 +29,10 @@ impl<'a> UnixEndpoint<'a> {
 
     /// Returns the URL for requests and for the check of the certificate. As in etcd, its host is the name of the file.
     pub fn origin(&self) -> String {
-        let file = self.path.rsplit('/').next().filter(|file| file.parse::<Authority>().is_ok());
-        format!("{}://{}", if self.is_encrypted { "https" } else { "http" }, file.unwrap_or("localhost"))
+        let scheme = if self.is_encrypted { "https" } else { "http" };
+        let file = self.path.rsplit('/').next().unwrap_or_default();
+        let host = if file.parse::<Authority>().is_ok() { file } else { "localhost" };
+        format!("{scheme}://{host}")
     }
 }
 

@@ -37,12 +37,7 @@ pub(crate) fn innermost<'a>(error: &'a (dyn StdError + 'static)) -> &'a (dyn Std
 }
 
 fn chain<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
-    let mut next = Some(error);
-    std::iter::from_fn(move || {
-        let cause = next?;
-        next = cause.source();
-        Some(cause)
-    })
+    std::iter::successors(Some(error), |&cause| cause.source())
 }
 
 /// An accepted connection ended before the request was sent.
@@ -60,20 +55,38 @@ impl StdError for ClosedEarly {}
 /// Returns whether the call failed on a connection that the member had accepted.
 pub(super) fn was_connected(status: &Status) -> bool {
     // A `ConnectError` also covers the start of HTTP/2, which races with the member's close.
-    chain(status)
-        .any(|cause| cause.is::<ClosedEarly>() || cause.is::<h2::Error>() || cause.is::<hyper::Error>())
-        || (status.source().is_some() && !chain(status).any(|cause| cause.is::<tonic::ConnectError>()))
+    let has_reached_http2 = chain(status)
+        .any(|cause| cause.is::<ClosedEarly>() || cause.is::<h2::Error>() || cause.is::<hyper::Error>());
+    let is_local = status.source().is_some();
+    let has_failed_to_connect = chain(status).any(|cause| cause.is::<tonic::ConnectError>());
+    has_reached_http2 || (is_local && !has_failed_to_connect)
 }
 
 fn was_not_sent(status: &Status) -> bool {
     chain(status).any(|cause| {
         cause.is::<tonic::ConnectError>()
             || cause.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_canceled)
-            || cause.downcast_ref::<h2::Error>().is_some_and(|error| {
-                // A GOAWAY frame names the last stream that the member will process. Only later streams get this error.
-                error.reason() == Some(h2::Reason::REFUSED_STREAM) || error.is_go_away() && error.is_remote()
-            })
+            || cause.downcast_ref::<h2::Error>().is_some_and(is_unprocessed)
     })
+}
+
+/// Returns whether the member has reported that it will not process this stream.
+fn is_unprocessed(error: &h2::Error) -> bool {
+    // A GOAWAY frame names the last stream that the member will process. Only later streams get this error.
+    let is_after_goaway = error.is_go_away() && error.is_remote();
+    error.reason() == Some(h2::Reason::REFUSED_STREAM) || is_after_goaway
+}
+
+/// Returns whether an error text means that the member cannot start a request at the moment.
+fn is_busy_text(message: &str) -> bool {
+    const TEXTS: [&str; 4] = [
+        "etcdserver: too many requests",
+        "etcdserver: rpc not supported for learner",
+        "etcdserver: not capable",
+        // Sent while the leader changes: the log did not accept the write.
+        "raft proposal dropped",
+    ];
+    TEXTS.contains(&message)
 }
 
 /// Returns whether an error text means that the token must be renewed.
@@ -103,24 +116,19 @@ pub(crate) fn fault(status: &Status) -> Fault {
     if status.source().is_some() {
         return if was_not_sent(status) { Fault::NotSent } else { Fault::Broken };
     }
+
     let message = status.message();
     if is_token_text(message) {
         return Fault::Token;
     }
+
     match status.code() {
         Code::Unavailable => match message {
             "etcdserver: no leader" => Fault::Busy,
             _ => Fault::Ambiguous,
         },
         Code::DeadlineExceeded | Code::Cancelled | Code::Internal => Fault::Ambiguous,
-        _ if message == "etcdserver: too many requests"
-            || message == "etcdserver: rpc not supported for learner"
-            || message == "etcdserver: not capable"
-            // Sent while the leader changes: the log did not accept the write.
-            || message == "raft proposal dropped" =>
-        {
-            Fault::Busy
-        }
+        _ if is_busy_text(message) => Fault::Busy,
         Code::Unknown if message == "not a primary lessor" => Fault::Ambiguous,
         _ if is_denied(status) => Fault::Denied,
         _ => Fault::Refused,

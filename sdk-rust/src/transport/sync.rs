@@ -12,6 +12,12 @@ use super::endpoint::{self, ConfiguredEndpoint};
 use super::sockets::UnixEndpoint;
 use crate::error::Result;
 
+/// A client URL of a member.
+struct MemberUrl {
+    url: String,
+    zone: String,
+}
+
 /// Requests the member list immediately and then at this interval, until the client is closed.
 pub(crate) async fn follow(connections: Weak<Connections>, interval: Duration) {
     loop {
@@ -20,15 +26,18 @@ pub(crate) async fn follow(connections: Weak<Connections>, interval: Duration) {
         };
         let mut closing = strong.closing();
         match members(&strong).await {
-            Ok(urls) if urls.is_empty() => {}
-            Ok(urls) => {
-                strong.set_members(&Vec::from_iter(urls.iter().map(|(url, _)| url.clone())));
-                let own = strong.options.zone.as_ref();
-                strong.prefer(|wanted| urls.iter().any(|(url, zone)| url == wanted && Some(zone) == own));
+            Ok(members) if members.is_empty() => {}
+            Ok(members) => {
+                let urls: Vec<_> = members.iter().map(|member| member.url.clone()).collect();
+                strong.set_members(&urls);
+
+                let is_in_own_zone = |member: &MemberUrl| Some(&member.zone) == strong.options.zone.as_ref();
+                strong.prefer(|url| members.iter().any(|member| member.url == url && is_in_own_zone(member)));
             }
             // The known members stay in use.
             Err(error) => tracing::debug!(%error, "member list could not be read"),
         }
+
         drop(strong);
         tokio::select! {
             () = tokio::time::sleep(interval) => {}
@@ -38,21 +47,24 @@ pub(crate) async fn follow(connections: Weak<Connections>, interval: Duration) {
 }
 
 /// Returns the client URLs of all members, with their zones. Learners are skipped because they reject most requests.
-async fn members(connections: &Connections) -> Result<Vec<(String, String)>> {
+async fn members(connections: &Connections) -> Result<Vec<MemberUrl>> {
     let rpc = |channel, request| async move { ClusterClient::new(channel).member_list(request).await };
     let message = pb::MemberListRequest { linearizable: true };
     let response: pb::MemberListResponse = connections.unary(CallOptions::read(), message, rpc).await?;
+
     // A client that uses TLS does not use unencrypted URLs, even if a member advertises some.
     let tls = connections.options.tls.is_some()
         || connections.options.endpoints.iter().any(ConfiguredEndpoint::is_encrypted);
-    let serving = response.members.iter().filter(|member| !member.is_learner);
+
     let mut urls = Vec::new();
-    for (url, zone) in serving.flat_map(|member| member.client_urls.iter().map(|url| (url, &member.zone))) {
-        match endpoint::normalize(url, tls) {
-            // The path is valid only on the member's machine.
-            Ok(url) if UnixEndpoint::parse(&url).is_some() => {}
-            Ok(url) => urls.push((url, zone.clone())),
-            Err(error) => tracing::debug!(%error, "ignored an invalid member URL"),
+    for member in response.members.iter().filter(|member| !member.is_learner) {
+        for url in &member.client_urls {
+            match endpoint::normalize(url, tls) {
+                // The path is valid only on the member's machine.
+                Ok(url) if UnixEndpoint::parse(&url).is_some() => {}
+                Ok(url) => urls.push(MemberUrl { url, zone: member.zone.clone() }),
+                Err(error) => tracing::debug!(%error, "ignored an invalid member URL"),
+            }
         }
     }
     Ok(urls)

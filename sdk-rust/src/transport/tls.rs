@@ -52,10 +52,12 @@ impl Pem {
     }
 }
 
-/// Returns whether a path may be a private key in base64 or hex, of which the shortest has 43 characters.
+/// Returns whether a path may be a private key in base64 or hex.
 fn may_be_a_key(path: &Path) -> bool {
+    /// Length of the shortest key: 32 bytes in base64.
+    const KEY_CHARS_MIN: usize = 43;
     let text = path.to_string_lossy();
-    text.len() >= 43 && !text.contains('.') && !path.exists()
+    text.len() >= KEY_CHARS_MIN && !text.contains('.') && !path.exists()
 }
 
 /// Authorities that may sign the certificates of members.

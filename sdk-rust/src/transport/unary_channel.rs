@@ -30,7 +30,7 @@ use tonic::{Code, ConnectError, Status};
 use tower_service::Service;
 
 use super::batching::Batching;
-use super::endpoint::{PING_INTERVAL, PING_TIMEOUT, USER_AGENT, WINDOW_BYTES};
+use super::endpoint::{CONNECTION_WINDOW_BYTES, PING_INTERVAL, PING_TIMEOUT, USER_AGENT, WINDOW_BYTES};
 use super::status::ClosedEarly;
 use super::token::UsedToken;
 
@@ -122,13 +122,15 @@ impl Http2Connection {
         if self.permit_count.load(Ordering::Acquire) == count {
             return;
         }
+
         let before = self.permit_count.swap(count, Ordering::AcqRel);
         if before < count {
             self.permits.add_permits(count - before);
         } else if before > count {
             // Permits in use cannot be removed now. A later call of this method removes them.
-            let taken = before - count - self.permits.forget_permits(before - count);
-            self.permit_count.fetch_add(taken, Ordering::AcqRel);
+            let excess = before - count;
+            let in_use = excess - self.permits.forget_permits(excess);
+            self.permit_count.fetch_add(in_use, Ordering::AcqRel);
         }
     }
 
@@ -181,6 +183,7 @@ impl UnaryChannel {
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
+
         Self {
             dial: dial(connector, url, timeout),
             scheme: origin.scheme().cloned().unwrap_or(Scheme::HTTP),
@@ -229,6 +232,7 @@ impl UnaryChannel {
                 let _ = body.send_data(message.clone(), true);
                 Ok::<_, BoxError>((permit, response))
             };
+
             match sent.await {
                 Ok((_permit, response)) => {
                     *was_sent = true;
@@ -248,11 +252,13 @@ impl UnaryChannel {
     fn request(&self, method: Method, token: &UsedToken) -> http::Request<()> {
         let mut request = http::Request::new(());
         *request.method_mut() = http::Method::POST;
+
         let mut uri = http::uri::Parts::default();
         uri.scheme = Some(self.scheme.clone());
         uri.authority = Some(self.authority.clone());
         uri.path_and_query = Some(method.path());
         *request.uri_mut() = Uri::from_parts(uri).expect("it has all parts");
+
         *request.headers_mut() = self.headers.clone();
         if let Some(token) = token
             && let Ok(value) = HeaderValue::from_bytes(token.as_encoded_bytes())
@@ -266,12 +272,16 @@ impl UnaryChannel {
     async fn wire(&self) -> Result<(Arc<Http2Connection>, bool), Arc<ConnectError>> {
         let dialing = {
             let mut latest = self.latest.lock();
-            match latest.as_ref().map(|dialing| (dialing, dialing.peek())) {
-                Some((_, Some(Ok(wire)))) if !wire.is_over.load(Ordering::Acquire) => {
-                    return Ok((wire.clone(), false));
-                }
-                Some((dialing, None)) => dialing.clone(),
-                _ => latest.insert(self.connect()).clone(),
+            match &*latest {
+                Some(dialing) => match dialing.peek() {
+                    Some(Ok(wire)) if !wire.is_over.load(Ordering::Acquire) => {
+                        return Ok((wire.clone(), false));
+                    }
+                    // The attempt has failed, or its connection has ended.
+                    Some(_) => latest.insert(self.connect()).clone(),
+                    None => dialing.clone(),
+                },
+                None => latest.insert(self.connect()).clone(),
             }
         };
         Ok((dialing.await?, true))
@@ -286,7 +296,7 @@ impl UnaryChannel {
                 .enable_push(false)
                 .initial_max_send_streams(CALLS_AT_FIRST)
                 .initial_window_size(WINDOW_BYTES)
-                .initial_connection_window_size(WINDOW_BYTES * 4)
+                .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
                 .max_concurrent_reset_streams(GIVEN_UP_MAX)
                 .reset_stream_duration(GIVEN_UP_FOR)
                 .max_local_error_reset_streams(None)
@@ -296,6 +306,7 @@ impl UnaryChannel {
             tokio::spawn(keep(connection, Arc::downgrade(&wire)));
             Ok(wire)
         });
+
         let outcome = async move {
             let outcome = task.await.unwrap_or_else(|error| Err(BoxError::from(error)));
             outcome.map_err(|error| Arc::new(ConnectError(error)))
@@ -334,6 +345,7 @@ async fn keep(mut connection: Connection<Box<dyn Socket>, Bytes>, wire: Weak<Htt
         outcome = &mut connection => tracing::debug!(?outcome, "connection ended"),
         () = silence(pings, &wire) => tracing::debug!("member no longer answers pings"),
     }
+
     if let Some(wire) = wire.upgrade() {
         wire.end();
     }
@@ -349,6 +361,7 @@ async fn silence(mut pings: h2::PingPong, wire: &Weak<Http2Connection>) {
         if !is_used && wire.strong_count() <= 1 {
             continue;
         }
+
         match tokio::time::timeout(PING_TIMEOUT, pings.ping(Ping::opaque())).await {
             Ok(Ok(_)) => {}
             // The connection has ended. Let the connection future report why.
@@ -409,9 +422,15 @@ async fn receive<R: Message + Default>(response: ResponseFuture) -> Result<R, St
         None if head.status != StatusCode::OK => return Err(from_http_status(head.status)),
         _ => {}
     }
+
     let message = message(&mut body).await?;
     let trailers = poll_fn(|cx| body.poll_trailers(cx)).await.map_err(lost)?;
-    trailers.and_then(outcome).unwrap_or_else(|| Err(malformed("response has no gRPC status".to_owned())))?;
+    match trailers.and_then(outcome) {
+        Some(Ok(())) => {}
+        Some(Err(status)) => return Err(status),
+        None => return Err(malformed("response has no gRPC status".to_owned())),
+    }
+
     let message = message.ok_or_else(|| malformed("response has no message".to_owned()))?;
     R::decode(message).map_err(|error| malformed(format!("response cannot be decoded: {error}")))
 }
@@ -424,6 +443,7 @@ async fn message(body: &mut RecvStream) -> Result<Option<Bytes>, Status> {
         let piece = piece.map_err(lost)?;
         // Fails only if the stream has ended, which makes flow control irrelevant.
         let _ = body.flow_control().release_capacity(piece.len());
+
         if whole.is_empty() && pieces.is_empty() {
             if let Some([_, length @ ..]) = piece.first_chunk::<PREFIX_BYTES>() {
                 super::read_limit::count_read(u32::from_be_bytes(*length) as usize)?;
@@ -438,9 +458,11 @@ async fn message(body: &mut RecvStream) -> Result<Option<Bytes>, Status> {
     if !pieces.is_empty() {
         whole = pieces.freeze();
     }
+
     let Some((prefix, content)) = whole.split_first_chunk::<PREFIX_BYTES>() else {
         return if whole.is_empty() { Ok(None) } else { Err(malformed("response is truncated".to_owned())) };
     };
+
     let [compressed, length @ ..] = *prefix;
     let announced = u32::from_be_bytes(length) as usize;
     if compressed != 0 || announced != content.len() {
