@@ -15,6 +15,11 @@ use crate::runtime;
 use crate::transport::status::{self, Fault};
 use crate::transport::{CallOptions, Connections, RENEWALS_MAX};
 
+/// The first attempt of a single keepalive gets this part of the request timeout.
+const FIRST_ATTEMPT_DIVISOR: u32 = 8;
+/// Pause between the attempts of a single keepalive.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
 /// A granted lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
@@ -39,8 +44,13 @@ pub struct LeaseTtl {
     pub keys: Vec<Bytes>,
 }
 
-/// Also returns when the successful attempt was sent. The lease cannot have begun earlier.
-async fn granted(
+/// Converts a TTL of the protocol. A negative one counts as zero.
+fn from_seconds(seconds: i64) -> Duration {
+    Duration::from_secs(seconds.max(0).unsigned_abs())
+}
+
+/// Requests a lease. Also returns when the successful attempt was sent: the lease cannot have begun earlier.
+async fn send_grant(
     connections: &Connections,
     message: pb::LeaseGrantRequest,
 ) -> Result<(pb::LeaseGrantResponse, BootInstant)> {
@@ -49,6 +59,7 @@ async fn granted(
         *sent.lock() = BootInstant::now();
         async move { stub(channel).lease_grant(request).await }
     };
+
     // If the store picks the id, retrying is safe: a lease left over from a lost response just expires.
     let mut call = if message.id == 0 { CallOptions::idempotent() } else { CallOptions::once() };
     call.ttl = Some(Duration::from_secs(message.ttl.unsigned_abs()));
@@ -57,14 +68,58 @@ async fn granted(
 }
 
 pub(crate) async fn grant(connections: &Connections, ttl: Duration, id: i64) -> Result<(Lease, BootInstant)> {
-    let seconds = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
+    let rounded_up = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
     let seconds =
-        i64::try_from(seconds).map_err(|_| Error::invalid(format!("lease TTL too large ttl={ttl:?}")))?;
-    let (response, sent) = granted(connections, pb::LeaseGrantRequest { ttl: seconds, id }).await?;
+        i64::try_from(rounded_up).map_err(|_| Error::invalid(format!("lease TTL too large ttl={ttl:?}")))?;
+
+    let (response, sent) = send_grant(connections, pb::LeaseGrantRequest { ttl: seconds, id }).await?;
     if !response.error.is_empty() {
         return Err(Error::internal(response.error));
     }
-    Ok((Lease { id: response.id, ttl: Duration::from_secs(response.ttl.max(0).unsigned_abs()) }, sent))
+    Ok((Lease { id: response.id, ttl: from_seconds(response.ttl) }, sent))
+}
+
+/// Tries the members in turn until one renews the lease. The caller limits the time.
+async fn keep_alive_at_any(connections: &Connections, id: i64) -> Result<pb::LeaseKeepAliveResponse> {
+    let mut avoid = None;
+    let mut renewals = 0;
+    // Time out each attempt, so that the lease does not expire while waiting on an unresponsive member. The member
+    // might merely be slow, so each attempt waits longer than the last.
+    let mut attempt_timeout = connections.options.request_timeout / FIRST_ATTEMPT_DIVISOR;
+
+    loop {
+        let (index, link) = connections.pick(avoid);
+        let token = connections.current_token();
+        let response = keep_alive_once(connections, link.channel.clone(), id, &token);
+        match tokio::time::timeout(attempt_timeout, response).await {
+            Ok(Ok(Some(response))) if response.ttl > 0 => {
+                connections.succeeded(index);
+                return Ok(response);
+            }
+            Ok(Ok(Some(_))) => {
+                let text = format!("the lease does not exist lease={id:x}");
+                return Err(Error::new(ErrorKind::LeaseNotFound, text).at(&link.name));
+            }
+            Ok(Ok(None)) => {}
+            Ok(Err(status)) if renewals < RENEWALS_MAX && connections.needs_login(&status, &token) => {
+                renewals += 1;
+                connections.renew_token(&token).await?;
+            }
+            Ok(Err(status)) => match status::fault(&status) {
+                Fault::Refused | Fault::Denied | Fault::Token => {
+                    return Err(status::error(status, &link.name));
+                }
+                _ => connections.failed(index),
+            },
+            Err(_) => {
+                connections.failed(index);
+                attempt_timeout *= 2;
+            }
+        }
+
+        avoid = Some(index);
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
 }
 
 impl Client {
@@ -107,11 +162,11 @@ impl Client {
         if response.ttl < 0 && response.granted_ttl == 0 {
             return Ok(None);
         }
-        let seconds = |seconds: i64| Duration::from_secs(seconds.max(0).unsigned_abs());
+
         Ok(Some(LeaseTtl {
             header: response.header.into(),
-            granted: seconds(response.granted_ttl),
-            remaining: seconds(response.ttl),
+            granted: from_seconds(response.granted_ttl),
+            remaining: from_seconds(response.ttl),
             keys: response.keys.into_iter().map(|key| self.keys().strip(key)).collect(),
         }))
     }
@@ -134,7 +189,7 @@ impl Client {
     /// If the future is dropped, the lease may or may not be renewed.
     pub async fn lease_keep_alive_once(&self, id: i64) -> Result<Lease> {
         let response = self.messages().lease_keep_alive(id).await?;
-        Ok(Lease { id, ttl: Duration::from_secs(response.ttl.max(0).unsigned_abs()) })
+        Ok(Lease { id, ttl: from_seconds(response.ttl) })
     }
 
     /// Returns the number of keepalive streams.
@@ -147,7 +202,7 @@ impl Client {
 impl Messages {
     /// See [`Client::lease_grant`].
     pub async fn lease_grant(&self, message: pb::LeaseGrantRequest) -> Result<pb::LeaseGrantResponse> {
-        Ok(granted(&*self.connections()?, message).await?.0)
+        Ok(send_grant(&*self.connections()?, message).await?.0)
     }
 
     /// See [`Client::lease_revoke`]. Unlike that method, this one fails if the lease does not exist.
@@ -174,50 +229,12 @@ impl Messages {
     pub async fn lease_keep_alive(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse> {
         let connections = self.connections()?;
         let timeout = connections.options.request_timeout;
-        let attempt = async {
-            let mut avoid = None;
-            let mut renewals = 0;
-            // Time out each attempt, so that the lease does not expire while waiting on an unresponsive member. The
-            // member might merely be slow, so each attempt waits longer than the last.
-            let mut attempt_timeout = timeout / 8;
-            loop {
-                let (index, link) = connections.pick(avoid);
-                let token = connections.current_token();
-                let response = keep_alive_once(&connections, link.channel.clone(), id, &token);
-                match tokio::time::timeout(attempt_timeout, response).await {
-                    Ok(Ok(Some(response))) if response.ttl > 0 => {
-                        connections.succeeded(index);
-                        return Ok(response);
-                    }
-                    Ok(Ok(Some(_))) => {
-                        let text = format!("the lease does not exist lease={id:x}");
-                        return Err(Error::new(ErrorKind::LeaseNotFound, text).at(&link.name));
-                    }
-                    Ok(Ok(None)) => {}
-                    Ok(Err(status))
-                        if renewals < RENEWALS_MAX && connections.needs_login(&status, &token) =>
-                    {
-                        renewals += 1;
-                        connections.renew_token(&token).await?;
-                    }
-                    Ok(Err(status)) => match status::fault(&status) {
-                        Fault::Refused | Fault::Denied | Fault::Token => {
-                            return Err(status::error(status, &link.name));
-                        }
-                        _ => connections.failed(index),
-                    },
-                    Err(_) => {
-                        connections.failed(index);
-                        attempt_timeout *= 2;
-                    }
-                }
-                avoid = Some(index);
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        };
-        let late = || Error::new(ErrorKind::DeadlineExceeded, "no member renewed the lease in time");
+
         // Create the timer inside the async block, because creating it requires a Tokio runtime context.
-        let limited = async { tokio::time::timeout(timeout, attempt).await };
-        runtime::within(&connections.handle, limited).await.unwrap_or_else(|_| Err(late()))
+        let limited = async { tokio::time::timeout(timeout, keep_alive_at_any(&connections, id)).await };
+        match runtime::within(&connections.handle, limited).await {
+            Ok(outcome) => outcome,
+            Err(_) => Err(Error::new(ErrorKind::DeadlineExceeded, "no member renewed the lease in time")),
+        }
     }
 }

@@ -60,11 +60,15 @@ impl SessionState {
 }
 
 const MARGIN_MIN: Duration = Duration::from_millis(200);
+/// The margin is this part of the TTL: 2%.
+const MARGIN_DIVISOR: u32 = 50;
+/// A session is suspended if its keepalive stream is down for longer.
 const DOWN_MAX: Duration = Duration::from_secs(1);
 
-/// Returns the safety margin for clock drift: 2% of the TTL, but at least 200 ms.
-fn margin(ttl: Duration) -> Duration {
-    MARGIN_MIN.max(ttl / 50)
+/// Returns the deadline of a lease that was renewed at `sent`, with a safety margin for clock drift.
+fn deadline_after(sent: BootInstant, ttl: Duration) -> BootInstant {
+    let margin = MARGIN_MIN.max(ttl / MARGIN_DIVISOR);
+    sent + ttl.saturating_sub(margin)
 }
 
 #[derive(Debug)]
@@ -97,7 +101,7 @@ pub(crate) struct LeaseDeadline {
 impl LeaseDeadline {
     /// Creates the state of a lease that was requested at `sent`.
     pub fn new(lease: i64, ttl: Duration, sent: BootInstant) -> Self {
-        let deadline = sent + ttl.saturating_sub(margin(ttl));
+        let deadline = deadline_after(sent, ttl);
         Self {
             pid: runtime::pid(),
             lease,
@@ -117,15 +121,17 @@ impl LeaseDeadline {
         if seconds <= 0 {
             return self.lose(LostReason::LeaseGone);
         }
+
         let ttl = Duration::from_secs(seconds.unsigned_abs());
         let mut times = self.times.lock();
         // An answer after the deadline does not make the session valid again.
         if now < times.deadline {
-            times.deadline = times.deadline.max(sent + ttl.saturating_sub(margin(ttl)));
+            times.deadline = times.deadline.max(deadline_after(sent, ttl));
             times.last_keepalive = times.last_keepalive.max(sent);
             times.down_since = None;
         }
         drop(times);
+
         self.tick(now);
     }
 
@@ -138,24 +144,41 @@ impl LeaseDeadline {
     /// Re-evaluates the state as of `now`.
     pub fn tick(&self, now: BootInstant) {
         let times = self.times.lock();
-        let over = now >= times.deadline;
-        let quiet = now.since(times.last_keepalive) > self.ttl / 2
-            || times.down_since.is_some_and(|since| now.since(since) > DOWN_MAX);
+        let is_expired = now >= times.deadline;
+        let is_silent = now.since(times.last_keepalive) > self.ttl / 2;
+        let is_down = times.down_since.is_some_and(|since| now.since(since) > DOWN_MAX);
         drop(times);
-        if over {
+
+        if is_expired {
             return self.lose(LostReason::Expired);
         }
-        if quiet && !self.state.borrow().is_final() {
+
+        let is_suspended = is_silent || is_down;
+        if is_suspended && !self.state.borrow().is_final() {
             outage::record();
         }
-        let state = if quiet { SessionState::Suspended } else { SessionState::Active };
+        self.set_unless_final(if is_suspended { SessionState::Suspended } else { SessionState::Active });
+    }
+
+    fn set_unless_final(&self, state: SessionState) {
         self.state.send_if_modified(|current| {
-            let change = !current.is_final() && *current != state;
-            if change {
+            let changes = !current.is_final() && *current != state;
+            if changes {
                 *current = state;
             }
-            change
+            changes
         });
+    }
+
+    /// Notifies the guards that the session is over. Returns false if it was over already.
+    fn end_with(&self, error: Error) -> bool {
+        self.lost.send_if_modified(|lost| {
+            let is_first = lost.is_none();
+            if is_first {
+                *lost = Some(error);
+            }
+            is_first
+        })
     }
 
     pub fn lose(&self, reason: LostReason) {
@@ -163,18 +186,12 @@ impl LeaseDeadline {
             return;
         }
         outage::record();
+
         let error = Error::new(
             ErrorKind::SessionLost,
             format!("the session is lost: {} lease={:x}", reason.text(), self.lease),
         );
-        let first = self.lost.send_if_modified(|lost| {
-            let first = lost.is_none();
-            if first {
-                *lost = Some(error);
-            }
-            first
-        });
-        if first {
+        if self.end_with(error) {
             tracing::warn!(lease = format!("{:x}", self.lease), ?reason, "a session is lost");
             self.state.send_replace(SessionState::Lost(reason));
         }
@@ -182,21 +199,8 @@ impl LeaseDeadline {
 
     /// Marks the session as closed by this process.
     pub fn close(&self) {
-        let error = Error::new(ErrorKind::Closed, "the session is closed");
-        self.lost.send_if_modified(|lost| {
-            let first = lost.is_none();
-            if first {
-                *lost = Some(error);
-            }
-            first
-        });
-        self.state.send_if_modified(|state| {
-            let change = !state.is_final();
-            if change {
-                *state = SessionState::Closed;
-            }
-            change
-        });
+        self.end_with(Error::new(ErrorKind::Closed, "the session is closed"));
+        self.set_unless_final(SessionState::Closed);
     }
 
     /// Returns an error if the session is over at `now`, even if no task has detected it yet.

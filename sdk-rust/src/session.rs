@@ -36,9 +36,12 @@ pub use crate::transport::options::BindLeases;
 const TTL_DEFAULT: Duration = Duration::from_secs(15);
 const TTL_MIN: Duration = Duration::from_secs(5);
 const TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// Longest wait for the revocation of a lease.
 const CLOSE_MAX: Duration = Duration::from_secs(5);
 /// Longest wait of a new session for the keepalive that binds it.
 const BIND_MAX: Duration = Duration::from_secs(2);
+/// That wait also takes at most this part of the TTL.
+const BIND_DIVISOR: u32 = 10;
 
 /// Options of a [`Session`] as one record, for language bindings.
 #[doc(hidden)]
@@ -142,6 +145,7 @@ impl SessionBuilder {
         if ttl.is_zero() || ttl > TTL_MAX {
             return Err(Error::invalid(format!("session TTL must be between 1 s and 24 h ttl={ttl:?}")));
         }
+
         let state = client.process_state()?;
         let connections = state.connections.clone();
         let (mut lease, mut sent) = lease::grant(&connections, ttl, 0).await?;
@@ -149,11 +153,13 @@ impl SessionBuilder {
         if BootInstant::now().since(sent) > lease.ttl / 2 {
             (lease, sent) = lease::grant(&connections, ttl, 0).await?;
         }
+
         let mut deadline = LeaseDeadline::new(lease.id, lease.ttl, sent);
         deadline.revoke_on_loss = revoke_on_loss;
-        deadline.is_bound = bind.unwrap_or(connections.options.bind_leases == Some(BindLeases::All))
-            && connections.uses_tcp();
+        let wants_binding = bind.unwrap_or(connections.options.bind_leases == Some(BindLeases::All));
+        deadline.is_bound = wants_binding && connections.uses_tcp();
         let deadline = Arc::new(deadline);
+
         let kept = state.keeper.keep(&deadline);
         let inner = Inner {
             client,
@@ -166,9 +172,10 @@ impl SessionBuilder {
             withdrawals: Mutex::default(),
             orphan_cleanups: Mutex::default(),
         };
+
         if inner.deadline.is_bound {
             // The lease should be bound before it has keys. After a timeout, a later keepalive binds it.
-            let limit = BIND_MAX.min(lease.ttl / 10);
+            let limit = BIND_MAX.min(lease.ttl / BIND_DIVISOR);
             let bound = async { tokio::time::timeout(limit, inner.deadline.answered.notified()).await };
             let _ = crate::runtime::within(&inner.connections.handle, bound).await;
         }
@@ -198,10 +205,16 @@ struct Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         // A forked child must not end the session of its parent.
-        if self.connections.is_foreign() || self.deadline.is_over() || self.kept.lock().take().is_none() {
+        if self.connections.is_foreign() || self.deadline.is_over() {
+            return;
+        }
+
+        let was_kept = self.kept.lock().take().is_some();
+        if !was_kept {
             return;
         }
         self.deadline.close();
+
         let connections = self.connections.clone();
         let lease = self.deadline.lease;
         let ttl = self.deadline.ttl;
@@ -296,12 +309,14 @@ impl Session {
         if self.inner.connections.is_foreign() {
             return Err(Error::forked());
         }
+
         let kept = self.inner.kept.lock().take();
         if kept.is_none() || self.inner.deadline.is_over() {
             return Ok(());
         }
         self.inner.deadline.close();
         drop(kept);
+
         let timeout = self.inner.deadline.ttl.min(CLOSE_MAX);
         revoke(&self.inner.connections, self.inner.deadline.lease, Some(timeout)).await.map(drop)
     }
@@ -348,7 +363,11 @@ impl Session {
     /// Waits, for at most `limit`, until a cancelled call has deleted its key in the queue `name` (M-4).
     #[doc(hidden)]
     pub async fn withdrawn(&self, name: &str, limit: Duration) {
-        let pending = self.check().ok().and_then(|()| self.inner.withdrawals.lock().get(name).cloned());
+        if self.check().is_err() {
+            return;
+        }
+
+        let pending = self.inner.withdrawals.lock().get(name).cloned();
         if let Some(mut pending) = pending {
             let wait = async { tokio::time::timeout(limit, pending.changed()).await };
             let _ = crate::runtime::within(&self.inner.connections.handle, wait).await;
@@ -414,6 +433,7 @@ impl StateWatch {
             }
             self.states.changed().await.ok()?;
         }
+
         self.begun = true;
         Some(*self.states.borrow_and_update())
     }

@@ -44,6 +44,7 @@ pub(crate) async fn keep_alive_once(
     let (orders, requests) = mpsc::unbounded_channel();
     // Cannot fail, because the receiver exists.
     let _ = orders.send(pb::LeaseKeepAliveRequest { id: lease });
+
     let request = connections.stream_request(outgoing(requests), token);
     let mut responses = LeaseClient::new(channel).lease_keep_alive(request).await?.into_inner();
     let response = responses.message().await;

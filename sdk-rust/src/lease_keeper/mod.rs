@@ -30,7 +30,9 @@ use crate::lease_deadline::{LeaseDeadline, LostReason, SessionState};
 use crate::transport::status::{self, Fault};
 use crate::transport::{Connections, Consistency, Freshness, UsedToken};
 
+/// Most leases on one stream.
 const LEASES_MAX: usize = 64;
+const BACKOFF_FIRST: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Pause after a rejected password. Servers block logins after a few failed attempts within a minute.
 const REFUSED_PAUSE: Duration = Duration::from_secs(10);
@@ -38,6 +40,8 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 const CONNECT_DELAY: Duration = Duration::from_millis(50);
 /// Minimum pause between iterations of the keepalive loop, however short the TTLs are.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
+/// Maximum pause between iterations, however long the TTLs are.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Metadata that binds the leases of a stream. Its value is the local address of the connection.
 const BIND_HEADER: &str = "folkmoot-bind";
@@ -99,6 +103,7 @@ impl Keeper {
                 streams.last_mut().expect("was just added")
             }
         };
+
         handle.count += 1;
         handle.total += 1;
         // Send while holding the lock. A stream checks for commands under this lock before it exits, so it cannot miss this
@@ -110,6 +115,16 @@ impl Keeper {
             commands: handle.commands.clone(),
             lease: deadline.lease,
         }
+    }
+
+    /// Removes the stream. If another command has arrived, keeps the stream and returns that command instead.
+    fn try_end(&self, stream: u64, commands: &mut mpsc::UnboundedReceiver<Command>) -> Option<Command> {
+        let mut streams = self.streams.lock();
+        if let Ok(command) = commands.try_recv() {
+            return Some(command);
+        }
+        streams.retain(|handle| handle.id != stream);
+        None
     }
 
     pub fn stream_count(&self) -> usize {
@@ -131,6 +146,7 @@ impl Drop for KeepAliveGuard {
         if self.keeper.connections.is_foreign() {
             return;
         }
+
         // Sending fails only if the stream has ended, in which case it no longer renews the lease anyway.
         let _ = self.commands.send(Command::Remove(self.lease));
         let mut streams = self.keeper.streams.lock();
@@ -151,10 +167,13 @@ enum ConnectionEvent {
     RenewedElsewhere(i64),
 }
 
+/// An event, after the number of its connection.
 type NumberedEvent = (u64, ConnectionEvent);
 
 struct Connection {
+    /// Distinguishes the events of this connection from those of earlier ones.
     number: u64,
+    /// Index of the member.
     index: usize,
     orders: mpsc::UnboundedSender<pb::LeaseKeepAliveRequest>,
     reader: AbortHandle,
@@ -201,10 +220,13 @@ struct Stream {
     commands: mpsc::UnboundedReceiver<Command>,
     entries: HashMap<i64, Entry>,
     connection: Option<Connection>,
-    number: u64,
-    events: (mpsc::UnboundedSender<NumberedEvent>, mpsc::UnboundedReceiver<NumberedEvent>),
+    /// Number of connections so far.
+    connection_count: u64,
+    event_sender: mpsc::UnboundedSender<NumberedEvent>,
+    events: mpsc::UnboundedReceiver<NumberedEvent>,
     backoff: Backoff,
     connect_at: BootInstant,
+    /// The member of the last failed connection.
     avoid: Option<usize>,
     is_bound: bool,
     /// See [`HURRY_FOR`].
@@ -213,6 +235,7 @@ struct Stream {
 
 impl Stream {
     fn new(keeper: Arc<Keeper>, id: u64, is_bound: bool, commands: mpsc::UnboundedReceiver<Command>) -> Self {
+        let (event_sender, events) = mpsc::unbounded_channel();
         Self {
             connections: keeper.connections.clone(),
             keeper,
@@ -220,9 +243,10 @@ impl Stream {
             commands,
             entries: HashMap::new(),
             connection: None,
-            number: 0,
-            events: mpsc::unbounded_channel(),
-            backoff: Backoff::new(Duration::from_millis(50), BACKOFF_MAX),
+            connection_count: 0,
+            event_sender,
+            events,
+            backoff: Backoff::new(BACKOFF_FIRST, BACKOFF_MAX),
             connect_at: BootInstant::now() + CONNECT_DELAY,
             avoid: None,
             is_bound,
@@ -238,6 +262,7 @@ impl Stream {
         if *closing.borrow() {
             closing.mark_changed();
         }
+
         loop {
             if self.entries.is_empty() {
                 if self.is_bound
@@ -249,31 +274,25 @@ impl Stream {
                     self.handle_command(command);
                     continue;
                 }
-                // Before exiting, check for commands that arrived in the meantime.
-                let keeper = self.keeper.clone();
-                let mut streams = keeper.streams.lock();
-                match self.commands.try_recv() {
-                    Ok(command) => {
-                        drop(streams);
-                        self.handle_command(command);
-                    }
-                    Err(_) => {
-                        streams.retain(|handle| handle.id != self.id);
-                        return;
-                    }
+
+                match self.keeper.try_end(self.id, &mut self.commands) {
+                    Some(command) => self.handle_command(command),
+                    None => return,
                 }
                 continue;
             }
+
             // Process queued responses before checking deadlines, so that a renewed lease does not look expired just
             // because this task ran late.
-            while let Ok((number, event)) = self.events.1.try_recv() {
+            while let Ok((number, event)) = self.events.try_recv() {
                 self.handle_event_from(number, event);
             }
             self.beat(BootInstant::now());
+
             let pause = self.wake_at().since(BootInstant::now()).max(PAUSE_MIN);
             tokio::select! {
                 Some(command) = self.commands.recv() => self.handle_command(command),
-                Some((number, event)) = self.events.1.recv() => self.handle_event_from(number, event),
+                Some((number, event)) = self.events.recv() => self.handle_event_from(number, event),
                 Ok(()) = epochs.changed() => {
                     self.entries.values().for_each(|entry| entry.deadline.lose(LostReason::ClusterReset));
                 }
@@ -288,21 +307,20 @@ impl Stream {
         match command {
             Command::Add(deadline) => {
                 // Only a keepalive binds a lease.
-                let due =
-                    deadline.renewed() + if self.is_bound { Duration::ZERO } else { interval(&deadline) };
+                let delay = if self.is_bound { Duration::ZERO } else { interval(&deadline) };
+                let due = deadline.renewed() + delay;
                 // The store has just granted this lease, so logins work again: cut short any pause after a refused
                 // login.
                 self.connect_at = self.connect_at.min(due);
-                self.entries.insert(
-                    deadline.lease,
-                    Entry {
-                        deadline,
-                        due,
-                        unanswered: VecDeque::new(),
-                        waiting_since: None,
-                        repeated: false,
-                    },
-                );
+
+                let entry = Entry {
+                    deadline,
+                    due,
+                    unanswered: VecDeque::new(),
+                    waiting_since: None,
+                    repeated: false,
+                };
+                self.entries.insert(entry.deadline.lease, entry);
             }
             Command::Remove(lease) => {
                 self.entries.remove(&lease);
@@ -312,69 +330,94 @@ impl Stream {
 
     /// Runs one iteration of the keepalive loop: removes ended leases, connects, and sends the keepalives that are due.
     fn beat(&mut self, now: BootInstant) {
-        self.entries.retain(|_, entry| {
-            entry.deadline.tick(now);
-            let over = entry.deadline.is_over();
-            if over
-                && entry.deadline.revoke_on_loss
-                && matches!(entry.deadline.state(), SessionState::Lost(_))
-            {
-                give_up(&self.connections, &entry.deadline);
-            }
-            !over
-        });
+        self.remove_ended(now);
+
         if self.connection.is_none() && now >= self.connect_at && !self.entries.is_empty() {
             self.connect();
             for entry in self.entries.values_mut() {
                 entry.due = now;
             }
         }
+
+        self.send_keepalives(now);
+
+        if let Some(connection) = &self.connection
+            && self.entries.values().any(|entry| entry.finds_dead(connection.last_response, now))
+        {
+            self.connections.silent(connection.index);
+            self.down();
+        }
+    }
+
+    /// Removes the leases whose sessions are over, and revokes the lost ones.
+    fn remove_ended(&mut self, now: BootInstant) {
+        self.entries.retain(|_, Entry { deadline, .. }| {
+            deadline.tick(now);
+            if !deadline.is_over() {
+                return true;
+            }
+            if deadline.revoke_on_loss && matches!(deadline.state(), SessionState::Lost(_)) {
+                give_up(&self.connections, deadline);
+            }
+            false
+        });
+    }
+
+    /// Sends the keepalives that are due. A lease whose response is overdue is also renewed at other members.
+    fn send_keepalives(&mut self, now: BootInstant) {
         let Some(connection) = &self.connection else { return };
-        let interval_max = if now < self.hurry_until { HURRY_INTERVAL } else { Duration::MAX };
+        let is_hurrying = now < self.hurry_until;
+        let interval_max = if is_hurrying { HURRY_INTERVAL } else { Duration::MAX };
+
         for (lease, entry) in &mut self.entries {
             if now >= entry.due {
                 entry.due = now + interval(&entry.deadline).min(interval_max);
                 entry.unanswered.push_back(now);
                 entry.waiting_since.get_or_insert(now);
                 // Each new leader starts another grace, so one fallback is not enough while this member is silent.
-                entry.repeated &= now >= self.hurry_until;
+                if is_hurrying {
+                    entry.repeated = false;
+                }
                 // Sending fails only if the connection has ended, and the reader task reports that separately.
                 let _ = connection.orders.send(pb::LeaseKeepAliveRequest { id: *lease });
             }
+
             // A member that does not respond must not use up the grace of a bound lease.
             let timeout = response_timeout(&entry.deadline).min(interval_max);
-            let overdue =
-                entry.waiting_since.is_some_and(|waiting_since| now.since(waiting_since) >= timeout);
-            if overdue && !entry.repeated {
-                entry.repeated = true;
-                // The grace leaves no time to try the members in turn.
-                let count = if now < self.hurry_until { self.connections.member_count() } else { 1 };
-                let others: HashSet<_> =
-                    (0..count).map(|_| self.connections.pick(Some(connection.index)).0).collect();
-                for index in others {
-                    let once = once(self.connections.clone(), entry.deadline.clone(), index);
-                    let events = self.events.0.clone();
-                    let event = (connection.number, ConnectionEvent::RenewedElsewhere(*lease));
-                    self.connections.handle.spawn(async move { once.await && events.send(event).is_ok() });
-                }
+            let is_overdue = entry.waiting_since.is_some_and(|since| now.since(since) >= timeout);
+            if !is_overdue || entry.repeated {
+                continue;
             }
-        }
-        if self.entries.values().any(|entry| entry.finds_dead(connection.last_response, now)) {
-            self.connections.silent(connection.index);
-            self.down();
+
+            entry.repeated = true;
+            // The grace leaves no time to try the members in turn.
+            let count = if is_hurrying { self.connections.member_count() } else { 1 };
+            let others: HashSet<_> =
+                (0..count).map(|_| self.connections.pick(Some(connection.index)).0).collect();
+            for index in others {
+                let renewal = renew_at(self.connections.clone(), entry.deadline.clone(), index);
+                let events = self.event_sender.clone();
+                let event = (connection.number, ConnectionEvent::RenewedElsewhere(*lease));
+                self.connections.handle.spawn(async move {
+                    if renewal.await {
+                        let _ = events.send(event);
+                    }
+                });
+            }
         }
     }
 
     /// Returns when the keepalive loop should next run.
     fn wake_at(&self) -> BootInstant {
         let now = BootInstant::now();
-        let mut wake = now + Duration::from_secs(5);
+        let mut wake = now + PAUSE_MAX;
         if self.connection.is_none() {
             wake = wake.min(self.connect_at);
         }
         for entry in self.entries.values() {
             // Sleep at most a sixth of the TTL, so that expiry during a system suspend is detected soon after resume.
-            wake = wake.min(now + entry.deadline.ttl / 6).min(entry.deadline.instant());
+            let suspend_check = now + entry.deadline.ttl / 6;
+            wake = wake.min(suspend_check).min(entry.deadline.instant());
             if self.connection.is_some() {
                 wake = wake.min(entry.due);
             }
@@ -385,41 +428,48 @@ impl Stream {
     fn connect(&mut self) {
         let connections = self.connections.clone();
         let (index, link) = connections.pick(self.avoid.take());
-        self.number += 1;
-        let number = self.number;
+        self.connection_count += 1;
+        let number = self.connection_count;
+
         let (orders, requests) = mpsc::unbounded_channel();
         let token = connections.current_token();
         let mut request = connections.stream_request(outgoing(requests), &token);
         let is_bound = self.is_bound && link.target.is_tcp();
-        let events = self.events.0.clone();
-        let reader = connections.handle.clone().spawn(async move {
+
+        let events = self.event_sender.clone();
+        let reader = self.connections.handle.spawn(async move {
             // If the receiver is gone, the event is no longer needed.
             let report = |event| drop(events.send((number, event)));
             let responses = async {
-                let mut client = LeaseClient::new(if is_bound {
+                let channel = if is_bound {
                     let not_sent = |error| Status::from_error(Box::new(tonic::ConnectError(error)));
                     let (channel, address) =
                         connections.dialer.connect_bound(&link.target).await.map_err(not_sent)?;
-                    request
-                        .metadata_mut()
-                        .insert(BIND_HEADER, address.to_string().parse().expect("is ASCII"));
+                    let address = address.to_string().parse().expect("is ASCII");
+                    request.metadata_mut().insert(BIND_HEADER, address);
                     channel
                 } else {
                     link.channel.clone()
-                });
+                };
+
+                let mut client = LeaseClient::new(channel);
                 let mut responses = client.lease_keep_alive(request).await?.into_inner();
                 while let Some(response) = responses.message().await? {
                     report(ConnectionEvent::Response(response));
                 }
                 Ok::<_, Status>(())
             };
+
             let status = responses.await.err();
             let is_login_refused = match &status {
-                Some(status) if connections.needs_login(status, &token) => renew(connections, token).await,
+                Some(status) if connections.needs_login(status, &token) => {
+                    log_in_again(connections, token).await
+                }
                 _ => false,
             };
             report(ConnectionEvent::Down { status, is_login_refused });
         });
+
         let reader = reader.abort_handle();
         self.connection = Some(Connection { number, index, orders, reader, last_response: None });
     }
@@ -435,24 +485,26 @@ impl Stream {
         HURRY_INTERVAL.div_f64(self.connections.member_count() as f64)
     }
 
+    /// Drops the connection, and schedules the next one.
     fn down(&mut self) {
         let now = BootInstant::now();
         self.avoid = self.connection.take().map(|connection| connection.index);
         self.connect_at = now + self.backoff.next().min(self.reconnect_pause_max(now));
+
         for entry in self.entries.values_mut() {
             entry.unanswered.clear();
             if entry.repeated {
                 // Allow another fallback keepalive, in case the next connection is unresponsive too.
-                (entry.waiting_since, entry.repeated) = (None, false);
+                entry.waiting_since = None;
+                entry.repeated = false;
             }
             entry.deadline.stream_down(now);
         }
     }
 
     fn handle_event_from(&mut self, number: u64, event: ConnectionEvent) {
-        if matches!(event, ConnectionEvent::RenewedElsewhere(_))
-            || self.connection.as_ref().is_some_and(|connection| connection.number == number)
-        {
+        let is_from_current = self.connection.as_ref().is_some_and(|connection| connection.number == number);
+        if is_from_current || matches!(event, ConnectionEvent::RenewedElsewhere(_)) {
             self.handle_event(event);
         }
     }
@@ -460,53 +512,65 @@ impl Stream {
     fn handle_event(&mut self, event: ConnectionEvent) {
         let index = self.connection.as_ref().map_or(0, |connection| connection.index);
         match event {
-            ConnectionEvent::Response(response) => {
-                self.connections.succeeded(index);
-                self.backoff.reset();
-                let now = BootInstant::now();
-                if let Some(connection) = &mut self.connection {
-                    connection.last_response = Some(now);
-                }
-                let mark = self.connections.seen.mark();
-                if self.connections.check_header(response.header.as_ref(), mark, Consistency::Unordered)
-                    == Freshness::Reset
-                {
-                    return;
-                }
-                let Some(entry) = self.entries.get_mut(&response.id) else { return };
-                let Some(sent) = entry.unanswered.pop_front() else { return };
-                (entry.waiting_since, entry.repeated) = (entry.unanswered.front().copied(), false);
-                entry.deadline.acknowledged(sent, response.ttl, now);
-            }
+            ConnectionEvent::Response(response) => self.on_response(index, response),
             ConnectionEvent::RenewedElsewhere(lease) => {
                 // A lease is bound only while its newest keepalive is from this stream. The delay keeps
                 // keepalives and fallbacks from multiplying each other in a slow cluster.
-                if let Some(entry) = self.entries.get_mut(&lease).filter(|_| self.is_bound) {
+                if self.is_bound
+                    && let Some(entry) = self.entries.get_mut(&lease)
+                {
                     entry.due = entry.due.min(BootInstant::now() + HURRY_INTERVAL);
                 }
             }
             ConnectionEvent::Down { status, is_login_refused } => {
-                if let Some(fault @ (Fault::NotSent | Fault::Broken)) = status.as_ref().map(status::fault) {
-                    self.connections.failed(index);
-                    // A keepalive binds its lease even if the response is lost with the connection.
-                    let has_responded =
-                        self.connection.as_ref().is_some_and(|old| old.last_response.is_some());
-                    if self.is_bound && (has_responded || matches!(fault, Fault::Broken)) {
-                        self.hurry_until = BootInstant::now() + HURRY_FOR;
-                    }
-                }
-                tracing::debug!(?status, "a keepalive stream ended");
-                self.down();
+                self.on_down(index, status);
                 if is_login_refused {
                     self.connect_at = BootInstant::now() + REFUSED_PAUSE;
                 }
             }
         }
     }
+
+    fn on_response(&mut self, index: usize, response: pb::LeaseKeepAliveResponse) {
+        self.connections.succeeded(index);
+        self.backoff.reset();
+        let now = BootInstant::now();
+        if let Some(connection) = &mut self.connection {
+            connection.last_response = Some(now);
+        }
+
+        let mark = self.connections.seen.mark();
+        let freshness = self.connections.check_header(response.header.as_ref(), mark, Consistency::Unordered);
+        if freshness == Freshness::Reset {
+            return;
+        }
+
+        let Some(entry) = self.entries.get_mut(&response.id) else { return };
+        let Some(sent) = entry.unanswered.pop_front() else { return };
+        entry.waiting_since = entry.unanswered.front().copied();
+        entry.repeated = false;
+        entry.deadline.acknowledged(sent, response.ttl, now);
+    }
+
+    fn on_down(&mut self, index: usize, status: Option<Status>) {
+        if let Some(fault @ (Fault::NotSent | Fault::Broken)) = status.as_ref().map(status::fault) {
+            self.connections.failed(index);
+
+            let has_responded = self.connection.as_ref().is_some_and(|old| old.last_response.is_some());
+            // A keepalive binds its lease even if the response is lost with the connection.
+            let may_have_bound = has_responded || fault == Fault::Broken;
+            if self.is_bound && may_have_bound {
+                self.hurry_until = BootInstant::now() + HURRY_FOR;
+            }
+        }
+
+        tracing::debug!(?status, "a keepalive stream ended");
+        self.down();
+    }
 }
 
 /// Renews the token of a keepalive stream. Returns whether the store has refused the password.
-async fn renew(connections: Arc<Connections>, token: UsedToken) -> bool {
+async fn log_in_again(connections: Arc<Connections>, token: UsedToken) -> bool {
     let has_password = connections.options.credentials.is_some();
     // Log in on a separate task, because the calling task is aborted if the connection looks dead. A slow login can
     // trigger that abort: when authentication is switched on, all clients log in at once.
@@ -526,12 +590,13 @@ fn response_timeout(deadline: &LeaseDeadline) -> Duration {
 }
 
 /// Renews a lease once at one member, on a stream of its own. Returns whether the member has responded.
-async fn once(connections: Arc<Connections>, deadline: Arc<LeaseDeadline>, index: usize) -> bool {
+async fn renew_at(connections: Arc<Connections>, deadline: Arc<LeaseDeadline>, index: usize) -> bool {
     let link = connections.link(index);
     let sent = BootInstant::now();
     let left = deadline.instant().since(sent);
     let token = connections.current_token();
     let response = keep_alive_once(&connections, link.channel.clone(), deadline.lease, &token);
+
     match tokio::time::timeout(left, response).await {
         Ok(Ok(Some(response))) => {
             connections.succeeded(index);
@@ -551,6 +616,7 @@ pub(crate) fn give_up(connections: &Arc<Connections>, deadline: &Arc<LeaseDeadli
     if deadline.state() == SessionState::Lost(LostReason::LeaseGone) {
         return;
     }
+
     let connections = connections.clone();
     let lease = deadline.lease;
     let ttl = deadline.ttl;
