@@ -84,7 +84,7 @@ pub struct WatchBuilder {
     client: Client,
     keys: Keys,
     options: WatchOptions,
-    connected: bool,
+    reports_connection: bool,
 }
 
 impl Client {
@@ -94,7 +94,7 @@ impl Client {
             client: self.clone(),
             keys: keys.into(),
             options: WatchOptions::default(),
-            connected: false,
+            reports_connection: false,
         }
     }
 
@@ -159,7 +159,7 @@ impl WatchBuilder {
 
     /// Also reports when the watch loses or regains its connection to the store.
     pub(crate) fn report_connection(mut self) -> Self {
-        self.connected = true;
+        self.reports_connection = true;
         self
     }
 
@@ -196,8 +196,9 @@ impl WatchBuilder {
         let (key, end) = self.keys.wire(self.client.keys());
         let WatchOptions { prev, no_puts, no_deletes, progress, fail_when_full, .. } = self.options;
         let spec = Spec { key, end, prev, no_puts, no_deletes, progress, fail_when_full, revision_bytes_max };
+
         let (batches_max, bytes_max) = self.options.buffer.unwrap_or((BATCHES_MAX, BYTES_MAX));
-        let queue = Queue::new(batches_max, bytes_max, self.connected);
+        let queue = Queue::new(batches_max, bytes_max, self.reports_connection);
         let subscription = state.hub.subscribe(spec, next, queue);
         Ok(Watcher { subscription, keys: self.client.keys().clone(), ended: false })
     }
@@ -226,6 +227,22 @@ pub(crate) enum Delivery {
 }
 
 impl Watcher {
+    /// Converts an item from the protocol's types, and removes the namespace from its keys.
+    fn delivery_of(&self, item: Item) -> Delivery {
+        match item {
+            Item::Batch(batch, header) => {
+                let header = Header::from(Some(header));
+                let events = batch.events.into_iter().map(|event| Event::from_wire(event, &self.keys));
+                Delivery::Batch(WatchBatch { header, revision: batch.revision, events: events.collect() })
+            }
+            Item::Progress(header) => {
+                let header = Header::from(Some(header));
+                Delivery::Batch(WatchBatch { header, revision: header.revision, events: Vec::new() })
+            }
+            Item::Connected(connected) => Delivery::Connected(connected),
+        }
+    }
+
     pub(crate) fn poll_delivery(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Delivery>>> {
         if self.ended {
             return Poll::Ready(None);
@@ -234,31 +251,13 @@ impl Watcher {
             self.ended = true;
             return Poll::Ready(Some(Err(Error::forked())));
         }
+
         match ready!(self.subscription.queue.poll_pop(cx)) {
             Pop::Item { item, resume } => {
                 if resume {
                     self.subscription.resume();
                 }
-                Poll::Ready(Some(Ok(match item {
-                    Item::Batch(batch, header) => {
-                        let events = batch
-                            .events
-                            .into_iter()
-                            .map(|event| Event::from_wire(event, &self.keys))
-                            .collect();
-                        Delivery::Batch(WatchBatch {
-                            header: Some(header).into(),
-                            revision: batch.revision,
-                            events,
-                        })
-                    }
-                    Item::Progress(header) => Delivery::Batch(WatchBatch {
-                        header: Some(header).into(),
-                        revision: header.revision,
-                        events: Vec::new(),
-                    }),
-                    Item::Connected(connected) => Delivery::Connected(connected),
-                })))
+                Poll::Ready(Some(Ok(self.delivery_of(item))))
             }
             Pop::End(error) => {
                 self.ended = true;

@@ -5,7 +5,7 @@
 
 use folkmoot_proto::mvccpb;
 
-use super::queue::prost_len;
+use super::queue::event_bytes;
 
 /// All changes of one revision.
 #[derive(Clone, Debug, PartialEq)]
@@ -42,7 +42,10 @@ impl Cursor {
 
     /// Returns the incomplete revision, if its events take more than `bytes_max`.
     pub fn oversized(&self, bytes_max: usize) -> Option<i64> {
-        self.open.first().filter(|_| self.open_bytes > bytes_max).map(revision_of)
+        if self.open_bytes <= bytes_max {
+            return None;
+        }
+        self.open.first().map(revision_of)
     }
 
     /// Discards an incomplete revision after the connection was lost.
@@ -66,6 +69,7 @@ impl Cursor {
             if revision < self.next {
                 continue;
             }
+
             if self.open.first().is_some_and(|first| revision_of(first) != revision) {
                 self.finish(&mut batches);
                 // Defensive check: a correct member sends events in revision order.
@@ -73,9 +77,11 @@ impl Cursor {
                     continue;
                 }
             }
-            self.open_bytes += prost_len(&event);
+
+            self.open_bytes += event_bytes(&event);
             self.open.push(event);
         }
+
         self.in_pieces = fragment;
         if !fragment {
             self.finish(&mut batches);

@@ -106,8 +106,9 @@ impl Hub {
         let id = self.ids.fetch_add(1, Ordering::Relaxed);
         let queue = Arc::new(queue);
         let entry = Entry { spec, cursor: Cursor::new(next), queue: queue.clone() };
+
         let mut streams = self.streams.lock();
-        let handle = match streams.iter_mut().position(|handle| handle.count < WATCHES_MAX) {
+        let handle = match streams.iter().position(|handle| handle.count < WATCHES_MAX) {
             Some(found) => &mut streams[found],
             None => {
                 let (commands, orders) = mpsc::unbounded_channel();
@@ -122,6 +123,7 @@ impl Hub {
                 streams.last_mut().expect("was just added")
             }
         };
+
         handle.count += 1;
         // Send while holding the lock. A stream checks for commands under this lock before it exits, so it cannot miss this
         // command.

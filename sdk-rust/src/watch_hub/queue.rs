@@ -27,10 +27,11 @@ pub(crate) enum Item {
 
 #[derive(Debug, Default)]
 struct State {
+    /// The items, each with its size in bytes.
     items: VecDeque<(Item, usize)>,
     bytes: usize,
     /// Whether the watch is paused because the queue was full.
-    parked: bool,
+    is_paused: bool,
     /// The error that ended the watch.
     end: Option<Error>,
     ended: bool,
@@ -70,13 +71,14 @@ impl Queue {
 
     /// Adds a batch. Returns false if the queue is full; the watch then counts as paused.
     pub fn push(&self, batch: RawBatch, header: ResponseHeader) -> bool {
-        let bytes: usize = batch.events.iter().map(prost_len).sum();
+        let bytes: usize = batch.events.iter().map(event_bytes).sum();
         let mut state = self.state.lock();
         let fits = state.items.len() < self.batches_max && state.bytes + bytes <= self.bytes_max;
         if !fits && !state.items.is_empty() {
-            state.parked = true;
+            state.is_paused = true;
             return false;
         }
+
         state.bytes += bytes;
         state.items.push_back((Item::Batch(batch, header), bytes));
         drop(state);
@@ -101,6 +103,7 @@ impl Queue {
         if !self.reports_connection || state.connected == Some(connected) {
             return;
         }
+
         state.connected = Some(connected);
         if let Some((Item::Connected(last), _)) = state.items.back_mut() {
             *last = connected;
@@ -128,11 +131,11 @@ impl Queue {
         match state.items.pop_front() {
             Some((item, bytes)) => {
                 state.bytes -= bytes;
-                let resume = state.parked
-                    && state.items.len() <= self.batches_max / 2
-                    && state.bytes <= self.bytes_max / 2;
+                let is_half_empty =
+                    state.items.len() <= self.batches_max / 2 && state.bytes <= self.bytes_max / 2;
+                let resume = state.is_paused && is_half_empty;
                 if resume {
-                    state.parked = false;
+                    state.is_paused = false;
                 }
                 Poll::Ready(Pop::Item { item, resume })
             }
@@ -143,10 +146,10 @@ impl Queue {
 }
 
 /// Returns the approximate size of an event in memory, in bytes.
-pub(super) fn prost_len(event: &folkmoot_proto::mvccpb::Event) -> usize {
-    let of = |kv: &folkmoot_proto::mvccpb::KeyValue| kv.key.len() + kv.value.len();
-    let kv = event.kv.as_ref().map_or(0, of) + event.prev_kv.as_ref().map_or(0, of);
-    kv + size_of_val(event)
+pub(super) fn event_bytes(event: &folkmoot_proto::mvccpb::Event) -> usize {
+    let kv_bytes = |kv: &folkmoot_proto::mvccpb::KeyValue| kv.key.len() + kv.value.len();
+    let content_bytes = event.kv.as_ref().map_or(0, kv_bytes) + event.prev_kv.as_ref().map_or(0, kv_bytes);
+    content_bytes + size_of_val(event)
 }
 
 #[cfg(test)]

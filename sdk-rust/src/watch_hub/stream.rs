@@ -32,6 +32,8 @@ struct Watch {
     entry: Entry,
     /// Id of the watch on the current stream; `None` while it is paused or the stream is closed.
     wire: Option<i64>,
+    /// Whether the watch waits until its consumer drains the queue.
+    is_paused: bool,
     /// Whether this watch has received an event on the current stream. Until it has, the member might ignore progress
     /// requests.
     has_event: bool,
@@ -60,10 +62,12 @@ struct Stream {
     epochs: watch::Receiver<u64>,
     closing: watch::Receiver<bool>,
     watches: HashMap<u64, Watch>,
+    /// The watch for each id on the current stream.
     wires: HashMap<i64, u64>,
     /// Ids of pending create requests, oldest first. A rejection carries no id, so it is matched by order.
     unanswered: VecDeque<i64>,
     next_wire: i64,
+    /// Sender of requests; `None` between connections.
     out: Option<mpsc::UnboundedSender<pb::WatchRequest>>,
     /// Token that the stream was opened with.
     token: UsedToken,
@@ -104,6 +108,7 @@ pub(crate) async fn run(
     if *stream.closing.borrow() {
         stream.closing.mark_changed();
     }
+
     loop {
         if stream.watches.is_empty() {
             match hub.try_end(stream.id, &mut stream.commands) {
@@ -112,8 +117,8 @@ pub(crate) async fn run(
             }
             continue;
         }
-        if stream.watches.values().all(|watch| watch.wire.is_none() && watch.waits()) {
-            // All watches are paused until their consumers drain their queues.
+
+        if stream.watches.values().all(|watch| watch.wire.is_none() && watch.is_paused) {
             tokio::select! {
                 command = stream.commands.recv() => stream.handle_command_or_end(command),
                 Ok(()) = stream.epochs.changed() => stream.reset(),
@@ -121,55 +126,57 @@ pub(crate) async fn run(
             }
             continue;
         }
+
         let why = stream.connection().await;
         stream.disconnected();
-        if stream.watches.is_empty() {
-            continue;
+        if !stream.watches.is_empty() {
+            tracing::debug!(why, "reopening a watch stream");
+            stream.pause().await;
         }
-        tracing::debug!(why, "reopening a watch stream");
-        let pause = tokio::time::sleep(stream.backoff.next());
-        tokio::pin!(pause);
-        loop {
-            tokio::select! {
-                () = &mut pause => break,
-                command = stream.commands.recv() => stream.handle_command_or_end(command),
-                Ok(()) = stream.epochs.changed() => stream.reset(),
-                Ok(()) = stream.closing.changed() => stream.close(),
-            }
-        }
-    }
-}
-
-impl Watch {
-    /// Returns whether the watch is paused until its consumer drains the queue. A paused watch is marked by a negative
-    /// revision in its cursor; see `on_response`.
-    fn waits(&self) -> bool {
-        self.entry.cursor.next() < 0
     }
 }
 
 impl Stream {
+    /// Waits until the next connection is due, and handles commands meanwhile.
+    async fn pause(&mut self) {
+        let pause = tokio::time::sleep(self.backoff.next());
+        tokio::pin!(pause);
+        loop {
+            tokio::select! {
+                () = &mut pause => break,
+                command = self.commands.recv() => self.handle_command_or_end(command),
+                Ok(()) = self.epochs.changed() => self.reset(),
+                Ok(()) = self.closing.changed() => self.close(),
+            }
+        }
+    }
+
     /// Opens a connection and uses it until it fails or is no longer needed. Returns why it ended.
     async fn connection(&mut self) -> &'static str {
         let (out, orders) = mpsc::unbounded_channel();
         self.out = Some(out);
         let ids: Vec<u64> = self.watches.keys().copied().collect();
-        ids.into_iter().for_each(|id| self.create(id));
+        for id in ids {
+            self.create(id);
+        }
+
         let connections = self.connections.clone();
         let (index, link) = connections.pick(self.avoid);
         self.avoid = None;
         self.member = index;
         let mark = connections.seen.mark();
+
         let orders = futures_util::stream::unfold(orders, |mut orders| async {
             orders.recv().await.map(|order| (order, orders))
         });
         let mut client = WatchClient::new(link.channel.clone()).max_decoding_message_size(usize::MAX);
         self.token = connections.current_token();
         let request = connections.stream_request(orders, &self.token);
+
         let opening = async move { client.watch(request).await };
         let deadline = tokio::time::sleep(connections.options.connect_timeout + PROGRESS_TIMEOUT);
         tokio::pin!(opening, deadline);
-        let mut has_responded = loop {
+        let responses = loop {
             tokio::select! {
                 opened = &mut opening => match opened {
                     Ok(response) => break response.into_inner(),
@@ -188,16 +195,29 @@ impl Stream {
                 return "no watches left";
             }
         };
+
+        self.receive(responses, mark).await
+    }
+
+    /// Handles the responses of an open connection. Returns why it ended.
+    async fn receive(
+        &mut self,
+        mut responses: tonic::Streaming<pb::WatchResponse>,
+        mark: Mark,
+    ) -> &'static str {
+        let connections = self.connections.clone();
+        let index = self.member;
         let silence = tokio::time::sleep(SILENCE_MAX);
         tokio::pin!(silence);
-        let mut mark_at_create = false;
+        let mut is_progress_requested = false;
+
         loop {
             tokio::select! {
-                message = has_responded.message() => match message {
+                message = responses.message() => match message {
                     Ok(Some(response)) => {
                         connections.succeeded(index);
                         self.backoff.reset();
-                        mark_at_create = false;
+                        is_progress_requested = false;
                         silence.as_mut().reset(Instant::now() + SILENCE_MAX);
                         match self.on_response(response, mark) {
                             Next::GoOn => {}
@@ -221,8 +241,8 @@ impl Stream {
                     Err(status) => return self.broken(index, status).await,
                 },
                 () = &mut silence => {
-                    if !mark_at_create {
-                        mark_at_create = true;
+                    if !is_progress_requested {
+                        is_progress_requested = true;
                         self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
                         silence.as_mut().reset(Instant::now() + PROGRESS_TIMEOUT);
                     } else if self.must_respond() {
@@ -231,7 +251,7 @@ impl Stream {
                         return "no response to a progress request";
                     } else {
                         // A healthy member may ignore this progress request. Pings detect a dead connection.
-                        mark_at_create = false;
+                        is_progress_requested = false;
                         silence.as_mut().reset(Instant::now() + SILENCE_MAX);
                     }
                 }
@@ -258,6 +278,7 @@ impl Stream {
             self.renew(&self.token.clone()).await;
             return "token rejected";
         }
+
         match status::fault(&status) {
             Fault::NotSent | Fault::Broken => self.connections.failed(index),
             Fault::Refused | Fault::Denied => {
@@ -289,15 +310,17 @@ impl Stream {
 
     fn create(&mut self, id: u64) {
         let Some(watch) = self.watches.get_mut(&id) else { return };
-        if watch.waits() || watch.wire.is_some() {
+        if watch.is_paused || watch.wire.is_some() {
             return;
         }
+
         let wire = self.next_wire;
         self.next_wire += 1;
         watch.wire = Some(wire);
         watch.has_event = false;
         watch.mark_at_create = Some(self.connections.seen.mark_at(watch.reached));
         self.has_responded = false;
+
         let spec = &watch.entry.spec;
         let mut request = pb::WatchCreateRequest {
             key: spec.key.clone(),
@@ -309,8 +332,13 @@ impl Stream {
             fragment: true,
             ..Default::default()
         };
-        let filters = [(spec.no_puts, FilterType::Noput), (spec.no_deletes, FilterType::Nodelete)];
-        request.filters.extend(filters.into_iter().filter(|(on, _)| *on).map(|(_, filter)| filter as i32));
+        if spec.no_puts {
+            request.filters.push(FilterType::Noput as i32);
+        }
+        if spec.no_deletes {
+            request.filters.push(FilterType::Nodelete as i32);
+        }
+
         self.wires.insert(wire, id);
         self.unanswered.push_back(wire);
         self.send(RequestUnion::CreateRequest(request));
@@ -338,6 +366,7 @@ impl Stream {
                 let watch = Watch {
                     entry,
                     wire: None,
+                    is_paused: false,
                     has_event: false,
                     renewals: 0,
                     reached: 0,
@@ -355,10 +384,9 @@ impl Stream {
             }
             Command::Resume(id) => {
                 if let Some(watch) = self.watches.get_mut(&id)
-                    && watch.waits()
+                    && watch.is_paused
                 {
-                    let next = -watch.entry.cursor.next();
-                    watch.entry.cursor.rewind(next);
+                    watch.is_paused = false;
                     if self.out.is_some() {
                         self.create(id);
                     }
@@ -373,7 +401,7 @@ impl Stream {
         self.unanswered.clear();
         for watch in self.watches.values_mut() {
             watch.wire = None;
-            if !watch.waits() {
+            if !watch.is_paused {
                 watch.entry.cursor.disconnected();
                 watch.entry.queue.push_connected(false);
             }
@@ -391,7 +419,9 @@ impl Stream {
 
     fn end_all(&mut self, error: &Error) {
         let ids: Vec<u64> = self.watches.keys().copied().collect();
-        ids.into_iter().for_each(|id| self.end(id, error.clone()));
+        for id in ids {
+            self.end(id, error.clone());
+        }
     }
 
     fn reset(&mut self) {
@@ -428,31 +458,18 @@ impl Stream {
     }
 
     fn on_response(&mut self, response: pb::WatchResponse, mark: Mark) -> Next {
-        if self.connections.check_header(response.header.as_ref(), mark, Consistency::Unordered)
-            == Freshness::Reset
-        {
+        let freshness = self.connections.check_header(response.header.as_ref(), mark, Consistency::Unordered);
+        if freshness == Freshness::Reset {
             self.reset();
             return Next::Reopen("store was replaced or restored");
         }
+
         // A rejection also has the flag `created`, so this check comes first.
         if response.canceled {
             return self.on_canceled(response);
         }
         if response.created {
-            self.unanswered.retain(|wire| *wire != response.watch_id);
-            let revision = response.header.map_or(0, |header| header.revision);
-            if let Some(watch) = self.watch_of(response.watch_id) {
-                // The token was accepted, so allow the full number of renewals again when it expires.
-                watch.renewals = 0;
-                watch.entry.queue.push_connected(true);
-                if let Some(mark_at_create) =
-                    watch.mark_at_create.filter(|mark_at_create| mark_at_create.is_after(revision))
-                {
-                    let key = watch.entry.spec.key.clone();
-                    let end = watch.entry.spec.end.clone();
-                    self.check_for_reset(mark_at_create, key, end);
-                }
-            }
+            self.on_created(&response);
             return Next::GoOn;
         }
         if response.watch_id < 0 {
@@ -461,46 +478,74 @@ impl Stream {
             self.has_responded = true;
             return Next::GoOn;
         }
+
+        self.on_events(response);
+        Next::GoOn
+    }
+
+    fn on_created(&mut self, response: &pb::WatchResponse) {
+        self.unanswered.retain(|wire| *wire != response.watch_id);
+        let Some(watch) = self.watch_of(response.watch_id) else { return };
+
+        // The token was accepted, so allow the full number of renewals again when it expires.
+        watch.renewals = 0;
+        watch.entry.queue.push_connected(true);
+
+        let revision = response.header.map_or(0, |header| header.revision);
+        if let Some(mark) = watch.mark_at_create
+            && mark.is_after(revision)
+        {
+            let key = watch.entry.spec.key.clone();
+            let end = watch.entry.spec.end.clone();
+            self.check_for_reset(mark, key, end);
+        }
+    }
+
+    /// Queues the events of a response, or its progress if it has none.
+    fn on_events(&mut self, response: pb::WatchResponse) {
         let header = response.header.unwrap_or_default();
-        let Some(id) = self.wires.get(&response.watch_id).copied() else { return Next::GoOn };
-        let Some(watch) = self.watches.get_mut(&id) else { return Next::GoOn };
+        let Some(id) = self.wires.get(&response.watch_id).copied() else { return };
+        let Some(watch) = self.watches.get_mut(&id) else { return };
         let newest = response.events.iter().filter_map(|event| Some(event.kv.as_ref()?.mod_revision)).max();
         watch.reached = watch.reached.max(newest.unwrap_or(0));
-        if response.events.is_empty() && !response.fragment {
+
+        let is_progress = response.events.is_empty() && !response.fragment;
+        if is_progress {
             watch.reached = watch.reached.max(header.revision);
-            if watch.entry.cursor.on_progress(header.revision) && watch.entry.spec.progress {
+            let has_moved = watch.entry.cursor.on_progress(header.revision);
+            if has_moved && watch.entry.spec.progress {
                 watch.entry.queue.push_progress(header);
             }
-            return Next::GoOn;
+            return;
         }
+
         if let Some(revision) = watch.entry.cursor.oversized(watch.entry.spec.revision_bytes_max) {
             let kind = ErrorKind::Compacted { compact_revision: revision + 1 };
-            self.end(
-                id,
-                Error::new(kind, format!("revision is too large for this watch revision={revision}")),
-            );
-            return Next::GoOn;
+            let text = format!("revision is too large for this watch revision={revision}");
+            self.end(id, Error::new(kind, text));
+            return;
         }
+
         watch.has_event = true;
         for batch in watch.entry.cursor.on_events(response.events, response.fragment) {
             let revision = batch.revision;
-            if watch.entry.queue.push(batch, header) {
+            let is_queued = watch.entry.queue.push(batch, header);
+            if is_queued {
                 continue;
             }
+
             if watch.entry.spec.fail_when_full {
                 let kind = ErrorKind::Overflow { resume_revision: revision };
                 let text = format!("watch consumer is too slow resume_revision={revision}");
                 self.end(id, Error::new(kind, text));
             } else {
-                // The negative sign marks the watch as paused; the absolute value is the revision at which it
-                // continues.
-                watch.entry.cursor.rewind(-revision);
+                watch.entry.cursor.rewind(revision);
+                watch.is_paused = true;
                 watch.wire = None;
                 self.cancel_wire(response.watch_id);
             }
             break;
         }
-        Next::GoOn
     }
 
     fn watch_of(&mut self, wire: i64) -> Option<&mut Watch> {
@@ -513,6 +558,7 @@ impl Stream {
         let text = reason.split_once(" desc = ").map_or(reason, |(_, text)| text);
         let member = self.connections.link(self.member).name.clone();
         let error = Error::new(kind, format!("watch rejected: {text}")).at(&member);
+
         let spec = self.watches.get(&id).map(|watch| &watch.entry.spec);
         let rights = || spec.iter().map(|spec| right("read", &spec.key, &spec.end)).collect();
         let error = self.connections.name_rights(error, rights);
@@ -529,10 +575,12 @@ impl Stream {
             self.unanswered.retain(|wire| *wire != response.watch_id);
             response.watch_id
         };
+
         // Ignore the acknowledgement of our own cancel request: that watch id has already been removed.
         let Some(id) = self.wires.get(&wire).copied() else { return Next::GoOn };
         let Some(watch) = self.watches.get_mut(&id) else { return Next::GoOn };
         let reason = response.cancel_reason;
+
         if response.compact_revision != 0 {
             let kind = ErrorKind::Compacted { compact_revision: response.compact_revision };
             let text = format!(
@@ -543,6 +591,7 @@ impl Stream {
             self.end(id, Error::new(kind, text));
             return Next::GoOn;
         }
+
         let denied = reason.contains("permission denied");
         if status::is_token_text(&reason) || denied {
             let renewals_max = if denied { 1 } else { RENEWALS_MAX };
@@ -554,6 +603,7 @@ impl Stream {
             self.refused(id, kind, &reason);
             return Next::GoOn;
         }
+
         if reason.contains("range is empty") || reason.contains("has been compacted") {
             self.refused(id, ErrorKind::InvalidArgument, &reason);
             return Next::GoOn;
