@@ -2,7 +2,6 @@
 //!
 //! The user that holds most loses. Many teams can have one user, or none, so names and ages decide among its records.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -29,10 +28,17 @@ pub(crate) struct Record<'a> {
 }
 
 /// The order in which folders lose records, the highest first: the large ones by size, and then the youngest.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     Small { since_revision: i64 },
     Large { bytes: usize },
+}
+
+/// A record with the rank and the size that its folder has without the newer records, which are removed before it.
+struct Ranked<'a> {
+    rank: Rank,
+    folder_bytes: usize,
+    record: &'a Record<'a>,
 }
 
 /// Returns the keys to remove in one round: at least one, if there is any.
@@ -49,29 +55,13 @@ pub(crate) fn select(
     records.retain(|record| record.user == user);
 
     let large_bytes = bytes_max / LARGE_DIVISOR;
-    let crowd = heaviest_prefix(&records, prefix_bytes, large_bytes);
-
-    // A record has the rank of its folder without the newer records, which are removed before it.
-    let mut ranked = Vec::new();
-    for folder in crowd.chunk_by(|left, right| left.folder == right.folder) {
-        let since_revision = since_revision(folder[0].folder);
-        let mut oldest_first: Vec<_> = folder.iter().collect();
-        oldest_first.sort_by_key(|record| record.create_revision);
-
-        let mut bytes = 0;
-        for record in oldest_first {
-            bytes += record.bytes;
-            let rank =
-                if bytes > large_bytes { Rank::Large { bytes } } else { Rank::Small { since_revision } };
-            ranked.push((Reverse((rank, bytes)), record));
-        }
-    }
-    ranked.sort_by(|(left, _), (right, _)| left.cmp(right));
+    let candidates = heaviest_prefix(&records, prefix_bytes, large_bytes);
+    let ranked = rank(candidates, large_bytes, since_revision);
 
     let round_bytes = (bytes_max / ROUND_DIVISOR).min(user_bytes / USER_ROUND_DIVISOR);
     let mut keys = Vec::new();
     let mut freed_bytes = 0;
-    for (_, record) in ranked {
+    for Ranked { record, .. } in ranked {
         keys.push(record.key.clone());
         freed_bytes += record.bytes;
         if freed_bytes >= round_bytes {
@@ -79,6 +69,32 @@ pub(crate) fn select(
         }
     }
     keys
+}
+
+/// Returns the records in the order of their removal.
+fn rank<'a>(
+    records: &'a [Record<'a>],
+    large_bytes: usize,
+    since_revision: impl Fn(&[u8]) -> i64,
+) -> Vec<Ranked<'a>> {
+    let mut ranked = Vec::new();
+    for folder in records.chunk_by(|left, right| left.folder == right.folder) {
+        let since_revision = since_revision(folder[0].folder);
+        let mut oldest_first: Vec<_> = folder.iter().collect();
+        oldest_first.sort_by_key(|record| record.create_revision);
+
+        let mut folder_bytes = 0;
+        for record in oldest_first {
+            folder_bytes += record.bytes;
+            let is_large = folder_bytes > large_bytes;
+            let rank =
+                if is_large { Rank::Large { bytes: folder_bytes } } else { Rank::Small { since_revision } };
+            ranked.push(Ranked { rank, folder_bytes, record });
+        }
+    }
+
+    ranked.sort_by_key(|ranked| std::cmp::Reverse((ranked.rank, ranked.folder_bytes)));
+    ranked
 }
 
 fn total_bytes(records: &[Record]) -> usize {

@@ -49,6 +49,7 @@ impl Client {
         if has_limit() {
             return read.await;
         }
+
         let bytes_max = self.view_bytes_max()? / 2;
         let outcome = limit_reads(bytes_max, read).await;
         outcome.map_err(|error| if is_over_limit(&error) { too_large(key, bytes_max) } else { error })
@@ -59,6 +60,7 @@ impl Client {
         let key = gets.first().map(Get::first_key).unwrap_or_default();
         let reads = gets.into_iter().fold(Txn::new(), Txn::and_then);
         let TxnResponse { header, responses, .. } = self.bounded(&key, self.commit(reads)).await?;
+
         let ranges = responses.into_iter().filter_map(|response| match response {
             OpResponse::Get(range) => Some(GetResponse { header, ..range }),
             _ => None,
@@ -114,18 +116,25 @@ impl<'a> Pages<'a> {
             }
         };
 
-        match page.kvs.last().filter(|_| page.more) {
-            Some(last) => rest.key = [&last.key[..], b"\0"].concat().into(),
-            None => self.rest = None,
+        match page.kvs.last() {
+            Some(last) if page.more => rest.key = [&last.key[..], b"\0"].concat().into(),
+            _ => self.rest = None,
         }
         if self.options.revision == 0 {
             self.options.revision = page.header.revision;
         }
 
+        self.page_keys = self.keys_after(&page);
+        Ok(Some(page))
+    }
+
+    /// Returns how many keys the page after this one should have, if they are of the same size.
+    fn keys_after(&self, page: &GetResponse) -> usize {
         let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
         let bytes_per_key = bytes / page.kvs.len().max(1);
         let fitting = PAGE_BYTES.div_ceil(bytes_per_key.max(1));
-        self.page_keys = fitting.min(STEP * self.page_keys).min(KEYS_MAX);
-        Ok(Some(page))
+
+        let keys_max = KEYS_MAX.min(STEP * self.page_keys);
+        fitting.min(keys_max)
     }
 }

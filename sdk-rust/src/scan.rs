@@ -49,17 +49,19 @@ async fn scan(
             load(client, &keys, &mut table, &page.kvs).await?;
             continue;
         };
+
         let candidates: Vec<_> = page.kvs.iter().filter(|kv| sparse.accepts_key(&kv.key)).collect();
         for batch in candidates.chunks(BATCH_VALUES) {
-            let txn = batch
-                .iter()
-                .map(|kv| Get::new(kv.key.clone()).at_revision(pages.revision()))
-                .fold(Txn::new(), Txn::and_then);
+            let mut txn = Txn::new();
+            for kv in batch {
+                txn = txn.and_then(Get::new(kv.key.clone()).at_revision(pages.revision()));
+            }
             let response = client.commit(txn).await?;
             let kvs: Vec<_> = (0..batch.len()).filter_map(|at| response.get(at)?.first().cloned()).collect();
             load(client, &keys, &mut table, &kvs).await?;
         }
     }
+
     table.revision = pages.revision();
     Ok(table)
 }
@@ -79,6 +81,7 @@ pub(crate) async fn find_writers(client: &Client, keys: &Keys, table: &mut Table
     while !rest.is_empty() {
         let puts = first_batch(rest);
         let mut users = Box::pin(client.writers(keys, &puts)).await?;
+        // The store does not report writers.
         if users.is_empty() {
             users.resize(rest.len(), String::new());
         }
@@ -111,20 +114,21 @@ impl Client {
     pub async fn folders(&self, prefix: &str) -> Result<Vec<String>> {
         let mut names = std::collections::BTreeSet::new();
         let mut keys = Keys::prefix(prefix);
-        let folder_end = |key: &[u8]| {
-            key[prefix.len()..].iter().position(|byte| *byte == b'/').map(|at| prefix.len() + at)
-        };
         let bytes_max = self.view_bytes_max()?;
         let mut bytes = 0;
+        let folder_end = |key: &[u8]| {
+            let slash = key[prefix.len()..].iter().position(|byte| *byte == b'/')?;
+            Some(prefix.len() + slash)
+        };
+
         loop {
             let options = GetOptions { keys_only: true, ..GetOptions::default() };
             let page =
                 Pages::new(self, keys.clone(), options).next().await?.expect("a range has a first page");
-            let folders = page
-                .kvs
-                .iter()
-                .filter_map(|kv| std::str::from_utf8(&kv.key[prefix.len()..folder_end(&kv.key)?]).ok());
-            for folder in folders {
+
+            for kv in &page.kvs {
+                let Some(end) = folder_end(&kv.key) else { continue };
+                let Ok(folder) = std::str::from_utf8(&kv.key[prefix.len()..end]) else { continue };
                 if names.insert(folder.to_owned()) {
                     bytes += ENTRY_BYTES + folder.len();
                 }
@@ -133,9 +137,11 @@ impl Client {
                 return Err(too_large(prefix.as_bytes(), bytes_max));
             }
 
-            let Some(last) = page.kvs.last().filter(|_| page.more) else {
-                return Ok(names.into_iter().collect());
+            let last = match page.kvs.last() {
+                Some(last) if page.more => last,
+                _ => return Ok(names.into_iter().collect()),
             };
+            // The other keys of the last folder add no name.
             keys.key = match folder_end(&last.key) {
                 Some(slash) => crate::namespace::prefix_end(&last.key[..=slash]),
                 None => [&last.key[..], b"\0"].concat().into(),

@@ -153,6 +153,7 @@ impl Table {
         if self.selection.is_none() {
             self.check_fit(events)?;
         }
+
         self.revision = revision;
         let skipped_before = self.skipped;
         let mut change = Change { revision, ..Change::default() };
@@ -167,11 +168,13 @@ impl Table {
             } else {
                 new_keys.insert(kv.key.clone());
             }
+
             match new {
                 Some(new) => change.put.push(new),
                 None => change.gone.extend(old),
             }
         }
+
         Ok(Unsettled { change, new_keys, skipped_before })
     }
 
@@ -183,7 +186,10 @@ impl Table {
 
     /// Like [`Self::settle`], but gives up just the keys that were put, and so needs no writers.
     pub fn reject(&mut self, unsettled: Unsettled) -> Change {
-        let displaced = unsettled.change.put.iter().filter_map(|kv| self.give_up(&kv.key)).collect();
+        let mut displaced = Vec::new();
+        for kv in &unsettled.change.put {
+            displaced.extend(self.give_up(&kv.key));
+        }
         self.complete(unsettled, displaced)
     }
 
@@ -230,6 +236,7 @@ impl Table {
                 *same = entry;
             }
         }
+
         Change { revision: self.revision, put, gone, resync: true, skipped }
     }
 
@@ -237,10 +244,10 @@ impl Table {
         let puts = events.iter().filter(|event| event.kind == EventKind::Put);
         let added: usize = puts.map(|event| size_bytes(&event.kv)).sum();
         let freed: usize = events.iter().filter_map(|event| self.get(&event.kv.key)).map(size_bytes).sum();
+        let bytes_after = (self.bytes + added).saturating_sub(freed);
+
         match events.first() {
-            Some(first) if (self.bytes + added).saturating_sub(freed) > self.bytes_max => {
-                Err(too_large(&first.kv.key, self.bytes_max))
-            }
+            Some(first) if bytes_after > self.bytes_max => Err(too_large(&first.kv.key, self.bytes_max)),
             _ => Ok(()),
         }
     }
@@ -292,9 +299,11 @@ impl Table {
         self.bytes += bytes;
         self.update_folder(&kv.key, |folder| {
             folder.bytes += bytes;
-            folder.since_revision = Some(folder.since_revision.unwrap_or(i64::MAX).min(kv.create_revision));
+            let since_revision = folder.since_revision.unwrap_or(kv.create_revision);
+            folder.since_revision = Some(since_revision.min(kv.create_revision));
             folder.keys.insert((kv.create_revision, kv.key.clone()));
         });
+
         self.entries.insert(kv.key.clone(), Entry { kv: kv.clone(), bytes, user: None });
         Some(kv)
     }
@@ -325,7 +334,8 @@ impl Table {
             }
 
             // A round reads the whole scope, and follows a call to the store. The next change must not need another.
-            while self.used_bytes(&scope) > bytes_max - bytes_max / ROUND_DIVISOR {
+            let target_bytes = bytes_max - bytes_max / ROUND_DIVISOR;
+            while self.used_bytes(&scope) > target_bytes {
                 let since_revision = |name: &[u8]| self.folders[name].since_revision.unwrap_or(0);
                 let records = self.records(&scope, prefix_bytes);
                 for key in displacement::select(records, prefix_bytes, bytes_max, since_revision) {
@@ -353,17 +363,24 @@ impl Table {
     /// Returns the scopes above their limits, the folders first.
     fn overfull_scopes(&self) -> Vec<Scope> {
         let is_overfull = |scope: &Scope| self.used_bytes(scope) > self.limit_bytes(scope);
-        let folders = self.folders_by_bytes.iter().rev().map(|(_, name)| Scope::Folder(name.clone()));
-        folders.take_while(is_overfull).chain(Some(Scope::All).filter(is_overfull)).collect()
+        let largest_first = self.folders_by_bytes.iter().rev().map(|(_, name)| Scope::Folder(name.clone()));
+
+        let mut scopes: Vec<_> = largest_first.take_while(is_overfull).collect();
+        if is_overfull(&Scope::All) {
+            scopes.push(Scope::All);
+        }
+        scopes
     }
 
     fn entries_in(&self, scope: &Scope) -> impl Iterator<Item = &Entry> + use<'_> {
         // The keys of a folder follow each other.
-        let (start, count) = match scope {
-            Scope::Folder(name) => {
-                (name.clone(), self.folders.get(name).map_or(0, |folder| folder.keys.len()))
-            }
-            Scope::All => (Bytes::new(), self.entries.len()),
+        let start = match scope {
+            Scope::Folder(name) => name.clone(),
+            Scope::All => Bytes::new(),
+        };
+        let count = match scope {
+            Scope::Folder(name) => self.folders.get(name).map_or(0, |folder| folder.keys.len()),
+            Scope::All => self.entries.len(),
         };
         self.entries.range(start..).map(|(_, entry)| entry).take(count)
     }

@@ -19,7 +19,7 @@ use crate::runtime;
 use crate::scan;
 use crate::selection::{Selection, SmallValues};
 use crate::table::{Change, Table, Unsettled};
-use crate::watch::{Delivery, Watcher};
+use crate::watch::{Delivery, WatchBatch, Watcher};
 
 /// Pause before keys that have exceeded a limit are read again.
 pub(crate) const REREAD_PAUSE: Duration = Duration::from_secs(2);
@@ -149,7 +149,10 @@ impl PrefixView {
         if self.watcher.is_none() && self.ready.is_empty() {
             return self.resync().await;
         }
-        tokio::time::timeout(limit, self.next()).await.map_or(Ok(()), |event| event.map(drop))
+        match tokio::time::timeout(limit, self.next()).await {
+            Ok(event) => event.map(drop),
+            Err(_) => Ok(()),
+        }
     }
 
     async fn snapshot(&mut self) -> Result<Change> {
@@ -157,6 +160,7 @@ impl PrefixView {
         let snapshot = scan::read(&self.client, &self.keys, self.table.selection.clone(), 0).await?;
         let keys = self.keys.clone();
         let watcher = self.client.watch(keys).report_connection().open_at(snapshot.revision + 1)?;
+
         // Do not await below this point, so that cancellation cannot leave the state half updated.
         self.watcher = Some(watcher);
         self.reread_at = Instant::now() + REREAD_PAUSE.max(start.elapsed() * REREAD_FACTOR);
@@ -169,7 +173,9 @@ impl PrefixView {
     /// The future may be dropped and the method called again; nothing is lost.
     pub async fn next(&mut self) -> Result<ViewEvent> {
         loop {
-            if let Some(change) = self.settle().await.filter(|change| !change.is_empty()) {
+            if let Some(change) = self.settle().await
+                && !change.is_empty()
+            {
                 return Ok(ViewEvent::Change(change));
             }
             if let Some(event) = self.ready.pop_front() {
@@ -197,19 +203,30 @@ impl PrefixView {
                 }
                 delivery = poll_fn(|cx| watcher.poll_delivery(cx)) => delivery,
             };
+
             match delivery {
                 Some(Ok(Delivery::Connected(connected))) => self.report_connection(connected),
-                Some(Ok(Delivery::Batch(batch))) => {
-                    self.report_connection(true);
-                    let start = Instant::now();
-                    let applied = self.table.apply(batch.revision, &batch.events);
-                    self.unsettled = Some(applied.inspect_err(|_| self.watcher = None)?);
-                    self.busy += start.elapsed();
-                }
+                Some(Ok(Delivery::Batch(batch))) => self.apply(&batch)?,
                 Some(Err(error)) => self.watch_ended(error)?,
                 None => return Err(Error::closed("the view")),
             }
         }
+    }
+
+    /// Applies one revision to the table. If this returns an error, the next call of [`Self::next`] reads a new snapshot.
+    fn apply(&mut self, batch: &WatchBatch) -> Result<()> {
+        self.report_connection(true);
+
+        let start = Instant::now();
+        match self.table.apply(batch.revision, &batch.events) {
+            Ok(unsettled) => self.unsettled = Some(unsettled),
+            Err(error) => {
+                self.watcher = None;
+                return Err(error);
+            }
+        }
+        self.busy += start.elapsed();
+        Ok(())
     }
 
     /// Completes the change of the last revision, if there is one.
@@ -235,7 +252,8 @@ impl PrefixView {
     }
 
     fn report_connection(&mut self, connected: bool) {
-        if self.stale == connected {
+        let was_connected = !self.stale;
+        if connected != was_connected {
             self.stale = !connected;
             self.ready.push_back(if connected { ViewEvent::Fresh } else { ViewEvent::Stale });
         }
@@ -247,7 +265,9 @@ impl PrefixView {
         loop {
             match self.snapshot().await {
                 Ok(change) => {
-                    self.ready.extend((!change.is_empty()).then_some(ViewEvent::Change(change)));
+                    if !change.is_empty() {
+                        self.ready.push_back(ViewEvent::Change(change));
+                    }
                     return Ok(());
                 }
                 Err(error) if error.is_retryable() || error.kind() == ErrorKind::ClusterReset => {
