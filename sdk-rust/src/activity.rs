@@ -69,14 +69,15 @@ impl Client {
     pub async fn top(&self, endpoint: &str, duration: Duration) -> Result<Activity> {
         let connections = self.connections()?;
         let duration_ms = duration.as_millis().try_into().unwrap_or(u32::MAX);
-        let timeout = Some(
-            connections.options.request_timeout.saturating_add(Duration::from_millis(duration_ms.into())),
-        );
+        let counting = Duration::from_millis(duration_ms.into());
+        let timeout = Some(connections.options.request_timeout.saturating_add(counting));
         let call =
             CallOptions { only: Some(connections.index_of(endpoint)?), timeout, ..CallOptions::once() };
+
         let rpc = |channel, request| async move { ActivityClient::new(channel).top(request).await };
         let top = connections.unary(call, pb::TopRequest { duration_ms, limit: ROWS_MAX }, rpc).await;
         let top = top.map_err(|error| needs_folkmoot(error).with_maybe_applied(false))?;
+
         let clients = top.clients.into_iter().map(|client| ClientActivity {
             address: client.address,
             user: client.user,

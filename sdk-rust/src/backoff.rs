@@ -9,6 +9,10 @@ use crate::runtime;
 
 const FIRST: Duration = Duration::from_millis(50);
 const MOST: Duration = Duration::from_secs(5);
+/// Keeps the factor of the bound from overflowing.
+const DOUBLINGS_MAX: u32 = 20;
+/// A pause takes at most this part of the TTL of a lease.
+const TTL_DIVISOR: u32 = 10;
 
 /// Exponential backoff with full jitter. The maximum wait starts at `first` and doubles with each attempt, up to
 /// `most`.
@@ -32,12 +36,13 @@ impl Backoff {
 
     /// Returns a backoff that leaves many attempts within the TTL of a lease.
     pub fn within_ttl(ttl: Duration) -> Self {
-        Self::new(FIRST, (ttl / 10).clamp(FIRST, MOST))
+        Self::new(FIRST, (ttl / TTL_DIVISOR).clamp(FIRST, MOST))
     }
 
     /// Returns the upper bound of the next wait.
     fn bound(&self) -> Duration {
-        self.first.saturating_mul(1 << self.attempt.min(20)).min(self.most)
+        let factor = 1 << self.attempt.min(DOUBLINGS_MAX);
+        self.first.saturating_mul(factor).min(self.most)
     }
 
     /// Returns the next wait, a random time up to the bound, and doubles the bound.

@@ -191,6 +191,27 @@ fn endpoints_or(
     }
 }
 
+/// Parses the endpoints, and leaves out empty and repeated ones. Fails if none is left.
+fn parse_endpoints(endpoints: &[String], tls: bool) -> Result<Vec<ConfiguredEndpoint>> {
+    // All are checked first, because a comma in a password splits its endpoint.
+    for endpoint in endpoints {
+        check_no_credentials(endpoint)?;
+    }
+
+    let mut parsed = Vec::new();
+    for endpoint in endpoints.iter().filter(|endpoint| !endpoint.trim().is_empty()) {
+        let endpoint = ConfiguredEndpoint::parse(endpoint, tls)?;
+        if !parsed.contains(&endpoint) {
+            parsed.push(endpoint);
+        }
+    }
+
+    if parsed.is_empty() {
+        return Err(Error::invalid("no endpoints given, pass at least one host:port"));
+    }
+    Ok(parsed)
+}
+
 /// Options of a new [`Client`].
 ///
 /// Without credentials, the client reads `FOLKMOOT_USER`, and `FOLKMOOT_PASSWORD` or `FOLKMOOT_PASSWORD_FILE`. Without
@@ -355,24 +376,16 @@ impl ClientBuilder {
         if options.bind_leases.is_none() {
             options.bind_leases = environment::bind_leases()?;
         }
-        options.view_bytes_max = environment::view_bytes_max()?.unwrap_or(options.view_bytes_max);
-        let tls = options.tls.is_some();
+        if let Some(bytes) = environment::view_bytes_max()? {
+            options.view_bytes_max = bytes;
+        }
+
         let endpoints = endpoints_or(endpoints, || std::env::var(ENDPOINTS_VARIABLE).ok())?;
-        // All are checked first, because a comma in a password splits its endpoint.
-        endpoints.iter().try_for_each(|endpoint| check_no_credentials(endpoint))?;
-        options.endpoints.clear();
-        for endpoint in endpoints.iter().filter(|endpoint| !endpoint.trim().is_empty()) {
-            let endpoint = ConfiguredEndpoint::parse(endpoint, tls)?;
-            if !options.endpoints.contains(&endpoint) {
-                options.endpoints.push(endpoint);
-            }
-        }
-        if options.endpoints.is_empty() {
-            return Err(Error::invalid("no endpoints given, pass at least one host:port"));
-        }
+        options.endpoints = parse_endpoints(&endpoints, options.tls.is_some())?;
         if let Some(interval) = options.auto_sync.filter(|interval| *interval < AUTO_SYNC_MIN) {
             return Err(Error::invalid(format!("auto_sync must be at least 1 s auto_sync={interval:?}")));
         }
+
         let state = ProcessState::start(options)?;
         Ok(Client {
             state: Arc::new(ArcSwap::new(state)),

@@ -53,13 +53,16 @@ const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 /// send it.
 const UNHEALTHY_REASON: &str = "folkmoot-unhealthy-reason";
 
+/// Reports a change that was rejected as [`UNHEALTHY`] as `Unavailable`, with the reason if there is one.
 fn not_begun(error: Error) -> Error {
     if error.message() != UNHEALTHY {
         return error;
     }
+
     let status = std::error::Error::source(&error).and_then(|source| source.downcast_ref::<tonic::Status>());
     let reason = status.and_then(|status| status.metadata().get(UNHEALTHY_REASON)?.to_str().ok());
     let message = reason.map(|reason| format!("{UNHEALTHY}: {reason}"));
+
     let error = error.with_kind(ErrorKind::Unavailable);
     match message {
         Some(message) => error.with_message(message),

@@ -30,6 +30,7 @@ pub async fn changed(client: &Client, ranges: &[Keys], after: i64, timeout: Dura
         let create = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
         pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
     }));
+
     // An endless request would keep its connection open, also after the client is dropped.
     let (_until_return, returned) = tokio::sync::oneshot::channel::<()>();
     let returned = &returned.shared();
@@ -40,6 +41,7 @@ pub async fn changed(client: &Client, ranges: &[Keys], after: i64, timeout: Dura
         WatchClient::new(channel).max_decoding_message_size(EVENTS_BYTES_MAX).watch(request).await
     };
     let mut responses = client.connections()?.unary(CallOptions::read(), requests, rpc).await?;
+
     let mut revision = after;
     let until = tokio::time::Instant::now() + timeout;
     while let Ok(Some(response)) = tokio::time::timeout_at(until, responses.next()).await {
@@ -50,6 +52,7 @@ pub async fn changed(client: &Client, ranges: &[Keys], after: i64, timeout: Dura
         if response.canceled && response.compact_revision == 0 {
             return Err(Error::new(ErrorKind::FailedPrecondition, response.cancel_reason));
         }
+
         revision = response.header.map_or(revision, |header| header.revision);
         // After a restore, `after` may lie in the future.
         if !response.created || after <= 0 || revision < after {

@@ -21,6 +21,7 @@ pub fn host() -> String {
     };
     #[cfg(not(unix))]
     let name = std::env::var("COMPUTERNAME").ok();
+
     name.filter(|name| !name.is_empty()).unwrap_or_else(|| "localhost".to_owned())
 }
 
@@ -33,7 +34,11 @@ pub(crate) fn process() -> String {
 #[cfg(feature = "config")]
 pub(crate) fn author(user: Option<String>) -> String {
     let user = user.or_else(|| ["USER", "USERNAME"].iter().find_map(|name| std::env::var(name).ok()));
-    variable("AUTHOR").unwrap_or_else(|| user.map_or_else(host, |user| format!("{user}@{}", host())))
+    match (variable("AUTHOR"), user) {
+        (Some(author), _) => author,
+        (None, Some(user)) => format!("{user}@{}", host()),
+        (None, None) => host(),
+    }
 }
 
 pub(crate) fn bind_leases() -> Result<Option<BindLeases>> {
@@ -64,7 +69,12 @@ pub(crate) fn tls(variable: impl Fn(&str) -> Option<String>) -> Result<Option<Tl
         variable("INSECURE_TRANSPORT").as_deref(),
         Some("0" | "f" | "F" | "false" | "False" | "FALSE")
     );
-    let tls = variable("CACERT").map(Tls::from_files).or_else(|| is_required.then(Tls::system));
+    let tls = match variable("CACERT") {
+        Some(authorities) => Some(Tls::from_files(authorities)),
+        None if is_required => Some(Tls::system()),
+        None => None,
+    };
+
     match (variable("CERT"), variable("KEY")) {
         (Some(certificate), Some(key)) => Ok(Some(tls.unwrap_or_default().identity(certificate, key))),
         (None, None) => Ok(tls),
@@ -74,18 +84,23 @@ pub(crate) fn tls(variable: impl Fn(&str) -> Option<String>) -> Result<Option<Tl
 
 pub(crate) fn credentials(variable: impl Fn(&str) -> Option<String>) -> Result<Option<(String, Password)>> {
     let file = variable("PASSWORD_FILE").map(|path| Password::File(path.into()));
-    match (variable("USER"), variable("PASSWORD").map(Password::Text).or(file)) {
-        (None, None) => Ok(None),
-        (None, Some(_)) => Err(Error::invalid("password given without a user, set FOLKMOOT_USER")),
-        (Some(user), password) => match (user.split_once(':'), password) {
-            (Some((name, password)), None | Some(Password::File(_))) => {
-                Ok(Some((name.to_owned(), Password::Text(password.to_owned()))))
-            }
-            (_, Some(password)) => Ok(Some((user, password))),
-            (None, None) => Err(Error::invalid(
-                "FOLKMOOT_USER has no password, set FOLKMOOT_PASSWORD or FOLKMOOT_PASSWORD_FILE",
-            )),
-        },
+    let password = variable("PASSWORD").map(Password::Text).or(file);
+    let Some(user) = variable("USER") else {
+        return match password {
+            Some(_) => Err(Error::invalid("password given without a user, set FOLKMOOT_USER")),
+            None => Ok(None),
+        };
+    };
+
+    // `name:password` takes precedence over a file, but not over a password in its own variable.
+    match (user.split_once(':'), password) {
+        (Some((name, password)), None | Some(Password::File(_))) => {
+            Ok(Some((name.to_owned(), Password::Text(password.to_owned()))))
+        }
+        (_, Some(password)) => Ok(Some((user, password))),
+        (None, None) => Err(Error::invalid(
+            "FOLKMOOT_USER has no password, set FOLKMOOT_PASSWORD or FOLKMOOT_PASSWORD_FILE",
+        )),
     }
 }
 

@@ -91,7 +91,7 @@ impl Client {
         key: &[u8],
         revision: i64,
         limit: u32,
-        keep: fn(Bytes) -> Bytes,
+        map_value: fn(Bytes) -> Bytes,
     ) -> Result<Vec<KeyVersion>> {
         let limit = if limit == 0 { i64::MAX } else { limit.into() };
         let mut request = pb::VersionsRequest { key: self.keys().key(key), max_revision: revision, limit };
@@ -100,14 +100,16 @@ impl Client {
             let page = self.versions_page(request.clone()).await.map_err(needs_folkmoot)?;
             request.limit -= page.versions.len() as i64;
             request.max_revision = page.versions.last().map_or(0, |last| last.revision - 1);
+
             versions.extend(page.versions.into_iter().map(|version| KeyVersion {
                 revision: version.revision,
-                value: (!version.deleted).then_some(keep(version.value)),
+                value: if version.deleted { None } else { Some(map_value(version.value)) },
                 lease: version.lease,
                 time_ms: Some(version.time_ms).filter(|time| *time != 0),
                 user: version.user,
                 address: version.address,
             }));
+
             if !page.more || request.limit <= 0 || request.max_revision <= 0 {
                 return Ok(versions);
             }
@@ -129,6 +131,7 @@ impl Client {
         let puts =
             puts.iter().map(|&(key, revision)| pb::KeyRevision { key: self.keys().key(key), revision });
         let request = pb::WritersRequest { key, range_end, puts: puts.collect() };
+
         let rpc = |channel, request| async move {
             match HistoryClient::new(channel).writers(request).await {
                 Err(status) if status.code() == tonic::Code::Unimplemented => {
@@ -168,16 +171,21 @@ impl Client {
         let key = key.as_ref();
         let refuse = |kind, why: &str| Error::new(kind, format!("{why} key=\"{}\"", key.escape_ascii()));
         let missing = || refuse(ErrorKind::NotFound, "key has no such earlier version, or it is compacted");
+
         let last = self.history(key, 1).await?.pop().ok_or_else(missing)?;
-        let to = Some(to.unwrap_or(last.revision - 1))
-            .filter(|to| (1..last.revision).contains(to))
-            .ok_or_else(missing)?;
+        let to = to.unwrap_or(last.revision - 1);
+        if !(1..last.revision).contains(&to) {
+            return Err(missing());
+        }
         let version = self.history_at(key, to, 1).await?.pop().ok_or_else(missing)?;
+
         let restore: Op = match &version.value {
             Some(value) => Put::new(key, value).lease(version.lease).into(),
             None => Delete::new(key).into(),
         };
-        let unchanged = Compare::mod_revision(key, Is::Equal, last.value.map_or(0, |_| last.revision));
+        let mod_revision = if last.value.is_some() { last.revision } else { 0 };
+        let unchanged = Compare::mod_revision(key, Is::Equal, mod_revision);
+
         match self.txn().when(unchanged).and_then(restore).commit().await {
             Ok(response) if response.succeeded => Ok(version),
             Ok(_) => Err(refuse(ErrorKind::Conflict, "key has changed meanwhile, read its history again")),

@@ -2,6 +2,8 @@
 //!
 //! Methods that target one member take its endpoint, as passed to the builder or returned by [`Client::endpoints`].
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -13,6 +15,10 @@ use crate::error::Result;
 use crate::kv::Header;
 use crate::messages::Messages;
 use crate::transport::{CallOptions, RENEWALS_MAX, status};
+
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+/// A defragmentation may take this many times the request timeout.
+const DEFRAGMENT_FACTOR: u32 = 12;
 
 fn stub(channel: Channel) -> MaintenanceClient<Channel> {
     MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX)
@@ -115,7 +121,7 @@ impl Messages {
     pub async fn back_up(&self, endpoint: &str) -> Result<folkmoot_proto::folkmootpb::BackUpResponse> {
         use folkmoot_proto::folkmootpb::{BackUpRequest, backups_client::BackupsClient};
         let connections = self.connections()?;
-        let timeout = Some(std::time::Duration::from_secs(24 * 3600));
+        let timeout = Some(BACKUP_TIMEOUT);
         let call =
             CallOptions { only: Some(connections.index_of(endpoint)?), timeout, ..CallOptions::once() };
         let rpc = |channel, request| async move { BackupsClient::new(channel).back_up(request).await };
@@ -150,6 +156,7 @@ impl Messages {
     ) -> Result<impl Stream<Item = Result<pb::SnapshotResponse>> + Send + Unpin + use<>> {
         let connections = self.connections()?;
         let link = connections.link(connections.index_of(endpoint)?);
+
         let open = async {
             let mut renewals = 0;
             loop {
@@ -161,6 +168,7 @@ impl Messages {
                     let format = tonic::metadata::MetadataValue::from_static("archive");
                     request.metadata_mut().insert("folkmoot-snapshot-format", format);
                 }
+
                 match stub(link.channel.clone()).snapshot(request).await {
                     Err(status) if renewals < RENEWALS_MAX && connections.needs_login(&status, &token) => {
                         renewals += 1;
@@ -170,6 +178,7 @@ impl Messages {
                 }
             }
         };
+
         let pieces = crate::runtime::within(&connections.handle, open).await?.into_inner();
         let name = link.name.clone();
         Ok(pieces.map_err(move |error| status::error(error, &name)))
@@ -230,6 +239,7 @@ impl Client {
 
     async fn alarm(&self, message: pb::AlarmRequest) -> Result<Vec<Alarm>> {
         let response = self.messages().alarm(message).await?;
+
         let alarm = |alarm: &pb::AlarmMember| {
             let kind = match alarm.alarm() {
                 pb::AlarmType::Nospace => AlarmKind::NoSpace,
@@ -252,7 +262,7 @@ impl Client {
     /// If the future is dropped, the member keeps defragmenting.
     pub async fn defragment(&self, endpoint: &str) -> Result<()> {
         let connections = self.connections()?;
-        let timeout = connections.options.request_timeout * 12;
+        let timeout = connections.options.request_timeout * DEFRAGMENT_FACTOR;
         let call = CallOptions { only: Some(connections.index_of(endpoint)?), ..CallOptions::idempotent() };
         let rpc = |channel, request| async move { stub(channel).defragment(request).await };
         let response: Result<pb::DefragmentResponse> =

@@ -45,13 +45,15 @@ pub fn private() -> Result<Handle> {
     {
         return Ok(current.runtime.handle().clone());
     }
+
     let runtime = Builder::new_multi_thread()
         .worker_threads(THREADS)
         .thread_name("folkmoot-client")
-        .on_thread_start(leave_signals)
+        .on_thread_start(mask_signals)
         .enable_all()
         .build()
         .map_err(|error| Error::internal(format!("cannot start threads: {error}")).caused_by(error))?;
+
     let made = Box::into_raw(Box::new(PerProcess { pid, runtime }));
     match CURRENT.compare_exchange(seen, made, Ordering::AcqRel, Ordering::Acquire) {
         // The runtime of the parent process, if any, is leaked: its threads do not exist in this process.
@@ -67,13 +69,13 @@ pub fn private() -> Result<Handle> {
 }
 
 #[cfg(not(unix))]
-fn leave_signals() {}
+fn mask_signals() {}
 
 /// Masks signals in the calling thread. Synchronous signals such as `SIGSEGV` stay unmasked, and so does `SIGPROF`,
 /// which profilers send to every thread.
 #[cfg(unix)]
-fn leave_signals() {
-    const TAKEN: [libc::c_int; 8] = [
+fn mask_signals() {
+    const UNMASKED: [libc::c_int; 8] = [
         libc::SIGABRT,
         libc::SIGBUS,
         libc::SIGFPE,
@@ -85,12 +87,12 @@ fn leave_signals() {
     ];
     // SAFETY: `sigfillset` initializes the set before it is read, and the set outlives the calls.
     unsafe {
-        let mut left = std::mem::MaybeUninit::<libc::sigset_t>::uninit();
-        libc::sigfillset(left.as_mut_ptr());
-        for signal in TAKEN {
-            libc::sigdelset(left.as_mut_ptr(), signal);
+        let mut mask = std::mem::MaybeUninit::<libc::sigset_t>::uninit();
+        libc::sigfillset(mask.as_mut_ptr());
+        for signal in UNMASKED {
+            libc::sigdelset(mask.as_mut_ptr(), signal);
         }
-        libc::pthread_sigmask(libc::SIG_BLOCK, left.as_ptr(), std::ptr::null_mut());
+        libc::pthread_sigmask(libc::SIG_BLOCK, mask.as_ptr(), std::ptr::null_mut());
     }
 }
 

@@ -63,11 +63,8 @@ impl Keys {
     /// Returns the key and the end of the range, as sent to the store.
     pub(crate) fn wire(&self, keys: &Namespace) -> (Bytes, Bytes) {
         // As a range start, `\0` means "from the first key". The first key of a namespace is its prefix.
-        let key = if !keys.is_empty() && !self.end.is_empty() && self.key == b"\0"[..] {
-            keys.key(b"")
-        } else {
-            keys.key(&self.key)
-        };
+        let starts_at_first_key = !self.end.is_empty() && self.key == b"\0"[..];
+        let key = if starts_at_first_key && !keys.is_empty() { keys.key(b"") } else { keys.key(&self.key) };
         (key, keys.end(&self.end))
     }
 }
@@ -276,6 +273,7 @@ impl Get {
             (Some(_), false) => range_request::SortOrder::Ascend,
             (_, true) => range_request::SortOrder::Descend,
         };
+
         pb::RangeRequest {
             key,
             range_end,

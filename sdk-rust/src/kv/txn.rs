@@ -106,6 +106,7 @@ impl Compare {
             Operand::Value(value) => (CompareTarget::Value, TargetUnion::Value(value)),
             Operand::Lease(lease) => (CompareTarget::Lease, TargetUnion::Lease(lease)),
         };
+
         pb::Compare {
             result: result.into(),
             target: target.into(),

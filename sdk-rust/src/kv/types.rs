@@ -51,7 +51,8 @@ pub struct KeyValue {
 impl KeyValue {
     /// Returns a copy to keep. A clone would keep the whole receive buffer alive.
     pub(crate) fn detached(&self) -> Self {
-        let [key, value] = [&self.key, &self.value].map(|part| Bytes::copy_from_slice(part));
+        let key = Bytes::copy_from_slice(&self.key);
+        let value = Bytes::copy_from_slice(&self.value);
         Self { key, value, ..*self }
     }
 

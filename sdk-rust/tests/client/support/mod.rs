@@ -211,7 +211,8 @@ impl Cluster {
         };
         let all: Vec<String> =
             members.iter().map(|member| format!("{}={}", called(member), member.peer_urls[0])).collect();
-        (settings.initial_cluster, settings.joins) = (all.join(","), true);
+        settings.initial_cluster = all.join(",");
+        settings.joins = true;
         new.launch();
         self.replaced.push(std::mem::replace(&mut self.members[index], new));
     }
