@@ -8,9 +8,10 @@ use folkmoot_client::recipes::config::ItemChange;
 use serde_json::json;
 use similar::{Algorithm, ChangeTag};
 
-use super::{Context, SecretArgs, content, note_missing};
+use super::{SecretArgs, content, note_missing};
+use crate::context::Context;
 use crate::failure::{Failure, Result};
-use crate::output::{list, plain};
+use crate::output::{list, log_warnings, plain};
 
 /// Time limit for finding a short diff. After it, the remaining lines are reported as replaced.
 const DIFF_TIME_MAX: Duration = Duration::from_secs(1);
@@ -46,6 +47,7 @@ impl DiffArgs {
         if let Some(base) = &self.against {
             return exit_like_diff(self.compare_namespaces(context, base).await);
         }
+
         let number = |text: &Option<String>| text.as_deref().map(str::parse).transpose();
         if let (Ok(old), Ok(new)) = (number(&self.old), number(&self.new)) {
             let store = context.store().await?;
@@ -56,15 +58,17 @@ impl DiffArgs {
             }
             return print(context, &changes);
         }
-        let (path, file) = self.old.as_ref().zip(self.new.as_ref()).ok_or_else(|| {
-            Failure::usage("expected numbers of releases, an item and a file, or --against NAMESPACE")
-        })?;
+
+        let (Some(path), Some(file)) = (&self.old, &self.new) else {
+            let why = "expected numbers of releases, an item and a file, or --against NAMESPACE";
+            return Err(Failure::usage(why));
+        };
         exit_like_diff(self.compare(context, path, file).await)
     }
 
     /// Prints how the namespace differs from `base`, and returns whether their items are equal.
     async fn compare_namespaces(&self, context: &Context, base: &str) -> Result<bool> {
-        crate::commands::log_warnings()?;
+        log_warnings()?;
         let store = context.store().await?;
         let config = store.config(&self.namespace);
         let changes = config.diff_against(&store.config(base), self.secrets.show_secrets).await?;
@@ -79,16 +83,19 @@ impl DiffArgs {
         let (items, revision) = store.config(&self.namespace).items().await?;
         let stored = items.iter().find(|(known, _)| known == path).map(|(_, value)| &value[..]);
         let is_same = stored == Some(&local);
-        let change = self.secrets.of(&store, &self.namespace).await?.change(path, stored, Some(&local));
+
+        let secrets = self.secrets.of(&store, &self.namespace).await?;
+        let change = secrets.change(path, stored, Some(&local));
         let lines = if is_same { Vec::new() } else { lines(&change) };
-        let names = [format!("--- store {path} at revision {revision}"), format!("+++ {file}")];
+        let names = if is_same {
+            Vec::new()
+        } else {
+            vec![format!("--- store {path} at revision {revision}"), format!("+++ {file}")]
+        };
+
         let differences: Vec<_> = lines.iter().filter(|line| !line.starts_with(' ')).collect();
         context.printer.print(
-            || {
-                plain::lines(
-                    names.iter().filter(|_| !is_same).chain(&lines).map(|line| list::printable(line)),
-                )
-            },
+            || plain::lines(names.iter().chain(&lines).map(|line| list::printable(line))),
             || {
                 json!({ "path": path, "revision": revision, "same": is_same, "exists": stored.is_some(),
                     "differences": differences })
@@ -99,7 +106,11 @@ impl DiffArgs {
 }
 
 fn exit_like_diff(is_same: Result<bool>) -> Result<()> {
-    if is_same.map_err(Failure::into_exit_code_2)? { Ok(()) } else { Err(Failure::silent(1)) }
+    match is_same {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(Failure::silent(1)),
+        Err(failure) => Err(failure.into_exit_code_2()),
+    }
 }
 
 pub(super) fn print(context: &Context, changes: &[ItemChange]) -> Result<()> {
@@ -131,6 +142,7 @@ fn marked(old: &str, new: &str) -> impl Iterator<Item = String> {
     let new: Vec<_> = new.split('\n').collect();
     let deadline = Instant::now() + DIFF_TIME_MAX;
     let ops = similar::capture_diff_slices_deadline(Algorithm::Myers, &old, &new, Some(deadline));
+
     let lines = ops.iter().flat_map(|op| op.iter_changes(&old, &new)).map(|change| match change.tag() {
         ChangeTag::Equal => format!(" {}", change.value()),
         ChangeTag::Delete => format!("-{}", change.value()),

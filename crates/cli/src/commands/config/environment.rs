@@ -133,6 +133,7 @@ impl EnvironmentArgs {
             if bytes > VARIABLE_BYTES_MAX || environment_bytes > ENVIRONMENT_BYTES_MAX {
                 return refuse("values are too large for the environment, write them to a file with render");
             }
+
             variables.insert(name, text);
             Ok(())
         })?;
@@ -144,6 +145,7 @@ impl EnvironmentArgs {
         let mut unlisted = Vec::new();
         let mut null = Vec::new();
         let mut missing = self.only.clone();
+
         let _ = for_each_leaf(tree, &mut Vec::new(), &mut |path, value| {
             let name = self.name_of(&path);
             missing.retain(|listed| *listed != name);

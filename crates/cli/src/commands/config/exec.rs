@@ -6,14 +6,15 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use folkmoot_client::recipes::config::{ConfigBuilder, ConfigChange, ConfigEvent, ConfigWatch};
+use folkmoot_client::recipes::config::{ConfigChange, ConfigEvent, ConfigWatch};
 use rustix::process::Signal;
 use serde_json::{Map, Value};
 
 use super::environment::EnvironmentArgs;
 use super::trial::{Rules, Trial, TrialArgs, Verdict};
-use super::{Context, LayerArgs, ReaderArgs, TurnArgs, note_event, note_missing};
+use super::{LayerArgs, ReaderArgs, TurnArgs, note_event, note_missing};
 use crate::child::{ChildArgs, Running, is_ctrl_c, is_signalled, outcome};
+use crate::context::Context;
 use crate::failure::Result;
 use crate::output::note;
 use crate::signals::StopRequests;
@@ -74,6 +75,16 @@ enum ReloadSignal {
     Usr2,
 }
 
+impl ReloadSignal {
+    fn signal(self) -> Signal {
+        match self {
+            Self::Hup => Signal::HUP,
+            Self::Usr1 => Signal::USR1,
+            Self::Usr2 => Signal::USR2,
+        }
+    }
+}
+
 impl ExecArgs {
     pub async fn run(self, context: &Context) -> Result<()> {
         let rules = self.trial.rules(self.environment.credentials)?;
@@ -83,9 +94,14 @@ impl ExecArgs {
         let store = context.connect.lazy()?;
         let mut builder =
             self.reader.builder(&store, &self.namespace).initial_timeout(context.connect.command_timeout);
-        builder = self.layers.extends.iter().fold(builder, ConfigBuilder::extends);
-        builder = self.cache_dir.iter().fold(builder, ConfigBuilder::cache_dir);
+        for namespace in &self.layers.extends {
+            builder = builder.extends(namespace);
+        }
+        if let Some(dir) = &self.cache_dir {
+            builder = builder.cache_dir(dir);
+        }
         builder = if self.once { builder.once() } else { builder.in_turns(turns) };
+
         let environment = self.environment.clone();
         let mut config =
             builder.validate(move |_, tree| environment.variables(tree).map(drop)).open().await?;
@@ -193,6 +209,7 @@ impl Supervisor<'_> {
     async fn apply(&mut self, change: ConfigChange<Value>) -> Result<()> {
         let environment = &self.args.environment;
         environment.note_omitted(&change.new);
+
         let is_unchanged = environment.variables(&change.new) == environment.variables(&self.current.new);
         self.current = change;
         if is_unchanged && !self.has_ended {
@@ -201,11 +218,10 @@ impl Supervisor<'_> {
         }
 
         // A signal cannot replace the variables with which the command has failed to start.
-        match self.args.signal.filter(|_| self.has_worked && !self.has_ended) {
-            Some(ReloadSignal::Hup) => self.running.signal(Signal::HUP)?,
-            Some(ReloadSignal::Usr1) => self.running.signal(Signal::USR1)?,
-            Some(ReloadSignal::Usr2) => self.running.signal(Signal::USR2)?,
-            None => {
+        let can_reload = self.has_worked && !self.has_ended;
+        match self.args.signal {
+            Some(reload) if can_reload => self.running.signal(reload.signal())?,
+            _ => {
                 note(&format!("restarting the command; changed={:?}", self.current.changed_paths));
                 // The whole process group ends first, so no old process can pass the new health check.
                 self.running.stop(self.args.child.kill_after).await?;
@@ -213,6 +229,7 @@ impl Supervisor<'_> {
                 self.has_ended = false;
             }
         }
+
         self.trial = self.rules.begin();
         Ok(())
     }

@@ -26,7 +26,8 @@ pub fn meaning(text: &str) -> Option<Value> {
     let digits = format!("{sign}{}", digits.replace('_', ""));
     let number = match i128::from_str_radix(&digits, radix) {
         Ok(integer) => Number::from_i128(integer),
-        Err(_) => digits.parse().ok().filter(|_| radix == 10).and_then(Number::from_f64),
+        Err(_) if radix == 10 => digits.parse().ok().and_then(Number::from_f64),
+        Err(_) => None,
     };
     number.map(Value::from)
 }

@@ -22,9 +22,9 @@ use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent, Reading, Secr
 use serde_json::Value;
 
 use super::registry::attribute;
-use super::{Context, note_empty};
+use crate::context::Context;
 use crate::failure::{Failure, Result};
-use crate::output::note;
+use crate::output::{note, note_empty};
 
 /// Read, publish, roll out and roll back configuration
 ///
@@ -116,9 +116,14 @@ impl ReaderArgs {
     /// Returns a reader that reports each change after the command has confirmed it.
     pub fn builder(&self, store: &Client, namespace: &str) -> ConfigBuilder<Value> {
         let builder = store.config(namespace).typed().confirm_manually().on_notice(note);
-        let builder = self.profiles.select(builder).reading(Reading::Marked);
-        let builder = self.id.iter().fold(builder, ConfigBuilder::id);
-        self.label.iter().fold(builder, |builder, (name, value)| builder.label(name, value))
+        let mut builder = self.profiles.select(builder).reading(Reading::Marked);
+        if let Some(id) = &self.id {
+            builder = builder.id(id);
+        }
+        for (name, value) in &self.label {
+            builder = builder.label(name, value);
+        }
+        builder
     }
 }
 
@@ -165,8 +170,8 @@ fn no_item(path: &str) -> Failure {
 
 /// Reads a file, or standard input if the path is `-`.
 fn content(path: &Path) -> Result<Vec<u8>> {
-    let mut content = Vec::new();
     if path == Path::new("-") {
+        let mut content = Vec::new();
         io::stdin().lock().read_to_end(&mut content)?;
         return Ok(content);
     }

@@ -8,10 +8,11 @@ use folkmoot_client::recipes::config::{Config, ItemChange, Publish, Release, Rel
 use serde_json::{Value, json};
 
 use super::wait::WaitArgs;
-use super::{Context, attribute, content, diff, no_item, status};
+use super::{attribute, content, diff, no_item, status};
 use crate::commands::kv::value_from_stdin;
+use crate::context::Context;
 use crate::failure::{Failure, Result};
-use crate::output::{note, plain};
+use crate::output::{log_warnings, note, plain};
 
 /// Bounds `config apply` on a wrong folder, or on links that form a cycle.
 const FOLDER_ENTRIES_MAX: usize = 10_000;
@@ -222,7 +223,7 @@ pub(super) struct ChangeArgs {
 
 impl PublishCommand {
     pub async fn run(self, context: &Context) -> Result<()> {
-        crate::commands::log_warnings()?;
+        log_warnings()?;
         let store = context.store().await?;
         match self {
             Self::Set { namespace, path, value, file, change } => {
@@ -245,27 +246,20 @@ impl PublishCommand {
                 if let Some(path) = paths.iter().find(|path| !items.iter().any(|(known, _)| known == *path)) {
                     return Err(no_item(path));
                 }
-                change
-                    .run(context, &config, paths.iter().fold(config.publish(), Publish::remove), revision)
-                    .await
+                let publish = paths.iter().fold(config.publish(), Publish::remove);
+                change.run(context, &config, publish, revision).await
             }
             Self::Apply { dir, namespace, change } => {
-                let failed = |error: io::Error| Failure::new(format!("{error}; dir={}", dir.display()));
-                // The name of a link counts, not that of its target.
-                let named = if dir.file_name().is_some() {
-                    dir.clone()
-                } else {
-                    dir.canonicalize().map_err(failed)?
-                };
-                let config = store.config(
-                    namespace.unwrap_or_else(|| named.file_name().unwrap_or_default().display().to_string()),
-                );
+                let folder_name = folder_name(&dir)?;
+                let config = store.config(namespace.unwrap_or(folder_name));
                 let (_, revision) = config.items().await?;
-                change.run(context, &config, add_folder(config.publish().replace(), &dir)?, revision).await
+                let publish = add_folder(config.publish().replace(), &dir)?;
+                change.run(context, &config, publish, revision).await
             }
             Self::Rollout { namespace, change } => {
                 let config = store.config(namespace);
-                change.run(context, &config, config.publish(), config.items().await?.1).await
+                let (_, revision) = config.items().await?;
+                change.run(context, &config, config.publish(), revision).await
             }
             Self::Rollback { namespace, to, preview, release } => {
                 let config = store.config(namespace);
@@ -273,15 +267,18 @@ impl PublishCommand {
                     let changes = config.preview_rollback(to, preview.show_secrets).await?;
                     return release.print_preview(context, &changes);
                 }
-                release.finish(context, &config, config.rollback(to, &release.message).await?).await
+                let published = config.rollback(to, &release.message).await?;
+                release.finish(context, &config, published).await
             }
             Self::Promote { namespace, release } => {
                 let config = store.config(namespace);
-                release.finish(context, &config, config.promote(&release.message).await?).await
+                let published = config.promote(&release.message).await?;
+                release.finish(context, &config, published).await
             }
             Self::Abort { namespace, release } => {
                 let config = store.config(namespace);
-                release.finish(context, &config, config.abort(&release.message).await?).await
+                let published = config.abort(&release.message).await?;
+                release.finish(context, &config, published).await
             }
             Self::DeleteNamespace { namespace, force } => {
                 store.config(&namespace).delete(force).await?;
@@ -291,7 +288,8 @@ impl PublishCommand {
             }
             Self::Schema(SchemaCommand::Set { namespace, file, release }) => {
                 let config = store.config(namespace);
-                release.run(context, &config, config.publish().schema(Some(&schema_in(&file)?))).await
+                let schema = schema_in(&file)?;
+                release.run(context, &config, config.publish().schema(Some(&schema))).await
             }
             Self::Schema(SchemaCommand::Del { namespace, release }) => {
                 let config = store.config(namespace);
@@ -316,9 +314,15 @@ impl ChangeArgs {
         mut publish: Publish,
         revision: i64,
     ) -> Result<()> {
-        publish = self.label.iter().fold(publish, |publish, (name, value)| publish.label(name, value));
-        publish = self.percent.into_iter().fold(publish, Publish::percent);
-        publish = self.keep.into_iter().fold(publish, Publish::keep);
+        for (name, value) in &self.label {
+            publish = publish.label(name, value);
+        }
+        if let Some(percent) = self.percent {
+            publish = publish.percent(percent);
+        }
+        if let Some(keep) = self.keep {
+            publish = publish.keep(keep);
+        }
         if !self.force {
             publish = publish.based_on(self.rev.unwrap_or(revision));
         }
@@ -326,6 +330,7 @@ impl ChangeArgs {
         if let Some(schema) = &schema {
             publish = publish.schema(Some(schema));
         }
+
         if !self.preview.dry_run {
             return self.release.run(context, config, publish).await;
         }
@@ -381,6 +386,16 @@ fn schema_in(file: &Path) -> Result<String> {
         .map_err(|_| Failure::usage(format!("schema is not UTF-8; file={}", file.display())))
 }
 
+/// The name of a link counts, not that of its target.
+fn folder_name(dir: &Path) -> Result<String> {
+    if let Some(name) = dir.file_name() {
+        return Ok(name.display().to_string());
+    }
+    let failed = |error: io::Error| Failure::new(format!("{error}; dir={}", dir.display()));
+    let absolute = dir.canonicalize().map_err(failed)?;
+    Ok(absolute.file_name().unwrap_or_default().display().to_string())
+}
+
 fn add_folder(mut publish: Publish, dir: &Path) -> Result<Publish> {
     let mut pending = vec![PathBuf::new()];
     let mut entries = 0;
@@ -389,15 +404,20 @@ fn add_folder(mut publish: Publish, dir: &Path) -> Result<Publish> {
         let file = dir.join(&path);
         let refuse = |why: &str| Failure::new(format!("{why}; file={}", file.display()));
         let failed = |error: io::Error| refuse(&error.to_string());
+
         let metadata = fs::metadata(&file).map_err(failed)?;
-        (entries, bytes) = (entries + 1, bytes + metadata.len());
+        entries += 1;
+        bytes += metadata.len();
         if entries > FOLDER_ENTRIES_MAX || bytes > FOLDER_BYTES_MAX {
             return Err(refuse("folder is too large for a configuration"));
         }
+
         if metadata.is_file() {
-            publish = publish.set(path.to_str().ok_or_else(|| refuse("name is not UTF-8"))?, content(&file)?);
+            let item = path.to_str().ok_or_else(|| refuse("name is not UTF-8"))?;
+            publish = publish.set(item, content(&file)?);
             continue;
         }
+
         for entry in fs::read_dir(&file).map_err(failed)? {
             let name = entry.map_err(failed)?.file_name();
             if name.as_encoded_bytes().starts_with(b".") {

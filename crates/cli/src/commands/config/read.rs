@@ -7,7 +7,8 @@ use folkmoot_client::Client;
 use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent, ConfigWatch, Reading};
 use serde_json::{Map, Value, json};
 
-use super::{Context, LayerArgs, ProfileArgs, SecretArgs, no_item, note_event, note_missing, with_value};
+use super::{LayerArgs, ProfileArgs, SecretArgs, no_item, note_event, note_missing, with_value};
+use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::{note, plain};
 use crate::signals::StopRequests;
@@ -84,7 +85,8 @@ impl ReadCommand {
         match self {
             Self::Get { namespace, tree: true, selection, secrets, .. } => {
                 let view = TreeView { store: context.store().await?, namespace, selection, secrets };
-                let tree = view.shown(&view.open().await?.current()).await?;
+                let current = view.open().await?.current();
+                let tree = view.shown(&current).await?;
                 context.printer.print(|| plain::lines([format!("{tree:#}")]), || tree.clone())
             }
             Self::Get { selection, .. } if !selection.layers.extends.is_empty() => {
@@ -99,9 +101,8 @@ impl ReadCommand {
             Self::Watch { namespace, selection, secrets } => {
                 let mut stop_requests = StopRequests::listen()?;
                 let follow = async {
-                    TreeView { store: context.store().await?, namespace, selection, secrets }
-                        .watch(context)
-                        .await
+                    let view = TreeView { store: context.store().await?, namespace, selection, secrets };
+                    view.watch(context).await
                 };
                 tokio::select! {
                     end = follow => end,
@@ -119,9 +120,12 @@ async fn get(context: &Context, namespace: &str, path: Option<String>, secrets: 
     if items.is_empty() {
         note_missing(&store, "values").await;
     }
+
     let Some(path) = path else {
         for (path, value) in &mut items {
-            *value = secrets.hide_item(path, value).map_or_else(|| value.clone(), Into::into);
+            if let Some(hidden) = secrets.hide_item(path, value) {
+                *value = hidden.into();
+            }
         }
         let documents = items.iter().map(|(path, value)| with_value(json!({ "path": path }), value));
         return context.printer.print(
@@ -129,6 +133,7 @@ async fn get(context: &Context, namespace: &str, path: Option<String>, secrets: 
             || json!({ "revision": revision, "items": documents.collect::<Value>() }),
         );
     };
+
     let (_, value) = items.iter().find(|(known, _)| *known == path).ok_or_else(|| no_item(&path))?;
     // A script would use a mask as the value.
     if secrets.hide_item(&path, value).is_some() {
@@ -136,6 +141,7 @@ async fn get(context: &Context, namespace: &str, path: Option<String>, secrets: 
             "item may contain a secret, pass --show-secrets to print it; path={path:?}"
         )));
     }
+
     // Redirected output must match the stored value byte for byte.
     let end: &[u8] = if io::stdout().is_terminal() && !value.ends_with(b"\n") { b"\n" } else { b"" };
     context
@@ -173,7 +179,8 @@ impl TreeView {
 
     async fn open(&self) -> Result<ConfigWatch<Value>> {
         for namespace in &self.selection.layers.extends {
-            if self.store.config(namespace).items().await?.0.is_empty() {
+            let (items, _) = self.store.config(namespace).items().await?;
+            if items.is_empty() {
                 note(&format!(
                     "namespace of --extends has no items, check its name; namespace={namespace:?}"
                 ));
@@ -186,6 +193,7 @@ impl TreeView {
         if tree.as_object().is_some_and(Map::is_empty) {
             note_missing(&self.store, "values").await;
         }
+
         let mut tree = tree.clone();
         for namespace in self.selection.layers.extends.iter().chain([&self.namespace]) {
             let secrets = self.secrets.of(&self.store, namespace).await?;
@@ -208,6 +216,7 @@ impl TreeView {
                 ConfigEvent::Changed(change) => {
                     let tree = self.shown(&change.new).await?;
                     let revision = change.revision;
+
                     let paths = change.changed_paths;
                     let mut paths: Vec<_> = paths.iter().map(|path| shown_part(&tree, path)).collect();
                     paths.dedup();

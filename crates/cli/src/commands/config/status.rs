@@ -5,9 +5,10 @@ use folkmoot_client::Client;
 use folkmoot_client::recipes::config::{ReaderState, ReaderStatus, Release};
 use serde_json::json;
 
-use super::{Context, note_missing};
+use super::note_missing;
+use crate::context::Context;
 use crate::failure::Result;
-use crate::output::{list, note};
+use crate::output::{list, log_warnings, note};
 
 #[derive(Subcommand)]
 pub(super) enum StatusCommand {
@@ -49,7 +50,7 @@ impl StatusCommand {
                     .print(|| list::draw(titles, releases.iter().map(release_row)), || json!(releases))
             }
             Self::Readers { namespace } => {
-                crate::commands::log_warnings()?;
+                log_warnings()?;
                 let readers = store.config(namespace).readers().await?;
                 if readers.is_empty() {
                     note_missing(&store, "readers that report").await;
@@ -69,8 +70,10 @@ async fn namespaces(context: &Context, store: &Client) -> Result<()> {
     for name in store.configs().await? {
         let config = store.config(&name);
         // One damaged namespace must not hide the others.
-        let releases =
-            config.newest_releases(1).await.inspect_err(|error| note(error.message())).unwrap_or_default();
+        let releases = config.newest_releases(1).await.unwrap_or_else(|error| {
+            note(error.message());
+            Vec::new()
+        });
         let readers = match config.readers().await {
             Err(error) if error.kind() == folkmoot_client::ErrorKind::ResourceExhausted => {
                 note(error.message());
@@ -78,11 +81,18 @@ async fn namespaces(context: &Context, store: &Client) -> Result<()> {
             }
             readers => readers?,
         };
+
         let current = readers.iter().filter(|reader| reader.state == ReaderState::Current).count();
-        documents.push(json!({ "name": name, "release": releases.first(), "readers": readers.len(), "current": current }));
+        documents.push(json!({
+            "name": name,
+            "release": releases.first(),
+            "readers": readers.len(),
+            "current": current,
+        }));
         let [number, time, author, kind, ..] = releases.first().map(release_row).unwrap_or_default();
         rows.push([name, number, time, author, kind, format!("{current}/{}", readers.len())]);
     }
+
     if rows.is_empty() {
         note("no configuration yet, create one with: folkmoot config set NAMESPACE PATH VALUE");
     }
@@ -114,5 +124,6 @@ fn release_row(release: &Release) -> [String; 6] {
 fn reader_row(reader: &ReaderStatus) -> [String; 7] {
     let ReaderStatus { id, user, process, labels, release, state, reason } = reader.clone();
     let labels: Vec<_> = labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    [id, user, process, labels.join(","), release.to_string(), format!("{state:?}").to_lowercase(), reason]
+    let state = format!("{state:?}").to_lowercase();
+    [id, user, process, labels.join(","), release.to_string(), state, reason]
 }

@@ -10,10 +10,10 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::args::{duration, duration_or_zero};
 use crate::child::CredentialArgs;
 use crate::commands::health_check::HealthCheckArgs;
 use crate::failure::Result;
+use crate::values::{duration, duration_or_zero};
 
 /// Shorter than for the registry, so that a check which begins to fail does so within the trial.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,8 +48,11 @@ impl TrialArgs {
     pub fn rules(&self, credentials: CredentialArgs) -> Result<Rules> {
         let mut probe = self.check.absolute_probe()?;
         if let Some(Probe::Command(words)) = &mut probe {
-            let removals = credentials.withheld().into_iter().flat_map(|name| ["-u".to_owned(), name]);
-            words.splice(..0, std::iter::once("env".to_owned()).chain(removals));
+            let mut without_credentials = vec!["env".to_owned()];
+            for name in credentials.withheld() {
+                without_credentials.extend(["-u".to_owned(), name]);
+            }
+            words.splice(..0, without_credentials);
         }
 
         let limit = if probe.is_some() { self.min_uptime.max(self.start_timeout) } else { self.min_uptime };
@@ -79,15 +82,19 @@ struct CheckState {
 
 impl CheckState {
     fn failure(&self) -> String {
-        let output = self.output.as_deref().filter(|_| !self.is_up);
-        format!("health check failed: {}", output.unwrap_or("no success in time"))
+        let output = match &self.output {
+            Some(output) if !self.is_up => output,
+            _ => "no success in time",
+        };
+        format!("health check failed: {output}")
     }
 }
 
 impl Rules {
     /// Returns the usual duration of a trial.
     pub fn typical(&self) -> Duration {
-        self.min_uptime.max(self.limit.min(START_TYPICAL))
+        let until_healthy = START_TYPICAL.min(self.limit);
+        self.min_uptime.max(until_healthy)
     }
 
     /// Begins the trial of a command that has just started. Results of earlier checks do not count for it.
@@ -95,6 +102,7 @@ impl Rules {
         let (verdict, verdicts) = watch::channel(None);
         let (result, results) =
             watch::channel(CheckState { is_up: self.probe.is_none(), ..CheckState::default() });
+
         let rules = self.clone();
         let mut task = JoinSet::new();
         task.spawn(async move {
@@ -109,7 +117,9 @@ impl Rules {
             state.send_modify(|state| {
                 state.is_up = report.status == Health::Up;
                 state.has_failed = report.has_failed;
-                state.output = report.output.map(str::to_owned).or(state.output.take());
+                if let Some(output) = report.output {
+                    state.output = Some(output.to_owned());
+                }
             });
         };
         let _: Infallible = checks::run(probe, self.schedule, &Targets::Any, Health::Starting, record).await;
@@ -122,8 +132,11 @@ impl Rules {
         let mut works = timeout(rest, check.wait_for(passes)).await.is_ok();
 
         loop {
-            verdict.send_replace(Some(if works { Ok(()) } else { Err(check.borrow().failure()) }));
-            if check.wait_for(|state| if works { !state.is_up } else { passes(state) }).await.is_err() {
+            let outcome = if works { Ok(()) } else { Err(check.borrow().failure()) };
+            verdict.send_replace(Some(outcome));
+
+            let has_changed = |state: &CheckState| if works { !state.is_up } else { passes(state) };
+            if check.wait_for(has_changed).await.is_err() {
                 return;
             }
             works = !works;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use folkmoot_client::ErrorKind;
-use folkmoot_client::recipes::config::{Config, ReaderState, WaitProgress};
+use folkmoot_client::recipes::config::{Config, ReaderState, ReaderStatus, WaitProgress};
 
-use crate::args::duration;
 use crate::failure::Result;
 use crate::output::note;
+use crate::values::duration;
 
 /// Shortest time between two lines of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -52,8 +52,10 @@ impl WaitArgs {
         if let Some(timeout) = self.timeout {
             wait = wait.timeout(timeout);
         }
-        if let Some(count) = self.min_readers.or(self.allow_no_readers.then_some(0)) {
+        if let Some(count) = self.min_readers {
             wait = wait.min_readers(count);
+        } else if self.allow_no_readers {
+            wait = wait.min_readers(0);
         }
 
         let progress = wait.progress();
@@ -63,8 +65,10 @@ impl WaitArgs {
             if let Ok(outcome) = tokio::time::timeout(PROGRESS_INTERVAL, &mut finished).await {
                 break outcome;
             }
+
             let now = *progress.borrow();
-            if shown.replace(now) != Some(now) {
+            if shown != Some(now) {
+                shown = Some(now);
                 let WaitProgress { current, lagging, missing, .. } = now;
                 note(&format!("waiting for readers; current={current} lagging={lagging} gone={missing}"));
             }
@@ -73,29 +77,31 @@ impl WaitArgs {
         let is_unconfirmed =
             outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::FailedPrecondition);
         if is_unconfirmed && *progress.borrow() == WaitProgress::default() {
-            note(
-                "for a first deployment, pass --allow-no-readers; with a login, readers need role permit --config-report",
-            );
-            if release == Some(1) {
-                note(
-                    "this release has created the namespace; if its name is wrong, use config delete-namespace",
-                );
-            }
+            note_no_readers(release);
         }
-
-        let readers = outcome?;
-        let gone: Vec<_> = readers
-            .iter()
-            .filter(|reader| reader.state == ReaderState::Gone)
-            .map(|reader| &reader.id)
-            .collect();
-        match readers.len() - gone.len() {
-            0 => note("no reader runs it yet"),
-            count => note(&format!("all readers run it; count={count}")),
-        }
-        if !gone.is_empty() {
-            note(&format!("readers ended after they had confirmed it; gone={gone:?}"));
-        }
+        note_confirmations(&outcome?);
         Ok(())
+    }
+}
+
+fn note_no_readers(release: Option<i64>) {
+    note(
+        "for a first deployment, pass --allow-no-readers; with a login, readers need role permit --config-report",
+    );
+    if release == Some(1) {
+        note("this release has created the namespace; if its name is wrong, use config delete-namespace");
+    }
+}
+
+fn note_confirmations(readers: &[ReaderStatus]) {
+    let gone: Vec<_> =
+        readers.iter().filter(|reader| reader.state == ReaderState::Gone).map(|reader| &reader.id).collect();
+
+    match readers.len() - gone.len() {
+        0 => note("no reader runs it yet"),
+        count => note(&format!("all readers run it; count={count}")),
+    }
+    if !gone.is_empty() {
+        note(&format!("readers ended after they had confirmed it; gone={gone:?}"));
     }
 }
