@@ -42,9 +42,10 @@ pub fn failure(outer: &Error, absent: &[String]) -> Failure {
         (None, Some(detail)) if is_about_text => format!("{}: {detail}", error.kind()),
         _ => error.kind().to_string(),
     };
+
     let name = error.name().unwrap_or_default();
-    let mut message =
-        format!("template failed: {reason}; template={name} line={}", error.line().unwrap_or(0));
+    let line = error.line().unwrap_or(0);
+    let mut message = format!("template failed: {reason}; template={name} line={line}");
 
     let source = error.template_source().unwrap_or_default();
     if let Some(expression) = error.range().and_then(|range| source.get(range)) {

@@ -41,8 +41,10 @@ pub struct FileArgs {
 }
 
 fn mode(text: &str) -> std::result::Result<u32, &'static str> {
-    let mode = u32::from_str_radix(text, 8).ok();
-    mode.filter(|mode| *mode <= MODE_BITS).ok_or("expected an octal mode, such as 640")
+    match u32::from_str_radix(text, 8) {
+        Ok(mode) if mode <= MODE_BITS => Ok(mode),
+        _ => Err("expected an octal mode, such as 640"),
+    }
 }
 
 /// Returns the failure for a file that cannot be written.
@@ -54,7 +56,7 @@ pub fn unwritable(file: &Path, error: io::Error) -> Failure {
 pub fn target_of(file: &Path) -> io::Result<PathBuf> {
     let mut path = std::path::absolute(file)?;
     for _ in 0..LINKS_MAX {
-        let Some((folder, name)) = path.parent().zip(path.file_name()) else {
+        let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(ErrorKind::IsADirectory.into());
         };
         let folder = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
@@ -110,6 +112,17 @@ pub struct Staged<'a> {
 }
 
 impl FileArgs {
+    /// Returns the access that the options set, and otherwise that of the `old` file.
+    fn access(self, old: Option<&Metadata>) -> Access {
+        let owner = self.owner.unwrap_or_default();
+        let mode = self.mode.or(old.map(Metadata::mode)).unwrap_or(MODE_DEFAULT);
+        Access {
+            user: owner.user.or(old.map(Metadata::uid)),
+            group: owner.group.or(old.map(Metadata::gid)),
+            mode: mode & MODE_BITS,
+        }
+    }
+
     /// Prepares to write a file. Returns `None` if it already has the content, the owner and the mode.
     pub fn stage<'a>(self, file: &Path, content: &'a [u8]) -> io::Result<Option<Staged<'a>>> {
         // The kernel follows the links first, because it refuses those of other users in folders such as /tmp.
@@ -120,12 +133,7 @@ impl FileArgs {
             Err(error) => return Err(error),
         };
         let old = old.as_ref();
-        let owner = self.owner.unwrap_or_default();
-        let access = Access {
-            user: owner.user.or(old.map(Metadata::uid)),
-            group: owner.group.or(old.map(Metadata::gid)),
-            mode: self.mode.or(old.map(Metadata::mode)).unwrap_or(MODE_DEFAULT) & MODE_BITS,
-        };
+        let access = self.access(old);
 
         let target = target_of(file)?;
         let previous = fs::read(&target).ok();
@@ -147,6 +155,7 @@ impl FileArgs {
                 can_rename: true,
             }));
         };
+
         let copy = match copy {
             // On a full disk, a write in place could fail halfway.
             Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
@@ -167,8 +176,13 @@ impl FileArgs {
 
     /// Gives a file its previous content again. A failure is printed, because the caller is handling another one.
     pub fn restore(self, Previous { target, content }: &Previous) {
-        match self.stage(target, content).and_then(|staged| staged.map(Staged::commit).transpose()) {
-            Ok(_) => note(&format!("restored {}", target.display())),
+        let restored = match self.stage(target, content) {
+            Ok(Some(staged)) => staged.commit(),
+            Ok(None) => Ok(()),
+            Err(error) => Err(error),
+        };
+        match restored {
+            Ok(()) => note(&format!("restored {}", target.display())),
             Err(error) => note(&format!("cannot restore: {error}; file={}", target.display())),
         }
     }
@@ -202,8 +216,7 @@ impl Staged<'_> {
         if let Some(copy) = self.copy.filter(|_| self.can_rename) {
             sync(copy.as_file())?;
             match copy.persist(&self.target).map_err(io::Error::from) {
-                // A folder may be writable without being readable.
-                Ok(_) => return File::open(self.target.with_file_name("")).iter().try_for_each(sync),
+                Ok(_) => return sync_folder_of(&self.target),
                 // The file is a mount point, or its folder forbids a replacement.
                 Err(error)
                     if matches!(error.kind(), ErrorKind::ResourceBusy | ErrorKind::PermissionDenied) => {}
@@ -228,6 +241,14 @@ fn sync(file: &File) -> io::Result<()> {
     }
 }
 
+fn sync_folder_of(file: &Path) -> io::Result<()> {
+    match File::open(file.with_file_name("")) {
+        Ok(folder) => sync(&folder),
+        // A folder may be writable without being readable.
+        Err(_) => Ok(()),
+    }
+}
+
 fn temporary(folder: &Path, content: &[u8]) -> io::Result<NamedTempFile> {
     let mut file = tempfile::Builder::new().prefix(TEMPORARY_PREFIX).tempfile_in(folder)?;
     file.write_all(content)?;
@@ -242,6 +263,7 @@ fn copy_attributes(from: &Path, to: &File) -> io::Result<()> {
         Err(rustix::io::Errno::NOTSUP) => 0,
         bytes => bytes?,
     };
+
     for name in names[..names_bytes].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
         let value_bytes = getxattr(from, name, &mut value[..])?;
         fsetxattr(to, name, &value[..value_bytes], XattrFlags::empty())?;
@@ -271,13 +293,18 @@ impl ReloadMark {
     }
 
     pub fn set(&mut self) {
+        if self.is_set {
+            return;
+        }
+        self.is_set = true;
+
         // `create_new` follows no link that another user has placed.
-        if !self.is_set && !self.paths.iter().any(|path| File::create_new(path).is_ok()) {
+        let is_recorded = self.paths.iter().any(|path| File::create_new(path).is_ok());
+        if !is_recorded {
             note(
                 "cannot record that a reload is due, so a crash would skip it; set TMPDIR to a writable folder",
             );
         }
-        self.is_set = true;
     }
 
     pub fn clear(&mut self) {

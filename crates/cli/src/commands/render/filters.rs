@@ -9,8 +9,8 @@ use minijinja::{AutoEscape, Environment, Error, State, Value, filters};
 use super::errors::refusal;
 use super::operators::{meaning, number, text, typed};
 use super::values::{check_defined, from_bytes, from_tree, is_literal, to_text, to_yaml, with_marks};
-use crate::args::boolean;
 use crate::commands::config::literals::unmark_json;
+use crate::values::boolean;
 
 /// Converting this many bytes counts as one instruction.
 const BYTES_PER_FUEL: usize = 4;
@@ -108,8 +108,10 @@ fn prepare_input(
         if let Some(input) = arguments.first_mut() {
             *input = convert(input)?;
         }
+
         let output = filter.call(state, &arguments)?;
-        state.consume_fuel((output.as_str().map_or(0, str::len) / BYTES_PER_FUEL) as u64)?;
+        let output_bytes = output.as_str().map_or(0, str::len);
+        state.consume_fuel((output_bytes / BYTES_PER_FUEL) as u64)?;
         Ok(output)
     });
 }
@@ -137,6 +139,7 @@ fn parse(state: &State, format: &str, value: &Value) -> Filtered {
     let text = to_text(value)?;
     let tree = parse_as_written(format, &text)
         .map_err(|error| refusal(format!("invalid {format}: {}", error.message())))?;
+
     // The aliases of YAML make a tree larger than its text.
     let bytes = text.len().max(tree.to_string().len());
     state.consume_fuel(bytes as u64 * FUEL_PER_PARSED_BYTE)?;
@@ -159,5 +162,8 @@ fn b64decode(state: &State, value: &Value) -> Filtered {
 fn to_bool(value: &Value) -> Result<bool, Error> {
     check_defined(value)?;
     let value = meaning(value);
-    value.as_str().map_or(Ok(value.is_true()), |text| boolean(text).map_err(refusal))
+    match value.as_str() {
+        Some(text) => boolean(text).map_err(refusal),
+        None => Ok(value.is_true()),
+    }
 }

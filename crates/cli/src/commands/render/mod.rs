@@ -26,13 +26,13 @@ use self::files::{FileArgs, Previous, ReloadMark, target_of, unwritable};
 use self::includes::Includes;
 use self::sources::Sources;
 use self::templates::Templates;
-use super::Context;
 use super::config::{ReaderArgs, TurnArgs};
-use crate::args::duration;
 use crate::child::{CredentialArgs, Running};
+use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::note;
 use crate::signals::StopRequests;
+use crate::values::duration;
 
 /// A check or a reload may fail for a reason that passes without a change in the store.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
@@ -102,9 +102,10 @@ pub struct RenderArgs {
 }
 
 fn pair(text: &str) -> std::result::Result<(String, PathBuf), &'static str> {
-    let (template, file) =
-        text.split_once(':').filter(|(_, file)| !file.is_empty()).ok_or("expected TEMPLATE:FILE")?;
-    Ok((template.to_owned(), file.into()))
+    match text.split_once(':') {
+        Some((template, file)) if !file.is_empty() => Ok((template.to_owned(), file.into())),
+        _ => Err("expected TEMPLATE:FILE"),
+    }
 }
 
 /// Texts with which the reload failed, while it succeeded with the restored files.
@@ -136,6 +137,7 @@ impl RenderArgs {
         let reader =
             |store: &Client, namespace: &str| self.reader_of(store, namespace).initial_timeout(store_timeout);
         let mut sources = Sources::new(context.connect.lazy()?, &reader);
+
         let result = if self.dry_run {
             templates.render(&mut sources).await.and_then(|texts| self.print(&texts))
         } else {
@@ -161,8 +163,9 @@ impl RenderArgs {
             }
         }
 
-        let cache = self.cache_dir.as_deref().map(target_of);
-        if cache.is_some_and(|cache| cache.is_ok_and(|cache| includes.contains(&cache))) {
+        if let Some(dir) = &self.cache_dir
+            && target_of(dir).is_ok_and(|dir| includes.contains(&dir))
+        {
             return Err(Failure::usage(
                 "values would become template code, put --cache-dir outside --include-dir",
             ));
@@ -171,11 +174,13 @@ impl RenderArgs {
     }
 
     fn reader_of(&self, store: &Client, namespace: &str) -> ConfigBuilder<serde_json::Value> {
-        let builder = self.reader.builder(store, namespace);
+        let mut builder = self.reader.builder(store, namespace);
         if self.once || self.dry_run {
             return builder.once();
         }
-        let builder = self.cache_dir.iter().fold(builder, ConfigBuilder::cache_dir);
+        if let Some(dir) = &self.cache_dir {
+            builder = builder.cache_dir(dir);
+        }
         if self.reload.is_empty() {
             return builder;
         }
@@ -203,17 +208,23 @@ impl RenderArgs {
         let mut mark = ReloadMark::open(first_file)?;
         let mut retry_at = None;
         let mut refused: Option<Refused> = None;
+
         loop {
             let were_files_loaded = !mark.is_set();
             let replace = async {
                 let texts = templates.render(sources).await?;
-                refused.iter().try_for_each(|refused| refused.check(&texts))?;
+                if let Some(refused) = &refused {
+                    refused.check(&texts)?;
+                }
                 refused = None;
-                self.replace(&texts, &mut mark).await.map(|previous| (texts, previous))
+                let previous = self.replace(&texts, &mut mark).await?;
+                Ok::<_, Failure>((texts, previous))
             };
             let replaced = tokio::select! {
                 replaced = replace => replaced,
-                () = stop_requests.next() => return if self.once { Err(Failure::new("interrupted")) } else { Ok(()) },
+                () = stop_requests.next() => {
+                    return if self.once { Err(Failure::new("interrupted")) } else { Ok(()) };
+                }
             };
 
             // A release that has reached the program gets no second trial, because each one may stop the program.
@@ -278,6 +289,7 @@ impl RenderArgs {
             let Some(mut staged) = self.writing.stage(file, text.as_bytes()).map_err(failed)? else {
                 continue;
             };
+
             for check in &self.check {
                 let copy = staged.copy_path().map_err(failed)?;
                 let variables = [("FOLKMOOT_FILE", copy.as_os_str()), ("FOLKMOOT_TARGET", file.as_os_str())];
@@ -290,11 +302,12 @@ impl RenderArgs {
         if !self.reload.is_empty() && !checked.is_empty() {
             mark.set();
         }
+
         let mut previous = Vec::new();
         for (file, mut staged) in checked {
             previous.extend(staged.take_previous());
             if let Err(error) = staged.commit() {
-                previous.iter().for_each(|file| self.writing.restore(file));
+                self.restore(&previous);
                 if !was_reload_due {
                     mark.clear();
                 }
@@ -320,7 +333,7 @@ impl RenderArgs {
     async fn reload_or_restore(&self, previous: &[Previous], mark: &mut ReloadMark) -> Result<()> {
         let result = self.reload(mark).await;
         if result.is_err() && !previous.is_empty() {
-            previous.iter().for_each(|file| self.writing.restore(file));
+            self.restore(previous);
             if let Err(failure) = self.reload(mark).await {
                 note(&format!("with the restored files, {}", failure.message()));
             }
@@ -328,16 +341,24 @@ impl RenderArgs {
         result
     }
 
+    fn restore(&self, previous: &[Previous]) {
+        for file in previous {
+            self.writing.restore(file);
+        }
+    }
+
     async fn shell(&self, purpose: &str, line: &str, variables: &[(&str, &OsStr)]) -> Result<()> {
         let command = ["sh".into(), "-c".into(), line.into()];
         let mut running = Running::start_withholding(&command, variables.iter().copied(), self.credentials)?;
-        match timeout(self.timeout, running.wait()).await.ok().transpose()? {
-            Some(status) if status.success() => Ok(()),
-            Some(status) => Err(Failure::new(format!("{purpose} failed with {status}"))),
-            None => {
-                running.stop(Duration::ZERO).await?;
-                Err(Failure::new(format!("{purpose} did not end in time; timeout={:?}", self.timeout)))
-            }
+
+        let Ok(status) = timeout(self.timeout, running.wait()).await else {
+            running.stop(Duration::ZERO).await?;
+            return Err(Failure::new(format!("{purpose} did not end in time; timeout={:?}", self.timeout)));
+        };
+        let status = status?;
+        if !status.success() {
+            return Err(Failure::new(format!("{purpose} failed with {status}")));
         }
+        Ok(())
     }
 }

@@ -11,6 +11,30 @@ use super::errors::refusal;
 use super::values::{check_defined, is_literal, to_text, written};
 use crate::commands::config::literals;
 
+#[derive(Clone, Copy)]
+enum Comparison {
+    Equal,
+    NotEqual,
+    Less,
+    LessOrEqual,
+    Greater,
+    GreaterOrEqual,
+}
+
+impl Comparison {
+    /// Reads an operator that [`super::rewrite`] has quoted.
+    fn of(symbol: &str) -> Self {
+        match symbol {
+            "==" => Self::Equal,
+            "!=" => Self::NotEqual,
+            "<" => Self::Less,
+            "<=" => Self::LessOrEqual,
+            ">" => Self::Greater,
+            _ => Self::GreaterOrEqual,
+        }
+    }
+}
+
 /// Adds the functions that [`super::rewrite`] inserts, and the tests of type, equality and order.
 pub fn install(environment: &mut Environment<'static>) {
     environment.add_function("_compare", compare_chain);
@@ -45,12 +69,15 @@ pub fn install(environment: &mut Environment<'static>) {
     environment
         .add_test("sameas", |left: &Value, right: &Value| tests::is_sameas(&typed(left), &typed(right)));
 
-    let orders: [&[&str]; 4] =
-        [&["<", "lt", "lessthan"], &["<=", "le"], &[">", "gt", "greaterthan"], &[">=", "ge"]];
-    for names in orders {
-        let operator = names[0];
+    let orders: [(Comparison, &[&str]); 4] = [
+        (Comparison::Less, &["<", "lt", "lessthan"]),
+        (Comparison::LessOrEqual, &["<=", "le"]),
+        (Comparison::Greater, &[">", "gt", "greaterthan"]),
+        (Comparison::GreaterOrEqual, &[">=", "ge"]),
+    ];
+    for (comparison, names) in orders {
         for &name in names {
-            environment.add_test(name, move |left: &Value, right: &Value| compare(left, operator, right));
+            environment.add_test(name, move |left: &Value, right: &Value| compare(left, comparison, right));
         }
     }
 }
@@ -65,7 +92,10 @@ fn operand(value: &Value) -> Result<&Value, Error> {
 
 /// Returns the number or the boolean that a text spells, or else the value itself.
 pub fn meaning(value: &Value) -> Value {
-    written(value).and_then(literals::meaning).map_or_else(|| value.clone(), |meaning| Serde(meaning).into())
+    match written(value).and_then(literals::meaning) {
+        Some(meaning) => Serde(meaning).into(),
+        None => value.clone(),
+    }
 }
 
 /// Returns the number that a text spells, or else the value itself.
@@ -107,23 +137,25 @@ fn condition(value: &Value) -> Result<Value, Error> {
 /// Evaluates operands with operators between them, such as `1 < a <= 3`.
 fn compare_chain(chain: Rest<Value>) -> Result<bool, Error> {
     for link in chain.windows(3).step_by(2) {
-        if !compare(&link[0], link[1].as_str().unwrap_or_default(), &link[2])? {
+        let comparison = Comparison::of(link[1].as_str().unwrap_or_default());
+        if !compare(&link[0], comparison, &link[2])? {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-fn compare(left: &Value, operator: &str, right: &Value) -> Result<bool, Error> {
+fn compare(left: &Value, comparison: Comparison, right: &Value) -> Result<bool, Error> {
     check_defined(left)?;
     check_defined(right)?;
-    Ok(match operator {
-        "==" => is_equal(left, right),
-        "!=" => !is_equal(left, right),
-        "<" => order(left, right)?.is_lt(),
-        "<=" => order(left, right)?.is_le(),
-        ">" => order(left, right)?.is_gt(),
-        _ => order(left, right)?.is_ge(),
+
+    Ok(match comparison {
+        Comparison::Equal => is_equal(left, right),
+        Comparison::NotEqual => !is_equal(left, right),
+        Comparison::Less => order(left, right)?.is_lt(),
+        Comparison::LessOrEqual => order(left, right)?.is_le(),
+        Comparison::Greater => order(left, right)?.is_gt(),
+        Comparison::GreaterOrEqual => order(left, right)?.is_ge(),
     })
 }
 
@@ -138,9 +170,10 @@ fn is_equal(left: &Value, right: &Value) -> bool {
 fn is_same_value(left: &Value, right: &Value) -> Result<bool, Error> {
     check_defined(left)?;
     check_defined(right)?;
-    Ok(match written(right).filter(|_| !is_literal(right)) {
-        Some(text) => spelling(left).is_ok_and(|left| written(&left) == Some(text)),
-        None => is_equal(left, right),
+
+    Ok(match written(right) {
+        Some(text) if !is_literal(right) => spelling(left).is_ok_and(|left| written(&left) == Some(text)),
+        _ => is_equal(left, right),
     })
 }
 
@@ -149,9 +182,14 @@ fn is_element(state: &State<'_, '_>, value: &Value, container: &Value) -> Result
     check_defined(value)?;
     match operand(container)?.kind() {
         ValueKind::String => tests::is_in(state, value, container),
-        ValueKind::Seq | ValueKind::Iterable | ValueKind::Map => container
-            .try_iter()?
-            .try_fold(false, |found, element| Ok(is_same_value(value, &element)? || found)),
+        ValueKind::Seq | ValueKind::Iterable | ValueKind::Map => {
+            // An undefined element is an error also after a match.
+            let mut is_found = false;
+            for element in container.try_iter()? {
+                is_found |= is_same_value(value, &element)?;
+            }
+            Ok(is_found)
+        }
         _ => Err(refusal("test in needs a list, a map or a text, replace a null with default([], true)")),
     }
 }

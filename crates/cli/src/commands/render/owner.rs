@@ -27,7 +27,9 @@ fn id_of(name: &str, database: &str) -> Result<Option<u32>, String> {
         return Ok(None);
     }
     // The system reads the highest id as "unchanged".
-    if let Some(id) = name.parse().ok().filter(|id| *id != u32::MAX) {
+    if let Ok(id) = name.parse::<u32>()
+        && id != u32::MAX
+    {
         return Ok(Some(id));
     }
 

@@ -63,6 +63,18 @@ fn role_of(token: &Token<'_>, previous: Role) -> Role {
     }
 }
 
+/// Returns whether a token is a text of the template, or the delimiter of a tag.
+fn is_outside_expressions(token: &Token<'_>) -> bool {
+    matches!(
+        token,
+        Token::TemplateData(_)
+            | Token::BlockStart
+            | Token::BlockEnd
+            | Token::VariableStart
+            | Token::VariableEnd
+    )
+}
+
 /// Returns the template to run. One with a syntax error stays as it is, so that the engine reports the original.
 pub fn rewrite(source: &str) -> String {
     if parse(source, "", SyntaxConfig::default()).is_err() {
@@ -73,15 +85,9 @@ pub fn rewrite(source: &str) -> String {
     let mut open_brackets = Vec::new();
     let mut end = 0;
     for (token, span) in tokenize(source, false, SyntaxConfig::default()).map_while(Result::ok) {
-        let role = role_of(&token, pieces.last().map_or(Role::Separator, |piece| piece.role));
-        if matches!(
-            token,
-            Token::TemplateData(_)
-                | Token::BlockStart
-                | Token::BlockEnd
-                | Token::VariableStart
-                | Token::VariableEnd
-        ) {
+        let previous = pieces.last().map_or(Role::Separator, |piece| piece.role);
+        let role = role_of(&token, previous);
+        if is_outside_expressions(&token) {
             pieces.push(Piece { role, gap: "", text: String::new() });
             continue;
         }
@@ -89,6 +95,7 @@ pub fn rewrite(source: &str) -> String {
         let start = span.start_offset as usize;
         let gap = &source[end..start];
         end = span.end_offset as usize;
+
         let mut text = source[start..end].to_owned();
         // `filters` cannot wrap these two: the engine exports them without their limits and named arguments.
         if matches!(&*text, "indent" | "replace") && pieces.last().is_some_and(|piece| piece.text == "|") {
@@ -147,6 +154,7 @@ fn rewrite_operators(expression: &mut [Piece<'_>]) {
         Role::Concatenation => Some("_text"),
         _ => Some("_number"),
     };
+
     for operand in expression.split_mut(is_operator).filter(|operand| !is_quoted(operand)) {
         rewrite_operators(operand);
         if let Some(function) = conversion {

@@ -17,6 +17,9 @@ use crate::commands::registry::document;
 use crate::failure::{Failure, Result};
 use crate::output::note;
 
+/// Pause before a watch that has failed is read again.
+const WATCH_RETRY_PAUSE: Duration = Duration::from_secs(5);
+
 /// A function of templates.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
@@ -36,8 +39,10 @@ fn keys_of((kind, name): &Source) -> Keys {
 
 /// Returns the namespace and the service, if a source reads the registry.
 fn registry_of((kind, name): &Source) -> Option<(Layout, Option<&str>)> {
-    let names = name.strip_prefix("services/").filter(|_| matches!(kind, Kind::Service | Kind::Services))?;
-    let (namespace, service) = names.split_once('/')?;
+    if !matches!(kind, Kind::Service | Kind::Services) {
+        return None;
+    }
+    let (namespace, service) = name.strip_prefix("services/")?.split_once('/')?;
     Some((Layout::of(namespace), service.strip_suffix('/')))
 }
 
@@ -81,27 +86,37 @@ impl<'a> Sources<'a> {
 
     /// Starts an update: the next values are current.
     pub fn refresh(&mut self) {
-        (self.revision, self.has_gap) = (0, false);
+        self.revision = 0;
+        self.has_gap = false;
     }
 
     /// Returns the value of a source, and follows it from now on. A missing key and an empty namespace are undefined.
     pub async fn value(&mut self, source: &Source) -> Result<Value> {
         if !self.feeds.contains_key(source) {
-            self.feeds.insert(source.clone(), self.open(source).await?);
+            let feed = self.open(source).await?;
+            self.feeds.insert(source.clone(), feed);
             self.has_gap |= self.revision > 0;
         }
+
         if let Feed::Config(ConfigFeed { current, .. }) = &self.feeds[source] {
             let is_empty = current.new.as_object().is_none_or(Map::is_empty);
             return Ok(if is_empty { Value::UNDEFINED } else { from_tree(&current.new) });
         }
+
         // The watches advance one by one, so their contents could show half a transaction.
         if let Some((layout, service)) = registry_of(source) {
             return self.registered(&layout, service).await;
         }
+        self.keys(source).await
+    }
+
+    /// Returns the value of a key, or the values below a prefix by the rest of their keys.
+    async fn keys(&mut self, source: &Source) -> Result<Value> {
         let response = self.store.get_bounded(Get::new(keys_of(source)).at_revision(self.revision)).await?;
         if self.revision == 0 {
             self.revision = response.header.revision;
         }
+
         let (Kind::Keys, prefix) = source else {
             return Ok(response.first().map_or(Value::UNDEFINED, |kv| from_bytes(&kv.value)));
         };
@@ -130,7 +145,8 @@ impl<'a> Sources<'a> {
         Ok(instances.iter().filter(|one| one.health == best).map(|one| Serde(document(one))).collect())
     }
 
-    async fn open(&self, source @ (kind, name): &Source) -> Result<Feed> {
+    async fn open(&self, source: &Source) -> Result<Feed> {
+        let (kind, name) = source;
         if let Some((layout, service)) = registry_of(source) {
             if layout.is_foreign() {
                 return Err(Failure::new(
@@ -141,6 +157,7 @@ impl<'a> Sources<'a> {
             note_skipped(view.skipped());
             return Ok(Feed::Keys(Box::new(view)));
         }
+
         if *kind == Kind::Config {
             let mut watch = (self.reader)(&self.store, name).open().await?;
             let ConfigEvent::Changed(current) = watch.next().await? else {
@@ -148,7 +165,9 @@ impl<'a> Sources<'a> {
             };
             return Ok(Feed::Config(ConfigFeed { watch, current, is_on_trial: true, may_retry: false }));
         }
-        Ok(Feed::Keys(Box::new(PrefixView::of_keys(&self.store, keys_of(source)).await?)))
+
+        let view = PrefixView::of_keys(&self.store, keys_of(source)).await?;
+        Ok(Feed::Keys(Box::new(view)))
     }
 
     pub fn retain(&mut self, is_used: impl Fn(&Source) -> bool) {
@@ -199,6 +218,7 @@ impl<'a> Sources<'a> {
             if trials > 0 && !config.is_on_trial {
                 continue;
             }
+
             config.is_on_trial = false;
             if config.watch.confirm(&config.current, Err(reason.to_owned())).await {
                 // At the start, all namespaces are on trial together, and this one may not be the cause.
@@ -240,9 +260,10 @@ impl Feed {
                     other => other.map(drop),
                 },
             };
+
             if let Err(error) = result {
                 note(&format!("watch failed, files may be stale: {}", error.message()));
-                tokio::time::sleep(Duration::from_secs(5)).await;
+                tokio::time::sleep(WATCH_RETRY_PAUSE).await;
             }
         }
     }

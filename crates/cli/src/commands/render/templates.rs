@@ -30,6 +30,30 @@ struct Requests {
 }
 
 impl Requests {
+    /// Adds the functions with which templates read the store and the environment.
+    fn install(&self, environment: &mut Environment<'static>, namespace: &str, credentials: CredentialArgs) {
+        let requests = self.clone();
+        let withheld = credentials.withheld();
+        environment.add_function("env", move |name: &str| requests.variable(name, &withheld));
+
+        for (function, kind) in [("config", Kind::Config), ("key", Kind::Key), ("keys", Kind::Keys)] {
+            let requests = self.clone();
+            environment.add_function(function, move |name: &str| requests.get(kind, name.to_owned()));
+        }
+
+        let requests = self.clone();
+        let default = namespace.to_owned();
+        let registry = move |kind, namespace: Option<&str>, rest: &str| {
+            requests.get(kind, format!("services/{}/{rest}", namespace.unwrap_or(&default)))
+        };
+        let services = registry.clone();
+        environment
+            .add_function("services", move |namespace: Option<&str>| services(Kind::Services, namespace, ""));
+        environment.add_function("service", move |name: &str, namespace: Option<&str>| {
+            registry(Kind::Service, namespace, &format!("{name}/"))
+        });
+    }
+
     fn undefined(&self, name: &str) -> Value {
         let mut absent = self.absent.lock();
         absent.retain(|other| other != name);
@@ -42,9 +66,13 @@ impl Requests {
         if withheld.iter().any(|credential| credential == name) {
             return Err(refusal("variable is a credential for the store, allow it with --pass-credentials"));
         }
+
         // With such a name, `getenv` would return the end of another variable.
-        let value = std::env::var_os(name).filter(|_| !name.contains('='));
-        Ok(value.map_or_else(|| self.undefined(name), |value| values::from_bytes(value.as_encoded_bytes())))
+        let is_valid = !name.contains('=');
+        match std::env::var_os(name) {
+            Some(value) if is_valid => Ok(values::from_bytes(value.as_encoded_bytes())),
+            _ => Ok(self.undefined(name)),
+        }
     }
 
     fn get(&self, kind: Kind, name: String) -> std::result::Result<Value, Error> {
@@ -92,28 +120,11 @@ impl Templates {
         // Errors then name their expression.
         environment.set_debug(true);
         environment.set_loader(move |name| Ok(includes.read(name)?.as_deref().map(rewrite)));
-        operators::install(&mut environment);
-        filters::install(&mut environment);
 
         let requests = Requests::default();
-        let variables = requests.clone();
-        let withheld = credentials.withheld();
-        environment.add_function("env", move |name: &str| variables.variable(name, &withheld));
-        for (function, kind) in [("config", Kind::Config), ("key", Kind::Key), ("keys", Kind::Keys)] {
-            let requests = requests.clone();
-            environment.add_function(function, move |name: &str| requests.get(kind, name.to_owned()));
-        }
-        let shared = requests.clone();
-        let default = namespace.to_owned();
-        let registry = move |kind, namespace: Option<&str>, rest: &str| {
-            shared.get(kind, format!("services/{}/{rest}", namespace.unwrap_or(&default)))
-        };
-        let services = registry.clone();
-        environment
-            .add_function("services", move |namespace: Option<&str>| services(Kind::Services, namespace, ""));
-        environment.add_function("service", move |name: &str, namespace: Option<&str>| {
-            registry(Kind::Service, namespace, &format!("{name}/"))
-        });
+        operators::install(&mut environment);
+        filters::install(&mut environment);
+        requests.install(&mut environment, namespace, credentials);
 
         let mut templates = Vec::new();
         for &name in names {
@@ -130,12 +141,14 @@ impl Templates {
     pub async fn render(&self, sources: &mut Sources<'_>) -> Result<Vec<String>> {
         self.requests.sources.lock().clear();
         sources.refresh();
+
         loop {
             let texts: Vec<_> = self.templates.iter().map(|(name, text)| self.pass(name, text)).collect();
             let missing = self.requests.missing()?;
             if missing.is_empty() {
                 return texts.into_iter().collect();
             }
+
             for source in missing {
                 let value = sources.value(&source).await?;
                 self.requests.sources.lock().insert(source, Some(value));

@@ -56,7 +56,10 @@ pub fn from_tree(tree: &Json) -> Value {
 
 /// Returns the characters of a text or a literal.
 pub fn written(value: &Value) -> Option<&str> {
-    value.downcast_object_ref::<SpelledFalse>().map(|spelled| spelled.text.as_str()).or(value.as_str())
+    match value.downcast_object_ref::<SpelledFalse>() {
+        Some(spelled) => Some(&spelled.text),
+        None => value.as_str(),
+    }
 }
 
 /// Returns whether a value is one of the [`literals`].
@@ -72,6 +75,7 @@ pub fn with_marks(value: &Value) -> Result<Value, Error> {
     if let Some(text) = written(value) {
         return Ok(Marked { text, is_literal: is_literal(value) }.encode().into());
     }
+
     match value.kind() {
         ValueKind::Map => {
             let mut pairs = Vec::new();
