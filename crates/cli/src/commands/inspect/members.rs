@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 use super::checks::Cluster;
 use super::{before, reason};
-use crate::commands::Context;
-use crate::commands::endpoint::endpoints;
+use crate::commands::endpoint::{Scope, endpoints};
+use crate::context::Context;
 use crate::failure::{Failure, Result};
 
 type Finding<T> = std::result::Result<T, String>;
@@ -133,7 +133,7 @@ pub enum Stray {
 /// # Errors
 /// No endpoint returns the member list, or an endpoint is invalid.
 pub async fn reach(context: &Context, deadline: Instant) -> Result<Cluster> {
-    let given = before(deadline, endpoints(context, false)).await?;
+    let given = before(deadline, endpoints(context, Scope::Given)).await?;
     let attempts: Vec<Attempt<'_>> = given
         .iter()
         .map(|endpoint| before(deadline, connect(context, endpoint)).boxed_local().shared())

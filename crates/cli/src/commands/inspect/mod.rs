@@ -14,9 +14,9 @@ use folkmoot_proto::etcdserverpb::{Member, MemberListRequest};
 use folkmoot_tls::Expiry;
 use tokio::time::Instant;
 
-use super::Context;
-use crate::args::duration;
+use crate::context::Context;
 use crate::failure::{Failure, Result};
+use crate::values::duration;
 
 mod advice;
 mod checks;
@@ -144,11 +144,13 @@ pub fn advise(members: &[(Member, MemberState)]) -> Vec<serde_json::Value> {
 pub(super) async fn leader(context: &Context) -> Result<(String, folkmoot_client::Client)> {
     // This linearizable request waits for the end of an election.
     context.store().await?.messages().member_list(MemberListRequest { linearizable: true }).await?;
+
     let cluster = members::reach(context, deadline_at(context, REQUESTS_SHARE)).await?;
     let leader =
         cluster.leader().ok_or_else(|| Failure::new("leader does not respond: add it to --endpoints"))?;
     let endpoint = leader.endpoint();
-    Ok((endpoint.clone(), context.member(&endpoint).await?))
+    let client = context.member(&endpoint).await?;
+    Ok((endpoint, client))
 }
 
 /// Returns the result of `request`, or fails at the deadline.

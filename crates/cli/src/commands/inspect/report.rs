@@ -1,5 +1,6 @@
 //! The findings as text and as JSON.
 
+use folkmoot_client::ClientActivity;
 use folkmoot_proto::etcdserverpb::{BackupStatus, StatusResponse};
 use serde_json::{Value, json as value};
 
@@ -8,7 +9,7 @@ use super::advice::{Advice, Verdict};
 use super::members::MemberReport;
 use super::sample::{Sample, Usage};
 use crate::output::{json, list, plain, table};
-use crate::txn_text::words::quote;
+use crate::words::quote;
 
 const MEMBER_TITLES: [&str; 12] = [
     "NAME", "ENDPOINT", "ROLE", "VERSION", "REVISION", "KEYS", "HASH", "DB SIZE", "IN USE", "QUOTA", "TERM",
@@ -29,19 +30,17 @@ impl Report {
         let mut out =
             plain::lines([format!("Members, with keys and hashes at revision {}:", self.cluster.revision())]);
         out.extend(table::draw(&MEMBER_TITLES, &rows));
+
         if let Some(backup) = self.backup() {
-            let [full, current] =
-                [backup.full_time_ms, backup.current_time_ms].map(|ms| list::time(Some(ms)));
-            out.extend(plain::lines([match backup.full_time_ms {
-                0 => "\nBackups: none yet".into(),
-                _ => format!("\nBackups: all writes up to {current}; last full backup at {full}"),
-            }]));
+            out.extend(plain::lines(["", &backup_line(backup)]));
         }
+
         let clients: Vec<_> = self.busiest_clients(top).iter().map(client_row).collect();
         if !clients.is_empty() {
             out.extend(plain::lines(["", "Busiest clients, by calls since their member started:"]));
             out.extend(table::draw(&CLIENT_TITLES, &clients));
         }
+
         match &self.sample {
             Ok(sample) => out.extend(sample_text(sample, top)),
             Err(reason) => out.extend(plain::lines(["", &format!("Keys were not read: {reason}")])),
@@ -83,7 +82,7 @@ impl Report {
             "verdict": Verdict::of(&self.advice),
             "revision": self.cluster.revision(),
             "members": self.cluster.members.iter().map(|member| member_document(member, last)).collect::<Vec<_>>(),
-            "busiestClients": self.busiest_clients(top),
+            "busiestClients": Value::from_iter(self.busiest_clients(top).iter().map(client_document)),
             "backups": self.backup().map(|backup| value!({
                 "fullTimeMs": backup.full_time_ms,
                 "currentTimeMs": backup.current_time_ms,
@@ -103,43 +102,66 @@ impl Report {
     }
 
     /// Returns the `top` clients by number of calls, across all members.
-    fn busiest_clients(&self, top: usize) -> Vec<Value> {
+    fn busiest_clients(&self, top: usize) -> Vec<BusyClient<'_>> {
         let mut all = Vec::new();
         for member in &self.cluster.members {
-            for client in &member.clients {
-                let known = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
-                all.push(serde_json::json!({
-                    "address": known(&client.address),
-                    "user": known(&client.user),
-                    "calls": client.calls,
-                    "receivedBytes": client.received_bytes,
-                    "sentBytes": client.sent_bytes,
-                    "connections": client.connections,
-                    "watches": client.watches,
-                    "member": member.label(),
-                }));
-            }
+            all.extend(member.clients.iter().map(|client| BusyClient { member, client }));
         }
-        all.sort_by_key(|client| std::cmp::Reverse(client["calls"].as_u64()));
+
+        all.sort_by_key(|busy| std::cmp::Reverse(busy.client.calls));
         all.truncate(top);
         all
     }
 }
 
-fn client_row(client: &Value) -> Vec<String> {
-    let text = |field: &str| short_name(client[field].as_str().unwrap_or("-").as_bytes());
-    let count = |field: &str| client[field].to_string();
-    let size = |field: &str| plain::size(client[field].as_u64().unwrap_or(0));
+/// A client, and the member that has reported it.
+struct BusyClient<'a> {
+    member: &'a MemberReport,
+    client: &'a ClientActivity,
+}
+
+fn size(bytes: i64) -> String {
+    plain::size(bytes.max(0).unsigned_abs())
+}
+
+fn known(text: &str) -> Option<&str> {
+    if text.is_empty() { None } else { Some(text) }
+}
+
+fn client_row(BusyClient { member, client }: &BusyClient<'_>) -> Vec<String> {
+    let cell = |text: &str| short_name(known(text).unwrap_or("-").as_bytes());
     vec![
-        text("member"),
-        text("address"),
-        text("user"),
-        count("calls"),
-        size("receivedBytes"),
-        size("sentBytes"),
-        count("connections"),
-        count("watches"),
+        cell(&member.label()),
+        cell(&client.address),
+        cell(&client.user),
+        client.calls.to_string(),
+        size(client.received_bytes),
+        size(client.sent_bytes),
+        client.connections.to_string(),
+        client.watches.to_string(),
     ]
+}
+
+fn client_document(BusyClient { member, client }: &BusyClient<'_>) -> Value {
+    value!({
+        "address": known(&client.address),
+        "user": known(&client.user),
+        "calls": client.calls,
+        "receivedBytes": client.received_bytes,
+        "sentBytes": client.sent_bytes,
+        "connections": client.connections,
+        "watches": client.watches,
+        "member": member.label(),
+    })
+}
+
+fn backup_line(backup: BackupStatus) -> String {
+    if backup.full_time_ms == 0 {
+        return "Backups: none yet".to_owned();
+    }
+    let current = list::time(Some(backup.current_time_ms));
+    let full = list::time(Some(backup.full_time_ms));
+    format!("Backups: all writes up to {current}; last full backup at {full}")
 }
 
 fn error_document(reason: impl AsRef<str>) -> Value {
@@ -147,11 +169,14 @@ fn error_document(reason: impl AsRef<str>) -> Value {
 }
 
 fn role(member: &MemberReport, status: &StatusResponse) -> &'static str {
-    match status.leader == member.member.id {
-        true => "leader",
-        false if member.member.is_learner => "learner",
-        false if member.member.is_observer => "observer",
-        false => "follower",
+    if status.leader == member.member.id {
+        "leader"
+    } else if member.member.is_learner {
+        "learner"
+    } else if member.member.is_observer {
+        "observer"
+    } else {
+        "follower"
     }
 }
 
@@ -166,7 +191,7 @@ fn member_row(member: &MemberReport, last: u64) -> Vec<String> {
         row.resize_with(MEMBER_TITLES.len(), unknown);
         return row;
     };
-    let size = |bytes: i64| plain::size(bytes.max(0).unsigned_abs());
+
     let hash = member.hash.as_ref().and_then(|hash| hash.as_ref().ok());
     vec![
         member.label(),
@@ -197,6 +222,7 @@ fn member_document(member: &MemberReport, last: u64) -> Value {
             return document;
         }
     };
+
     document["role"] = role(member, status).into();
     document["lag"] = lag(status, last).into();
     document["status"] = json::status_fields(status);
@@ -223,31 +249,31 @@ fn short_name(key: &[u8]) -> String {
 
 fn sample_text(sample: &Sample, top: usize) -> Vec<u8> {
     let Sample { total, read, .. } = sample;
-    let mut out = plain::lines([
-        "",
-        &match read.keys < *total {
-            true => format!(
-                "The first {} of {total} keys ({}); --max-keys and --max-time read more:",
-                read.keys,
-                plain::size(read.bytes)
-            ),
-            false => format!("All {} keys ({}):", read.keys, plain::size(read.bytes)),
-        },
-    ]);
+    let size = plain::size(read.bytes);
+    let heading = if read.keys < *total {
+        format!("The first {} of {total} keys ({size}); --max-keys and --max-time read more:", read.keys)
+    } else {
+        format!("All {} keys ({size}):", read.keys)
+    };
+    let mut out = plain::lines(["", &heading]);
+    if read.keys == 0 {
+        return out;
+    }
+
     let row = |(prefix, usage): (&[u8], Usage)| {
         let prefix = if prefix.is_empty() { "(no prefix)".to_owned() } else { short_name(prefix) };
         vec![prefix, usage.keys.to_string(), plain::size(usage.bytes), usage.puts.to_string()]
     };
     let rows = |measure: fn(&Usage) -> u64| sample.top(top, measure).into_iter().map(row).collect::<Vec<_>>();
-    let largest = sample.largest.iter().map(|(bytes, key)| vec![short_name(key), plain::size(*bytes)]);
-    if read.keys > 0 {
-        out.extend(plain::lines(["", "Largest prefixes:"]));
-        out.extend(table::draw(&PREFIX_TITLES, &rows(|usage| usage.bytes)));
-        out.extend(plain::lines(["", "Busiest prefixes, by puts since their keys were created:"]));
-        out.extend(table::draw(&PREFIX_TITLES, &rows(|usage| usage.puts)));
-        out.extend(plain::lines(["", "Largest values:"]));
-        out.extend(table::draw(&VALUE_TITLES, &largest.collect::<Vec<_>>()));
-    }
+    out.extend(plain::lines(["", "Largest prefixes:"]));
+    out.extend(table::draw(&PREFIX_TITLES, &rows(|usage| usage.bytes)));
+    out.extend(plain::lines(["", "Busiest prefixes, by puts since their keys were created:"]));
+    out.extend(table::draw(&PREFIX_TITLES, &rows(|usage| usage.puts)));
+
+    let largest: Vec<_> =
+        sample.largest.iter().map(|(bytes, key)| vec![short_name(key), plain::size(*bytes)]).collect();
+    out.extend(plain::lines(["", "Largest values:"]));
+    out.extend(table::draw(&VALUE_TITLES, &largest));
     out
 }
 

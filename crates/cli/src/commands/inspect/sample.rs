@@ -1,5 +1,6 @@
 //! Measures the space that keys use, by reading a bounded number of keys in pages.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::ops::AddAssign;
 
@@ -68,7 +69,7 @@ impl Sample {
         let mut all: Vec<_> =
             self.prefixes.iter().map(|(prefix, usage)| (prefix.as_slice(), *usage)).collect();
         // Break ties by name, so that the result does not depend on the order of the hash map.
-        all.sort_unstable_by(|one, other| measure(&other.1).cmp(&measure(&one.1)).then(one.0.cmp(other.0)));
+        all.sort_unstable_by_key(|(prefix, usage)| (Reverse(measure(usage)), *prefix));
         all.truncate(count);
         all
     }
@@ -82,14 +83,19 @@ impl Sample {
             let usage =
                 Usage { keys: 1, bytes: key_bytes + value_bytes, puts: kv.version.max(0).unsigned_abs() };
             self.read += usage;
+
             let prefix = [common, directory(&kv.key)].concat();
             if !self.prefixes.contains_key(&prefix) {
                 self.prefixes_bytes += PREFIX_BYTES + prefix.len();
             }
             *self.prefixes.entry(prefix).or_default() += usage;
+
             self.largest.push((value_bytes, [common, &kv.key].concat()));
         }
-        self.largest.sort_unstable_by(|one, other| other.0.cmp(&one.0).then(one.1.cmp(&other.1)));
+
+        self.largest.sort_unstable_by(|(bytes, key), (other_bytes, other_key)| {
+            other_bytes.cmp(bytes).then(key.cmp(other_key))
+        });
         self.largest.truncate(largest);
     }
 }
@@ -100,7 +106,9 @@ fn directory(key: &[u8]) -> &[u8] {
     let mut names = 0;
     for at in (0..key.len()).filter(|at| key[*at] == b'/') {
         // A leading or repeated slash does not end a segment.
-        names += usize::from(at > end);
+        if at > end {
+            names += 1;
+        }
         end = at + 1;
         if names == NAMES_MAX {
             break;
@@ -124,10 +132,12 @@ pub async fn read(store: &Client, prefix: &str, revision: i64, limits: Limits) -
             Err(_) if sample.read.keys > 0 && Instant::now() >= limits.deadline => break,
             Err(failure) => return Err(failure),
         };
+
         if sample.read.keys == 0 {
             sample.total = page.count.max(0).unsigned_abs();
         }
-        page.kvs.truncate(usize::try_from(limits.keys - sample.read.keys).unwrap_or(usize::MAX));
+        let keys_left = usize::try_from(limits.keys - sample.read.keys).unwrap_or(usize::MAX);
+        page.kvs.truncate(keys_left);
         sample.add(prefix.as_bytes(), &page.kvs, limits.largest);
     }
     Ok(sample)

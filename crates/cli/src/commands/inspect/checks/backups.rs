@@ -53,15 +53,17 @@ fn different_destinations(cluster: &Cluster) -> Option<Advice> {
             groups.entry(setup.fingerprint).or_default().push(member.label());
         }
     }
+    if groups.len() <= 1 {
+        return None;
+    }
 
-    (groups.len() > 1).then(|| {
-        let groups = Vec::from_iter(groups.values().map(|names| names.join(", "))).join(" versus ");
-        let problem = format!(
-            "members differ in --backup-to or in the key of --backup-key-file ({groups}), so a restore may miss \
-             the newest backups: give all the same"
-        );
-        Advice::new(Check::BackupSettings, problem, FirstStep::Inspect)
-    })
+    let groups: Vec<_> = groups.values().map(|names| names.join(", ")).collect();
+    let groups = groups.join(" versus ");
+    let problem = format!(
+        "members differ in --backup-to or in the key of --backup-key-file ({groups}), so a restore may miss \
+         the newest backups: give all the same"
+    );
+    Some(Advice::new(Check::BackupSettings, problem, FirstStep::Inspect))
 }
 
 fn not_saved(cluster: &Cluster) -> Option<Advice> {
@@ -95,8 +97,10 @@ fn not_saved(cluster: &Cluster) -> Option<Advice> {
     let is_overdue = backup.full_time_ms == 0
         || age_ms(backup.full_time_ms) > setup.full_age_max_ms
         || age_ms(backup.current_time_ms) > setup.current_age_max_ms;
-    is_overdue
-        .then(|| Advice::new(Check::BackupOld, format!("a backup is overdue: {saved}"), FirstStep::BackUp))
+    if !is_overdue {
+        return None;
+    }
+    Some(Advice::new(Check::BackupOld, format!("a backup is overdue: {saved}"), FirstStep::BackUp))
 }
 
 fn not_found(cluster: &Cluster) -> Option<Advice> {

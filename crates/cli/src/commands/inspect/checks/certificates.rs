@@ -46,6 +46,7 @@ fn expiring(cluster: &Cluster, name: &str, time_seconds: i64, action: &str) -> O
     // The clock that is furthest ahead refuses the certificate first.
     let clocks = cluster.vitals().map(|(_, vitals)| vitals.time_ms);
     let now_ms = clocks.fold(jiff::Timestamp::now().as_millisecond(), i64::max);
+
     let expiry_ms = time_seconds.saturating_mul(1000);
     let verb = match u128::try_from(expiry_ms.saturating_sub(now_ms)) {
         Ok(left_ms) if left_ms >= cluster.expiry_warning.as_millis() => return None,
@@ -80,15 +81,16 @@ fn clocks(cluster: &Cluster) -> Option<Advice> {
     let (behind, earliest) = cluster.vitals().min_by_key(|(_, vitals)| vitals.time_ms)?;
     let (ahead, latest) = cluster.vitals().max_by_key(|(_, vitals)| vitals.time_ms)?;
     let difference_ms = latest.time_ms.abs_diff(earliest.time_ms);
+    if difference_ms <= CLOCK_DIFFERENCE_MAX_MS {
+        return None;
+    }
 
-    (difference_ms > CLOCK_DIFFERENCE_MAX_MS).then(|| {
-        let problem = format!(
-            "the clock of {} is {} s ahead of that of {}, which affects tokens, certificates and backups: \
-             synchronise them",
-            ahead.label(),
-            difference_ms / 1000,
-            behind.label()
-        );
-        Advice::new(Check::Clocks, problem, FirstStep::Inspect)
-    })
+    let problem = format!(
+        "the clock of {} is {} s ahead of that of {}, which affects tokens, certificates and backups: \
+         synchronise them",
+        ahead.label(),
+        difference_ms / 1000,
+        behind.label()
+    );
+    Some(Advice::new(Check::Clocks, problem, FirstStep::Inspect))
 }

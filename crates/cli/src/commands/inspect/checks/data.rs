@@ -76,7 +76,9 @@ fn different(cluster: &Cluster) -> Option<Advice> {
     let compacted: BTreeSet<_> = hashes.iter().map(|(compact_revision, _)| compact_revision).collect();
     let keys: BTreeSet<_> = cluster.members.iter().filter_map(|member| member.keys.as_ref().ok()).collect();
 
-    if hashes.len() > compacted.len() || keys.len() > 1 {
+    let hashes_differ = hashes.len() > compacted.len();
+    let counts_differ = keys.len() > 1;
+    if hashes_differ || counts_differ {
         let revision = cluster.revision();
         let problem = format!(
             "members have different keys at revision {revision}: compare them again, and save a snapshot of each \
@@ -84,9 +86,12 @@ fn different(cluster: &Cluster) -> Option<Advice> {
         );
         return Some(Advice::new(Check::DataDiffers, problem, FirstStep::Hashes(revision)));
     }
-    let problem =
-        "the hashes were not compared, because a compaction has not reached all members: repeat the command";
-    (compacted.len() > 1).then(|| Advice::new(Check::Unchecked, problem, FirstStep::Inspect))
+
+    if compacted.len() > 1 {
+        let problem = "the hashes were not compared, because a compaction has not reached all members: repeat the command";
+        return Some(Advice::new(Check::Unchecked, problem, FirstStep::Inspect));
+    }
+    None
 }
 
 fn without_hash(member: &MemberReport) -> Option<Advice> {

@@ -18,6 +18,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
             all.extend(stalled(cluster, member).or_else(|| learner(member)));
         }
     }
+
     if can_commit {
         all.extend(two_voters(cluster));
     }
@@ -36,7 +37,8 @@ fn no_quorum(cluster: &Cluster) -> Option<Advice> {
     let voters = || cluster.members.iter().filter(|member| member.is_voter());
     let count = voters().count();
     let responding = voters().filter(|voter| voter.is_unknown || voter.status().is_ok()).count();
-    if 2 * responding <= count {
+    let has_majority = 2 * responding > count;
+    if !has_majority {
         let problem = format!(
             "only {responding} of {count} voters respond, and without a majority the cluster has no leader and \
              accepts no writes: start the others"
@@ -61,7 +63,11 @@ fn probe_failure(member: &MemberReport) -> Option<&String> {
 }
 
 fn silent(member: &MemberReport, can_commit: bool) -> Option<Advice> {
-    let reason = member.status().err().filter(|_| !member.is_unknown)?;
+    if member.is_unknown {
+        return None;
+    }
+    let reason = member.status().err()?;
+
     let label = member.label();
     let advice = if member.member.name.is_empty() {
         let problem = format!("member {label} was added, but never started: start it");
@@ -83,7 +89,11 @@ fn silent(member: &MemberReport, can_commit: bool) -> Option<Advice> {
 
 fn stalled(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
     // The statuses are from different moments. A member that has applied the probe has caught up with all of them.
-    let status = member.status().ok().filter(|_| !member.commits())?;
+    if member.commits() {
+        return None;
+    }
+
+    let status = member.status().ok()?;
     let lag = cluster.last_index().saturating_sub(status.raft_applied_index);
     let symptom = if status.leader == 0 {
         "has no leader".into()
@@ -133,11 +143,13 @@ fn two_voters(cluster: &Cluster) -> Option<Advice> {
 
 fn versions(cluster: &Cluster) -> Option<Advice> {
     let versions: BTreeSet<&str> = cluster.statuses().map(|(_, status)| status.version.as_str()).collect();
-    (versions.len() > 1).then(|| {
-        let versions = Vec::from_iter(versions).join(", ");
-        let problem = format!("members run different versions ({versions}): finish the upgrade");
-        Advice::new(Check::Versions, problem, cluster.status_of_all())
-    })
+    if versions.len() <= 1 {
+        return None;
+    }
+
+    let versions = Vec::from_iter(versions).join(", ");
+    let problem = format!("members run different versions ({versions}): finish the upgrade");
+    Some(Advice::new(Check::Versions, problem, cluster.status_of_all()))
 }
 
 fn stray(cluster: &Cluster, stray: &Stray) -> Option<Advice> {

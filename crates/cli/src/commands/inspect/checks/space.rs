@@ -46,26 +46,30 @@ fn near_quota(member: &MemberReport, status: &StatusResponse, revision: i64) -> 
         return None;
     }
     let percent = status.db_size.saturating_mul(100) / status.db_size_quota;
-    (percent >= QUOTA_PERCENT).then(|| {
-        let problem = format!(
-            "the database of {} uses {percent} % of its quota: free some space, or raise --quota-backend-bytes",
-            member.label()
-        );
-        let advice = Advice::new(Check::Quota, problem, FirstStep::Status(member.endpoint()));
-        advice.with_remedy(COMPACTION_CONDITION, free_space(revision))
-    })
+    if percent < QUOTA_PERCENT {
+        return None;
+    }
+
+    let problem = format!(
+        "the database of {} uses {percent} % of its quota: free some space, or raise --quota-backend-bytes",
+        member.label()
+    );
+    let advice = Advice::new(Check::Quota, problem, FirstStep::Status(member.endpoint()));
+    Some(advice.with_remedy(COMPACTION_CONDITION, free_space(revision)))
 }
 
 fn low_disk(member: &MemberReport, vitals: &Vitals) -> Option<Advice> {
-    (vitals.disk_free_bytes / DISK_RESERVES_MIN < vitals.disk_reserved_bytes).then(|| {
-        let problem = format!(
-            "the disk of {} has {} left, and writes stop at {}: free some space, or enlarge it",
-            member.label(),
-            plain::size(vitals.disk_free_bytes),
-            plain::size(vitals.disk_reserved_bytes)
-        );
-        Advice::new(Check::Disk, problem, FirstStep::Status(member.endpoint()))
-    })
+    if vitals.disk_free_bytes / DISK_RESERVES_MIN >= vitals.disk_reserved_bytes {
+        return None;
+    }
+
+    let problem = format!(
+        "the disk of {} has {} left, and writes stop at {}: free some space, or enlarge it",
+        member.label(),
+        plain::size(vitals.disk_free_bytes),
+        plain::size(vitals.disk_reserved_bytes)
+    );
+    Some(Advice::new(Check::Disk, problem, FirstStep::Status(member.endpoint())))
 }
 
 fn near_limits(member: &MemberReport, vitals: &Vitals) -> Vec<Advice> {
@@ -78,6 +82,7 @@ fn near_limits(member: &MemberReport, vitals: &Vitals) -> Vec<Advice> {
         );
         all.push(Advice::new(Check::MemoryFull, problem, FirstStep::Top));
     }
+
     for usage in vitals.limits.iter().filter(|usage| usage.percent >= LIMIT_PERCENT) {
         let problem = format!(
             "{label} uses {} % of its limit for {}: find the client that takes most, or raise {}",
@@ -90,25 +95,30 @@ fn near_limits(member: &MemberReport, vitals: &Vitals) -> Vec<Advice> {
 
 fn fragmented(member: &MemberReport, status: &StatusResponse) -> Option<Advice> {
     let unused = status.db_size.saturating_sub(status.db_size_in_use);
-    (status.db_size >= DEFRAGMENT_BYTES_MIN && unused > status.db_size / 2).then(|| {
-        let unused = plain::size(unused.unsigned_abs());
-        let problem = format!("{unused} of the database of {} are unused: defragment it", member.label());
-        let command = format!("folkmoot defrag --endpoints {}", shell_word(&member.endpoint()));
-        let advice = Advice::new(Check::Fragmentation, problem, FirstStep::Status(member.endpoint()));
-        advice.with_remedy("If its disk may be busy for a while", command)
-    })
+    let is_mostly_unused = unused > status.db_size / 2;
+    if status.db_size < DEFRAGMENT_BYTES_MIN || !is_mostly_unused {
+        return None;
+    }
+
+    let unused = plain::size(unused.unsigned_abs());
+    let problem = format!("{unused} of the database of {} are unused: defragment it", member.label());
+    let command = format!("folkmoot defrag --endpoints {}", shell_word(&member.endpoint()));
+    let advice = Advice::new(Check::Fragmentation, problem, FirstStep::Status(member.endpoint()));
+    Some(advice.with_remedy("If its disk may be busy for a while", command))
 }
 
 fn long_history(cluster: &Cluster) -> Option<Advice> {
     let revision = cluster.revision();
     let compacted = hashes(cluster).map(|hash| hash.compact_revision).max()?;
     let history = revision.saturating_sub(compacted);
-    (history > HISTORY_MAX).then(|| {
-        let problem = format!(
-            "the store keeps {history} revisions of history: compact it, or start the members with \
-             --auto-compaction-retention"
-        );
-        let advice = Advice::new(Check::History, problem, cluster.status_of_all());
-        advice.with_remedy(COMPACTION_CONDITION, format!("folkmoot compact {revision}"))
-    })
+    if history <= HISTORY_MAX {
+        return None;
+    }
+
+    let problem = format!(
+        "the store keeps {history} revisions of history: compact it, or start the members with \
+         --auto-compaction-retention"
+    );
+    let advice = Advice::new(Check::History, problem, cluster.status_of_all());
+    Some(advice.with_remedy(COMPACTION_CONDITION, format!("folkmoot compact {revision}")))
 }
