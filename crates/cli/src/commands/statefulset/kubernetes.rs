@@ -42,6 +42,7 @@ impl Kubernetes {
                 ))
             })
         };
+
         let host = variable("KUBERNETES_SERVICE_HOST")?;
         let host = if host.contains(':') { format!("[{host}]") } else { host };
         let server = format!("https://{host}:{}", variable("KUBERNETES_SERVICE_PORT")?);
@@ -78,11 +79,13 @@ impl Kubernetes {
         let mut pods = Vec::new();
         for number in 0..replicas.min(PODS_MAX) {
             let name = format!("{name}-{number}");
-            pods.push(match self.call(Method::GET, "api/v1", &format!("pods/{name}"), None).await? {
+            let pod = match self.call(Method::GET, "api/v1", &format!("pods/{name}"), None).await? {
                 Some(object) => read_pod(name, &object, &set["status"]["updateRevision"]),
                 None => Pod { name, ..Pod::default() },
-            });
+            };
+            pods.push(pod);
         }
+
         let steady_after = Duration::from_secs(set["spec"]["minReadySeconds"].as_u64().unwrap_or_default());
         Ok(Rollout { pods, steady_after })
     }
@@ -101,9 +104,8 @@ impl Kubernetes {
             "metadata": { "name": pod.name },
             "deleteOptions": { "preconditions": { "uid": pod.uid } },
         });
-        self.call(Method::POST, "api/v1", &format!("pods/{}/eviction", pod.name), Some(eviction))
-            .await
-            .map(drop)
+        let object = format!("pods/{}/eviction", pod.name);
+        self.call(Method::POST, "api/v1", &object, Some(eviction)).await.map(drop)
     }
 
     /// Returns the number of pods that would use all volume claims of a StatefulSet, and at least `replicas`.
@@ -120,9 +122,8 @@ impl Kubernetes {
 
     /// Deletes the volume claim of a pod, if it exists. Kubernetes keeps the volume until the pod has ended.
     pub async fn delete_claim(&self, pod: &str) -> Result<()> {
-        self.call(Method::DELETE, "api/v1", &format!("persistentvolumeclaims/data-{pod}"), None)
-            .await
-            .map(drop)
+        let object = format!("persistentvolumeclaims/data-{pod}");
+        self.call(Method::DELETE, "api/v1", &object, None).await.map(drop)
     }
 
     /// Requests a URL of a pod, without credentials.

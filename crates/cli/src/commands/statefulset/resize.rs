@@ -9,7 +9,7 @@ use folkmoot_proto::etcdserverpb::{Member, MemberAddRequest, MemberListRequest, 
 
 use super::kubernetes::Kubernetes;
 use super::{PAUSE, StateLog};
-use crate::commands::Context;
+use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::note;
 
@@ -55,7 +55,9 @@ async fn attempt(
     let Some(set) = kubernetes.statefulset(name).await? else {
         return check_claims(kubernetes, name, wanted.len() as u64).await;
     };
-    let installed = parse(set["metadata"]["annotations"][CLUSTER_ANNOTATION].as_str().unwrap_or_default())?;
+
+    let annotation = &set["metadata"]["annotations"][CLUSTER_ANNOTATION];
+    let installed = parse(annotation.as_str().unwrap_or_default())?;
     if installed == *wanted {
         return Ok(());
     }
@@ -67,6 +69,7 @@ async fn attempt(
 
     let cluster = context.store().await?.messages();
     let members = cluster.member_list(MemberListRequest { linearizable: true }).await?.members;
+
     let mut surplus = installed.values().skip(wanted.len()).filter_map(|url| member_at(&members, url));
     // Learners do not count for the quorum. So a growth whose pods never started can be undone with a member down.
     if surplus.any(|member| !member.is_learner) {
@@ -77,6 +80,7 @@ async fn attempt(
                 installed.len()
             )));
         }
+
         // Without this check, a shrink could stop halfway, or leave a cluster that can spare no voter.
         for (pod, url) in installed.iter().take(wanted.len()) {
             check_voter(context, member_at(&members, url)).await.map_err(|failure| {
@@ -121,9 +125,14 @@ async fn check_claims(kubernetes: &Kubernetes, name: &str, replicas: u64) -> Res
 
 /// Checks that `member` is a voter that answers a linearizable request.
 async fn check_voter(context: &Context, member: Option<&Member>) -> Result<()> {
-    let url = member.filter(|member| !member.is_learner).and_then(|member| member.client_urls.first());
+    let url = match member {
+        Some(member) if !member.is_learner => member.client_urls.first(),
+        _ => None,
+    };
     let url = url.ok_or_else(|| Failure::new("it is no voter"))?;
-    context.member(url).await?.messages().member_list(MemberListRequest { linearizable: true }).await?;
+
+    let client = context.member(url).await?;
+    client.messages().member_list(MemberListRequest { linearizable: true }).await?;
     Ok(())
 }
 

@@ -41,10 +41,8 @@ async fn round(kubernetes: &Kubernetes, name: &str, serving_since: &mut ServingS
     }
 
     let counts = join_all(pods.iter_mut().map(|pod| probe(kubernetes, pod))).await;
-    // A member that serves has the current member table. Among several counts, the largest is the safe one.
-    let reports =
-        pods.iter().zip(counts).filter_map(|(pod, count)| Some((pod.health == Health::Serving, count?)));
-    let voters = reports.max().map(|(_, count)| count);
+    let voters = voter_count(&pods, counts);
+
     for pod in pods.iter_mut().filter(|pod| pod.health == Health::Serving) {
         let since = previous.get(&pod.uid).copied().unwrap_or_else(Instant::now);
         serving_since.insert(pod.uid.clone(), since);
@@ -61,6 +59,7 @@ async fn round(kubernetes: &Kubernetes, name: &str, serving_since: &mut ServingS
             plan::names(&pods, |pod| matches!(pod.health, Health::Down | Health::Unready)),
         ));
     };
+
     // An eviction excludes a drain at the same moment. With an unready pod, the budget already blocks drains. It would
     // also block this step, even if that pod is no voter and waits for this rollout.
     if pods.iter().all(|pod| pod.is_ready) {
@@ -71,6 +70,13 @@ async fn round(kubernetes: &Kubernetes, name: &str, serving_since: &mut ServingS
     Ok(format!("replacing an outdated pod; name={}", pod.name))
 }
 
+/// Returns the number of voters from the count that each pod has reported.
+fn voter_count(pods: &[Pod], counts: Vec<Option<usize>>) -> Option<usize> {
+    // A member that serves has the current member table. Among several counts, the largest is the safe one.
+    let serving = pods.iter().zip(&counts).filter(|(pod, _)| pod.health == Health::Serving);
+    let of_serving = serving.filter_map(|(_, count)| *count).max();
+    of_serving.or_else(|| counts.into_iter().flatten().max())
+}
 /// Raises the health of a pod whose member responds, and returns the number of voters that it reports.
 async fn probe(kubernetes: &Kubernetes, pod: &mut Pod) -> Option<usize> {
     let address = SocketAddr::new(pod.address?, METRICS_PORT);
