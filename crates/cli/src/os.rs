@@ -43,11 +43,21 @@ pub fn is_group_running(group: Pid) -> bool {
         return false;
     }
     let Ok(processes) = std::fs::read_dir("/proc") else { return true };
+
     let group = group.as_raw_nonzero().to_string();
-    processes.flatten().filter_map(|entry| std::fs::read(entry.path().join("stat")).ok()).any(|stat| {
-        // proc_pid_stat(5): the name is followed by the state, the parent, the group, and later the thread count.
-        let stat = String::from_utf8_lossy(&stat);
-        let fields: Vec<_> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-        fields.get(2) == Some(&&*group) && (fields[0] != "Z" || fields.get(17) != Some(&"1"))
-    })
+    let mut stats = processes.flatten().filter_map(|entry| std::fs::read(entry.path().join("stat")).ok());
+    stats.any(|stat| is_live_member(&String::from_utf8_lossy(&stat), &group))
+}
+
+/// Returns whether the content of `/proc/PID/stat` describes a process of `group` that still runs.
+fn is_live_member(stat: &str, group: &str) -> bool {
+    // Positions after the name, which may contain blanks and ends with a parenthesis: see proc_pid_stat(5).
+    const STATE: usize = 0;
+    const GROUP: usize = 2;
+    const THREAD_COUNT: usize = 17;
+
+    let after_name = stat.rsplit(')').next().unwrap_or_default();
+    let fields: Vec<_> = after_name.split_whitespace().collect();
+    let is_zombie = fields.get(STATE) == Some(&"Z") && fields.get(THREAD_COUNT) == Some(&"1");
+    fields.get(GROUP) == Some(&group) && !is_zombie
 }

@@ -19,14 +19,8 @@ impl StopRequests {
     pub fn listen_to_all() -> io::Result<Self> {
         let mut requests = Self::listen()?;
         for number in [libc::SIGHUP, libc::SIGQUIT, libc::SIGUSR1, libc::SIGUSR2, libc::SIGALRM] {
-            // SAFETY: zeroes are a valid `sigaction`, and the call only fills it.
-            let handler = unsafe {
-                let mut action: libc::sigaction = std::mem::zeroed();
-                libc::sigaction(number, std::ptr::null(), &raw mut action);
-                action.sa_sigaction
-            };
             // An ignored signal stays ignored, as `nohup` expects.
-            if handler != libc::SIG_IGN {
+            if !is_ignored(number) {
                 requests.0.push(signal(SignalKind::from_raw(number))?);
             }
         }
@@ -37,4 +31,14 @@ impl StopRequests {
     pub async fn next(&mut self) {
         select_all(self.0.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
     }
+}
+
+fn is_ignored(number: libc::c_int) -> bool {
+    // SAFETY: zeroes are a valid `sigaction`, and the call only fills it.
+    let handler = unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(number, std::ptr::null(), &raw mut action);
+        action.sa_sigaction
+    };
+    handler == libc::SIG_IGN
 }

@@ -27,7 +27,7 @@ use self::terminal::Terminal;
 use self::watchdog::Watchdog;
 use crate::client::ConnectOptions;
 use crate::conventions::conventions;
-use crate::failure::{Failure, Result};
+use crate::failure::{EXIT_FAILURE, Failure, Result};
 use crate::os;
 use crate::output::note;
 use crate::values::duration;
@@ -36,6 +36,10 @@ use crate::values::duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A shell adds the number of the signal that has ended a command to this exit code.
 const EXIT_BY_SIGNAL: i32 = 128;
+/// A command receives SIGTERM at most this fraction of the TTL before its session would expire.
+const GRACE_TTL_DIVISOR: u32 = 10;
+/// The remaining time of a session is checked again after this fraction of it.
+const RECHECK_DIVISOR: u32 = 8;
 
 /// Options of commands that run a child process.
 #[derive(Args, Clone, Debug)]
@@ -86,6 +90,7 @@ impl Running {
     ) -> Result<Self> {
         let mut running = Self::spawn(command, variables, &[], Stdio::piped(), None)?;
         let stdin = running.group.leader.stdin.take();
+
         // Write in a separate task, because the child may not read its input right away. It is not an error if the
         // child exits without reading it.
         tokio::spawn(async move {
@@ -106,14 +111,17 @@ impl Running {
         let Some((program, arguments)) = command.split_first() else {
             return Err(Failure::usage("no command after --"));
         };
+
         let failed = |error: io::Error| {
             Failure::new(format!("cannot run command: {error}; command={}", program.to_string_lossy()))
         };
+
         let mut command = Command::new(program);
         for name in withheld {
             command.env_remove(name);
         }
         command.args(arguments).envs(variables).stdin(stdin);
+
         let mut watchdog = Watchdog::guard(command.as_std_mut(), held).map_err(failed)?;
         let leader = command.spawn().inspect_err(|_| watchdog.dismiss()).map_err(failed)?;
         let id = leader.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("was not waited for");
@@ -154,34 +162,46 @@ impl Running {
     ) -> Result<()> {
         let Self { mut group, mut watchdog } =
             Self::spawn(command, variables, &[], Stdio::inherit(), Some((session, connect)))?;
+
         // Another program of a pipeline may need the terminal. The child then gets it only on demand.
-        if io::stdin().is_terminal() && io::stdout().is_terminal() {
-            group.terminal.iter().for_each(Terminal::lend);
+        if io::stdin().is_terminal()
+            && io::stdout().is_terminal()
+            && let Some(terminal) = &group.terminal
+        {
+            terminal.lend();
         }
+
         let run = async {
-            let mut is_finished = false;
+            let grace = kill_after.min(session.ttl() / GRACE_TTL_DIVISOR);
+            let mut has_succeeded = false;
             let failure = tokio::select! {
                 biased;
                 failure = lost => Some(failure),
-                () = until_remaining(session, kill_after.min(session.ttl() / 10), drop) => Some(expired()),
+                () = until_remaining(session, grace, drop) => Some(expired()),
                 () = stop => None,
                 status = group.wait_for_leader() => {
-                    is_finished = status?.success();
+                    has_succeeded = status?.success();
                     None
                 }
             };
-            if is_finished && os::is_group_running(group.id) {
+
+            if has_succeeded && os::is_group_running(group.id) {
                 note("stopping the command's background processes; start a daemon with setsid");
             }
             let status = group.stop(kill_after).await?;
-            failure.map_or_else(|| outcome(status), Err)
+            match failure {
+                Some(failure) => Err(failure),
+                None => outcome(status),
+            }
         };
+
         let result = tokio::select! {
             result = run => result,
             () = until_remaining(session, Duration::ZERO, |time| watchdog.allow(time)) => {
                 group.stop(Duration::ZERO).await.and(Err(expired()))
             }
         };
+
         watchdog.dismiss();
         result
     }
@@ -208,9 +228,13 @@ pub fn is_ctrl_c(failure: &Failure) -> bool {
 
 /// Waits until the session has only `least` left. Reports the remaining time well before each earlier report expires.
 async fn until_remaining(session: &Session, least: Duration, mut report: impl FnMut(Duration)) {
-    while let Some(time) = session.remaining().checked_sub(least).filter(|time| !time.is_zero()) {
+    loop {
+        let time = session.remaining().saturating_sub(least);
+        if time.is_zero() {
+            return;
+        }
         report(time);
-        sleep(time / 8).await;
+        sleep(time / RECHECK_DIVISOR).await;
     }
 }
 
@@ -227,7 +251,9 @@ impl Group {
             tokio::select! {
                 status = self.leader.wait() => return Ok(status?),
                 () = sleep(POLL_INTERVAL), if self.terminal.is_some() => {
-                    self.terminal.iter().for_each(Terminal::handle_stop);
+                    if let Some(terminal) = &self.terminal {
+                        terminal.handle_stop();
+                    }
                 }
             }
         }
@@ -246,6 +272,7 @@ impl Group {
         let _ = kill_process_group(self.id, Signal::TERM);
         let _ = kill_process_group(self.id, Signal::CONT);
         let _ = timeout(kill_after, self.wait()).await;
+
         // Also after a successful wait, which can miss a process that was just started.
         let _ = kill_process_group(self.id, Signal::KILL);
         self.wait().await
@@ -255,16 +282,17 @@ impl Group {
 /// Converts the child's exit status into this process's result: the same exit code or, as in a shell, 128 plus the
 /// signal number.
 pub fn outcome(status: ExitStatus) -> Result<()> {
-    let code = status.code().or_else(|| status.signal().map(|signal| EXIT_BY_SIGNAL + signal)).unwrap_or(1);
-    match code {
-        0 => Ok(()),
-        code => {
-            if conventions().reports_child_status {
-                note(&format!("Error: exit status {code}"));
-            }
-            Err(Failure::silent(u8::try_from(code).unwrap_or(1)))
-        }
+    let code = match (status.code(), status.signal()) {
+        (Some(0), _) => return Ok(()),
+        (Some(code), _) => code,
+        (None, Some(signal)) => EXIT_BY_SIGNAL + signal,
+        (None, None) => EXIT_FAILURE.into(),
+    };
+
+    if conventions().reports_child_status {
+        note(&format!("Error: exit status {code}"));
     }
+    Err(Failure::silent(u8::try_from(code).unwrap_or(EXIT_FAILURE)))
 }
 
 #[cfg(test)]

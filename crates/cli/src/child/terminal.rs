@@ -29,14 +29,16 @@ impl Terminal {
     /// process first stops too, until the user's shell continues it.
     pub fn handle_stop(&self) {
         let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
-        if let Ok(Some(_)) = waitid(WaitId::Pid(self.group), options) {
-            if tcgetpgrp(&self.device) != Ok(getpgrp()) {
-                let _ = kill_current_process_group(Signal::TSTP);
-            }
-            self.lend();
+        let Ok(Some(_stopped)) = waitid(WaitId::Pid(self.group), options) else { return };
+
+        let is_in_foreground = tcgetpgrp(&self.device) == Ok(getpgrp());
+        if !is_in_foreground {
+            let _ = kill_current_process_group(Signal::TSTP);
         }
+        self.lend();
     }
 
+    /// Makes `to` the foreground group, if `from` is.
     fn pass(&self, from: Pid, to: Pid) {
         if tcgetpgrp(&self.device) == Ok(from) {
             // SAFETY: this program has no handler for SIGTTOU, which would stop it here while it is in the background.

@@ -4,7 +4,7 @@
 //! numbers of four bytes: the id of the group, and how many more milliseconds the group may run. The end of the input
 //! ends the group at once.
 
-use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read, Write as _};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
@@ -42,6 +42,7 @@ impl Release {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
+
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let store = runtime.block_on(self.connect.store())?;
         runtime.block_on(store.lease_revoke(self.lease))?;
@@ -67,6 +68,7 @@ impl Watchdog {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()?;
+
         let release = held.map(|(session, connect)| Release {
             lease: session.lease(),
             ttl: session.ttl(),
@@ -75,12 +77,16 @@ impl Watchdog {
         // JSON cannot hold a path that is not UTF-8. The lease then lasts for its TTL.
         writeln!(socket, "{}", serde_json::to_string(&release).unwrap_or_default())?;
         socket.set_nonblocking(true)?;
+
         let time = held.map(|(session, _)| session.remaining());
         // The child reports its id itself, so that it never runs unguarded.
         let mut output = socket.try_clone()?;
         let report = move || {
             output.write_all(&getpid().as_raw_nonzero().get().to_ne_bytes())?;
-            time.map_or(Ok(()), |time| output.write_all(&encode(time)))
+            if let Some(time) = time {
+                output.write_all(&encode(time))?;
+            }
+            Ok(())
         };
         // SAFETY: the closure only makes system calls, and neither allocates nor locks.
         unsafe { command.process_group(0).pre_exec(report) };
@@ -99,8 +105,16 @@ impl Watchdog {
     }
 }
 
+/// Encodes a time in milliseconds. It is at least 1, because a socket rejects a timeout of zero.
 fn encode(time: Duration) -> [u8; 4] {
-    i32::try_from(time.as_millis()).unwrap_or(i32::MAX).max(1).to_ne_bytes()
+    let milliseconds = i32::try_from(time.as_millis()).unwrap_or(i32::MAX);
+    milliseconds.max(1).to_ne_bytes()
+}
+
+fn read_number(input: &mut impl Read) -> io::Result<i32> {
+    let mut number = [0; 4];
+    input.read_exact(&mut number)?;
+    Ok(i32::from_ne_bytes(number))
 }
 
 /// Runs this process as a watchdog.
@@ -108,18 +122,27 @@ pub fn run() -> Result<()> {
     // systemd signals all processes of a unit, and the command may take its time to exit.
     // SAFETY: ignoring a signal installs no handler.
     unsafe { libc::signal(libc::SIGTERM, libc::SIG_IGN) };
+
     let input = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let mut reader = BufReader::new(&input);
     let mut release = String::new();
     reader.read_line(&mut release)?;
-    let mut next = || {
-        let mut number = [0; 4];
-        reader.read_exact(&mut number).map(|()| i32::from_ne_bytes(number))
-    };
-    let group = Pid::from_raw(next()?).ok_or(io::Error::from(io::ErrorKind::InvalidInput))?;
-    let allow = |time: i32| input.set_read_timeout(Some(Duration::from_millis(time.unsigned_abs().into())));
-    while next().and_then(allow).is_ok() {}
+    let group =
+        Pid::from_raw(read_number(&mut reader)?).ok_or(io::Error::from(io::ErrorKind::InvalidInput))?;
+
+    // Each number is the timeout for reading the next one.
+    while let Ok(milliseconds) = read_number(&mut reader) {
+        let allowed = Duration::from_millis(milliseconds.unsigned_abs().into());
+        if input.set_read_timeout(Some(allowed)).is_err() {
+            break;
+        }
+    }
+
     // Signalling fails if the group has ended, or belongs to another user. The release handles both cases.
     let _ = kill_process_group(group, Signal::KILL);
-    serde_json::from_str::<Release>(&release).map_or(Ok(()), |release| release.after(group))
+    match serde_json::from_str::<Release>(&release) {
+        Ok(release) => release.after(group),
+        // The command holds no lease.
+        Err(_) => Ok(()),
+    }
 }
