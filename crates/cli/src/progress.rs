@@ -17,18 +17,25 @@ pub struct Progress(Option<(mpsc::Sender<()>, JoinHandle<()>)>);
 impl Progress {
     /// Shows the result of `describe`, and the elapsed time.
     pub fn new(describe: impl Fn() -> String + Send + 'static) -> Self {
+        if !io::stderr().is_terminal() {
+            return Self(None);
+        }
+
+        // Dropping the sender ends the thread.
         let (sender, receiver) = mpsc::channel();
         let start = Instant::now();
         // The command continues if the terminal is gone.
         let show = move || {
-            let mut end = "";
+            let mut is_shown = false;
             while receiver.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let _ = write!(io::stderr(), "{CLEAR_LINE}{}, {} s", describe(), start.elapsed().as_secs());
-                end = CLEAR_LINE;
+                is_shown = true;
             }
-            let _ = write!(io::stderr(), "{end}");
+            if is_shown {
+                let _ = write!(io::stderr(), "{CLEAR_LINE}");
+            }
         };
-        Self(io::stderr().is_terminal().then(|| (sender, std::thread::spawn(show))))
+        Self(Some((sender, std::thread::spawn(show))))
     }
 
     /// Shows by how much the file or directory at `path` has grown.
@@ -48,11 +55,12 @@ impl Drop for Progress {
     }
 }
 
+/// Returns the bytes in a file or below a directory. An unreadable entry counts as empty.
 fn size(path: &Path) -> u64 {
-    match path.symlink_metadata() {
-        Ok(found) if found.is_dir() => {
-            path.read_dir().into_iter().flatten().flatten().map(|entry| size(&entry.path())).sum()
-        }
-        found => found.map_or(0, |found| found.len()),
+    let Ok(metadata) = path.symlink_metadata() else { return 0 };
+    if !metadata.is_dir() {
+        return metadata.len();
     }
+    let Ok(entries) = path.read_dir() else { return 0 };
+    entries.flatten().map(|entry| size(&entry.path())).sum()
 }

@@ -5,37 +5,46 @@
 
 type Result<T> = std::result::Result<T, &'static str>;
 
+const BLANKS: &[u8] = b" \t";
+const OCTAL: u32 = 8;
+const HEXADECIMAL: u32 = 16;
+
 /// Returns the words of a line. As in etcdctl, a quote is special only at the beginning of a word or of a flag's
 /// value.
 pub fn split(line: &[u8]) -> Result<Vec<Vec<u8>>> {
     let mut words = Vec::new();
     let mut rest = line.trim_ascii_start();
     while let Some(&first) = rest.first() {
-        let word;
-        (word, rest) = match first {
+        let (word, after) = match first {
             b'"' => quoted(rest)?.expect("begins with a double quote"),
-            b'\'' => {
-                let end = find(&rest[1..], b"'").ok_or("unclosed single quote")?;
-                (rest[1..=end].to_vec(), &rest[end + 2..])
-            }
-            _ => {
-                // A quote within a word is part of it, as in {"a":1}, unless it starts the value of a flag.
-                let quote = find(rest, b" \t\"").unwrap_or(rest.len());
-                let is_flag = rest.starts_with(b"--") && rest[..quote].ends_with(b"=");
-                let end = if is_flag { quote } else { find(rest, b" \t").unwrap_or(rest.len()) };
-                match is_flag && rest.get(end) == Some(&b'"') {
-                    true => {
-                        let (value, after) = quoted(&rest[end..])?.expect("begins with a quote");
-                        ([&rest[..end], &value].concat(), after)
-                    }
-                    false => (rest[..end].to_vec(), &rest[end..]),
-                }
-            }
+            b'\'' => single_quoted(&rest[1..])?,
+            _ => unquoted(rest)?,
         };
         words.push(word);
-        rest = rest.trim_ascii_start();
+        rest = after.trim_ascii_start();
     }
     Ok(words)
+}
+
+/// Returns the word up to the closing single quote, and the text after that quote.
+fn single_quoted(text: &[u8]) -> Result<(Vec<u8>, &[u8])> {
+    let end = find(text, b"'").ok_or("unclosed single quote")?;
+    Ok((text[..end].to_vec(), &text[end + 1..]))
+}
+
+/// Returns the word up to the next blank, and the text after it.
+///
+/// A quote within a word is part of it, as in `{"a":1}`, unless it starts the value of a flag.
+fn unquoted(text: &[u8]) -> Result<(Vec<u8>, &[u8])> {
+    let blank_or_quote = find(text, b" \t\"").unwrap_or(text.len());
+    let (start, rest) = text.split_at(blank_or_quote);
+    let is_flag = start.starts_with(b"--") && start.ends_with(b"=");
+    if is_flag && let Some((value, after)) = quoted(rest)? {
+        return Ok(([start, &value].concat(), after));
+    }
+
+    let end = find(text, BLANKS).unwrap_or(text.len());
+    Ok((text[..end].to_vec(), &text[end..]))
 }
 
 fn find(text: &[u8], any_of: &[u8]) -> Option<usize> {
@@ -48,6 +57,7 @@ pub fn quoted(text: &[u8]) -> Result<Option<(Vec<u8>, &[u8])>> {
     let Some(mut rest) = text.strip_prefix(b"\"") else {
         return Ok(None);
     };
+
     let mut out = Vec::new();
     loop {
         match rest {
@@ -68,29 +78,33 @@ pub fn quote(text: &[u8]) -> String {
     let mut out = String::from("\"");
     for chunk in text.utf8_chunks() {
         for character in chunk.valid().chars() {
-            let code = u32::from(character);
-            match character {
-                '"' | '\\' => out.extend(['\\', character]),
-                '\x07' => out.push_str("\\a"),
-                '\x08' => out.push_str("\\b"),
-                '\t' => out.push_str("\\t"),
-                '\n' => out.push_str("\\n"),
-                '\x0b' => out.push_str("\\v"),
-                '\x0c' => out.push_str("\\f"),
-                '\r' => out.push_str("\\r"),
-                ' ' => out.push(' '),
-                _ if character.is_ascii_control() => out.push_str(&format!("\\x{code:02x}")),
-                // The code points of all control and whitespace characters fit in four hex digits.
-                _ if character.is_control() || character.is_whitespace() => {
-                    out.push_str(&format!("\\u{code:04x}"));
-                }
-                _ => out.push(character),
-            }
+            push_escaped(&mut out, character);
         }
-        chunk.invalid().iter().for_each(|byte| out.push_str(&format!("\\x{byte:02x}")));
+        for byte in chunk.invalid() {
+            out.push_str(&format!("\\x{byte:02x}"));
+        }
     }
     out.push('"');
     out
+}
+
+fn push_escaped(out: &mut String, character: char) {
+    let code = u32::from(character);
+    match character {
+        '"' | '\\' => out.extend(['\\', character]),
+        '\x07' => out.push_str("\\a"),
+        '\x08' => out.push_str("\\b"),
+        '\t' => out.push_str("\\t"),
+        '\n' => out.push_str("\\n"),
+        '\x0b' => out.push_str("\\v"),
+        '\x0c' => out.push_str("\\f"),
+        '\r' => out.push_str("\\r"),
+        ' ' => out.push(' '),
+        _ if character.is_ascii_control() => out.push_str(&format!("\\x{code:02x}")),
+        // The code points of all control and whitespace characters fit in four hex digits.
+        _ if character.is_control() || character.is_whitespace() => out.push_str(&format!("\\u{code:04x}")),
+        _ => out.push(character),
+    }
 }
 
 /// Decodes one escape sequence into `out`, and returns the remaining text. `escape` starts just after the backslash.
@@ -105,8 +119,8 @@ fn unescape<'a>(escape: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8]> {
         b'f' => 0x0c,
         b'r' => b'\r',
         b'\\' | b'"' | b'\'' => kind,
-        b'x' => return byte(rest, 2, 16, out),
-        b'0'..=b'7' => return byte(escape, 3, 8, out),
+        b'x' => return byte(rest, 2, HEXADECIMAL, out),
+        b'0'..=b'7' => return byte(escape, 3, OCTAL, out),
         b'u' => return character(rest, 4, out),
         b'U' => return character(rest, 8, out),
         _ => return Err("unknown escape sequence"),
@@ -115,9 +129,11 @@ fn unescape<'a>(escape: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8]> {
     Ok(rest)
 }
 
+/// Returns the number that the first `count` digits form, and the text after them.
 fn digits(text: &[u8], count: usize, radix: u32) -> Result<(u32, &[u8])> {
     let bad = "escape sequence with missing or invalid digits";
     let (digits, rest) = text.split_at_checked(count).ok_or(bad)?;
+
     let mut number = 0u32;
     for &digit in digits {
         let digit = char::from(digit).to_digit(radix).ok_or(bad)?;
@@ -127,14 +143,16 @@ fn digits(text: &[u8], count: usize, radix: u32) -> Result<(u32, &[u8])> {
     Ok((number, rest))
 }
 
+/// Decodes `count` digits into one byte of `out`, and returns the remaining text.
 fn byte<'a>(text: &'a [u8], count: usize, radix: u32, out: &mut Vec<u8>) -> Result<&'a [u8]> {
     let (number, rest) = digits(text, count, radix)?;
     out.push(u8::try_from(number).map_err(|_| "escape sequence larger than a byte")?);
     Ok(rest)
 }
 
+/// Decodes `count` hexadecimal digits into one character of `out`, and returns the remaining text.
 fn character<'a>(text: &'a [u8], count: usize, out: &mut Vec<u8>) -> Result<&'a [u8]> {
-    let (number, rest) = digits(text, count, 16)?;
+    let (number, rest) = digits(text, count, HEXADECIMAL)?;
     let character = char::from_u32(number).ok_or("escape sequence is not a Unicode character")?;
     out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
     Ok(rest)

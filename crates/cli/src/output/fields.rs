@@ -40,7 +40,10 @@ impl FromIterator<Fields> for Fields {
 impl Fields {
     /// Returns the text. With `hex`, ids are hexadecimal.
     pub fn render(self, hex: bool) -> Vec<u8> {
-        plain::lines(self.0.into_iter().map(|field| field.hex_line.filter(|_| hex).unwrap_or(field.line)))
+        plain::lines(self.0.into_iter().map(|field| match field.hex_line {
+            Some(hex_line) if hex => hex_line,
+            _ => field.line,
+        }))
     }
 
     fn line(mut self, line: String, hex_line: Option<String>) -> Self {
@@ -99,13 +102,11 @@ impl Fields {
 /// Returns the fields of a response header. For some responses, this is the whole output.
 pub fn header(header: impl Into<Header>) -> Fields {
     let header = header.into();
-    Fields::default()
-        .id("ClusterID", header.cluster_id)
-        .id("MemberID", header.member_id)
-        .each((header.revision > 0).then_some(header.revision), |fields, revision| {
-            fields.value("Revision", revision)
-        })
-        .value("RaftTerm", header.raft_term)
+    let mut fields = Fields::default().id("ClusterID", header.cluster_id).id("MemberID", header.member_id);
+    if header.revision > 0 {
+        fields = fields.value("Revision", header.revision);
+    }
+    fields.value("RaftTerm", header.raft_term)
 }
 
 pub fn range(response: &GetResponse) -> Fields {

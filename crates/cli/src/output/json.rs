@@ -187,7 +187,7 @@ pub fn lease_time_to_live(response: &LeaseTimeToLiveResponse) -> Value {
 }
 
 pub fn lease_list(response: &LeaseLeasesResponse) -> Value {
-    let leases: Vec<_> = (response.leases.iter().map(|lease| json!({ "id": lease.id }))).collect();
+    let leases: Vec<_> = response.leases.iter().map(|lease| json!({ "id": lease.id })).collect();
     header_fields(response.header).always("leases", leases).into()
 }
 
@@ -214,9 +214,11 @@ pub fn members(header: Option<&ResponseHeader>, added: Option<&Member>, all: &[M
 
 /// Replaces the cluster id and the member ids in a document of [`members`] by hexadecimal strings, for `--hex`.
 pub fn with_hex_ids(mut document: Value) -> Value {
-    let count = document["members"].as_array().map_or(0, Vec::len);
-    let fixed = ["/header/cluster_id", "/header/member_id", "/member/ID"].map(String::from);
-    for path in fixed.into_iter().chain((0..count).map(|at| format!("/members/{at}/ID"))) {
+    let mut paths = ["/header/cluster_id", "/header/member_id", "/member/ID"].map(String::from).to_vec();
+    let member_count = document["members"].as_array().map_or(0, Vec::len);
+    paths.extend((0..member_count).map(|at| format!("/members/{at}/ID")));
+
+    for path in paths {
         if let Some(id) = document.pointer_mut(&path)
             && let Some(number) = id.as_u64()
         {
@@ -276,6 +278,7 @@ pub fn status_fields(response: &StatusResponse) -> Value {
             .some("targetVersion", info.target_version.as_str())
             .into()
     });
+
     Object::default()
         .header(response.header)
         .some("version", response.version.as_str())

@@ -5,40 +5,60 @@ use jiff::tz::TimeZone;
 
 use super::plain;
 
+/// A longer cell does not widen its column further.
+const COLUMN_WIDTH_MAX: usize = 80;
+/// Characters that [`short`] keeps.
+const SHORT_CHARS: usize = 60;
+
 /// Aligns the rows below their titles; draws nothing without rows. An empty cell becomes `-`.
 pub fn draw<const N: usize>(titles: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> Vec<u8> {
+    let rows: Vec<_> = rows.into_iter().collect();
+    if rows.is_empty() {
+        return Vec::new();
+    }
+
     let cell = |text: String| if text.is_empty() { "-".to_owned() } else { printable(&text) };
-    let rows: Vec<_> = [titles.map(str::to_owned)].into_iter().chain(rows).map(|row| row.map(cell)).collect();
-    let widths: [usize; N] =
-        std::array::from_fn(|at| rows.iter().map(|row| row[at].chars().count().min(80)).max().unwrap_or(0));
+    let heading = titles.map(str::to_owned);
+    let rows: Vec<_> = std::iter::once(heading).chain(rows).map(|row| row.map(cell)).collect();
+
+    let widths: [usize; N] = std::array::from_fn(|column| {
+        let widest = rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+        widest.min(COLUMN_WIDTH_MAX)
+    });
     let line = |row: &[String; N]| {
-        row.iter()
-            .zip(widths)
-            .map(|(cell, width)| format!("{cell:width$}  "))
-            .collect::<String>()
-            .trim_end()
-            .to_owned()
+        let padded: String = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}  ")).collect();
+        padded.trim_end().to_owned()
     };
-    if rows.len() == 1 { Vec::new() } else { plain::lines(rows.iter().map(line)) }
+    plain::lines(rows.iter().map(line))
 }
 
 /// Escapes control characters, with which another client could forge a row or steer the terminal.
 pub fn printable(text: &str) -> String {
-    text.chars()
-        .map(|c| if c.is_control() && c != '\t' { c.escape_default().to_string() } else { c.into() })
-        .collect()
+    let mut out = String::new();
+    for character in text.chars() {
+        if character.is_control() && character != '\t' {
+            out.extend(character.escape_default());
+        } else {
+            out.push(character);
+        }
+    }
+    out
 }
 
-/// Cuts a text after 60 characters.
+/// Cuts a long text, and marks the cut.
 pub fn short(text: &str) -> String {
-    text.char_indices().nth(60).map_or_else(|| text.to_owned(), |(end, _)| format!("{}...", &text[..end]))
+    match text.char_indices().nth(SHORT_CHARS) {
+        Some((end, _)) => format!("{}...", &text[..end]),
+        None => text.to_owned(),
+    }
 }
 
 /// Formats milliseconds since 1970 as a local time that `get --at` accepts.
 pub fn time(time_ms: Option<i64>) -> String {
-    let time = time_ms.and_then(|time| Timestamp::from_millisecond(time).ok());
-    time.map(|time| time.to_zoned_datetime(TimeZone::system()).strftime("%F %T%.3f").to_string())
-        .unwrap_or_default()
+    let Some(Ok(time)) = time_ms.map(Timestamp::from_millisecond) else {
+        return String::new();
+    };
+    time.to_zoned_datetime(TimeZone::system()).strftime("%F %T%.3f").to_string()
 }
 
 #[cfg(test)]

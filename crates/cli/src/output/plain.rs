@@ -106,6 +106,7 @@ pub fn lease_time_to_live(response: &LeaseTimeToLiveResponse, with_keys: bool) -
     if response.ttl < 0 {
         return format!("lease {:016x} already expired\n", response.id).into_bytes();
     }
+
     let mut out = format!(
         "lease {:016x} granted with TTL({}s), remaining({}s)",
         response.id, response.granted_ttl, response.ttl
@@ -140,10 +141,15 @@ pub fn member(member: &Member) -> Vec<String> {
 /// Returns the columns of `endpoint status`, as in etcdctl 3.7.
 pub fn status(endpoint: &str, response: &StatusResponse) -> Vec<String> {
     let member_id = response.header.as_ref().map_or(0, |header| header.member_id);
-    let [total, in_use, quota] = [response.db_size, response.db_size_in_use, response.db_size_quota]
-        .map(|bytes| bytes.max(0).unsigned_abs());
+    let is_leader = member_id != 0 && response.leader == member_id;
+
+    let unsigned = |bytes: i64| bytes.max(0).unsigned_abs();
+    let total = unsigned(response.db_size);
+    let in_use = unsigned(response.db_size_in_use);
+    let quota = unsigned(response.db_size_quota);
     let percent_in_use = in_use.saturating_mul(100).checked_div(total).unwrap_or(100);
     let downgrade = response.downgrade_info.clone().unwrap_or_default();
+
     vec![
         endpoint.to_owned(),
         format!("{member_id:x}"),
@@ -153,7 +159,7 @@ pub fn status(endpoint: &str, response: &StatusResponse) -> Vec<String> {
         size(in_use),
         format!("{}%", 100_u64.saturating_sub(percent_in_use)),
         size(quota),
-        (member_id != 0 && response.leader == member_id).to_string(),
+        is_leader.to_string(),
         response.is_learner.to_string(),
         response.raft_term.to_string(),
         response.raft_index.to_string(),
@@ -185,16 +191,18 @@ pub fn alarm(alarm: &AlarmMember) -> String {
 /// Formats a size in decimal units, such as `2.1 GB`.
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
+    /// The smallest number that rounds to 10.0.
+    const TWO_DIGITS: f64 = 9.95;
+
     let mut scaled = bytes as f64;
     let mut unit = 0;
     while scaled >= 1000.0 && unit + 1 < UNITS.len() {
         scaled /= 1000.0;
         unit += 1;
     }
-    match unit > 0 && scaled < 9.95 {
-        true => format!("{scaled:.1} {}", UNITS[unit]),
-        false => format!("{scaled:.0} {}", UNITS[unit]),
-    }
+
+    let decimals = if unit > 0 && scaled < TWO_DIGITS { 1 } else { 0 };
+    format!("{scaled:.decimals$} {}", UNITS[unit])
 }
 
 #[cfg(test)]
