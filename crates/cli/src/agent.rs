@@ -1,21 +1,29 @@
 //! `agent`, and `dev`, which runs an agent inside a member's process.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fmt::Write as _;
 use std::path::Path;
+use std::time::Duration;
 
-use clap::{Args, CommandFactory as _, Parser};
+use clap::{Args, CommandFactory as _, Parser, ValueEnum};
 use folkmoot_agent::{Agent, Config};
 use folkmoot_client::Client;
 use folkmoot_server::config::{LogFormat, LogLevel};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::client::ConnectOptions;
 use crate::command_line::{self, split_flag};
 use crate::failure::{Failure, Result};
 use crate::globals::Globals;
 use crate::signals::StopRequests;
 use crate::{os, serve};
+
+const THREADS_MIN: usize = 2;
+const THREADS_MAX: usize = 4;
+/// Longest wait for the runtime at the end. The lookup of a host name cannot be cancelled.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+const LOG_FORMAT_VARIABLES: [&str; 2] = ["ETCD_LOG_FORMAT", "FOLKMOOT_LOG_FORMAT"];
 
 /// Serve the registry by DNS, Consul's API and xDS, and check the health of local programs
 ///
@@ -35,10 +43,16 @@ Examples:
 docs/agent.md describes the interfaces, and docs/gateways.md their consumers.")]
 pub struct AgentArgs {
     /// Format of the log on standard error
-    #[arg(long, value_name = "FORMAT", default_value = "console", value_parser = ["console", "json"])]
-    log_format: String,
+    #[arg(long, value_name = "FORMAT", default_value = "console")]
+    log_format: AgentLogFormat,
     #[command(flatten)]
     config: Config,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum AgentLogFormat {
+    Console,
+    Json,
 }
 
 /// Run a member and an agent in one process, for development
@@ -58,7 +72,8 @@ impl From<folkmoot_agent::Error> for Failure {
 }
 
 fn runtime() -> Result<Runtime> {
-    let threads = std::thread::available_parallelism().map_or(2, usize::from).clamp(2, 4);
+    let cores = std::thread::available_parallelism().map_or(THREADS_MIN, usize::from);
+    let threads = cores.clamp(THREADS_MIN, THREADS_MAX);
     Ok(tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
         .thread_name("agent")
@@ -78,32 +93,40 @@ impl AgentArgs {
         self.config.check().map_err(|error| Failure::usage(error.to_string()))?;
         os::disable_huge_pages();
         let connect = globals.context()?.connect;
-        let log_format = if self.log_format == "json" { LogFormat::Json } else { LogFormat::Console };
+
+        let log_format = match self.log_format {
+            AgentLogFormat::Console => LogFormat::Console,
+            AgentLogFormat::Json => LogFormat::Json,
+        };
         let log = folkmoot_server::Config { log_level: LogLevel::Info, log_format, ..Default::default() };
         folkmoot_server::log::init(&log).map_err(Failure::new)?;
         folkmoot_server::raise_file_limit();
+
         let runtime = runtime()?;
-        let outcome = runtime.block_on(async {
-            let mut stop_requests = StopRequests::listen()?;
-            let mut reloads = signal(SignalKind::hangup())?;
-            let mut agent = start(self.config, connect.lazy()?).await?;
-            loop {
-                tokio::select! {
-                    () = stop_requests.next() => break,
-                    () = agent.failed() => return Err(Failure::new("a part of the agent failed")),
-                    _ = reloads.recv() => match agent.reload() {
-                        Ok(()) => tracing::info!("reloaded the service files and the tokens"),
-                        Err(error) => tracing::error!(%error, "reload failed, the invalid tokens or services were not applied"),
-                    },
-                }
-            }
-            agent.stop().await;
-            Ok(())
-        });
-        // The lookup of a host name cannot be cancelled.
-        runtime.shutdown_timeout(std::time::Duration::from_secs(1));
+        let outcome = runtime.block_on(run_until_stopped(self.config, &connect));
+        runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         outcome
     }
+}
+
+async fn run_until_stopped(config: Config, connect: &ConnectOptions) -> Result<()> {
+    let mut stop_requests = StopRequests::listen()?;
+    let mut reloads = signal(SignalKind::hangup())?;
+    let mut agent = start(config, connect.lazy()?).await?;
+
+    loop {
+        tokio::select! {
+            () = stop_requests.next() => break,
+            () = agent.failed() => return Err(Failure::new("a part of the agent failed")),
+            _ = reloads.recv() => match agent.reload() {
+                Ok(()) => tracing::info!("reloaded the service files and the tokens"),
+                Err(error) => tracing::error!(%error, "reload failed, the invalid tokens or services were not applied"),
+            },
+        }
+    }
+
+    agent.stop().await;
+    Ok(())
 }
 
 /// The agent of `dev`, before it starts.
@@ -116,32 +139,60 @@ struct DevAgent {
 
 /// Runs `dev`. A flag of both programs goes to the member.
 pub fn dev(words: Vec<OsString>) -> Result<()> {
-    let command = DevAgent::command();
-    let mut words = words.into_iter();
     let mut of_member = Vec::new();
-    let mut of_agent = Vec::new();
-    if ["ETCD_LOG_FORMAT", "FOLKMOOT_LOG_FORMAT"].iter().all(|name| std::env::var_os(name).is_none()) {
+    if LOG_FORMAT_VARIABLES.iter().all(|name| std::env::var_os(name).is_none()) {
         of_member.push("--log-format=console".into());
     }
+
+    let definition = DevAgent::command();
+    let mut of_agent = Vec::new();
+    let mut words = words.into_iter();
     while let Some(word) = words.next() {
-        let takes_next = split_flag(&word).filter(|_| !word.to_str().is_some_and(serve::is_flag)).and_then(
-            |(name, value)| {
-                let flag = command
-                    .get_arguments()
-                    .find(|flag| flag.get_long().map(str::as_bytes) == name.get(2..))?;
-                Some(value.is_none() && flag.get_action().takes_values())
-            },
-        );
-        match takes_next {
-            Some(takes_next) => {
-                of_agent.extend([word].into_iter().chain(words.by_ref().take(takes_next.into())))
+        match dev_word(&definition, &word) {
+            DevWord::OfMember => of_member.push(word),
+            DevWord::AgentFlag => of_agent.push(word),
+            DevWord::AgentFlagBeforeValue => {
+                of_agent.push(word);
+                of_agent.extend(words.next());
             }
-            None => of_member.push(word),
         }
     }
+
     let agent: DevAgent = command_line::parse(of_agent).unwrap_or_else(|error| error.exit());
     agent.config.check().map_err(|error| Failure::usage(error.to_string()))?;
     serve::run(of_member, Some(Box::new(|url, data_dir| agent.start(url, data_dir))))
+}
+
+/// The role of a word in the command line of `dev`.
+enum DevWord {
+    OfMember,
+    AgentFlag,
+    /// A flag of the agent whose value is the next word.
+    AgentFlagBeforeValue,
+}
+
+fn dev_word(agent: &clap::Command, word: &OsStr) -> DevWord {
+    if word.to_str().is_some_and(serve::is_flag) {
+        return DevWord::OfMember;
+    }
+    let Some((name, value)) = split_flag(word) else { return DevWord::OfMember };
+
+    let long = name.get("--".len()..);
+    match agent.get_arguments().find(|flag| flag.get_long().map(str::as_bytes) == long) {
+        None => DevWord::OfMember,
+        Some(flag) if value.is_none() && flag.get_action().takes_values() => DevWord::AgentFlagBeforeValue,
+        Some(_) => DevWord::AgentFlag,
+    }
+}
+
+/// Starts an agent that runs until the process ends.
+fn start_detached(config: Config, url: &str) -> Result<&'static Agent> {
+    let runtime = runtime()?;
+    let client = Client::builder().endpoints([url]).connect_lazy()?;
+    let agent = runtime.block_on(start(config, client))?;
+
+    let (agent, _runtime) = Box::leak(Box::new((agent, runtime)));
+    Ok(agent)
 }
 
 impl DevAgent {
@@ -152,12 +203,8 @@ impl DevAgent {
         config.data_dir = data_dir.join("agent");
         config.advertise_address.get_or_insert_with(|| "127.0.0.1".into());
         let domain = config.dns_domain.clone();
-        let started = runtime().and_then(|runtime| {
-            let agent =
-                runtime.block_on(start(config, Client::builder().endpoints([url]).connect_lazy()?))?;
-            Ok(&Box::leak(Box::new((agent, runtime))).0)
-        });
-        match started {
+
+        match start_detached(config, url) {
             Ok(agent) => greeting(agent, &domain),
             Err(failure) => {
                 tracing::error!(error = failure.message(), "agent not started");
@@ -169,6 +216,7 @@ impl DevAgent {
 
 fn greeting(agent: &Agent, domain: &str) -> String {
     let Some(http) = agent.http else { return String::new() };
+
     let mut text = format!(
         "Register a service, and find it:\n\n    \
          curl -X PUT {http}/v1/agent/service/register -d '{{\"Name\": \"api\", \"Port\": 8080}}'\n    \

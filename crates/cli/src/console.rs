@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use folkmoot_client::Tls;
 use folkmoot_console::{Body, Config, Connect, Console};
 use folkmoot_server::config::console::{self as hook, ConsoleMode};
@@ -57,22 +57,31 @@ pub struct ConsoleArgs {
     #[arg(long, value_name = "FILE", requires = "listen_cert")]
     listen_key: Option<PathBuf>,
     /// Run one call of the parent process
-    #[arg(long, hide = true, value_parser = ["of-member", "of-console"])]
-    worker: Option<String>,
+    #[arg(long, hide = true)]
+    worker: Option<Worker>,
+}
+
+/// The kind of process that has started a worker.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Worker {
+    OfMember,
+    OfConsole,
 }
 
 impl ConsoleArgs {
     pub fn run(self, globals: &Globals) -> Result<()> {
         os::disable_huge_pages();
-        if self.worker.as_deref() == Some("of-member") {
+        if self.worker == Some(Worker::OfMember) {
             return work(Console::new(member_config()));
         }
+
         let connect = globals.context()?.connect;
         if connect.credentials.is_some() || connect.token.is_some() {
             return Err(Failure::usage(
                 "the console has no user of its own: remove --user or the token, and log in in the browser",
             ));
         }
+
         let console = Console::new(Config {
             endpoints: connect.endpoints.clone(),
             tls: connect.tls.as_ref().map(|tls| tls.for_library()),
@@ -87,19 +96,24 @@ impl ConsoleArgs {
         if self.worker.is_some() {
             return work(console);
         }
+
         // Invalid endpoints and certificates are reported now, and not in the browser.
         connect.lazy()?.close();
-        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(self.serve(console))
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(self.serve(console))
     }
 
     async fn serve(self, console: Console) -> Result<()> {
         let tls =
             TlsOptions { cert_file: self.listen_cert, key_file: self.listen_key, ..TlsOptions::default() };
-        let (scheme, acceptor) = match tls.is_on() {
-            true => ("https", Acceptor::new(&tls, &TlsProtocol::default(), &[b"http/1.1"])),
-            false => ("http", Ok(Acceptor::plain())),
+        let scheme = if tls.is_on() { "https" } else { "http" };
+        let acceptor = if tls.is_on() {
+            Acceptor::new(&tls, &TlsProtocol::default(), &[b"http/1.1"])
+        } else {
+            Ok(Acceptor::plain())
         };
         let acceptor = acceptor.map_err(|error| Failure::new(error.to_string()))?;
+
         let listener = folkmoot_tls::listen::listen(self.listen).and_then(tokio::net::TcpListener::from_std);
         let listener = listener.map_err(|error| {
             Failure::new(format!(
@@ -107,6 +121,7 @@ impl ConsoleArgs {
                 self.listen
             ))
         })?;
+
         let mut stop_requests = StopRequests::listen()?;
         let address = SocketAddr::new(self.listen.ip(), listener.local_addr()?.port());
         writeln!(io::stdout(), "The console is at {scheme}://{address}/console/")?;
@@ -114,6 +129,7 @@ impl ConsoleArgs {
             let text = "Other machines can open it. Unless the store has authentication enabled, they need no login.";
             writeln!(io::stderr(), "{text}")?;
         }
+
         tokio::select! {
             () = console.serve(listener, acceptor, self.host_whitelist) => Ok(()),
             () = stop_requests.next() => Ok(()),
@@ -127,7 +143,8 @@ fn own_command() -> io::Result<Command> {
     Ok(command)
 }
 
-/// A limit on the address space would count the reservations of the allocator, so a thread watches the resident memory.
+/// Runs this process as a worker. A limit on the address space would count the reservations of the allocator, so a
+/// thread watches the resident memory.
 fn work(console: Console) -> Result<()> {
     os::prefer_for_oom_killer();
     std::thread::Builder::new().spawn(|| {
@@ -137,6 +154,7 @@ fn work(console: Console) -> Result<()> {
         }
         let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
     })?;
+
     Ok(console.work()?)
 }
 
@@ -169,8 +187,10 @@ pub fn of_member(config: &folkmoot_server::Config) -> Option<Arc<dyn hook::Conso
     let default = if config.enable_grpc_gateway { ConsoleMode::On } else { ConsoleMode::Off };
     let is_read_only = match config.console_mode.unwrap_or(default) {
         ConsoleMode::Off => return None,
-        mode => mode == ConsoleMode::ReadOnly,
+        ConsoleMode::ReadOnly => true,
+        ConsoleMode::On => false,
     };
+
     let authorities = config.client_tls.trusted_ca_file.as_ref().or(config.peer_tls.trusted_ca_file.as_ref());
     let config = Config { tls: authorities.map(Tls::from_files), is_read_only, ..member_config() };
     Some(Arc::new(Embedded(Console::new(config))))

@@ -1,5 +1,6 @@
 //! `gateway start` and `grpc-proxy start`, with etcd's flags. Both forward connections to members.
 
+use std::ffi::OsString;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -90,7 +91,7 @@ struct Route {
 }
 
 #[derive(Args)]
-#[command(args = IGNORED.into_iter().chain(REFUSED.map(|(flag, _)| flag)).map(|flag| clap::Arg::new(flag).long(flag).num_args(0..=1).hide(true)))]
+#[command(args = hidden_flags())]
 struct GrpcProxyArgs {
     #[command(flatten)]
     route: Route,
@@ -144,6 +145,12 @@ struct GrpcProxyArgs {
     debug: Option<bool>,
 }
 
+/// Returns the definitions of the flags that are ignored or refused.
+fn hidden_flags() -> impl Iterator<Item = clap::Arg> {
+    let refused = REFUSED.map(|(flag, _advice)| flag);
+    IGNORED.into_iter().chain(refused).map(|flag| clap::Arg::new(flag).long(flag).num_args(0..=1).hide(true))
+}
+
 /// Parses a duration that may be zero.
 fn interval(text: &str) -> std::result::Result<Duration, &'static str> {
     parse_duration(text).ok_or("expected a duration such as 500ms, 10s or 1h30m")
@@ -154,38 +161,48 @@ fn failed(error: impl ToString) -> Failure {
 }
 
 /// Runs a proxy until the process receives a stop signal. `words` is the command line, including the program name.
-pub fn run(words: Vec<std::ffi::OsString>) -> Result<()> {
-    let has_flag = |flag| {
-        words
-            .iter()
-            .filter_map(|word| word.to_str()?.strip_prefix("--")?.split('=').next())
-            .any(|name| name == flag)
-    };
+pub fn run(words: Vec<OsString>) -> Result<()> {
     let cli = ProxyCli::parse_from(&words);
-    if let Some((flag, advice)) = REFUSED.into_iter().find(|(flag, _)| has_flag(*flag)) {
+    if let Some((flag, advice)) = REFUSED.into_iter().find(|(flag, _)| has_flag(&words, flag)) {
         return Err(Failure::usage(format!("--{flag} is not supported: {advice}")));
     }
+
     let debug = matches!(&cli, ProxyCli::GrpcProxy(Start::Start(args)) if args.debug == Some(true));
     let log_level = if debug { LogLevel::Debug } else { LogLevel::Info };
     log::init(&Config { log_level, ..Config::default() }).map_err(failed)?;
-    for flag in IGNORED.into_iter().filter(|flag| has_flag(*flag)) {
+    for flag in IGNORED.into_iter().filter(|flag| has_flag(&words, flag)) {
         tracing::warn!(setting = format!("--{flag}"), "no effect: the proxy forwards connections");
     }
-    tokio::runtime::Runtime::new()?.block_on(async {
-        // The readiness log messages match etcd's, because test frameworks wait for them.
-        match cli {
-            ProxyCli::Gateway(Start::Start(GatewayArgs { route, .. })) => {
-                let members = route.members(|_| false).await?;
-                route
-                    .serve(
-                        ProxyConfig { members, ..ProxyConfig::default() },
-                        "ready to proxy client requests",
-                    )
-                    .await
-            }
-            ProxyCli::GrpcProxy(Start::Start(args)) => args.serve().await,
-        }
-    })
+
+    let runtime = tokio::runtime::Runtime::new()?;
+    match cli {
+        ProxyCli::Gateway(Start::Start(args)) => runtime.block_on(args.serve()),
+        ProxyCli::GrpcProxy(Start::Start(args)) => runtime.block_on(args.serve()),
+    }
+}
+
+fn has_flag(words: &[OsString], flag: &str) -> bool {
+    let mut flags = words.iter().filter_map(|word| word.to_str()?.strip_prefix("--"));
+    flags.any(|given| given.split('=').next() == Some(flag))
+}
+
+/// The members to which the proxy itself connects with TLS.
+#[derive(Clone, Copy)]
+enum Encryption {
+    /// None, because the connections are forwarded unchanged.
+    Never,
+    /// Those with `https://`.
+    OnlyHttps,
+    /// All but those with `http://`.
+    UnlessHttp,
+}
+
+impl GatewayArgs {
+    async fn serve(self) -> Result<()> {
+        let members = self.route.members(Encryption::Never).await?;
+        let config = ProxyConfig { members, ..ProxyConfig::default() };
+        self.route.serve(config, "ready to proxy client requests").await
+    }
 }
 
 impl GrpcProxyArgs {
@@ -202,11 +219,14 @@ impl GrpcProxyArgs {
                 "--insecure-skip-tls-verify cannot be combined with --cert or --cacert",
             ));
         }
+
         let has_tls = member_tls.is_on() || member_tls.trusted_ca_file.is_some();
-        let members = self.route.members(|is_https| is_https.unwrap_or(has_tls)).await?;
+        let encryption = if has_tls { Encryption::UnlessHttp } else { Encryption::OnlyHttps };
+        let members = self.route.members(encryption).await?;
         if !has_tls && members.iter().any(ServiceUrl::is_secure) {
             return Err(Failure::usage("endpoints with https need --cacert"));
         }
+
         let protocol = TlsProtocol {
             min_version: self.tls_min_version,
             max_version: self.tls_max_version,
@@ -224,6 +244,7 @@ impl GrpcProxyArgs {
         };
         let hosts = [self.route.listen_url()?.host, "localhost".into()];
         let client_tls = client_tls.with_self_signed(&self.data_dir, &hosts, &protocol).map_err(failed)?;
+
         let config = ProxyConfig {
             members,
             sync_interval: self.endpoints_auto_sync_interval,
@@ -244,29 +265,31 @@ impl Route {
         })
     }
 
-    /// Returns the URLs of the members to forward to. `encrypts` decides whether the proxy uses TLS for an endpoint.
-    /// Its argument is `Some(true)` for `https`, `Some(false)` for `http`, and `None` for an endpoint without a scheme.
-    async fn members(&self, encrypts: impl Fn(Option<bool>) -> bool) -> Result<Vec<ServiceUrl>> {
+    /// Returns the URLs of the members to forward to.
+    async fn members(&self, encryption: Encryption) -> Result<Vec<ServiceUrl>> {
         let endpoints = match &self.discovery_srv {
             Some(domain) => self.look_up(domain).await?,
             None => self.endpoints.clone(),
         };
-        let parse = |endpoint: &String| {
-            let (is_https, address) = match endpoint.split_once("://") {
-                Some((scheme @ ("http" | "https"), address)) => (Some(scheme == "https"), address),
-                _ => (None, endpoint.as_str()),
-            };
-            if address == self.listen_addr {
-                return Err(Failure::usage(format!(
-                    "--endpoints must not contain --listen-addr: {endpoint}"
-                )));
-            }
-            ServiceUrl::parse(&format!("{}://{address}", if encrypts(is_https) { "https" } else { "http" }))
-                .map_err(|_| {
-                    Failure::usage(format!("--endpoints must be HOST:PORT or http(s) URLs: {endpoint}"))
-                })
+        endpoints.iter().map(|endpoint| self.member_url(endpoint, encryption)).collect()
+    }
+
+    fn member_url(&self, endpoint: &str, encryption: Encryption) -> Result<ServiceUrl> {
+        let after_https = endpoint.strip_prefix("https://");
+        let after_http = endpoint.strip_prefix("http://");
+        let address = after_https.or(after_http).unwrap_or(endpoint);
+        if address == self.listen_addr {
+            return Err(Failure::usage(format!("--endpoints must not contain --listen-addr: {endpoint}")));
+        }
+
+        let is_encrypted = match encryption {
+            Encryption::Never => false,
+            Encryption::OnlyHttps => after_https.is_some(),
+            Encryption::UnlessHttp => after_http.is_none(),
         };
-        endpoints.iter().map(parse).collect()
+        let scheme = if is_encrypted { "https" } else { "http" };
+        ServiceUrl::parse(&format!("{scheme}://{address}"))
+            .map_err(|_| Failure::usage(format!("--endpoints must be HOST:PORT or http(s) URLs: {endpoint}")))
     }
 
     async fn look_up(&self, domain: &str) -> Result<Vec<String>> {
@@ -283,10 +306,12 @@ impl Route {
         Ok(urls)
     }
 
+    /// Forwards connections until a stop request. `ready` is etcd's log message, because test frameworks wait for it.
     async fn serve(&self, config: ProxyConfig, ready: &str) -> Result<()> {
         let proxy = Proxy::new(ProxyConfig { retry_delay: self.retry_delay, ..config }).map_err(failed)?;
         let url = self.listen_url()?;
         let mut stop = StopRequests::listen()?;
+
         let listener = match url.bind_ip().filter(IpAddr::is_unspecified) {
             Some(wildcard) => {
                 folkmoot_tls::listen::listen((wildcard, url.port).into()).and_then(TcpListener::from_std)
@@ -296,6 +321,7 @@ impl Route {
         };
         let listener = listener
             .map_err(|error| failed(format!("cannot listen: {error}; address={}", self.listen_addr)))?;
+
         tracing::info!(address = %listener.local_addr()?, "{ready}");
         tokio::select! {
             () = proxy.serve(listener) => {}

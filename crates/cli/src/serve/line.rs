@@ -24,12 +24,11 @@ pub enum Request {
 /// # Errors
 /// An unknown flag, a missing value or a positional argument.
 pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Request> {
-    let words = words.into_iter().map(|word| {
-        word.into_string().map_err(|word| Failure::usage(format!("not UTF-8: {}", word.to_string_lossy())))
-    });
-    let mut words = words.collect::<Result<Vec<_>>>()?.into_iter();
+    let words: Vec<String> = words.into_iter().map(into_text).collect::<Result<_>>()?;
+    let mut words = words.into_iter();
+
     let mut flags = Vec::new();
-    let mut version = false;
+    let mut wants_version = false;
     while let Some(word) = words.next() {
         if word == "--" {
             // Anything after `--` is a positional argument, and the server accepts none.
@@ -38,6 +37,7 @@ pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Request> {
                 None => break,
             }
         }
+
         let Some((name, value)) = split(&word) else {
             let is_flag = word.len() > 1 && word.starts_with('-');
             return Err(if is_flag {
@@ -46,13 +46,15 @@ pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Request> {
                 stray(&word)
             });
         };
+
         if name == "help" || name == "h" {
             return Ok(Request::Help);
         }
         if name == "version" {
-            version = value.is_none_or(|value| value != "false");
+            wants_version = value != Some("false");
             continue;
         }
+
         let Some(setting) = Setting::find(name) else {
             return Err(Failure::usage(format!("unknown flag --{name}: see folkmoot serve --help")));
         };
@@ -63,7 +65,11 @@ pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Request> {
         };
         flags.push(SettingValue { source: format!("--{name}"), setting, value });
     }
-    Ok(if version { Request::Version } else { Request::Serve(flags) })
+    Ok(if wants_version { Request::Version } else { Request::Serve(flags) })
+}
+
+fn into_text(word: OsString) -> Result<String> {
+    word.into_string().map_err(|word| Failure::usage(format!("not UTF-8: {}", word.to_string_lossy())))
 }
 
 /// Returns the failure for a positional argument. Its exit code is 1, as in etcd.
@@ -82,7 +88,10 @@ fn split(word: &str) -> Option<(&str, Option<&str>)> {
     if flag.is_empty() || flag.starts_with(['-', '=']) {
         return None;
     }
-    Some(flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value))))
+    match flag.split_once('=') {
+        Some((name, value)) => Some((name, Some(value))),
+        None => Some((flag, None)),
+    }
 }
 
 #[cfg(test)]

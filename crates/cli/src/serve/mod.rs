@@ -99,15 +99,18 @@ pub fn run(words: Vec<OsString>, companion: Option<Companion>) -> Result<()> {
         Err(failure) if failure.is_usage() => return Err(failure),
         Err(failure) => return Err(refused(failure.message())),
     };
+
     // Validate the flags on their own first. As in etcd, an invalid flag is a usage error, but an invalid environment
     // variable or configuration file is not.
     choose_from_flags(&flags)?;
+
     let environment = env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    let ready = choose(flags, environment).and_then(|chosen| log::init(&chosen.config).map(|()| chosen));
-    let chosen = ready.map_err(|reason| refused(&reason))?;
+    let chosen = choose(flags, environment).map_err(|reason| refused(&reason))?;
+    log::init(&chosen.config).map_err(|reason| refused(&reason))?;
     log_origins(&chosen);
+
     let format = chosen.config.log_format;
     let file = chosen.file.map(|path| ConfigFile { path: path.into(), check: check_file });
     serve(Config { file, ..chosen.config }, companion)
@@ -226,6 +229,7 @@ fn print_version() -> Result<()> {
         "aarch64" => "arm64",
         other => other,
     };
+
     let text = format!(
         "etcd Version: {ETCD_VERSION}\nGit SHA: none (Folkmoot {})\nGo Version: none\nGo OS/Arch: {}/{architecture}\n",
         env!("CARGO_PKG_VERSION"),
@@ -242,12 +246,14 @@ fn greeting(url: &str, config: &Config, program: &Path) -> String {
         "localhost:2379" | "127.0.0.1:2379" => String::new(),
         _ => format!("--endpoints {address} {}", certificate_options(address, config)),
     };
+
     let data_dir = std::path::absolute(&config.data_dir);
     let program = program.display();
     let data_dir = data_dir.as_deref().map_or("?".into(), Path::to_string_lossy);
     let has_console =
         config.console.is_some() && url.starts_with("http") && config.listen_client_http_urls.is_empty();
     let console = if has_console { format!("The console is at {url}/console/\n") } else { String::new() };
+
     format!(
         "\nFolkmoot is ready for clients at {address}. Its data is in {data_dir}.\n{console}\
          Try it in another shell:\n\n    {program} {options}put hello world\n    {program} {options}get hello\n\n"
@@ -260,6 +266,7 @@ fn certificate_options(url: &str, config: &Config) -> String {
     if !url.starts_with("https://") {
         return String::new();
     }
+
     let authorities = match &tls.trusted_ca_file {
         Some(file) => file.clone(),
         None if tls.has_certificate() => "ca.pem".into(),

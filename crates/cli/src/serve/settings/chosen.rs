@@ -54,20 +54,24 @@ pub fn choose(
     environment: Vec<(String, String)>,
 ) -> Result<ResolvedConfig, String> {
     let (variables, unknown_variables) = read_variables(environment);
-    let is_file = |given: &&SettingValue| given.setting.flag == CONFIG_FILE && !given.value.is_empty();
+
     // As in etcd, `--config-file` takes precedence over its environment variable.
-    if let Some(path) = flags.iter().rev().chain(&variables).find(is_file).map(|given| given.value.clone()) {
-        let chosen = read_file(Path::new(&path))?;
-        return Ok(ResolvedConfig { file: Some(path), ..chosen });
+    let is_file = |given: &&SettingValue| given.setting.flag == CONFIG_FILE && !given.value.is_empty();
+    if let Some(file) = flags.iter().rev().chain(&variables).find(is_file) {
+        let chosen = read_file(Path::new(&file.value))?;
+        return Ok(ResolvedConfig { file: Some(file.value.clone()), ..chosen });
     }
-    Ok(ResolvedConfig { unknown_variables, ..apply(flags.into_iter().chain(variables).collect())? })
+
+    let chosen = apply(flags.into_iter().chain(variables).collect())?;
+    Ok(ResolvedConfig { unknown_variables, ..chosen })
 }
 
 fn read_file(path: &Path) -> Result<ResolvedConfig, String> {
-    let text =
-        fs::read_to_string(path).map_err(|error| format!("cannot read the configuration file: {error}"));
-    let chosen = text.and_then(|text| apply(file::read(&text)?));
-    chosen.map_err(|reason| format!("{reason}; path={}", path.display()))
+    let with_path = |reason: String| format!("{reason}; path={}", path.display());
+    let text = fs::read_to_string(path)
+        .map_err(|error| with_path(format!("cannot read the configuration file: {error}")))?;
+    let values = file::read(&text).map_err(with_path)?;
+    apply(values).map_err(with_path)
 }
 
 /// Fails if a start would refuse the settings in a configuration file.
@@ -92,6 +96,7 @@ fn read_variables(environment: Vec<(String, String)>) -> (Vec<SettingValue>, Vec
             None => unknown.push(name),
         }
     }
+
     unknown.sort();
     (variables, unknown)
 }
@@ -104,27 +109,40 @@ fn apply(values: Vec<SettingValue>) -> Result<ResolvedConfig, String> {
         }
         chosen.insert(given.setting.flag, given);
     }
+
     let mut config = Config::default();
     let mut warnings = Vec::new();
     for given in SETTINGS.iter().filter_map(|setting| chosen.get(setting.flag)) {
         let SettingValue { source, setting, value } = given;
         (setting.set)(&mut config, value)
             .map_err(|reason| format!("invalid value \"{value}\" for {source}: {reason}"))?;
+
         if setting.has_warning {
             warnings.push((source.clone(), setting.differs.to_owned()));
-        } else if source.to_ascii_lowercase().replace('_', "-").contains(EXPERIMENTAL) {
+        } else if has_former_name(source) {
             warnings.push((source.clone(), format!("deprecated: use --{}", setting.flag)));
         }
     }
-    if chosen.get("data-dir").is_none_or(|given| given.value.is_empty()) {
+
+    let data_dir = chosen.get("data-dir");
+    if data_dir.is_none_or(|given| given.value.is_empty()) {
         config.data_dir = conventions().default_data_dir(&config.name);
-        let warning = format!("is empty: using {}", config.data_dir.display());
-        warnings.extend(chosen.get("data-dir").map(|given| (given.source.clone(), warning)));
+        if let Some(given) = data_dir {
+            warnings.push((given.source.clone(), format!("is empty: using {}", config.data_dir.display())));
+        }
     }
+
     for (flag, warning) in adapt(&mut config) {
-        warnings.extend(chosen.get(flag).map(|given| (given.source.clone(), warning)));
+        if let Some(given) = chosen.get(flag) {
+            warnings.push((given.source.clone(), warning));
+        }
     }
     Ok(ResolvedConfig { config, file: None, warnings, unknown_variables: Vec::new() })
+}
+
+/// Returns whether a flag, variable or key has the prefix that it had before etcd 3.6.
+fn has_former_name(source: &str) -> bool {
+    source.to_ascii_lowercase().replace('_', "-").contains(EXPERIMENTAL)
 }
 
 /// Replaces values that etcd starts with, but that a member cannot use. Returns each changed flag with a warning.
@@ -134,12 +152,11 @@ fn adapt(config: &mut Config) -> Vec<(&'static str, String)> {
         config.max_request_bytes = REQUEST_BYTES_MAX;
         changed.push(("max-request-bytes", format!("lowered to the maximum of {REQUEST_BYTES_MAX} bytes")));
     }
+
     let retention = &mut config.auto_compaction_retention;
+    let is_duration = retention.parse::<i64>().is_err() && parse_duration(retention).is_some();
     // etcd takes the nanoseconds of the duration as a number of revisions, which no store reaches.
-    if config.auto_compaction_mode == "revision"
-        && retention.parse::<i64>().is_err()
-        && parse_duration(retention).is_some()
-    {
+    if config.auto_compaction_mode == "revision" && is_duration {
         *retention = "0".into();
         let warning =
             "a duration disables compaction in the mode revision: give a number, or use the mode periodic";
@@ -150,14 +167,17 @@ fn adapt(config: &mut Config) -> Vec<(&'static str, String)> {
 
 /// Rejects a setting that is given twice, unless the same flag is repeated: then the last value wins.
 fn check_repetition(one: &SettingValue, other: &SettingValue) -> Result<(), String> {
+    if one.source == other.source {
+        return Ok(());
+    }
+
     let is_flag = |given: &SettingValue| given.source.starts_with("--");
-    match (is_flag(one), is_flag(other)) {
-        _ if one.source == other.source => Ok(()),
-        (true, false) => Err(format!(
+    if is_flag(one) && !is_flag(other) {
+        return Err(format!(
             "conflicting environment variable is shadowed by corresponding command-line flag (either unset \
              environment variable or disable flag): {}",
             other.source
-        )),
-        _ => Err(format!("{} and {} are the same setting: use one of them", one.source, other.source)),
+        ));
     }
+    Err(format!("{} and {} are the same setting: use one of them", one.source, other.source))
 }

@@ -29,6 +29,7 @@ pub fn read(text: &str) -> Result<Vec<SettingValue>, String> {
     let section = |deserializer: serde_saphyr::Deserializer<'_, '_>| {
         Section { path: "", found: &mut found, wrong_value: &mut wrong_value }.deserialize(deserializer)
     };
+
     // Templates often end with a separator, which would start a second document.
     let text = text.trim_end().strip_suffix("\n---").unwrap_or(text);
     serde_saphyr::with_deserializer_from_str(text, section).map_err(|error| {
@@ -88,12 +89,15 @@ impl<'de> Visitor<'de> for Section<'_> {
                 entries.next_value_seed(section).inspect_err(|_| {
                     self.wrong_value.get_or_insert_with(|| format!("; key={path}"));
                 })?;
-            } else if !entries
-                .next_value::<Option<String>>()
-                .is_ok_and(|value| value.unwrap_or_default().is_empty())
-            {
-                // `unknown_field` is the only kind of error that reports the line number of the key.
-                return Err(de::Error::unknown_field(&path, &["the keys in docs/configuration.md"]));
+            } else {
+                let is_empty = match entries.next_value::<Option<String>>() {
+                    Ok(value) => value.is_none_or(|text| text.is_empty()),
+                    Err(_) => false,
+                };
+                if !is_empty {
+                    // `unknown_field` is the only kind of error that reports the line number of the key.
+                    return Err(de::Error::unknown_field(&path, &["the keys in docs/configuration.md"]));
+                }
             }
         }
         Ok(())
@@ -124,16 +128,27 @@ impl<'de> DeserializeSeed<'de> for ValueOf {
         let Some(text) = Option::<String>::deserialize(deserializer)? else {
             return Ok(None);
         };
-        Ok(Some(match text.as_str() {
-            _ if self.0.value == DURATION && text.parse::<u64>().is_ok() => format!("{text}ns"),
-            // etcd reads YAML 1.1, where these are booleans.
-            "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" if self.0.is_switch() => "true".into(),
-            "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" if self.0.is_switch() => "false".into(),
-            _ => text,
-        }))
+
+        if self.0.value == DURATION && text.parse::<u64>().is_ok() {
+            return Ok(Some(format!("{text}ns")));
+        }
+        if self.0.is_switch()
+            && let Some(is_on) = yaml_1_1_boolean(&text)
+        {
+            return Ok(Some(is_on.to_string()));
+        }
+        Ok(Some(text))
     }
 }
 
+/// Parses the words that are booleans only in YAML 1.1, which etcd reads.
+fn yaml_1_1_boolean(text: &str) -> Option<bool> {
+    match text {
+        "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Some(true),
+        "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => Some(false),
+        _ => None,
+    }
+}
 /// A list, written either as a sequence or as one comma-separated string.
 struct List;
 

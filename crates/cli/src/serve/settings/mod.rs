@@ -84,6 +84,7 @@ impl Setting {
             default => format!("{} [default: {default}]", self.help),
         };
         let note = if self.has_warning { format!(" ({})", self.differs) } else { String::new() };
+
         Arg::new(self.flag)
             .long(self.flag)
             .value_name(self.value)

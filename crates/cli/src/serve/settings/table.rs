@@ -376,7 +376,12 @@ settings! {
             |config, text| switch_into(&mut config.enable_log_rotation, text);
         "log-rotation-config-json" "JSON" r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#
             "Rotation: size in MiB, age in days and number of old files; 0 is no limit" =>
-            |config, text| { if !text.is_empty() { config.log_rotation = LogRotation::parse(text)?; } Ok(()) };
+            |config, text| {
+                if !text.is_empty() {
+                    config.log_rotation = LogRotation::parse(text)?;
+                }
+                Ok(())
+            };
         "disable-log-sampling" SWITCH "false" "Log all of many equal lines" warns "no effect: only warnings that clients can cause are sampled" => any_switch;
         "warning-unary-request-duration" DURATION "0" "Log requests that take longer; 0 is 300ms" =>
             |config, text| duration_into(&mut config.warning_unary_request_duration, text);

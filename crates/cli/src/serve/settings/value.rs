@@ -33,14 +33,18 @@ pub fn number_into<T: TryFrom<i128>>(target: &mut T, text: &str) -> Outcome {
 fn whole_number(text: &str) -> Option<i128> {
     /// Floating-point numbers below this represent every whole number exactly.
     const EXACT_MAX: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
+
     let text = text.replace('_', "");
     if let Some(digits) = text.strip_prefix("0x") {
         return u64::from_str_radix(digits, 16).ok().map(i128::from);
     }
-    text.parse().ok().or_else(|| {
-        let number: f64 = text.parse().ok()?;
-        (number.fract() == 0.0 && number.abs() < EXACT_MAX).then_some(number as i128)
-    })
+    if let Ok(number) = text.parse() {
+        return Some(number);
+    }
+
+    let number: f64 = text.parse().ok()?;
+    let is_exact = number.fract() == 0.0 && number.abs() < EXACT_MAX;
+    is_exact.then_some(number as i128)
 }
 
 /// Sets a limit; 0 stands for no limit.
@@ -148,7 +152,11 @@ pub fn former_gate(config: &mut Config, flag: &'static str, gate: Gate, text: &s
 
 /// Sets the trusted authorities from the setting that named them up to etcd 3.3.
 pub fn former_ca_file(trusted: &mut Option<PathBuf>, text: &str) -> Outcome {
-    if !text.is_empty() && trusted.get_or_insert_with(|| text.into()).as_os_str() != text {
+    if text.is_empty() {
+        return Ok(());
+    }
+    let trusted = trusted.get_or_insert_with(|| text.into());
+    if trusted.as_os_str() != text {
         return Err("the trusted CA file is another one: put all authorities into that file".into());
     }
     Ok(())

@@ -47,7 +47,8 @@ fn serves(config: &mut Config, listen: &str, advertise: &str) {
 }
 
 fn is_named(config: &mut Config, name: &str, dir: &str) {
-    (config.name, config.data_dir) = (name.into(), dir.into());
+    config.name = name.into();
+    config.data_dir = dir.into();
 }
 
 /// The start lines.
@@ -268,7 +269,8 @@ ETCD_PEER_CLIENT_CERT_AUTH=True",
             config.initial_cluster = "etcd1=https://10.0.0.5:2380".into();
             config.initial_cluster_token = "k8s_etcd".into();
             config.initial_cluster_state = "existing".into();
-            (config.heartbeat_ms, config.election_ms) = (250, 5000);
+            config.heartbeat_ms = 250;
+            config.election_ms = 5000;
             config.auto_compaction_retention = "8".into();
             for tls in [&mut config.client_tls, &mut config.peer_tls] {
                 tls.trusted_ca_file = Some("/ssl/ca.pem".into());
@@ -331,7 +333,8 @@ ETCD_SNAPSHOT_COUNT=50000",
             config.listen_client_urls = list(&["http://0.0.0.0:2379"]);
             (config.auto_compaction_mode, config.auto_compaction_retention) =
                 ("revision".into(), "1000".into());
-            (config.quota_backend_bytes, config.snapshot_count) = (4 << 30, 50_000);
+            config.quota_backend_bytes = 4 << 30;
+            config.snapshot_count = 50_000;
         },
         ..NONE
     },
@@ -409,7 +412,8 @@ auto-compaction-retention: 30m
             is_named(config, "etcd-main", "/etcd/new.etcd");
             serves(config, "http://0.0.0.0", "http://0.0.0.0");
             config.extensive_metrics = true;
-            (config.snapshot_count, config.quota_backend_bytes) = (75_000, 1 << 30);
+            config.snapshot_count = 75_000;
+            config.quota_backend_bytes = 1 << 30;
             config.initial_cluster = "etcd-main=http://0.0.0.0:2380".into();
             config.initial_cluster_token = "new".into();
             config.auto_compaction_retention = "30m".into();
