@@ -49,15 +49,17 @@ Examples:
 
 impl AuthArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        let (text, header) = match self.command {
-            AuthCommand::Enable => ("Authentication Enabled", enable(context).await?.header),
+        let print =
+            |text, header| context.printer.print(|| plain::lines([text]), || json::header_only(header));
+        match self.command {
+            AuthCommand::Enable => print("Authentication Enabled", enable(context).await?.header),
             AuthCommand::Disable => {
                 let store = context.store().await?.messages();
-                ("Authentication Disabled", store.auth_disable(AuthDisableRequest {}).await?.header)
+                let response = store.auth_disable(AuthDisableRequest {}).await?;
+                print("Authentication Disabled", response.header)
             }
-            AuthCommand::Status => return status(context).await,
-        };
-        context.printer.print(|| plain::lines([text]), || json::header_only(header))
+            AuthCommand::Status => status(context).await,
+        }
     }
 }
 
@@ -67,11 +69,11 @@ async fn enable(context: &Context) -> Result<AuthEnableResponse> {
         Err(error) if error.message() == ROOT_ROLE_MISSING => {}
         response => return Ok(response?),
     }
-    match store.role_add(AuthRoleAddRequest { name: ROOT.into() }).await {
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-        response => {
-            response?;
-        }
+
+    if let Err(error) = store.role_add(AuthRoleAddRequest { name: ROOT.into() }).await
+        && error.kind() != ErrorKind::AlreadyExists
+    {
+        return Err(error.into());
     }
     store.user_grant_role(AuthUserGrantRoleRequest { user: ROOT.into(), role: ROOT.into() }).await?;
     Ok(store.auth_enable(AuthEnableRequest {}).await?)
@@ -85,6 +87,7 @@ async fn status(context: &Context) -> Result<()> {
         None => context.connect.lazy()?.messages(),
     };
     let response = context.connect.unless_unreachable(store.auth_status(AuthStatusRequest {})).await?;
+
     let enabled = response.enabled;
     let revision = response.auth_revision;
     context.printer.print_response(

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::failure::{Failure, Result};
-use crate::output::{list, plain};
+use crate::output::{list, note, plain};
 use crate::progress::Progress;
 
 /// Maximum number of problems in the error of `verify`. A wrong key fails every object.
@@ -84,19 +84,24 @@ impl PointArgs {
         mut changes: RestoreChanges,
         is_bump_given: bool,
     ) -> Result<Option<Restored>> {
-        let target = self.to_time.map(Target::Time).or(self.to_revision.map(Target::Revision));
+        let target = match (self.to_time, self.to_revision) {
+            (Some(time), _) => Some(Target::Time(time)),
+            (None, Some(revision)) => Some(Target::Revision(revision)),
+            (None, None) => None,
+        };
         let Some(url) = url_of(source) else {
             if target.is_none() && self.backup_key_file.is_empty() {
                 return Ok(None);
             }
             return Err(Failure::usage(
                 "--to-time, --to-revision and --backup-key-file need the URL of --backup-to, or one of its files \
-                 under its original name",
+                  under its original name",
             ));
         };
+
         off_runtime(|| {
-            let plan =
-                Repository::new(&url, &self.backup_key_file)?.plan(target.unwrap_or(Target::Newest))?;
+            let repository = Repository::new(&url, &self.backup_key_file)?;
+            let plan = repository.plan(target.unwrap_or(Target::Newest))?;
             let warning = settle_bump(&plan, &mut changes.revision_bump, is_bump_given)?;
             let mut restored = folkmoot_server::restore_plan(&plan, config, changes)
                 .map_err(|error| Failure::new(error.to_string()))?;
@@ -112,11 +117,15 @@ fn settle_bump(plan: &Plan, bump: &mut u64, is_given: bool) -> Result<Option<Str
     if *bump == 0 {
         return Ok(None);
     }
+
     let needed = plan.revision_bump();
     if is_given {
-        return Ok(needed.ok().filter(|needed| *needed > *bump).map(|needed| {
-            format!("fencing tokens may repeat: a new cluster needs --bump-revision {needed} to pass all histories")
-        }));
+        return Ok(match needed {
+            Ok(needed) if needed > *bump => Some(format!(
+                "fencing tokens may repeat: a new cluster needs --bump-revision {needed} to pass all histories"
+            )),
+            _ => None,
+        });
     }
 
     *bump = needed.map_err(|error| {
@@ -124,12 +133,13 @@ fn settle_bump(plan: &Plan, bump: &mut u64, is_given: bool) -> Result<Option<Str
             "cannot find the highest revision of all histories, retry or pass --bump-revision: {error}"
         ))
     })?;
-    Ok((*bump > RECOVERY_REVISION_BUMP).then(|| {
-        format!(
-            "the destination has later revisions, so this restore used --bump-revision {bump}; all members need the \
-             same bump, so if others already run, restore this one with theirs"
-        )
-    }))
+    if *bump <= RECOVERY_REVISION_BUMP {
+        return Ok(None);
+    }
+    Ok(Some(format!(
+        "the destination has later revisions, so this restore used --bump-revision {bump}; all members need the \
+          same bump, so if others already run, restore this one with theirs"
+    )))
 }
 
 /// Returns the URL of `source` if it is one, or the path of a destination, a history or an object.
@@ -138,11 +148,14 @@ fn url_of(source: &Path) -> Option<String> {
     if text.contains("://") {
         return Some(text.into());
     }
+
     let path = source.canonicalize().ok()?;
     let url = format!("file://{}", path.to_str()?);
-    let is_scheduled = match path.is_dir() {
-        true => !off_runtime(|| Repository::new(&url, &[])?.histories()).ok()?.is_empty(),
-        false => Object::is_name(path.file_name()?.to_str()?),
+    let is_scheduled = if path.is_dir() {
+        let histories = off_runtime(|| Repository::new(&url, &[])?.histories()).ok()?;
+        !histories.is_empty()
+    } else {
+        Object::is_name(path.file_name()?.to_str()?)
     };
     is_scheduled.then_some(url)
 }
@@ -174,17 +187,7 @@ impl BackupArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         match self.command {
             BackupCommand::Now => now(context).await,
-            BackupCommand::List { url } => {
-                let repository = open(&url, &[])?;
-                let all = off_runtime(|| repository.histories())?;
-                if all.is_empty() {
-                    crate::output::note(&repository.no_backups().to_string());
-                }
-                context.printer.print(
-                    || Vec::from_iter(all.iter().map(|history| text(&repository, history))).join(&b'\n'),
-                    || json!({ "histories": Vec::from_iter(all.iter().map(|history| document(&repository, history))) }),
-                )
-            }
+            BackupCommand::List { url } => print_histories(context, &url),
             BackupCommand::Verify { url, backup_key_file } => {
                 let (count, bytes) = off_runtime(|| verify(&open(&url, &backup_key_file)?))?;
                 context.printer.print(
@@ -196,11 +199,24 @@ impl BackupArgs {
     }
 }
 
+fn print_histories(context: &Context, url: &str) -> Result<()> {
+    let repository = open(url, &[])?;
+    let histories = off_runtime(|| repository.histories())?;
+    if histories.is_empty() {
+        note(&repository.no_backups().to_string());
+    }
+
+    let texts = || Vec::from_iter(histories.iter().map(|history| text(&repository, history)));
+    let documents = || Vec::from_iter(histories.iter().map(|history| document(&repository, history)));
+    context.printer.print(|| texts().join(&b'\n'), || json!({ "histories": documents() }))
+}
+
 async fn now(context: &Context) -> Result<()> {
     let (endpoint, client) = super::inspect::leader(context).await?;
     let progress = Progress::new(|| "Saving and verifying a full backup".into());
     let saved = client.messages().back_up(&endpoint).await?;
     drop(progress);
+
     let name = saved.name;
     let bytes = saved.size_bytes;
     let revision = saved.header.map_or(0, |header| header.revision);
@@ -217,6 +233,7 @@ fn text(repository: &Repository, history: &History) -> Vec<u8> {
         [list::time(Some(full.time_ms)), full.revision.to_string(), plain::size(full.bytes), full.to_string()]
     };
     let size = plain::size(changes.iter().map(|object| object.bytes).sum());
+
     [
         plain::lines([format!("History {}", repository.url(&history.name))]),
         plain::lines(history.cluster.iter().map(|cluster| format!("Written by {cluster}"))),
@@ -235,6 +252,7 @@ fn document(repository: &Repository, history: &History) -> Value {
     let objects =
         |is_full| Vec::from_iter(history.objects.iter().filter(|one| one.is_full() == is_full).map(object));
     let range = |Range { first, last }| json!({ "first": object(&first), "last": object(&last) });
+
     json!({
         "url": repository.url(&history.name),
         "cluster_id": history.cluster.as_ref().map(|cluster| cluster.id),
@@ -248,40 +266,58 @@ fn document(repository: &Repository, history: &History) -> Value {
 /// Returns the number and size of the objects.
 fn verify(repository: &Repository) -> Result<(usize, u64)> {
     let histories = repository.histories()?;
-    let objects =
-        || histories.iter().flat_map(|history| history.objects.iter().map(move |object| (history, object)));
     if histories.is_empty() {
         return Err(repository.no_backups().into());
     }
-    let total = objects().map(|(_, object)| object.bytes).sum();
+    let objects = || histories.iter().flat_map(|history| &history.objects);
+    let total_bytes = objects().map(|object| object.bytes).sum();
+
     let read = Arc::new(AtomicU64::new(0));
     let shown = Arc::clone(&read);
     let _progress = Progress::new(move || {
-        format!("Verifying: {} of {}", plain::size(shown.load(Relaxed)), plain::size(total))
+        format!("Verifying: {} of {}", plain::size(shown.load(Relaxed)), plain::size(total_bytes))
     });
-    let count = |bytes| _ = read.fetch_add(bytes, Relaxed);
+
+    let mut problems = find_problems(repository, &histories, &read)?;
+    if !problems.is_empty() {
+        problems.truncate(PROBLEMS_MAX);
+        return Err(Failure::new(problems.join("\n")));
+    }
+    Ok((objects().count(), total_bytes))
+}
+
+/// Returns a message for each damaged or missing object. Counts the bytes in `read`.
+fn find_problems(repository: &Repository, histories: &[History], read: &AtomicU64) -> Result<Vec<String>> {
+    let count = |bytes| {
+        read.fetch_add(bytes, Relaxed);
+    };
+    let is_listed =
+        |listing: &[History], object: &Object| listing.iter().any(|history| history.objects.contains(object));
+
     let mut problems = Vec::new();
-    let mut current = histories.clone();
-    let has = |all: &[History], object: &Object| all.iter().any(|history| history.objects.contains(object));
-    for (history, object) in objects() {
-        // The leader may delete old objects meanwhile.
-        if problems.len() < PROBLEMS_MAX
-            && let Err(error) = repository.verify(history, object, &count)
-            && has(&current, object)
-        {
-            current = repository.histories()?;
-            problems.extend(has(&current, object).then(|| error.to_string()));
+    let mut listing = histories.to_vec();
+    for history in histories {
+        for object in &history.objects {
+            if problems.len() >= PROBLEMS_MAX {
+                break;
+            }
+            let Err(error) = repository.verify(history, object, &count) else { continue };
+
+            // The leader may delete old objects meanwhile.
+            if is_listed(&listing, object) {
+                listing = repository.histories()?;
+            }
+            if is_listed(&listing, object) {
+                problems.push(error.to_string());
+            }
         }
     }
-    for history in &current {
-        let gap = |object| {
-            format!(
-                "the object before this change file is missing; url={}",
-                repository.url(&history.path(object))
-            )
-        };
-        problems.extend(history.gaps().map(gap));
+
+    for history in &listing {
+        for object in history.gaps() {
+            let url = repository.url(&history.path(object));
+            problems.push(format!("the object before this change file is missing; url={url}"));
+        }
     }
-    problems.truncate(PROBLEMS_MAX);
-    if problems.is_empty() { Ok((objects().count(), total)) } else { Err(Failure::new(problems.join("\n"))) }
+    Ok(problems)
 }

@@ -1,7 +1,6 @@
 //! `check perf`: whether a store is fast enough.
 
 use std::cell::{Cell, RefCell};
-use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand, ValueEnum};
@@ -9,10 +8,10 @@ use folkmoot_client::{Client, Delete, Get};
 use futures_util::future::join_all;
 use serde_json::{Value, json as value};
 
-use super::endpoint::endpoints;
+use super::endpoint::{Scope, endpoints};
 use crate::context::Context;
-use crate::failure::{EtcdExit, Failure, Result};
-use crate::output::plain;
+use crate::failure::{EXIT_FAILURE, EtcdExit, Failure, Result};
+use crate::output::{note, plain};
 use crate::signals::StopRequests;
 use crate::values::duration;
 
@@ -77,14 +76,20 @@ enum Load {
     Xl,
 }
 
+/// The numbers behind a [`Load`].
+#[derive(Clone, Copy)]
+struct Workload {
+    writes_per_second: u32,
+    clients: usize,
+}
+
 impl Load {
-    /// Returns writes per second and the number of clients.
-    fn size(self) -> (u32, usize) {
+    fn workload(self) -> Workload {
         match self {
-            Self::S => (150, 50),
-            Self::M => (1_000, 200),
-            Self::L => (8_000, 500),
-            Self::Xl => (15_000, 1_000),
+            Self::S => Workload { writes_per_second: 150, clients: 50 },
+            Self::M => Workload { writes_per_second: 1_000, clients: 200 },
+            Self::L => Workload { writes_per_second: 8_000, clients: 500 },
+            Self::Xl => Workload { writes_per_second: 15_000, clients: 1_000 },
         }
     }
 }
@@ -109,37 +114,43 @@ impl PerfArgs {
             ))
             .with_etcd_exit(EtcdExit::InvalidInput));
         }
-        let (rate, clients) = self.load.size();
-        // The run takes a minute by default, so show that it has started. Ignore any failure to print.
-        let _ = writeln!(io::stderr(), "writing {rate} keys/s for {:?}", self.duration);
+
+        let workload = self.load.workload();
+        // The run takes a minute by default, so show that it has started.
+        note(&format!("writing {} keys/s for {:?}", workload.writes_per_second, self.duration));
         let outcome = tokio::select! {
-            measured = self.write(&store, rate, clients) => Ok(measured),
+            measured = self.write(&store, workload) => Ok(measured),
             () = stop_requests.next() => Err(Failure::new("interrupted before the check was complete")),
         };
+
         let deleted = store.delete(Delete::prefix(&self.prefix)).await?;
         let measured = outcome?;
+
         // Skip the compaction if nothing was deleted: there is no new revision, and the current one may already be
         // compacted.
         if self.auto_compact && deleted.deleted > 0 {
             store.compact(deleted.header.revision, true).await?;
         }
         if self.auto_defrag {
-            for endpoint in endpoints(context, false).await? {
+            for endpoint in endpoints(context, Scope::Given).await? {
                 context.member(&endpoint).await?.defragment(&endpoint).await?;
             }
         }
+
         context.printer.print(|| plain::lines(measured.lines()), || measured.document())?;
-        if measured.passes() { Ok(()) } else { Err(Failure::silent(1)) }
+        if measured.passes() { Ok(()) } else { Err(Failure::silent(EXIT_FAILURE)) }
     }
 
     /// Schedules writes at a fixed rate; each write is sent by whichever client is idle first.
-    async fn write(&self, store: &Client, rate: u32, clients: usize) -> Measurements {
+    async fn write(&self, store: &Client, workload: Workload) -> Measurements {
+        let Workload { writes_per_second: rate, clients } = workload;
         let value = [b'v'; VALUE_BYTES];
         let begun = Instant::now();
         let next = Cell::new(0_u32);
         let errors = Cell::new(0_u32);
         let took = RefCell::new(Vec::new());
         let last_error = RefCell::new(None);
+
         let client = async || {
             loop {
                 let number = next.get();
@@ -147,6 +158,7 @@ impl PerfArgs {
                 if due.max(begun.elapsed()) >= self.duration {
                     return;
                 }
+
                 next.set(number + 1);
                 tokio::time::sleep_until((begun + due).into()).await;
                 let sent = Instant::now();
@@ -159,6 +171,7 @@ impl PerfArgs {
                 }
             }
         };
+
         join_all((0..clients).map(|_| client())).await;
         Measurements {
             wanted: rate,
@@ -181,6 +194,13 @@ struct Measurements {
     last_error: Option<String>,
 }
 
+/// One condition for passing the check.
+struct Criterion {
+    is_met: bool,
+    /// The measured value.
+    text: String,
+}
+
 impl Measurements {
     fn throughput(&self) -> f64 {
         self.took.len() as f64 / self.lasted.as_secs_f64()
@@ -198,34 +218,43 @@ impl Measurements {
         Duration::from_secs_f64(variance.sqrt())
     }
 
-    /// Returns, for each criterion, whether it is met and the measured value.
-    fn criteria(&self) -> Vec<(bool, String)> {
+    fn criteria(&self) -> Vec<Criterion> {
         let throughput = self.throughput();
         let slowest = self.slowest();
         let deviation = self.deviation();
+
         let mut criteria = vec![
-            (
-                throughput >= SHARE_MIN * f64::from(self.wanted),
-                format!("Throughput is {throughput:.0} writes/s"),
-            ),
-            (slowest <= SLOWEST_MAX, format!("Slowest request took {:.6}s", slowest.as_secs_f64())),
-            (deviation <= DEVIATION_MAX, format!("Stddev is {:.6}s", deviation.as_secs_f64())),
+            Criterion {
+                is_met: throughput >= SHARE_MIN * f64::from(self.wanted),
+                text: format!("Throughput is {throughput:.0} writes/s"),
+            },
+            Criterion {
+                is_met: slowest <= SLOWEST_MAX,
+                text: format!("Slowest request took {:.6}s", slowest.as_secs_f64()),
+            },
+            Criterion {
+                is_met: deviation <= DEVIATION_MAX,
+                text: format!("Stddev is {:.6}s", deviation.as_secs_f64()),
+            },
         ];
         if let Some(error) = &self.last_error {
-            criteria.push((false, format!("{} writes failed, last error: {error}", self.errors)));
+            let text = format!("{} writes failed, last error: {error}", self.errors);
+            criteria.push(Criterion { is_met: false, text });
         }
         criteria
     }
 
     fn passes(&self) -> bool {
-        self.criteria().iter().all(|(is_met, _)| *is_met)
+        self.criteria().iter().all(|criterion| criterion.is_met)
     }
 
     fn lines(&self) -> Vec<String> {
         let verdict = |is_met| if is_met { "PASS" } else { "FAIL" };
-        let criteria =
-            self.criteria().into_iter().map(|(is_met, text)| format!("{}: {text}", verdict(is_met)));
-        criteria.chain([verdict(self.passes()).to_owned()]).collect()
+        let line = |Criterion { is_met, text }| format!("{}: {text}", verdict(is_met));
+
+        let mut lines: Vec<String> = self.criteria().into_iter().map(line).collect();
+        lines.push(verdict(self.passes()).to_owned());
+        lines
     }
 
     fn document(&self) -> Value {

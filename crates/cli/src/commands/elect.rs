@@ -28,6 +28,8 @@ const REVISION_VARIABLE: &str = "FOLKMOOT_LEADER_REV";
 const STARTED_AFTER: Duration = Duration::from_secs(1);
 /// Failures without a known outage after which a command that has never started is given up.
 const START_ATTEMPTS: u32 = 5;
+/// TTL of the lease that tests the store after the command has failed.
+const PROBE_LEASE_TTL: Duration = Duration::from_secs(1);
 
 /// Campaign for leadership, or observe the leaders with --listen
 ///
@@ -83,14 +85,16 @@ impl ElectArgs {
         };
 
         let repeats = !self.command.is_empty() && !self.once;
-        let store = match repeats {
+        let store = if repeats {
             // A service may start before the store.
-            true => context.connect.lazy()?,
-            false => tokio::select! {
+            context.connect.lazy()?
+        } else {
+            tokio::select! {
                 store = context.store() => store?,
                 () = stop_requests.next() => return Err(interrupted()),
-            },
+            }
         };
+
         let mut candidate =
             Candidate::new(self.session.builder(&store), &self.name, value.into_vec().into(), self.timeout);
         if conventions().campaigns_like_etcdctl {
@@ -109,9 +113,14 @@ impl ElectArgs {
                 () = stop_requests.next() => break,
                 leadership = candidate.campaign() => leadership?,
             };
+
             let run = LeaderRun::of(&leadership);
             let mut was_lost = false;
-            let loss = leadership.lost().inspect(|_| was_lost = true).map(|why| lost("leadership", &why));
+            let loss = async {
+                let why = leadership.lost().await;
+                was_lost = true;
+                lost("leadership", &why)
+            };
             let started = Instant::now();
             let outcome = self.lead(context, &leadership, loss, &mut stop_leading).await;
             has_started |= started.elapsed() >= STARTED_AFTER;
@@ -128,12 +137,16 @@ impl ElectArgs {
             }
 
             // This process has not seen the command's requests, and a full store refuses no resignation.
-            let _ = store.lease_grant(Duration::from_secs(1)).await;
+            let _ = store.lease_grant(PROBE_LEASE_TTL).await;
+
             let was_lost = was_lost || failure == child::expired();
             let error = failure.describe();
             let is_unexplained = !was_lost && !run.has_met_outage();
-            unexplained_failures += u32::from(is_unexplained);
-            if is_unexplained && (has_started || unexplained_failures < START_ATTEMPTS) {
+            if is_unexplained {
+                unexplained_failures += 1;
+            }
+            let has_attempts_left = has_started || unexplained_failures < START_ATTEMPTS;
+            if is_unexplained && has_attempts_left {
                 // The command may have met an outage that this process has missed.
                 tracing::warn!(name = self.name, error, "command failed, campaigning again");
             } else if !run.should_retry(was_lost, &error) {
@@ -192,10 +205,9 @@ async fn observe(context: &Context, name: &str) -> Result<()> {
             LeaderEvent::Elected(leader) | LeaderEvent::Updated(leader) => leader,
             LeaderEvent::Vacant { .. } => continue,
         };
-        let seen = match context.printer.is_json() || context.printer.is_fields() {
-            true => in_full(&store, leader).await?,
-            false => as_range(leader),
-        };
+
+        let shows_all_fields = context.printer.is_json() || context.printer.is_fields();
+        let seen = if shows_all_fields { in_full(&store, leader).await? } else { as_range(leader) };
         print_leader(context, &seen)?;
     }
 }

@@ -81,7 +81,7 @@ Examples:
 impl EndpointArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let cluster = flag_or_variable(self.cluster.then_some(true), "CLUSTER", from_environment, boolean)?;
-        let endpoints = endpoints(context, cluster == Some(true)).await?;
+        let endpoints = endpoints(context, Scope::from_flag(cluster == Some(true))).await?;
         match self.command {
             EndpointCommand::Status => status(context, &endpoints).await,
             EndpointCommand::Health => health(context, &endpoints).await,
@@ -90,18 +90,35 @@ impl EndpointArgs {
     }
 }
 
-/// Returns the endpoints given by `--endpoints`, or every member's client URLs if `--cluster` is set.
-pub async fn endpoints(context: &Context, cluster: bool) -> Result<Vec<String>> {
-    let given = &context.connect.endpoints;
-    if cluster {
+/// The members that a command addresses one by one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// Those of `--endpoints`.
+    Given,
+    /// All members, by their client URLs.
+    Cluster,
+}
+
+impl Scope {
+    /// Returns the scope that `--cluster` selects.
+    pub fn from_flag(cluster: bool) -> Self {
+        if cluster { Self::Cluster } else { Self::Given }
+    }
+}
+
+/// Returns the endpoints in a scope.
+pub async fn endpoints(context: &Context, scope: Scope) -> Result<Vec<String>> {
+    if scope == Scope::Cluster {
         let members = context.store().await?.members().await?;
         return Ok(members.into_iter().flat_map(|member| member.client_urls).collect());
     }
+
+    let given = &context.connect.endpoints;
     // A `dns+srv://` endpoint stands for several members, so the client library has to resolve it.
-    match given.iter().any(|endpoint| endpoint.starts_with("dns+srv://")) {
-        true => Ok(context.store().await?.endpoints()?),
-        false => Ok(given.clone()),
+    if given.iter().any(|endpoint| endpoint.starts_with("dns+srv://")) {
+        return Ok(context.store().await?.endpoints()?);
     }
+    Ok(given.clone())
 }
 
 /// Sends the request to all endpoints concurrently, so that an unresponsive one does not delay the others.
@@ -120,48 +137,67 @@ fn finish<T>(
     fields: impl Fn(&str, &T) -> Fields,
     document: impl Fn(&str, &T) -> Value,
 ) -> Result<()> {
-    let good =
-        || responses.iter().filter_map(|(endpoint, response)| Some((endpoint, response.as_ref().ok()?)));
+    let mut succeeded = Vec::new();
+    let mut failed = Vec::new();
+    for (endpoint, response) in responses {
+        match response {
+            Ok(response) => succeeded.push((endpoint, response)),
+            Err(failure) => failed.push((endpoint, failure)),
+        }
+    }
+
+    let reports_each = conventions().reports_each_failed_endpoint;
+    let documents = || {
+        if reports_each && succeeded.is_empty() {
+            return Value::Null;
+        }
+        succeeded.iter().map(|(endpoint, response)| document(endpoint, response)).collect()
+    };
     context.printer.print_rows(
         titles,
-        || good().map(|(endpoint, response)| cells(endpoint, response)).collect(),
-        || good().map(|(endpoint, response)| fields(endpoint, response)).collect(),
-        || match good().next() {
-            None if conventions().reports_each_failed_endpoint => Value::Null,
-            _ => good().map(|(endpoint, response)| document(endpoint, response)).collect(),
-        },
+        || succeeded.iter().map(|(endpoint, response)| cells(endpoint, response)).collect(),
+        || succeeded.iter().map(|(endpoint, response)| fields(endpoint, response)).collect(),
+        documents,
     )?;
-    if conventions().reports_each_failed_endpoint {
-        let mut outcome = Ok(());
-        for (endpoint, response) in responses {
-            if let Err(failure) = response {
-                note(&format!("Failed to get the {subject} of endpoint {endpoint} ({})", failure.message()));
-                outcome = Err(failure.reported());
-            }
+
+    if reports_each { report_each(subject, failed) } else { combine(&failed) }
+}
+
+/// Prints the failure of each endpoint, and returns the last one without its message.
+fn report_each(subject: &str, failed: Vec<(String, Failure)>) -> Result<()> {
+    let mut outcome = Ok(());
+    for (endpoint, failure) in failed {
+        note(&format!("Failed to get the {subject} of endpoint {endpoint} ({})", failure.message()));
+        outcome = Err(failure.reported());
+    }
+    outcome
+}
+
+/// Returns one failure that names all failed endpoints, if there are any.
+fn combine(failed: &[(String, Failure)]) -> Result<()> {
+    if failed.is_empty() {
+        return Ok(());
+    }
+
+    let describe = |(endpoint, failure): &(String, Failure)| {
+        let message = failure.message();
+        if message.contains(endpoint.as_str()) {
+            message.to_owned()
+        } else {
+            format!("{endpoint}: {message}")
         }
-        return outcome;
-    }
-    let failures: Vec<String> = responses
-        .iter()
-        .filter_map(|(endpoint, response)| Some((endpoint, response.as_ref().err()?)))
-        .map(|(endpoint, failure)| match failure.message().contains(endpoint.as_str()) {
-            true => failure.message().to_owned(),
-            false => format!("{endpoint}: {}", failure.message()),
-        })
-        .collect();
-    match failures.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::new(failures.join("; "))),
-    }
+    };
+    let messages: Vec<String> = failed.iter().map(describe).collect();
+    Err(Failure::new(messages.join("; ")))
 }
 
 async fn status(context: &Context, endpoints: &[String]) -> Result<()> {
     let query = async |endpoint: &str| -> Result<_> {
         let messages = context.member(endpoint).await?.messages();
-        Ok(match !conventions().shows_real_version {
-            true => messages.status(endpoint).await?,
-            false => messages.status_with_real_version(endpoint).await?,
-        })
+        if conventions().shows_real_version {
+            return Ok(messages.status_with_real_version(endpoint).await?);
+        }
+        Ok(messages.status(endpoint).await?)
     };
     let responses = query_each(endpoints, query).await;
     finish(context, "status", responses, &STATUS_TITLES, plain::status, fields::status, json::status)
@@ -190,32 +226,30 @@ async fn health(context: &Context, endpoints: &[String]) -> Result<()> {
         Health { endpoint: endpoint.to_owned(), took: started.elapsed(), error }
     };
     let all: Vec<Health> = query_each(endpoints, query).await.into_iter().map(|(_, health)| health).collect();
+
     let documents = || all.iter().map(health_document).collect();
     let fields = || all.iter().map(health_fields).collect();
-    match context.printer.is_table() {
-        true => context.printer.print_rows(
-            &HEALTH_TITLES,
-            || all.iter().map(health_cells).collect(),
-            fields,
-            documents,
-        )?,
-        false => {
-            // Scripts count the lines of standard output to find out whether there is a quorum.
-            let text = || {
-                let (healthy, unhealthy): (Vec<_>, Vec<_>) =
-                    all.iter().partition(|health| health.error.is_none());
-                for health in unhealthy {
-                    note(&health_line(health));
-                }
-                plain::lines(healthy.into_iter().map(health_line))
-            };
-            context.printer.print_response(text, fields, documents)?;
-        }
+    if context.printer.is_table() {
+        let rows = || all.iter().map(health_cells).collect();
+        context.printer.print_rows(&HEALTH_TITLES, rows, fields, documents)?;
+    } else {
+        context.printer.print_response(|| health_text(&all), fields, documents)?;
     }
-    match all.iter().all(|health| health.error.is_none()) {
-        true => Ok(()),
-        false => Err(Failure::new("unhealthy cluster")),
+
+    if all.iter().any(|health| health.error.is_some()) {
+        return Err(Failure::new("unhealthy cluster"));
     }
+    Ok(())
+}
+
+/// Returns the lines of the healthy members, and prints the others to standard error. Scripts count the lines of
+/// standard output to find out whether there is a quorum.
+fn health_text(all: &[Health]) -> Vec<u8> {
+    let (healthy, unhealthy): (Vec<_>, Vec<_>) = all.iter().partition(|health| health.error.is_none());
+    for health in unhealthy {
+        note(&health_line(health));
+    }
+    plain::lines(healthy.into_iter().map(health_line))
 }
 
 /// A member is healthy if it serves a linearizable read and reports no alarm.
@@ -225,21 +259,20 @@ async fn check(context: &Context, endpoint: &str) -> Result<()> {
         // Fail now: the client library would retry the read until it times out, in case the learner is promoted.
         return Err(Failure::new("etcdserver: rpc not supported for learner"));
     }
-    match member.get("health").await {
-        // A permission error still proves health: the member returns it only after it has reached a quorum.
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
-        read => {
-            read?;
-        }
+
+    // A permission error still proves health: the member returns it only after it has reached a quorum.
+    if let Err(error) = member.get("health").await
+        && error.kind() != ErrorKind::PermissionDenied
+    {
+        return Err(error.into());
     }
+
     let alarms = member.messages().alarm(AlarmRequest::default()).await?.alarms;
-    match alarms.is_empty() {
-        true => Ok(()),
-        false => {
-            let alarms: Vec<String> = alarms.iter().map(plain::alarm_kind).collect();
-            Err(Failure::new(format!("Active Alarm(s): {} ", alarms.join(" "))))
-        }
+    if !alarms.is_empty() {
+        let alarms: Vec<String> = alarms.iter().map(plain::alarm_kind).collect();
+        return Err(Failure::new(format!("Active Alarm(s): {} ", alarms.join(" "))));
     }
+    Ok(())
 }
 
 fn health_cells(health: &Health) -> Vec<String> {

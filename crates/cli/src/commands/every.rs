@@ -93,10 +93,12 @@ impl EveryArgs {
             time_limit: self.time_limit,
             grace: Some(self.grace),
         };
+
         let mut claims =
             context.connect.lazy()?.job(&self.name, &self.schedule, options, self.child.kill_after)?;
         let outcome = self.run_ticks(context, &mut claims).await;
-        outcome.and(release_in_time(context, "the job", claims.leave().map(Ok)).await)
+        let left = release_in_time(context, "the job", claims.leave().map(Ok)).await;
+        outcome.and(left)
     }
 
     async fn run_ticks(&self, context: &Context, claims: &mut Claims) -> Result<()> {
@@ -121,13 +123,12 @@ impl EveryArgs {
             };
             let failure = self.run_command(context, &claim, stop).await.err();
 
-            // A service manager may send its signal to the command too, which then fails.
             let is_stopped =
                 stop_job.next().now_or_never().is_some() || failure.as_ref().is_some_and(child::is_ctrl_c);
-            if was_cut_off
-                || (is_stopped && failure.as_ref().is_some_and(child::is_signalled))
-                || failure == Some(child::expired())
-            {
+            // A service manager may send its signal to the command too, which then fails.
+            let failed_by_stop = is_stopped && failure.as_ref().is_some_and(child::is_signalled);
+            let has_expired = failure == Some(child::expired());
+            if was_cut_off || failed_by_stop || has_expired {
                 tracing::warn!(
                     name = self.name,
                     tick = rfc_3339(claim.info().time_ms),
@@ -138,6 +139,7 @@ impl EveryArgs {
             } else {
                 claim.finish(failure.as_ref().map(Failure::describe)).await?;
             }
+
             if is_stopped {
                 return Ok(());
             }
@@ -159,6 +161,7 @@ impl EveryArgs {
             ("FOLKMOOT_LOCK_REV", token.revision.to_string()),
         ];
         let variables = variables.iter().map(|(name, value)| (*name, value.as_ref()));
+
         let lost = async { lost("claim", &claim.lost().await) };
         let kill_after = self.child.kill_after;
         Running::run_while_held(

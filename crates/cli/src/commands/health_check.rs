@@ -7,8 +7,11 @@ use clap::Args;
 use folkmoot_agent::checks::{self, Probe, Report, Schedule, Targets};
 use folkmoot_client::recipes::registry::{Health, Registration};
 
-use super::registry::note;
 use crate::failure::{Failure, Result};
+use crate::output::note;
+
+/// Characters with which a command line would need a shell.
+const SHELL_SYNTAX: [char; 8] = ['\'', '"', '|', ';', '&', '$', '<', '>'];
 use crate::values::duration;
 
 #[derive(Args)]
@@ -59,9 +62,7 @@ impl HealthCheckArgs {
             Self { check_http: Some(url), .. } => Probe::http(url),
             Self { check_tcp: Some(address), .. } => Probe::Tcp(address.clone()),
             Self { check_grpc: Some(address), .. } => Probe::Grpc(address.clone(), None),
-            Self { check_command: Some(line), .. }
-                if line.contains(['\'', '"', '|', ';', '&', '$', '<', '>']) =>
-            {
+            Self { check_command: Some(line), .. } if line.contains(SHELL_SYNTAX) => {
                 return Err(Failure::usage(
                     "--check-command runs without a shell, put quotes and operators into a script",
                 ));
@@ -88,18 +89,15 @@ impl HealthCheckArgs {
     /// Sets the health of the registration from the probe, for ever.
     pub async fn run(&self, probe: Option<Probe>, registration: &Registration) -> Infallible {
         let Some(probe) = probe else { return std::future::pending().await };
-        checks::run(
-            &probe,
-            self.schedule(Schedule::default()),
-            &Targets::Any,
-            Health::Starting,
-            |Report { status: health, output, .. }| {
-                registration.report_check(health);
-                if let Some(output) = output {
-                    note(&format!("health check: {output}; health={}", format!("{health:?}").to_uppercase()));
-                }
-            },
-        )
-        .await
+
+        let on_report = |Report { status: health, output, .. }: Report<'_>| {
+            registration.report_check(health);
+            if let Some(output) = output {
+                let health = format!("{health:?}").to_uppercase();
+                note(&format!("health check: {output}; health={health}"));
+            }
+        };
+        let schedule = self.schedule(Schedule::default());
+        checks::run(&probe, schedule, &Targets::Any, Health::Starting, on_report).await
     }
 }

@@ -54,13 +54,22 @@ pub struct UndoArgs {
 
 /// Parses a time into milliseconds since 1970.
 pub fn time(text: &str) -> std::result::Result<i64, &'static str> {
-    let local = || text.parse::<DateTime>().ok()?.to_zoned_datetime(TimeZone::system()).ok();
-    let past = || {
-        ZonedDateTime::now().checked_add(text.parse::<Span>().ok().filter(|span| !span.is_positive())?).ok()
-    };
-    let time = text.parse::<Timestamp>().ok().or_else(|| Some(local().or_else(past)?.timestamp()));
+    let time = text.parse::<Timestamp>().ok().or_else(|| local_time(text)).or_else(|| time_ago(text));
     time.map(Timestamp::as_millisecond)
         .ok_or("expected a time such as '10m ago', '2026-12-24 18:00' or 2026-12-24T17:00Z")
+}
+
+fn local_time(text: &str) -> Option<Timestamp> {
+    let civil: DateTime = text.parse().ok()?;
+    Some(civil.to_zoned_datetime(TimeZone::system()).ok()?.timestamp())
+}
+
+fn time_ago(text: &str) -> Option<Timestamp> {
+    let span: Span = text.parse().ok()?;
+    if span.is_positive() {
+        return None;
+    }
+    Some(ZonedDateTime::now().checked_add(span).ok()?.timestamp())
 }
 
 /// Returns the revision at a time, and reports a clock that makes it uncertain.
@@ -81,7 +90,10 @@ fn document(version: &KeyVersion) -> Value {
         "revision": revision, "time_ms": time_ms, "user": user, "address": address, "lease": lease,
         "deleted": value.is_none(),
     });
-    value.iter().fold(fields, |fields, value| with_value(fields, value))
+    match value {
+        Some(value) => with_value(fields, value),
+        None => fields,
+    }
 }
 
 fn row(version: &KeyVersion) -> [String; 5] {
@@ -99,15 +111,21 @@ fn row(version: &KeyVersion) -> [String; 5] {
     ]
 }
 
+/// Returns the newest version whose time is earlier than that of the version before it. `versions` are newest first.
+fn first_before_its_predecessor(versions: &[KeyVersion]) -> Option<&KeyVersion> {
+    let mut pairs = versions.iter().zip(versions.iter().skip(1));
+    let (newer, _) = pairs.find(|(newer, older)| newer.time_ms.is_some() && newer.time_ms < older.time_ms)?;
+    Some(newer)
+}
+
 impl HistoryArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let versions = context.store().await?.history(self.key.as_bytes(), self.limit).await?;
         let table = || list::draw(["REVISION", "TIME", "USER", "ADDRESS", "VALUE"], versions.iter().map(row));
         context.printer.print(table, || versions.iter().map(document).collect())?;
-        if let Some(pair) =
-            versions.windows(2).find(|pair| pair[0].time_ms.is_some() && pair[0].time_ms < pair[1].time_ms)
-        {
-            note(&format!("the leader's clock has stepped back; before_revision={}", pair[0].revision));
+
+        if let Some(newer) = first_before_its_predecessor(&versions) {
+            note(&format!("the leader's clock has stepped back; before_revision={}", newer.revision));
         }
         match versions.len() {
             0 => note("key has no versions since the last compaction"),
@@ -127,6 +145,7 @@ impl UndoArgs {
             None => self.to,
         };
         let version = store.undo(key, to).await?;
+
         let restored = if version.value.is_some() { "value" } else { "deletion" };
         context.printer.print(
             || plain::lines([format!("restored the {restored} of revision {}", version.revision)]),

@@ -83,28 +83,33 @@ struct NextArgs {
 impl JobArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let store = async { context.store().await.map(|store| store.namespace(&self.key_prefix)) };
-        let (name, change) = match &self.command {
-            JobCommand::Next(args) => return args.print(context),
-            JobCommand::List { prefix } => return print_jobs(context, &store.await?, prefix).await,
-            JobCommand::Runs(Named { name }) => return print_runs(context, &store.await?, name).await,
+        let print_change = |name: &str, change: &str| {
+            context
+                .printer
+                .print(|| plain::lines([format!("Job {name} {change}")]), || json!({ change: name }))
+        };
+
+        match &self.command {
+            JobCommand::Next(args) => args.print(context),
+            JobCommand::List { prefix } => print_jobs(context, &store.await?, prefix).await,
+            JobCommand::Runs(Named { name }) => print_runs(context, &store.await?, name).await,
             JobCommand::Run(Named { name }) => {
                 store.await?.request_run(name).await?;
-                (name, "requested")
+                print_change(name, "requested")
             }
             JobCommand::Pause(Named { name }) => {
                 store.await?.pause_job(name).await?;
-                (name, "paused")
+                print_change(name, "paused")
             }
             JobCommand::Resume(Named { name }) => {
                 store.await?.resume_job(name).await?;
-                (name, "resumed")
+                print_change(name, "resumed")
             }
             JobCommand::Delete(Named { name }) => {
                 store.await?.delete_job(name).await?;
-                (name, "deleted")
+                print_change(name, "deleted")
             }
-        };
-        context.printer.print(|| plain::lines([format!("Job {name} {change}")]), || json!({ change: name }))
+        }
     }
 }
 
@@ -121,11 +126,13 @@ async fn print_jobs(context: &Context, store: &Client, prefix: &str) -> Result<(
     let mut jobs = Vec::new();
     for name in recipe_names(store, prefix, RecipeKind::Job).await? {
         match store.job_status(&name).await {
+            Ok(Some(status)) => jobs.push((name, status)),
+            Ok(None) => {}
             // One damaged or forbidden job must not hide the others.
             Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::PermissionDenied) => {
                 note(&format!("job is not listed: {}; name={name:?}", error.message()));
             }
-            status => jobs.extend(status?.map(|status| (name, status))),
+            Err(error) => return Err(error.into()),
         }
     }
     if jobs.is_empty() {
@@ -203,8 +210,12 @@ fn run_state(run: &JobRun) -> &'static str {
 
 /// Returns the length of a run, or its length so far. That of an interrupted run is unknown.
 fn duration_ms(run: &JobRun) -> Option<i64> {
-    let now = (run.state == RunState::Running).then(|| Timestamp::now().as_millisecond());
-    Some(run.ended_ms.or(now)?.saturating_sub(run.started_ms).max(0))
+    let ended_ms = match run.ended_ms {
+        Some(ended_ms) => ended_ms,
+        None if run.state == RunState::Running => Timestamp::now().as_millisecond(),
+        None => return None,
+    };
+    Some(ended_ms.saturating_sub(run.started_ms).max(0))
 }
 
 fn run_document(run: &JobRun) -> Value {

@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use clap::{Args, ValueEnum};
 use folkmoot_client::kv::{GetOptions, PutOptions};
 use folkmoot_client::{Delete, Get, Keys, Put, SortBy as SortField};
+use rustix::fs::FileType;
 
 use super::history;
 use crate::context::Context;
@@ -147,6 +148,7 @@ impl GetArgs {
         if self.at.is_some() {
             return Err(Failure::usage("--at is not available in a transaction, use --rev"));
         }
+
         let sort = match self.sort_by {
             // Request a sort by key only if `--order` is given: the store already returns keys in ascending order.
             None | Some(SortBy::Key) => self.order.map(|_| SortField::Key),
@@ -155,6 +157,7 @@ impl GetArgs {
             Some(SortBy::Modify) => Some(SortField::Mod),
             Some(SortBy::Value) => Some(SortField::Value),
         };
+
         Ok(Get::new(self.interval.keys()?).options(GetOptions {
             limit: self.limit,
             revision: self.rev,
@@ -177,20 +180,25 @@ impl GetArgs {
         if self.print_value_only && self.keys_only && !conventions().keys_only_has_empty_values {
             return Err(Failure::usage("--print-value-only cannot be combined with --keys-only"));
         }
+
         if let Some(time) = self.at.take() {
             self.rev = history::revision_at(&context.store().await?, &self.interval.keys()?, time).await?;
         }
         let request = self.request()?;
         let response = context.store().await?.get(request).await?;
-        let show = match (self.keys_only, self.print_value_only) {
-            (_, true) => Show::Value,
-            // etcdctl prints an empty line in place of each value.
-            (true, _) if !conventions().keys_only_has_empty_values => Show::Key,
-            _ => Show::Both,
+
+        let show = if self.print_value_only {
+            Show::Value
+        } else if self.keys_only && !conventions().keys_only_has_empty_values {
+            Show::Key
+        } else {
+            Show::Both
         };
-        let text = || match self.count_only {
-            true => plain::lines([response.count.to_string()]),
-            false => plain::range(&response, show, context.printer.is_hex()),
+        let text = || {
+            if self.count_only {
+                return plain::lines([response.count.to_string()]);
+            }
+            plain::range(&response, show, context.printer.is_hex())
         };
         context.printer.print_response(text, || fields::range(&response), || json::range(&response))
     }
@@ -262,18 +270,18 @@ pub fn value_from_stdin(alternatives: &str) -> Result<Vec<u8>> {
     if !stdin_is_null()? {
         io::stdin().lock().read_to_end(&mut value)?;
     }
-    match value.is_empty() {
-        true => Err(Failure::usage(format!("value missing: pass it {alternatives}; an empty value is ''"))),
-        false => Ok(value),
+    if value.is_empty() {
+        return Err(Failure::usage(format!("value missing: pass it {alternatives}; an empty value is ''")));
     }
+    Ok(value)
 }
 
 /// Whether standard input is a device such as /dev/null, which is typical of background processes. A terminal does not
 /// count, because the user can type there.
 fn stdin_is_null() -> Result<bool> {
-    let kind =
-        rustix::fs::FileType::from_raw_mode(rustix::fs::fstat(io::stdin()).map_err(io::Error::from)?.st_mode);
-    Ok(kind == rustix::fs::FileType::CharacterDevice && !io::stdin().is_terminal())
+    let stat = rustix::fs::fstat(io::stdin()).map_err(io::Error::from)?;
+    let is_device = FileType::from_raw_mode(stat.st_mode) == FileType::CharacterDevice;
+    Ok(is_device && !io::stdin().is_terminal())
 }
 
 /// Delete a key or a range of keys, and print the number of deleted keys

@@ -157,16 +157,7 @@ async fn renew(context: &Context, id: i64, once: bool) -> Result<()> {
     loop {
         let response = match store.messages().lease_keep_alive(id).await {
             Ok(response) => response,
-            Err(error) if matches!(error.kind(), ErrorKind::LeaseNotFound) => {
-                let text = format!("lease {id:016x} expired or revoked");
-                let printer = context.printer;
-                return match conventions().keep_alive_ends_with_lease {
-                    false => Err(Failure::new(text)),
-                    true if once => Err(Failure::new("etcdserver: requested lease not found")),
-                    true if printer.is_json() || printer.is_fields() || printer.is_table() => Ok(()),
-                    true => printer.print(|| plain::lines([format!("{text}.")]), Default::default),
-                };
-            }
+            Err(error) if error.kind() == ErrorKind::LeaseNotFound => return report_end(context, id, once),
             Err(error) if is_kept && error.is_retryable() => {
                 if is_reachable {
                     let reason = Failure::from(error);
@@ -177,7 +168,9 @@ async fn renew(context: &Context, id: i64, once: bool) -> Result<()> {
             }
             Err(error) => return Err(error.into()),
         };
-        (is_kept, is_reachable) = (true, true);
+        is_kept = true;
+        is_reachable = true;
+
         context.printer.print_response(
             || plain::lines([format!("lease {id:016x} keepalived with TTL({})", response.ttl)]),
             || fields::lease_keep_alive(&response),
@@ -190,9 +183,27 @@ async fn renew(context: &Context, id: i64, once: bool) -> Result<()> {
     }
 }
 
+/// Returns the result of `keep-alive` for a lease that has expired or was revoked.
+fn report_end(context: &Context, id: i64, once: bool) -> Result<()> {
+    let text = format!("lease {id:016x} expired or revoked");
+    if !conventions().keep_alive_ends_with_lease {
+        return Err(Failure::new(text));
+    }
+    if once {
+        return Err(Failure::new("etcdserver: requested lease not found"));
+    }
+
+    let printer = context.printer;
+    if printer.is_json() || printer.is_fields() || printer.is_table() {
+        return Ok(());
+    }
+    printer.print(|| plain::lines([format!("{text}.")]), Default::default)
+}
+
 /// Returns the time until the next renewal: a third of the TTL, so that one lost message does no harm.
 fn pause(ttl_seconds: i64) -> Duration {
-    Duration::from_millis(ttl_seconds.max(1).unsigned_abs().saturating_mul(1000) / 3)
+    let ttl_ms = ttl_seconds.max(1).unsigned_abs().saturating_mul(1000);
+    Duration::from_millis(ttl_ms / 3)
 }
 
 #[cfg(test)]

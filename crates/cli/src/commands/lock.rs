@@ -105,6 +105,7 @@ impl LockArgs {
             session = open => session?,
             () = stop_requests.next() => return Err(interrupted()),
         };
+
         let outcome = self.hold(context, &session, &mut stop_requests).await;
         // Revoking the lease also deletes the lock's key, even if unlocking failed or was skipped by an early return.
         let closed = session.close().await;
@@ -121,37 +122,18 @@ impl LockArgs {
             guard = self.lock(session) => guard?,
             () = stop_requests.next() => return Err(interrupted()),
         };
-        let outcome = match self.command.is_empty() {
-            true => {
-                let held = key_of(session.client(), guard.key()).await?;
-                let show = if conventions().lock_has_empty_value { Show::Both } else { Show::Key };
-                context.printer.print_response(
-                    || plain::range(&held, show, context.printer.is_hex()),
-                    || fields::range(&held),
-                    || json::range(&held),
-                )?;
-                tokio::select! {
-                    why = guard.lost() => Err(lost("lock", &why)),
-                    () = stop_requests.next() => Ok(()),
-                }
+
+        let outcome = if self.command.is_empty() {
+            // An early return leaves the release to the end of the session.
+            print_key(context, session, &guard).await?;
+            tokio::select! {
+                why = guard.lost() => Err(lost("lock", &why)),
+                () = stop_requests.next() => Ok(()),
             }
-            false => {
-                let revision = OsString::from(guard.token().revision.to_string());
-                let key = KEY_VARIABLES.map(|name| (name, OsStr::from_bytes(guard.key())));
-                let variables = key.into_iter().chain(REVISION_VARIABLES.map(|name| (name, &*revision)));
-                let lost = async { lost("lock", &guard.lost().await) };
-                Running::run_while_held(
-                    &self.command,
-                    variables,
-                    session,
-                    &context.connect,
-                    lost,
-                    stop_requests.next(),
-                    self.child.kill_after,
-                )
-                .await
-            }
+        } else {
+            self.run_command(context, session, &guard, stop_requests.next()).await
         };
+
         // A lost lock needs no unlocking, and the server may be unreachable.
         if guard.check().is_ok() {
             let released = release_in_time(context, "the lock", guard.unlock()).await;
@@ -160,24 +142,57 @@ impl LockArgs {
         outcome
     }
 
+    async fn run_command(
+        &self,
+        context: &Context,
+        session: &Session,
+        guard: &Guard,
+        stop: impl Future<Output = ()>,
+    ) -> Result<()> {
+        let revision = OsString::from(guard.token().revision.to_string());
+        let key_variables = KEY_VARIABLES.map(|name| (name, OsStr::from_bytes(guard.key())));
+        let revision_variables = REVISION_VARIABLES.map(|name| (name, revision.as_os_str()));
+        let variables = key_variables.into_iter().chain(revision_variables);
+
+        let lost = async { lost("lock", &guard.lost().await) };
+        let kill_after = self.child.kill_after;
+        Running::run_while_held(&self.command, variables, session, &context.connect, lost, stop, kill_after)
+            .await
+    }
+
     async fn lock(&self, session: &Session) -> Result<Guard> {
-        let mutex = session.mutex(&self.name).mode(match self.limit {
+        let mode = match self.limit {
             Some(limit) => LockMode::Semaphore { limit },
             None if self.read => LockMode::Read,
             None if self.write => LockMode::Write,
             None => LockMode::Exclusive,
-        });
-        // etcdctl prints the value, and scripts expect an empty line.
-        let mutex = if conventions().lock_has_empty_value { mutex.owner("") } else { mutex };
-        match (self.no_wait, self.timeout) {
-            (true, _) => Ok(mutex.try_lock().await?),
-            (false, None) => Ok(mutex.lock().await?),
-            (false, Some(timeout)) => match tokio::time::timeout(timeout, mutex.lock()).await {
-                Ok(guard) => Ok(guard?),
-                Err(_) => Err(Failure::new(format!("lock not acquired in time; timeout={timeout:?}"))),
-            },
+        };
+        let mut mutex = session.mutex(&self.name).mode(mode);
+        if conventions().lock_has_empty_value {
+            mutex = mutex.owner("");
+        }
+
+        if self.no_wait {
+            return Ok(mutex.try_lock().await?);
+        }
+        let Some(timeout) = self.timeout else {
+            return Ok(mutex.lock().await?);
+        };
+        match tokio::time::timeout(timeout, mutex.lock()).await {
+            Ok(guard) => Ok(guard?),
+            Err(_) => Err(Failure::new(format!("lock not acquired in time; timeout={timeout:?}"))),
         }
     }
+}
+
+async fn print_key(context: &Context, session: &Session, guard: &Guard) -> Result<()> {
+    let held = key_of(session.client(), guard.key()).await?;
+    let show = if conventions().lock_has_empty_value { Show::Both } else { Show::Key };
+    context.printer.print_response(
+        || plain::range(&held, show, context.printer.is_hex()),
+        || fields::range(&held),
+        || json::range(&held),
+    )
 }
 
 fn interrupted() -> Failure {
@@ -206,11 +221,11 @@ pub async fn release_in_time<T>(
 /// Reads the key of a held lock or leadership.
 pub async fn key_of(store: &Client, key: &[u8]) -> Result<GetResponse> {
     let response = store.get(Get::new(key)).await?;
-    match response.kvs.is_empty() {
-        true => Err(Failure::new(format!(
+    if response.kvs.is_empty() {
+        return Err(Failure::new(format!(
             "lost right after it was acquired: the key was deleted; key={}",
             key.escape_ascii()
-        ))),
-        false => Ok(response),
+        )));
     }
+    Ok(response)
 }

@@ -43,14 +43,15 @@ pub struct LeaderArgs {
 }
 
 fn owner(contender: &Contender) -> String {
-    match contender.owner.is_empty() {
-        true => format!("lease:{:x}", contender.lease),
-        false => list::short(&String::from_utf8_lossy(&contender.owner)),
+    if contender.owner.is_empty() {
+        return format!("lease:{:x}", contender.lease);
     }
+    list::short(&String::from_utf8_lossy(&contender.owner))
 }
 
 fn holder(lock: &LockStatus) -> Option<&Contender> {
-    (lock.holder.lease != 0 || !lock.holder.owner.is_empty()).then_some(&lock.holder)
+    let is_vacant = lock.holder.lease == 0 && lock.holder.owner.is_empty();
+    if is_vacant { None } else { Some(&lock.holder) }
 }
 
 fn token(lock: &LockStatus) -> Option<i64> {
@@ -58,13 +59,12 @@ fn token(lock: &LockStatus) -> Option<i64> {
 }
 
 fn row(lock: &LockStatus) -> [String; 6] {
-    let waiters = match lock.waiters.len() {
+    let owners: Vec<_> = lock.waiters.iter().map(owner).collect();
+    let waiters = match owners.len() {
         0 => "0".to_owned(),
-        count => list::short(&format!(
-            "{count}: {}",
-            lock.waiters.iter().map(owner).collect::<Vec<_>>().join(", ")
-        )),
+        count => list::short(&format!("{count}: {}", owners.join(", "))),
     };
+
     [
         lock.name.clone(),
         lock.kind.clone(),
@@ -75,8 +75,11 @@ fn row(lock: &LockStatus) -> [String; 6] {
     ]
 }
 
+fn contender(one: &Contender) -> Value {
+    json!({ "owner": String::from_utf8_lossy(&one.owner), "lease": format!("{:x}", one.lease) })
+}
+
 fn document(lock: &LockStatus) -> Value {
-    let contender = |one: &Contender| json!({ "owner": String::from_utf8_lossy(&one.owner), "lease": format!("{:x}", one.lease) });
     json!({
         "name": lock.name, "kind": lock.kind, "holder": holder(lock).map(contender), "since_ms": lock.since_ms,
         "token": token(lock),
@@ -101,11 +104,13 @@ impl LocksArgs {
         } else {
             store.locks(&self.prefix).await?
         };
+
         if locks.is_empty() {
             let others =
                 if self.prefix.is_empty() || self.recorded { Ok(Vec::new()) } else { names(&store).await };
             note_empty("no held lock or election found", "others", others);
         }
+
         let table =
             || list::draw(["NAME", "KIND", "HOLDER", "SINCE", "TOKEN", "WAITERS"], locks.iter().map(row));
         context.printer.print(table, || locks.iter().map(document).collect())
@@ -120,7 +125,9 @@ impl LeaderArgs {
                 self.name
             )));
         };
-        let [key, value] = [&leader.key, &leader.value].map(|bytes| String::from_utf8_lossy(bytes));
+
+        let key = String::from_utf8_lossy(&leader.key);
+        let value = String::from_utf8_lossy(&leader.value);
         context.printer.print(
             || plain::lines([&leader.value]),
             || json!({ "key": key, "value": value, "token": leader.token }),

@@ -9,7 +9,7 @@ use folkmoot_proto::etcdserverpb::alarm_request::AlarmAction;
 use folkmoot_proto::etcdserverpb::{AlarmRequest, MoveLeaderRequest};
 use serde_json::{Value, json as value};
 
-use super::endpoint::endpoints;
+use super::endpoint::{Scope, endpoints};
 use crate::context::Context;
 use crate::conventions::conventions;
 use crate::failure::{EtcdExit, Failure, Result};
@@ -45,6 +45,7 @@ impl AlarmArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let store = context.store().await?.messages();
         let mut response = store.alarm(AlarmRequest::default()).await?;
+
         if matches!(self.command, AlarmCommand::Disarm) {
             let active = std::mem::take(&mut response.alarms);
             for alarm in active {
@@ -61,6 +62,7 @@ impl AlarmArgs {
                 response.header = None;
             }
         }
+
         context.printer.print_response(
             || plain::lines(response.alarms.iter().map(plain::alarm)),
             || fields::alarms(&response),
@@ -92,10 +94,11 @@ impl DefragArgs {
         if let Some(data_dir) = &self.data_dir {
             return defragment_offline(context, data_dir);
         }
+
         let mut done: Vec<Value> = Vec::new();
         let mut lines = Vec::new();
         let mut failed = Vec::new();
-        for endpoint in endpoints(context, self.cluster).await? {
+        for endpoint in endpoints(context, Scope::from_flag(self.cluster)).await? {
             let begun = Instant::now();
             let outcome = match context.member(&endpoint).await {
                 Ok(member) => member.defragment(&endpoint).await.map_err(|error| {
@@ -103,6 +106,7 @@ impl DefragArgs {
                 }),
                 Err(failure) => Err(failure.message().to_owned()),
             };
+
             let took = begun.elapsed();
             match outcome {
                 Ok(_) => {
@@ -113,17 +117,19 @@ impl DefragArgs {
                 Err(why) => failed.push(why),
             }
         }
+
         context.printer.print(|| plain::lines(lines), || done.into())?;
-        match failed.is_empty() {
-            true => Ok(()),
-            false => Err(Failure::new(failed.join("; "))),
+        if !failed.is_empty() {
+            return Err(Failure::new(failed.join("; ")));
         }
+        Ok(())
     }
 }
 
 fn defragment_offline(context: &Context, data_dir: &Path) -> Result<()> {
     let begun = Instant::now();
     folkmoot_server::defragment(data_dir).map_err(|error| Failure::new(error.to_string()))?;
+
     let dir = data_dir.display().to_string();
     let took = begun.elapsed();
     context.printer.confirm(
@@ -156,6 +162,7 @@ impl ConvertArgs {
         let from =
             folkmoot_server::convert(&self.data_dir, to).map_err(|error| Failure::new(error.to_string()))?;
         drop(progress);
+
         context.printer.print(
             || plain::lines([format!("Directory {dir} has the storage engine {to}; it had {from}")]),
             || value!({ "dataDir": dir, "from": from.name(), "to": to.name() }),
@@ -178,7 +185,7 @@ pub struct MoveLeaderArgs {
 
 impl MoveLeaderArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        let (leader, endpoint, client) = leader(context).await?;
+        let Leader { id: leader, endpoint, client } = leader(context).await?;
         let request = MoveLeaderRequest { target_id: self.target };
         let response = client.messages().move_leader(&endpoint, request).await?;
         context.printer.print(
@@ -188,9 +195,16 @@ impl MoveLeaderArgs {
     }
 }
 
-/// Returns the leader's id, its endpoint, and a client that connects only to the leader.
-async fn leader(context: &Context) -> Result<(u64, String, Client)> {
-    let endpoints = endpoints(context, false).await?;
+struct Leader {
+    id: u64,
+    endpoint: String,
+    /// Connects only to the leader.
+    client: Client,
+}
+
+/// Searches the leader among `--endpoints`.
+async fn leader(context: &Context) -> Result<Leader> {
+    let endpoints = endpoints(context, Scope::Given).await?;
     let mut unreachable = None;
     for endpoint in &endpoints {
         let client = match context.member(endpoint).await {
@@ -200,12 +214,14 @@ async fn leader(context: &Context) -> Result<(u64, String, Client)> {
                 continue;
             }
         };
+
         let Ok(status) = client.status(endpoint).await else { continue };
         let member_id = status.header.member_id;
         if member_id != 0 && member_id == status.leader {
-            return Ok((member_id, endpoint.clone(), client));
+            return Ok(Leader { id: member_id, endpoint: endpoint.clone(), client });
         }
     }
+
     let text = format!("no leader endpoint given at {}", endpoints.join(","));
     Err(match unreachable {
         Some(failure) => Failure::new(format!("{text}; {}", failure.message())),

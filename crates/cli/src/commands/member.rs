@@ -108,11 +108,11 @@ impl MemberArgs {
                 )
             }
             MemberCommand::Add { name, peer_urls, learner, observer } => {
-                // A script that repeats `etcdctl member add` expects the store's error about the peer URLs.
                 if conventions().rejects_used_member_name {
                     let known = cluster.member_list(MemberListRequest { linearizable: true }).await?.members;
                     reject_used_name(&name, &known)?;
                 }
+
                 let peer_urls = split_endpoints(&peer_urls);
                 let request =
                     MemberAddRequest { peer_urls, is_learner: learner || observer, is_observer: observer };
@@ -122,6 +122,7 @@ impl MemberArgs {
                     cluster.member_remove(MemberRemoveRequest { id: added.id }).await?;
                     return Err(Failure::new("this store has no observers: upgrade it, or use --learner"));
                 }
+
                 context.printer.print(
                     || plain::lines(how_to_start(&name, &added, &response.members, response.header.as_ref())),
                     || document(context, response.header.as_ref(), Some(&added), &response.members),
@@ -195,19 +196,20 @@ fn how_to_start(
     });
     let all = all.collect::<Vec<_>>().join(",");
     let urls = added.peer_urls.join(",");
+
     let change = if added.is_learner { "added as learner to" } else { "added to" };
     let mut lines = vec![change_line(added.id, change, header)];
-    let advice = [
-        String::new(),
-        "Start it with an empty data directory, and with its own client URLs:".to_owned(),
-        format!(
-            "  folkmoot serve --name {name} --initial-advertise-peer-urls {urls} --listen-peer-urls {urls} \
-             --initial-cluster {all} --initial-cluster-state existing"
-        ),
-    ];
     if conventions().prints_start_command {
-        lines.extend(advice);
+        lines.extend([
+            String::new(),
+            "Start it with an empty data directory, and with its own client URLs:".to_owned(),
+            format!(
+                "  folkmoot serve --name {name} --initial-advertise-peer-urls {urls} --listen-peer-urls {urls} \
+                 --initial-cluster {all} --initial-cluster-state existing"
+            ),
+        ]);
     }
+
     // Scripts load these lines into their environment.
     lines.extend([
         String::new(),

@@ -65,10 +65,10 @@ pub struct PermitArgs {
 
 /// An unset shell variable, as in `prod/$SERVICE`, must not grant other keys.
 fn name(text: &str) -> std::result::Result<String, &'static str> {
-    match text.is_empty() || text.ends_with('/') {
-        true => Err("a name must not be empty or end with a slash"),
-        false => Ok(text.to_owned()),
+    if text.is_empty() || text.ends_with('/') {
+        return Err("a name must not be empty or end with a slash");
     }
+    Ok(text.to_owned())
 }
 
 fn services(text: &str) -> std::result::Result<String, &'static str> {
@@ -79,10 +79,11 @@ fn services(text: &str) -> std::result::Result<String, &'static str> {
 }
 
 impl PermitArgs {
-    pub(super) async fn run(self, context: &Context) -> Result<()> {
+    /// Returns the prefixes to grant. A later grant of the same range replaces an earlier one, so reads come first.
+    fn grants(&self) -> Vec<(String, Type)> {
         let reports: Vec<_> = self.config_report.iter().map(|name| format!("{name}/readers")).collect();
+        // These recipes also record their names in the catalog.
         let recorded = [&self.lead[..], &self.job, &self.queue, &self.shards].concat();
-        // A later grant of the same range replaces an earlier one, so reads come first.
         let uses = [
             (&self.observe, "", Type::Read),
             (&self.discover, "services/", Type::Read),
@@ -95,20 +96,31 @@ impl PermitArgs {
             (&self.register, "services/", Type::Readwrite),
             (&self.publish, "config/", Type::Readwrite),
         ];
-        let store = context.store().await?.messages();
-        let role = store.role_get(AuthRoleGetRequest { role: self.role.clone() }).await?;
-        let mut header = role.header;
+
+        let mut grants = Vec::new();
         for (names, folder, access) in uses {
             for name in names {
-                let (key, range_end) = Keys::prefix(format!("{}{folder}{name}/", self.key_prefix)).bounds();
-                let may_write = |had: &Permission| {
-                    had.key == key && had.range_end == range_end && had.perm_type() != Type::Read
-                };
-                let access = if role.perm.iter().any(may_write) { Type::Readwrite } else { access };
-                let perm = Some(Permission { perm_type: access.into(), key, range_end });
-                let request = AuthRoleGrantPermissionRequest { name: self.role.clone(), perm };
-                header = store.role_grant_permission(request).await?.header;
+                grants.push((format!("{}{folder}{name}/", self.key_prefix), access));
             }
+        }
+        grants
+    }
+
+    pub(super) async fn run(self, context: &Context) -> Result<()> {
+        let store = context.store().await?.messages();
+        let role = store.role_get(AuthRoleGetRequest { role: self.role.clone() }).await?;
+
+        let mut header = role.header;
+        for (prefix, access) in self.grants() {
+            let (key, range_end) = Keys::prefix(prefix).bounds();
+            let may_write = |had: &Permission| {
+                had.key == key && had.range_end == range_end && had.perm_type() != Type::Read
+            };
+            let access = if role.perm.iter().any(may_write) { Type::Readwrite } else { access };
+
+            let perm = Some(Permission { perm_type: access.into(), key, range_end });
+            let request = AuthRoleGrantPermissionRequest { name: self.role.clone(), perm };
+            header = store.role_grant_permission(request).await?.header;
         }
         print_change(context, format!("Role {} updated", self.role), header)
     }

@@ -158,6 +158,7 @@ impl ShowArgs {
             rows.push(message_row(&id, &message));
             documents.push(message_document(&id, &message));
         }
+
         let titles = ["ID", "STATE", "BYTES", "ATTEMPTS", "SINCE", "NEXT", "ERROR"];
         context.printer.print(|| list::draw(titles, rows), || documents.into())
     }
@@ -179,12 +180,13 @@ async fn print_queues(context: &Context, store: &Client, prefix: &str) -> Result
         );
         rows.push([name, messages.to_string(), held.to_string(), retrying.to_string(), dead.to_string()]);
     }
+
     if rows.is_empty() {
         note("no queue found; for the queues of a client with a namespace, pass --key-prefix");
     }
-    context
-        .printer
-        .print(|| list::draw(["NAME", "MESSAGES", "HELD", "RETRYING", "DEAD"], rows), || documents.into())
+
+    let titles = ["NAME", "MESSAGES", "HELD", "RETRYING", "DEAD"];
+    context.printer.print(|| list::draw(titles, rows), || documents.into())
 }
 
 fn state(message: &MessageStatus) -> &'static str {

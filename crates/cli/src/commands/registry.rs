@@ -1,7 +1,6 @@
 //! The service registry: `registry register`, `list`, `watch` and `drain`.
 
 use std::ffi::OsString;
-use std::io::{self, Write as _};
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
@@ -15,7 +14,7 @@ use super::lock::release_in_time;
 use crate::child::{ChildArgs, Running, outcome};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
-use crate::output::{log_warnings, note_empty, plain};
+use crate::output::{log_warnings, note, note_empty, plain};
 use crate::signals::StopRequests;
 use crate::values::duration;
 
@@ -176,6 +175,7 @@ impl RegistryArgs {
         let mut stop_requests = StopRequests::listen_to_all()?;
         let namespace = self.namespace;
         let registry = async { Ok::<_, Failure>(context.store().await?.registry(&namespace)) };
+
         match self.command {
             RegistryCommand::Register(args) => {
                 let begin = async { args.open(&registry.await?).await };
@@ -199,18 +199,8 @@ impl RegistryArgs {
                 list(context, &registry.await?, &namespace, &service).await
             }
             RegistryCommand::Drain { service, ids, undo } => {
-                let registry = registry.await?;
                 let health = if undo { Health::Up } else { Health::Draining };
-                for id in &ids {
-                    registry.set_health(&service, id, health).await?;
-                    // An agent's instance returns to the health that its checks report.
-                    let instances = if undo { registry.resolve(&service).await? } else { Vec::new() };
-                    let health = instances.iter().find(|one| one.id == *id).map_or(health, |one| one.health);
-                    let word = format!("is {health:?}").to_lowercase();
-                    let document = || value!({ "id": id, "health": health });
-                    context.printer.print(|| plain::lines([format!("{id} {word}")]), document)?;
-                }
-                Ok(())
+                set_health(context, &registry.await?, &service, &ids, health).await
             }
             RegistryCommand::Watch { service } => {
                 let follow = async { watch(context, &registry.await?, &service).await };
@@ -240,6 +230,7 @@ impl RegisterArgs {
         for (name, port) in &self.ports {
             instance = instance.port_named(name, *port);
         }
+
         let on_conflict = match self.on_conflict {
             Conflict::Fail => OnConflict::Fail,
             Conflict::Takeover => OnConflict::Takeover,
@@ -269,41 +260,63 @@ impl RegisterArgs {
                 }
             }
         };
+        let taken = async { Failure::new(format!("instance no longer registered: {}", taken.await)) };
+
         let kept = async {
             if self.command.is_empty() {
-                let id = registration.id();
-                context
-                    .printer
-                    .print(|| plain::lines([id]), || value!({ "service": self.service, "id": id }))?;
-                tokio::select! {
-                    () = stop_requests.next() => self.drain(&registration, stop_requests).await,
-                    why = taken => Err(Failure::new(format!("instance no longer registered: {why}"))),
-                }
+                self.keep_until_stopped(context, &registration, taken, stop_requests).await
             } else {
-                let mut running = Running::start(&self.command, [])?;
-                tokio::select! {
-                    status = running.wait() => outcome(status?),
-                    () = stop_requests.next() => {
-                        tokio::select! {
-                            drained = self.drain(&registration, stop_requests) => drained?,
-                            // The command may have received the signal too.
-                            _ = running.wait() => {}
-                        }
-                        outcome(running.stop(self.child.kill_after).await?)
-                    }
-                    why = taken => {
-                        running.stop(self.child.kill_after).await?;
-                        Err(Failure::new(format!("instance no longer registered: {why}")))
-                    }
-                }
+                self.keep_while_running(&registration, taken, stop_requests).await
             }
         };
+        let probe = self.check.probe(&self.address)?;
         let outcome = tokio::select! {
             outcome = kept => outcome,
-            never = self.check.run(self.check.probe(&self.address)?, &registration) => match never {},
+            never = self.check.run(probe, &registration) => match never {},
         };
-        let gone = async { registration.deregister().await.map(|()| true) };
-        outcome.and(release_in_time(context, "the registration", gone).await)
+
+        let released = release_in_time(context, "the registration", registration.deregister()).await;
+        outcome.and(released)
+    }
+
+    async fn keep_until_stopped(
+        &self,
+        context: &Context,
+        registration: &Registration,
+        taken: impl Future<Output = Failure>,
+        stop_requests: &mut StopRequests,
+    ) -> Result<()> {
+        let id = registration.id();
+        context.printer.print(|| plain::lines([id]), || value!({ "service": self.service, "id": id }))?;
+
+        tokio::select! {
+            () = stop_requests.next() => self.drain(registration, stop_requests).await,
+            failure = taken => Err(failure),
+        }
+    }
+
+    async fn keep_while_running(
+        &self,
+        registration: &Registration,
+        taken: impl Future<Output = Failure>,
+        stop_requests: &mut StopRequests,
+    ) -> Result<()> {
+        let mut running = Running::start(&self.command, [])?;
+        tokio::select! {
+            status = running.wait() => outcome(status?),
+            () = stop_requests.next() => {
+                tokio::select! {
+                    drained = self.drain(registration, stop_requests) => drained?,
+                    // The command may have received the signal too.
+                    _ = running.wait() => {}
+                }
+                outcome(running.stop(self.child.kill_after).await?)
+            }
+            failure = taken => {
+                running.stop(self.child.kill_after).await?;
+                Err(failure)
+            }
+        }
     }
 
     async fn drain(&self, registration: &Registration, stop_requests: &mut StopRequests) -> Result<()> {
@@ -314,12 +327,34 @@ impl RegisterArgs {
     }
 }
 
-/// Prints a notice to standard error.
-pub(super) fn note(text: &str) {
-    // Ignore write errors: if stderr is closed, there is nowhere to report them.
-    let _ = writeln!(io::stderr(), "{text}");
+/// Sets the health of each instance, and prints the health that it then has.
+async fn set_health(
+    context: &Context,
+    registry: &Registry,
+    service: &str,
+    ids: &[String],
+    wanted: Health,
+) -> Result<()> {
+    for id in ids {
+        registry.set_health(service, id, wanted).await?;
+
+        let mut health = wanted;
+        // An agent's instance returns to the health that its checks report.
+        if wanted == Health::Up {
+            let instances = registry.resolve(service).await?;
+            if let Some(instance) = instances.iter().find(|instance| instance.id == *id) {
+                health = instance.health;
+            }
+        }
+
+        let word = format!("{health:?}").to_lowercase();
+        let document = || value!({ "id": id, "health": health });
+        context.printer.print(|| plain::lines([format!("{id} is {word}")]), document)?;
+    }
+    Ok(())
 }
 
+/// Prints the number of invalid records if it exceeds `reported`, and returns it.
 fn note_skipped(subscription: &Subscription, reported: u64) -> u64 {
     let skipped = subscription.skipped();
     if skipped > reported {
@@ -333,6 +368,7 @@ fn line(instance: &Instance) -> String {
     let health = document(instance)["health"].as_str().unwrap_or_default().to_owned();
     let attributes = instance.attrs.iter().map(|(name, value)| format!("{name}={value}"));
     let attributes: Vec<_> = attributes.chain(instance.tags.iter().cloned()).collect();
+
     format!(
         "{}, {}, {health}, {}, {}, {}, {}",
         instance.id,
@@ -369,12 +405,14 @@ async fn list(context: &Context, registry: &Registry, namespace: &str, service: 
     let subscription = registry.subscribe(service).await?;
     let instances = subscription.instances();
     note_skipped(&subscription, 0);
+
     if instances.is_empty() {
         match registry.services().await {
             Ok(names) if names.is_empty() => note_no_services(context, namespace).await?,
             names => note_empty(&format!("no instances of {service:?}"), "services", names),
         }
     }
+
     context.printer.print(|| plain::lines(instances.iter().map(line)), || documents(&instances))
 }
 

@@ -152,11 +152,13 @@ impl RoleArgs {
             RoleCommand::RevokePermission { role, interval } => {
                 let (key, range_end) = range(&interval)?;
                 let given = interval.key.as_bytes();
-                let what = match range_end.is_empty() {
-                    true => concat(&[b"key ", given]),
-                    false => concat(&[b"range ", &range_text(given, &range_end)]),
+                let what = if range_end.is_empty() {
+                    concat(&[b"key ", given])
+                } else {
+                    concat(&[b"range ", &range_text(given, &range_end)])
                 };
                 let text = concat(&[b"Permission of ", &what, b" is revoked from role ", role.as_bytes()]);
+
                 let request = AuthRoleRevokePermissionRequest { role, key, range_end };
                 let response = store().await?.role_revoke_permission(request).await?;
                 print_change(context, text, response.header)
@@ -197,30 +199,28 @@ fn range_text(key: &[u8], range_end: &[u8]) -> Vec<u8> {
 
 /// Formats a role for display: its name, the ranges that it may read, and those that it may write.
 pub fn text(role: &str, response: &AuthRoleGetResponse) -> Vec<u8> {
-    let line = |permission: &Permission| {
-        let Permission { key, range_end, .. } = permission;
-        if range_end.is_empty() {
-            return concat(&[b"\t", key]);
+    let mut lines = vec![format!("Role {role}").into_bytes()];
+    for (title, access) in [("KV Read:", Type::Read), ("KV Write:", Type::Write)] {
+        lines.push(title.into());
+        for permission in &response.perm {
+            if [access, Type::Readwrite].contains(&permission.perm_type()) {
+                lines.push(permission_line(permission));
+            }
         }
-        let range = range_text(key, range_end);
-        match Keys::prefix(key).bounds().1 == range_end && !key.is_empty() {
-            true => concat(&[b"\t", &range, b" (prefix ", key, b")"]),
-            false => concat(&[b"\t", &range]),
-        }
-    };
-    let list = |kind: Type| {
-        let permits =
-            move |permission: &&Permission| [kind, Type::Readwrite].contains(&permission.perm_type());
-        response.perm.iter().filter(permits).map(line)
-    };
-    let head = |text: &str| std::iter::once(text.as_bytes().to_vec());
-    plain::lines(
-        head(&format!("Role {role}"))
-            .chain(head("KV Read:"))
-            .chain(list(Type::Read))
-            .chain(head("KV Write:"))
-            .chain(list(Type::Write)),
-    )
+    }
+    plain::lines(lines)
+}
+
+fn permission_line(permission: &Permission) -> Vec<u8> {
+    let Permission { key, range_end, .. } = permission;
+    if range_end.is_empty() {
+        return concat(&[b"\t", key]);
+    }
+
+    let range = range_text(key, range_end);
+    let (_, prefix_end) = Keys::prefix(key).bounds();
+    let is_prefix = !key.is_empty() && prefix_end == range_end;
+    if is_prefix { concat(&[b"\t", &range, b" (prefix ", key, b")"]) } else { concat(&[b"\t", &range]) }
 }
 
 #[cfg(test)]

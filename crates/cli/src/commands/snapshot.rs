@@ -6,7 +6,7 @@ use std::io::{BufWriter, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use folkmoot_proto::etcdserverpb::SnapshotResponse;
 use folkmoot_server::backup::Provenance;
 use folkmoot_server::config::Config;
@@ -26,6 +26,9 @@ use crate::progress::Progress;
 const HASH_BYTES: usize = 32;
 /// Largest `--bump-revision`. It leaves room for all later revisions.
 const REVISION_BUMP_MAX: u64 = 1 << 60;
+/// Mode of a file that only its owner may read and write.
+const OWNER_ONLY: u32 = 0o600;
+const STATUS_TITLES: [&str; 5] = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"];
 
 /// Save, check and restore backups
 #[derive(Args)]
@@ -56,8 +59,8 @@ Examples:
         #[arg(long, requires = "data_dir")]
         salvage: bool,
         /// etcd can restore the format etcd, which lacks times and authors [default: folkmoot; as etcdctl: etcd]
-        #[arg(long, value_parser = ["folkmoot", "etcd"], conflicts_with = "data_dir")]
-        format: Option<String>,
+        #[arg(long, conflicts_with = "data_dir")]
+        format: Option<Format>,
     },
     /// Verify a snapshot, and print its revision, keys, size, checksum and origin
     #[command(after_help = "\
@@ -88,6 +91,22 @@ Examples:
     --to-time 2026-12-24T17:59:59Z                 from scheduled backups
   folkmoot serve --data-dir /var/lib/folkmoot      then starts the member")]
     Restore(Box<RestoreArgs>),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Format {
+    Folkmoot,
+    Etcd,
+}
+
+/// The member that `snapshot save` reads.
+enum Origin<'a> {
+    /// The one of `--endpoints`, which sends this format.
+    Running(Format),
+    Stopped {
+        data_dir: &'a Path,
+        salvage: bool,
+    },
 }
 
 #[derive(Args)]
@@ -149,10 +168,13 @@ impl SnapshotArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         match self.command {
             SnapshotCommand::Save { file, data_dir, salvage, format } => {
-                let for_etcd = format.map_or(conventions().saves_etcd_format, |format| format == "etcd");
-                save(context, &file, data_dir.as_deref(), salvage, for_etcd)
-                    .await
-                    .map_err(|failure| failure.with_etcd_exit(EtcdExit::Interrupted))
+                let default = if conventions().saves_etcd_format { Format::Etcd } else { Format::Folkmoot };
+                let origin = match &data_dir {
+                    Some(data_dir) => Origin::Stopped { data_dir, salvage },
+                    None => Origin::Running(format.unwrap_or(default)),
+                };
+                let saved = save(context, &file, origin).await;
+                saved.map_err(|failure| failure.with_etcd_exit(EtcdExit::Interrupted))
             }
             SnapshotCommand::Status { file } => status(context, &file),
             SnapshotCommand::Restore(args) => restore(context, *args),
@@ -164,58 +186,69 @@ fn status(context: &Context, path: &Path) -> Result<()> {
     reject_url(path)?;
     let summary = Source::open(path, &std::env::temp_dir())
         .map_err(|error| Failure::new(format!("{error}; file={}", path.display())))?;
-    let revision = summary.revision;
-    let keys = summary.key_count;
-    let hash = summary.hash;
-    let version = &*summary.version;
-    summary.warnings.iter().for_each(|warning| note(&format!("Warning: {warning}")));
-    let checked = if summary.has_digest { "valid" } else { "valid, without a checksum" };
-    let fields = || {
-        let fields = Fields::default().value("Hash", hash).value("Revision", revision);
-        fields.value("Keys", keys).value("Size", summary.bytes).value("Version", version)
-    };
+    note_warnings(&summary.warnings);
+
     context.printer.print_response(
-        || {
-            let size = summary.bytes;
-            let cells = vec![
-                format!("{hash:x}"),
-                revision.to_string(),
-                keys.to_string(),
-                plain::size(size),
-                version.into(),
-            ];
-            if context.printer.is_table() {
-                return table::draw(&["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"], &[cells]);
-            }
-            if conventions().snapshot_status_has_columns {
-                return plain::lines([cells.join(", ")]);
-            }
-            plain::lines([
-                format!(
-                    "{checked}: revision {revision}, {keys} keys, {size} bytes, sha256 {}",
-                    hex(&summary.sha256)
-                ),
-                format!("Data of {}", summary.provenance),
-            ])
-        },
-        fields,
-        || {
-            value!({
-                // The first five fields are named as in etcdutl.
-                "hash": hash,
-                "revision": revision,
-                "totalKey": keys,
-                "totalSize": summary.bytes,
-                "version": version,
-                "sha256": hex(&summary.sha256),
-                "hasChecksum": summary.has_digest,
-                "cluster_id": summary.header.map(|header| header.cluster_id.0),
-                "member_id": summary.header.map(|header| header.member_id.0),
-                "source": source_document(&summary.provenance),
-                "format": if summary.header.is_some() { "folkmoot" } else { "etcd" },
-            })
-        },
+        || status_text(context, &summary),
+        || status_fields(&summary),
+        || status_document(&summary),
     )
+}
+
+fn note_warnings(warnings: &[String]) {
+    for warning in warnings {
+        note(&format!("Warning: {warning}"));
+    }
+}
+
+fn status_text(context: &Context, summary: &Source) -> Vec<u8> {
+    let Source { revision, key_count, hash, bytes, .. } = summary;
+    let cells = vec![
+        format!("{hash:x}"),
+        revision.to_string(),
+        key_count.to_string(),
+        plain::size(*bytes),
+        summary.version.clone(),
+    ];
+    if context.printer.is_table() {
+        return table::draw(&STATUS_TITLES, &[cells]);
+    }
+    if conventions().snapshot_status_has_columns {
+        return plain::lines([cells.join(", ")]);
+    }
+
+    let checked = if summary.has_digest { "valid" } else { "valid, without a checksum" };
+    let sha256 = hex(&summary.sha256);
+    plain::lines([
+        format!("{checked}: revision {revision}, {key_count} keys, {bytes} bytes, sha256 {sha256}"),
+        format!("Data of {}", summary.provenance),
+    ])
+}
+
+fn status_fields(summary: &Source) -> Fields {
+    Fields::default()
+        .value("Hash", summary.hash)
+        .value("Revision", summary.revision)
+        .value("Keys", summary.key_count)
+        .value("Size", summary.bytes)
+        .value("Version", &summary.version)
+}
+
+fn status_document(summary: &Source) -> serde_json::Value {
+    value!({
+        // The first five fields are named as in etcdutl.
+        "hash": summary.hash,
+        "revision": summary.revision,
+        "totalKey": summary.key_count,
+        "totalSize": summary.bytes,
+        "version": summary.version,
+        "sha256": hex(&summary.sha256),
+        "hasChecksum": summary.has_digest,
+        "cluster_id": summary.header.map(|header| header.cluster_id.0),
+        "member_id": summary.header.map(|header| header.member_id.0),
+        "source": source_document(&summary.provenance),
+        "format": if summary.header.is_some() { "folkmoot" } else { "etcd" },
+    })
 }
 
 fn source_document(provenance: &Provenance) -> serde_json::Value {
@@ -235,12 +268,19 @@ impl TargetArgs {
     }
 
     pub fn changes(&self, default_bump: u64) -> Result<RestoreChanges> {
-        let as_etcd = conventions().restore_keeps_revision;
-        let bump = self.bump_revision.unwrap_or(if as_etcd || self.keep_revision { 0 } else { default_bump });
+        let as_etcdutl = conventions().restore_keeps_revision;
+        let bump = match self.bump_revision {
+            Some(bump) => bump,
+            None if as_etcdutl || self.keep_revision => 0,
+            None => default_bump,
+        };
         if self.keep_revision && bump > 0 {
             return Err(Failure::usage("--keep-revision and --bump-revision exclude each other"));
         }
-        if self.mark_compacted != (bump > 0) && (as_etcd || self.mark_compacted) {
+
+        let lacks_bump = self.mark_compacted && bump == 0;
+        let lacks_mark = as_etcdutl && bump > 0 && !self.mark_compacted;
+        if lacks_bump || lacks_mark {
             return Err(Failure::usage(
                 "--mark-compacted and a --bump-revision above 0 must be given together",
             ));
@@ -266,7 +306,9 @@ impl TargetArgs {
         reject_url(file)?;
         let source =
             Source::open(file, &self.config().data_dir).map_err(|error| Failure::new(error.to_string()))?;
-        if source.header.is_none() && !source.has_digest && !self.skip_hash_check {
+
+        let has_etcd_format = source.header.is_none();
+        if has_etcd_format && !source.has_digest && !self.skip_hash_check {
             let text = "snapshot has no checksum at its end; if it is a copy of member/snap/db, pass --skip-hash-check";
             return Err(Failure::new(format!("{text}; file={}", file.display())));
         }
@@ -277,21 +319,22 @@ impl TargetArgs {
 fn restore(context: &Context, args: RestoreArgs) -> Result<()> {
     let config = args.target.config();
     let changes = args.target.changes(RECOVERY_REVISION_BUMP)?;
+
     let progress = Progress::of_path("Restoring", &config.data_dir);
     let source = super::backup::without_file_scheme(&args.file);
-    let restored = match args.point.restore(source, &config, changes, args.target.bump_revision.is_some())? {
+    let is_bump_given = args.target.bump_revision.is_some();
+    let restored = match args.point.restore(source, &config, changes, is_bump_given)? {
         Some(restored) => restored,
         None => folkmoot_server::restore_from(args.target.open(source)?, &config, changes, |_| Ok(()))
             .map_err(|error| Failure::new(error.to_string()))?,
     };
     drop(progress);
+
     if changes.revision_bump == 0 && !args.target.keep_revision {
-        // The restore has succeeded even if standard error is closed.
-        let _ = writeln!(
-            std::io::stderr(),
+        note(&format!(
             "Warning: the revision goes back to the snapshot's, so fencing tokens repeat and watchers miss \
-             changes: restore with --bump-revision {RECOVERY_REVISION_BUMP} --mark-compacted"
-        );
+              changes: restore with --bump-revision {RECOVERY_REVISION_BUMP} --mark-compacted"
+        ));
     }
     print_restored(context, "Snapshot restored to", &config, &restored)
 }
@@ -302,7 +345,8 @@ pub(super) fn print_restored(
     config: &Config,
     restored: &Restored,
 ) -> Result<()> {
-    restored.warnings.iter().for_each(|warning| note(&format!("Warning: {warning}")));
+    note_warnings(&restored.warnings);
+
     let data_dir = config.data_dir.display();
     let mut lines = vec![
         format!("{action} {data_dir} at revision {}", restored.revision),
@@ -311,6 +355,7 @@ pub(super) fn print_restored(
     if !restored.left_behind.is_empty() {
         lines.push(format!("Left behind: {}", restored.left_behind.join("; ")));
     }
+
     context.printer.confirm(
         || plain::lines(lines),
         || {
@@ -333,15 +378,9 @@ struct Saved {
     hash: [u8; HASH_BYTES],
 }
 
-async fn save(
-    context: &Context,
-    file: &Path,
-    data_dir: Option<&Path>,
-    salvage: bool,
-    for_etcd: bool,
-) -> Result<()> {
-    if let (Some(Ok(dir)), Ok(existing)) = (data_dir.map(Path::canonicalize), file.canonicalize())
-        && existing.starts_with(dir)
+async fn save(context: &Context, file: &Path, origin: Origin<'_>) -> Result<()> {
+    if let Origin::Stopped { data_dir, .. } = origin
+        && is_within(file, data_dir)
     {
         return Err(Failure::usage(
             "snapshot would replace a file in the data directory: choose another path",
@@ -349,42 +388,53 @@ async fn save(
     }
     reject_url(file)?;
     reject_special_file(file)?;
+
     let part = part_path(file);
     let progress = Progress::of_path("Saving", &part);
-    let written = match (data_dir, context.connect.endpoints.as_slice()) {
-        (Some(data_dir), _) => write_stopped_member(data_dir, salvage, &part),
-        // No timeout, because a large snapshot can take a long time. If the member dies, the connection fails instead.
-        (None, [endpoint]) => {
-            write_parts(
-                context.member(endpoint).await?.messages().snapshot_as(endpoint, for_etcd).await?,
-                &part,
-            )
-            .await
-        }
-        (None, _) => {
-            return Err(Failure::usage(
-                "snapshots are taken from a single member: pass one address in --endpoints",
-            ));
+    let written = match origin {
+        Origin::Stopped { data_dir, salvage } => write_stopped_member(data_dir, salvage, &part),
+        Origin::Running(format) => {
+            let [endpoint] = context.connect.endpoints.as_slice() else {
+                return Err(Failure::usage(
+                    "snapshots are taken from a single member: pass one address in --endpoints",
+                ));
+            };
+            // No timeout, because a large snapshot can take a long time. If the member dies, the connection fails.
+            let member = context.member(endpoint).await?.messages();
+            let parts = member.snapshot_as(endpoint, format == Format::Etcd).await?;
+            write_parts(parts, &part).await
         }
     };
     drop(progress);
-    let saved = match written {
-        Ok(saved) => saved,
-        Err(failure) => {
-            // Delete the incomplete snapshot. Ignore any error in doing so, because the original failure is the one to
-            // report.
-            let _ = fs::remove_file(&part);
-            return Err(failure);
-        }
-    };
+
+    if written.is_err() {
+        // Delete the incomplete snapshot. Ignore any error in doing so, because the original failure is the one to
+        // report.
+        let _ = fs::remove_file(&part);
+    }
+    let saved = written?;
     fs::rename(&part, file).map_err(|error| file_error(file, &error))?;
     sync_parent(file)?;
+
+    print_saved(context, file, &saved)
+}
+
+/// Returns whether `file` exists below `dir`.
+fn is_within(file: &Path, dir: &Path) -> bool {
+    match (file.canonicalize(), dir.canonicalize()) {
+        (Ok(file), Ok(dir)) => file.starts_with(dir),
+        _ => false,
+    }
+}
+
+fn print_saved(context: &Context, file: &Path, saved: &Saved) -> Result<()> {
+    let mut lines = vec![format!("Snapshot saved at {}", file.display())];
+    if !saved.version.is_empty() {
+        lines.push(format!("Server version {}", saved.version));
+    }
+
     context.printer.print(
-        || {
-            let saved_at = format!("Snapshot saved at {}", file.display());
-            let version = (!saved.version.is_empty()).then(|| format!("Server version {}", saved.version));
-            plain::lines(std::iter::once(saved_at).chain(version))
-        },
+        || plain::lines(lines),
         || {
             value!({
                 "file": file.display().to_string(),
@@ -398,7 +448,7 @@ async fn save(
 
 /// Creates a file that only its owner can read, as in etcd: a backup contains every key and the password hashes.
 fn create_private(path: &Path) -> Result<File> {
-    let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path);
+    let file = OpenOptions::new().write(true).create(true).truncate(true).mode(OWNER_ONLY).open(path);
     file.map_err(|error| file_error(path, &error))
 }
 
@@ -421,6 +471,7 @@ async fn write_parts(
     let mut check = Trailer::default();
     let mut size_bytes = 0;
     let mut version = String::new();
+
     while let Some(part) = parts.try_next().await? {
         check.add(&part.blob);
         size_bytes += part.blob.len() as u64;
@@ -429,6 +480,7 @@ async fn write_parts(
         }
         file.write_all(&part.blob).map_err(|error| file_error(path, &error))?;
     }
+
     let hash = check.finish()?;
     let file = file.into_inner().map_err(|error| file_error(path, error.error()))?;
     file.sync_all().map_err(|error| file_error(path, &error))?;
@@ -456,15 +508,16 @@ impl Trailer {
         let expected: [u8; HASH_BYTES] = self.last.try_into().map_err(|_| {
             Failure::new("snapshot incomplete: the server sent fewer bytes than the checksum has")
         })?;
+
         let found: [u8; HASH_BYTES] = self.hash.finalize().into();
-        match found == expected {
-            true => Ok(found),
-            false => Err(Failure::new(format!(
+        if found != expected {
+            return Err(Failure::new(format!(
                 "snapshot corrupt or incomplete: expected sha256 {}, got {}",
                 hex(&expected),
                 hex(&found)
-            ))),
+            )));
         }
+        Ok(found)
     }
 }
 

@@ -7,11 +7,16 @@ use folkmoot_client::Activity;
 use futures_util::future::join_all;
 use serde_json::json;
 
-use super::endpoint::endpoints;
+use super::endpoint::{Scope, endpoints};
 use crate::context::Context;
-use crate::failure::{Failure, Result};
+use crate::failure::{EXIT_FAILURE, Failure, Result};
 use crate::output::{list, note, plain};
 use crate::values::duration;
+
+const DURATION_MIN: Duration = Duration::from_millis(1);
+const CLIENT_TITLES: [&str; 8] =
+    ["ENDPOINT", "CLIENT", "USER", "CALLS/S", "IN/S", "OUT/S", "CONNECTIONS", "WATCHES"];
+const PREFIX_TITLES: [&str; 5] = ["ENDPOINT", "PREFIX", "READS/S", "WRITES/S", "WRITTEN/S"];
 
 /// Measure the busiest clients and key prefixes of each endpoint
 ///
@@ -35,13 +40,15 @@ pub struct TopArgs {
 
 impl TopArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        let endpoints = endpoints(context, self.cluster).await?;
-        let duration = self.duration.max(Duration::from_millis(1));
+        let endpoints = endpoints(context, Scope::from_flag(self.cluster)).await?;
+        let duration = self.duration.max(DURATION_MIN);
         let measure = async |endpoint: &String| {
             Ok::<_, Failure>(context.member(endpoint).await?.top(endpoint, duration).await?)
         };
+        let results = join_all(endpoints.iter().map(measure)).await;
+
         let mut measured = Vec::new();
-        for (endpoint, result) in endpoints.iter().zip(join_all(endpoints.iter().map(measure)).await) {
+        for (endpoint, result) in endpoints.iter().zip(results) {
             match result {
                 Ok(mut activity) => {
                     activity.clients.truncate(self.limit);
@@ -51,18 +58,21 @@ impl TopArgs {
                 Err(failure) => note(&format!("{endpoint}: {}", failure.message())),
             }
         }
-        let document = |(endpoint, Activity { clients, prefixes }): &_| json!({ "endpoint": endpoint, "seconds": duration.as_secs_f64(), "clients": clients, "prefixes": prefixes });
-        context.printer.print(
-            || tables(&measured, duration.as_secs_f64()),
-            || measured.iter().map(document).collect(),
-        )?;
-        if measured.len() == endpoints.len() { Ok(()) } else { Err(Failure::silent(1)) }
+
+        let seconds = duration.as_secs_f64();
+        let document = |(endpoint, activity): &(String, Activity)| {
+            let Activity { clients, prefixes } = activity;
+            json!({ "endpoint": endpoint, "seconds": seconds, "clients": clients, "prefixes": prefixes })
+        };
+        context.printer.print(|| tables(&measured, seconds), || measured.iter().map(document).collect())?;
+        if measured.len() == endpoints.len() { Ok(()) } else { Err(Failure::silent(EXIT_FAILURE)) }
     }
 }
 
 fn tables(measured: &[(String, Activity)], seconds: f64) -> Vec<u8> {
     let rate = |count: i64| format!("{:.1}", count as f64 / seconds);
     let size = |bytes: i64| plain::size((bytes as f64 / seconds) as u64);
+
     let mut clients = Vec::new();
     let mut prefixes = Vec::new();
     for (endpoint, activity) in measured {
@@ -82,9 +92,6 @@ fn tables(measured: &[(String, Activity)], seconds: f64) -> Vec<u8> {
             [endpoint.clone(), one.prefix.clone(), rate(one.reads), rate(one.writes), size(one.written_bytes)]
         }));
     }
-    let clients = list::draw(
-        ["ENDPOINT", "CLIENT", "USER", "CALLS/S", "IN/S", "OUT/S", "CONNECTIONS", "WATCHES"],
-        clients,
-    );
-    [clients, list::draw(["ENDPOINT", "PREFIX", "READS/S", "WRITES/S", "WRITTEN/S"], prefixes)].join(&b'\n')
+
+    [list::draw(CLIENT_TITLES, clients), list::draw(PREFIX_TITLES, prefixes)].join(&b'\n')
 }

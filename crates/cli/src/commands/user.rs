@@ -119,6 +119,7 @@ impl AddArgs {
         if let Some(password) = self.new_user_password {
             return Ok((self.name, Some(password)));
         }
+
         match self.name.split_once(':') {
             Some(("", _)) => Err(Failure::usage("empty user name is not allowed")),
             Some((name, password)) => Ok((name.to_owned(), Some(password.to_owned()))),
@@ -179,6 +180,7 @@ async fn add(context: &Context, args: AddArgs) -> Result<()> {
         password: password.unwrap_or_default(),
         hashed_password: String::new(),
     };
+
     let response = context.store().await?.messages().user_add(request).await?;
     print_change(context, text, response.header)
 }
@@ -187,6 +189,7 @@ async fn add(context: &Context, args: AddArgs) -> Result<()> {
 async fn get(context: &Context, name: String, detail: bool) -> Result<()> {
     let store = context.store().await?.messages();
     let response = store.user_get(AuthUserGetRequest { name: name.clone() }).await?;
+
     let mut text = format!("User: {name}\n").into_bytes();
     let mut document = json::names(response.header, "roles", &response.roles);
     if detail {
@@ -202,6 +205,7 @@ async fn get(context: &Context, name: String, detail: bool) -> Result<()> {
         let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
         text.extend(format!("Roles:{roles}\n").into_bytes());
     }
+
     context.printer.print(|| text, || document)
 }
 

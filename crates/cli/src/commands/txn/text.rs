@@ -37,47 +37,77 @@ enum Operation {
 /// # Errors
 /// Returns a usage error that names the invalid line.
 pub fn parse(text: &[u8]) -> Result<Txn> {
-    let mut lines = text.split_inclusive(|&byte| byte == b'\n').enumerate();
-    let mut list = |name: &str, may_end_with_text: bool| {
-        let mut list = Vec::new();
-        for (index, line) in lines.by_ref() {
-            let line = line.trim_ascii();
-            if line.is_empty() {
-                return Ok(list);
-            }
-            list.push((index + 1, line));
-        }
-        match may_end_with_text {
-            true => Ok(list),
-            false => Err(Failure::usage(format!(
-                "transaction ends within its {name}: end each list with an empty line"
-            ))),
-        }
-    };
-    let compares = list("conditions", false)?;
-    let success = list("success requests", false)?;
-    let failure = list("failure requests", true)?;
-    if let Some((index, _)) = lines.find(|(_, line)| !line.trim_ascii().is_empty()) {
-        return Err(Failure::usage(format!("unexpected text after the third list; line={}", index + 1)));
+    let mut lines = text.split_inclusive(|&byte| byte == b'\n').zip(1..).map(Line::new);
+    let conditions = take_list(&mut lines).terminated("conditions")?;
+    let success = take_list(&mut lines).terminated("success requests")?;
+    let failure = take_list(&mut lines).lines;
+    if let Some(line) = lines.find(|line| !line.text.is_empty()) {
+        return Err(Failure::usage(format!("unexpected text after the third list; line={}", line.number)));
     }
-    let txn = each(&compares, compare)?.into_iter().fold(Txn::new(), Txn::when);
-    let txn = each(&success, operation)?.into_iter().fold(txn, Txn::and_then);
-    Ok(each(&failure, operation)?.into_iter().fold(txn, Txn::or_else))
+
+    let mut txn = Txn::new();
+    for line in conditions {
+        txn = txn.when(line.parse(compare)?);
+    }
+    for line in success {
+        txn = txn.and_then(line.parse(operation)?);
+    }
+    for line in failure {
+        txn = txn.or_else(line.parse(operation)?);
+    }
+    Ok(txn)
 }
 
-fn each<T>(
-    lines: &[(usize, &[u8])],
-    read: impl Fn(&[u8]) -> std::result::Result<T, String>,
-) -> Result<Vec<T>> {
-    lines
-        .iter()
-        .map(|(number, line)| read(line).map_err(|reason| Failure::usage(format!("{reason}; line={number}"))))
-        .collect()
+/// A line without the whitespace around it.
+struct Line<'a> {
+    text: &'a [u8],
+    /// Counted from 1.
+    number: usize,
+}
+
+impl<'a> Line<'a> {
+    fn new((text, number): (&'a [u8], usize)) -> Self {
+        Self { text: text.trim_ascii(), number }
+    }
+
+    fn parse<T>(&self, read: impl Fn(&[u8]) -> std::result::Result<T, String>) -> Result<T> {
+        read(self.text).map_err(|reason| Failure::usage(format!("{reason}; line={}", self.number)))
+    }
+}
+
+struct List<'a> {
+    lines: Vec<Line<'a>>,
+    /// Whether an empty line has ended the list, instead of the end of the text.
+    is_terminated: bool,
+}
+
+impl<'a> List<'a> {
+    /// Returns the lines, if an empty line has ended them. `name` is for the error.
+    fn terminated(self, name: &str) -> Result<Vec<Line<'a>>> {
+        if !self.is_terminated {
+            return Err(Failure::usage(format!(
+                "transaction ends within its {name}: end each list with an empty line"
+            )));
+        }
+        Ok(self.lines)
+    }
+}
+
+fn take_list<'a>(remaining: &mut impl Iterator<Item = Line<'a>>) -> List<'a> {
+    let mut lines = Vec::new();
+    for line in remaining {
+        if line.text.is_empty() {
+            return List { lines, is_terminated: true };
+        }
+        lines.push(line);
+    }
+    List { lines, is_terminated: false }
 }
 
 /// Parses a condition such as `mod("key") > "0"`.
 fn compare(line: &[u8]) -> std::result::Result<Compare, String> {
     let malformed = |reason: &str| format!("malformed comparison: {}: {reason}", line.escape_ascii());
+
     let (target, rest) = split_at_byte(line, b'(').ok_or_else(|| malformed("no key in parentheses"))?;
     let (key, rest) = words::quoted(rest.trim_ascii_start())
         .map_err(malformed)?
@@ -87,6 +117,7 @@ fn compare(line: &[u8]) -> std::result::Result<Compare, String> {
         .strip_prefix(b")")
         .ok_or_else(|| malformed("no closing parenthesis after the key"))?
         .trim_ascii_start();
+
     let (is, rest) = operator(rest).ok_or_else(|| malformed("the operator is none of = != < >"))?;
     let (given, rest) = words::quoted(rest.trim_ascii_start())
         .map_err(malformed)?
@@ -94,20 +125,24 @@ fn compare(line: &[u8]) -> std::result::Result<Compare, String> {
     if !rest.trim_ascii().is_empty() {
         return Err(malformed("unexpected text after the value"));
     }
+
     let number = |radix| {
         std::str::from_utf8(&given)
             .ok()
             .and_then(|text| i64::from_str_radix(text, radix).ok())
             .ok_or_else(|| malformed("the value is not a number"))
     };
+    let decimal = || number(10);
+    let hexadecimal = || number(16);
+
     let key = &key[..];
     Ok(match target.trim_ascii() {
-        b"ver" | b"version" => Compare::version(key, is, number(10)?),
-        b"c" | b"create" => Compare::create_revision(key, is, number(10)?),
-        b"m" | b"mod" => Compare::mod_revision(key, is, number(10)?),
+        b"ver" | b"version" => Compare::version(key, is, decimal()?),
+        b"c" | b"create" => Compare::create_revision(key, is, decimal()?),
+        b"m" | b"mod" => Compare::mod_revision(key, is, decimal()?),
         b"val" | b"value" => Compare::value(key, is, &given),
         // Parse lease ids as hexadecimal, because the other commands print them that way.
-        b"lease" => Compare::lease(key, is, number(16)?),
+        b"lease" => Compare::lease(key, is, hexadecimal()?),
         _ => return Err(malformed("only version, create, mod, value and lease can be compared")),
     })
 }

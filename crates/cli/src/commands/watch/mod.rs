@@ -74,10 +74,7 @@ fn without_key(arg: Arg) -> Arg {
 
 impl WatchArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        match self.interactive {
-            true => interactive::run(context).await,
-            false => self.follow(context).await,
-        }
+        if self.interactive { interactive::run(context).await } else { self.follow(context).await }
     }
 
     /// Prints the changes until the process receives a stop request.
@@ -87,6 +84,7 @@ impl WatchArgs {
             opened = self.open(context) => opened?,
             () = stop_requests.next() => return Ok(()),
         };
+
         let child_failed = |failure: Failure| failure.with_etcd_exit(EtcdExit::Error);
         loop {
             let batch = tokio::select! {
@@ -99,11 +97,13 @@ impl WatchArgs {
                     return Err(ended(context, &store, error)?.with_etcd_exit(EtcdExit::Interrupted));
                 }
             };
+
             context.printer.print_response(
                 || text(&batch, context.printer.is_hex()),
                 || fields::watch(&batch),
                 || json::watch(&batch, None),
             )?;
+
             if self.command.is_empty() {
                 continue;
             }
@@ -125,6 +125,7 @@ impl WatchArgs {
         let interval = self.interval.as_ref().ok_or_else(|| Failure::usage("key missing"))?;
         let keys = interval.keys()?;
         let store = context.store().await?;
+
         let mut watch = store.watch(keys);
         if self.rev != 0 {
             watch = watch.from_revision(self.rev);
@@ -135,6 +136,7 @@ impl WatchArgs {
         if self.progress_notify {
             watch = watch.progress();
         }
+
         let watcher =
             watch.open().await.map_err(|error| Failure::from(error).with_etcd_exit(EtcdExit::Interrupted))?;
         Ok((store, watcher))
@@ -148,6 +150,7 @@ impl WatchArgs {
             EventKind::Delete => "DELETE",
         };
         let revision = kv.mod_revision.to_string();
+
         let texts = [
             ("FOLKMOOT_WATCH_REVISION", revision.clone()),
             ("FOLKMOOT_WATCH_EVENT_TYPE", kind.to_owned()),
@@ -156,21 +159,24 @@ impl WatchArgs {
             ("ETCD_WATCH_KEY", quote(&kv.key)),
             ("ETCD_WATCH_VALUE", quote(&kv.value)),
         ];
-        let variables = texts.iter().map(|(name, text)| (*name, OsStr::new(text)));
-        let variables = variables
-            .chain([("FOLKMOOT_WATCH_KEY", OsStr::from_bytes(&kv.key))])
-            // Leave out values that an environment variable cannot hold.
-            .filter(|(_, text)| text.len() <= VARIABLE_BYTES_MAX && !text.as_bytes().contains(&0));
+
+        let mut variables: Vec<_> = texts.iter().map(|(name, text)| (*name, OsStr::new(text))).collect();
+        variables.push(("FOLKMOOT_WATCH_KEY", OsStr::from_bytes(&kv.key)));
+        variables.retain(|(_, text)| fits_in_variable(text));
         Running::start_with_input(&self.command, variables, kv.value)
     }
 }
 
+fn fits_in_variable(text: &OsStr) -> bool {
+    text.len() <= VARIABLE_BYTES_MAX && !text.as_bytes().contains(&0)
+}
 /// Returns the failure that ends the watch. If the watched revision was compacted, also prints a final JSON response
 /// that reports this, as etcdctl does.
 fn ended(context: &Context, store: &Client, error: folkmoot_client::Error) -> Result<Failure> {
     let ErrorKind::Compacted { compact_revision } = error.kind() else {
         return Ok(error.into());
     };
+
     let header = Header { cluster_id: store.cluster_id(), ..Header::default() };
     let end = WatchBatch { header, revision: 0, events: Vec::new() };
     context.printer.print(Vec::new, || json::watch(&end, Some(compact_revision)))?;
