@@ -137,7 +137,9 @@ impl Machine {
         if let Some(id) = orphan {
             return Err(Fatal::Damaged(format!("key attached to a lease that does not exist; lease={id}")));
         }
-        (self.members, self.alarms, self.cluster_version) = (members, alarms, cluster_version);
+        self.members = members;
+        self.alarms = alarms;
+        self.cluster_version = cluster_version;
         self.entry_format = entry_format;
         self.leases = leases;
         Ok(())

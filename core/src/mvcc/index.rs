@@ -215,7 +215,8 @@ impl Tree {
                 match &***node {
                     Node::Leaf(records) => *record = records.guess(key),
                     Node::Inner(children) => {
-                        (*node, is_inner) = (&children[child_at(children, key)].node, true)
+                        *node = &children[child_at(children, key)].node;
+                        is_inner = true;
                     }
                 }
             }

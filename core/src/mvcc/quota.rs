@@ -205,7 +205,8 @@ impl Quotas {
         for QuotaUsage { quota, used, reserved } in &mut self.usages {
             let from = KeyRange::From(quota.prefix.clone().into());
             let keys = tree.range(&from).take_while(|live| live.key().starts_with(from.start()));
-            (*used, *reserved) = (keys.map(|live| quota.cost(size_of_key(live))).sum(), 0);
+            *used = keys.map(|live| quota.cost(size_of_key(live))).sum();
+            *reserved = 0;
         }
         for claim in std::mem::take(&mut self.claims) {
             self.set_claim(tree, &claim, true);

@@ -80,7 +80,8 @@ impl Clock {
 
     pub fn observe(&mut self, revision: i64, time_ms: u64) {
         if self.last_ms.saturating_sub(time_ms) > CLOCK_SKEW_MS {
-            (self.step, self.is_unrecorded) = (Some(ClockStep { revision, from_ms: self.last_ms }), true);
+            self.step = Some(ClockStep { revision, from_ms: self.last_ms });
+            self.is_unrecorded = true;
         }
         self.last_ms = time_ms;
     }
@@ -168,7 +169,11 @@ impl Reader {
         let first_after = |time: Option<u64>, mut low: i64, mut high: i64| {
             while low < high {
                 let middle = low.midpoint(high);
-                (low, high) = if time_of(middle)? > time { (low, middle) } else { (middle + 1, high) };
+                if time_of(middle)? > time {
+                    high = middle;
+                } else {
+                    low = middle + 1;
+                }
             }
             Ok::<_, Failure>(low)
         };

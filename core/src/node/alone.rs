@@ -28,7 +28,8 @@ pub fn force_new_cluster(state: Replayed, me: MemberId) -> Option<Rows> {
         rows::remove_alarm(&mut batch, alarm);
     }
     applied.bump_revision(RECOVERY_REVISION_BUMP)?;
-    (applied.index, applied.term) = (LogIndex(applied.index.0 + 1), Term(term.0 + 1));
+    applied.index = LogIndex(applied.index.0 + 1);
+    applied.term = Term(term.0 + 1);
     applied.conf_state = ConfState { voters: vec![me], learners: Vec::new() };
     mark_installed(&mut batch, applied.index);
     applied.write(&mut batch);

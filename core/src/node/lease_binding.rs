@@ -260,9 +260,9 @@ impl Node {
         }
 
         let graces = &mut self.lessor.disconnects.graces;
-        let over: BTreeMap<_, _>;
-        (over, *graces) =
+        let (over, running): (BTreeMap<_, _>, BTreeMap<_, _>) =
             std::mem::take(graces).into_iter().partition(|(_, grace)| grace.elapsed >= BOUND_LEASE_GRACE);
+        *graces = running;
         graces.values_mut().for_each(|grace| grace.elapsed += self.config.tick);
         if over.is_empty() {
             return;

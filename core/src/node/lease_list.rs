@@ -25,7 +25,8 @@ pub struct LeaseList {
 impl LeaseList {
     /// Starts the current list again, because a snapshot replaced the leases.
     pub fn restart(&mut self) {
-        (self.found, self.after) = (Vec::new(), None);
+        self.found = Vec::new();
+        self.after = None;
     }
 
     /// Returns whether any request is waiting, in which case the next slice should be collected immediately.

@@ -96,7 +96,9 @@ impl Membership {
     pub fn term_started(&mut self, term: Term) {
         for local in self.local.values_mut() {
             if local.sent_in.is_some_and(|sent_in| sent_in < term) {
-                (local.sent_in, local.copies, local.again) = (None, false, false);
+                local.sent_in = None;
+                local.copies = false;
+                local.again = false;
             }
         }
     }
@@ -120,7 +122,8 @@ impl Membership {
     /// Marks the commands sent in this term for resending, in case some did not arrive. The leader drops duplicates.
     pub fn send_again(&mut self, term: Term) {
         for local in self.local.values_mut().filter(|local| local.sent_in == Some(term)) {
-            (local.again, local.copies) = (true, true);
+            local.again = true;
+            local.copies = true;
         }
     }
 

@@ -139,8 +139,10 @@ impl Node {
             || (term, leader, committed, applied, sole_leader)
                 != (status.term, status.leader, status.committed, status.applied, status.sole_leader);
         if changed {
-            (status.term, status.leader) = (term, leader);
-            (status.committed, status.applied) = (committed, applied);
+            status.term = term;
+            status.leader = leader;
+            status.committed = committed;
+            status.applied = applied;
             status.sole_leader = sole_leader;
             status.corrupt = self.corruption.detected;
             status.state_hash = (applied, self.machine.applied().chain_hash);

@@ -118,7 +118,8 @@ impl Upkeep {
             || now.since(self.flushed_at) >= config.time_between_flushes;
         if due && !self.flush_running && self.handed_out > self.flushed {
             self.flush_running = true;
-            (self.logged_bytes, self.row_bytes) = (0, 0);
+            self.logged_bytes = 0;
+            self.row_bytes = 0;
             out.push(Output::Flush);
         }
     }

@@ -431,7 +431,8 @@ impl RaftDriver {
             let must_sync_commit = voters_change || std::mem::take(&mut self.must_log_commit);
             if must_sync_commit && !mutant!("the_commit_of_a_change_is_not_logged") {
                 self.log_hard_state(&mut batch);
-                (records, sync) = (true, true);
+                records = true;
+                sync = true;
             }
             let (now, held) = split_by_durability(ready.take_persisted_messages(), sync);
             send(now, out);
@@ -502,7 +503,8 @@ impl RaftDriver {
         let messages = std::mem::take(&mut write.messages);
         match self.unpersisted.back_mut() {
             Some(last) => {
-                (last.ready_number, last.term) = (write.ready_number, write.term);
+                last.ready_number = write.ready_number;
+                last.term = write.term;
                 last.messages.extend(messages);
             }
             None => {

@@ -121,7 +121,8 @@ fn a_repair_ignores_a_snapshot_that_lacks_acknowledged_entries() {
     let arrives = |driver: &mut RaftDriver, index| {
         let mut snapshot = Snapshot::default();
         let metadata = snapshot.mut_metadata();
-        (metadata.index, metadata.term) = (index, 2);
+        metadata.index = index;
+        metadata.term = 2;
         metadata.mut_conf_state().voters = vec![1, 2, 3];
         let message = Message { snapshot: Some(snapshot.into()), ..message(MessageType::MsgSnapshot) };
         driver.snapshot_arrived(PEER, &message.encode_to_vec())

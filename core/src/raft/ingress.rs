@@ -44,7 +44,8 @@ fn is_consistent(message: &Message) -> bool {
     message.entries.iter().all(|entry| {
         let follows =
             index.checked_add(1) == Some(entry.index) && term <= entry.term && entry.term <= message.term;
-        (index, term) = (entry.index, entry.term);
+        index = entry.index;
+        term = entry.term;
         follows
     })
 }

@@ -87,7 +87,8 @@ impl RaftDriver {
     pub fn offer_snapshot(&mut self, id: u64, point: SnapshotPoint, conf_state: &ConfState) {
         let mut snapshot = Snapshot { data: id.to_le_bytes().to_vec().into(), ..Snapshot::default() };
         let metadata = snapshot.mut_metadata();
-        (metadata.index, metadata.term) = (point.index.0, point.term.0);
+        metadata.index = point.index.0;
+        metadata.term = point.term.0;
         *metadata.mut_conf_state() = to_raft(conf_state);
         self.kept_from = Some(point.index.0);
         self.raw.mut_store().offer(Some(snapshot));
@@ -143,7 +144,10 @@ impl RaftDriver {
         let term = self.raw.raft.term;
         if message.term < term {
             match self.leader() {
-                Some(leader) => (message.term, message.from) = (term, leader.0),
+                Some(leader) => {
+                    message.term = term;
+                    message.from = leader.0;
+                }
                 None => return Ok(Arrival::NoLeader),
             }
         }
@@ -261,8 +265,10 @@ impl RaftDriver {
             && message.reject_hint == message.request_snapshot
             && message.log_term == message.term;
         message.index = message.request_snapshot;
-        (message.reject, message.reject_hint) = (false, 0);
-        (message.log_term, message.request_snapshot) = (0, 0);
+        message.reject = false;
+        message.reject_hint = 0;
+        message.log_term = 0;
+        message.request_snapshot = 0;
         !holds
     }
 }

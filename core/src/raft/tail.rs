@@ -52,7 +52,8 @@ impl LogTail {
     pub fn reset(&mut self, index: u64, term: u64) {
         self.entries.clear();
         self.bytes = 0;
-        (self.start_index, self.start_term) = (index, term);
+        self.start_index = index;
+        self.start_term = term;
     }
 
     /// Sets the snapshot that followers receive from now on, or none.
@@ -75,7 +76,8 @@ impl LogTail {
         while self.entries.front().is_some_and(|entry| entry.index <= index) {
             let gone = self.entries.pop_front().expect("looked at above");
             self.bytes -= gone.data.len();
-            (self.start_index, self.start_term) = (gone.index, gone.term);
+            self.start_index = gone.index;
+            self.start_term = gone.term;
         }
     }
 

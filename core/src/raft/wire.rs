@@ -176,7 +176,8 @@ impl Snapshot {
         let ConfState { voters, learners } = conf_state.unwrap_or_default();
         let mut snapshot = eraftpb::Snapshot { data: self.data, ..eraftpb::Snapshot::default() };
         let metadata = snapshot.mut_metadata();
-        (metadata.index, metadata.term) = (index, term);
+        metadata.index = index;
+        metadata.term = term;
         metadata.set_conf_state((voters, learners).into());
         snapshot
     }
