@@ -13,6 +13,10 @@ use folkmoot_core::limits;
 use rustix::fs::StatVfs;
 use rustix::io::Errno;
 
+const MIB: u64 = 1 << 20;
+/// Number of steps of the log or of an engine that fit into the reserve.
+const STEPS_PER_RESERVE: u64 = 8;
+
 /// Free and total space of a file system, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskSpace {
@@ -44,9 +48,10 @@ impl DiskSpace {
             // Some in-memory file systems report no size. The only sign that they are full is a failed write.
             return Self { free_bytes: u64::MAX, size_bytes: 0 };
         }
-        let [free_bytes, size_bytes] =
-            [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
-        Self { free_bytes, size_bytes }
+        Self {
+            free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+            size_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
+        }
     }
 
     /// Returns how many free bytes the log and the engine need to keep processing deletions and compactions. Below
@@ -61,7 +66,8 @@ impl DiskSpace {
     pub fn step_bytes(path: &Path) -> u64 {
         let known = Self::of(path).ok().filter(|space| space.size_bytes > 0);
         let reserved = known.map_or(limits::DISK_RESERVED_BYTES_MAX, Self::reserved_bytes);
-        ((reserved / 8) >> 20).max(1) << 20
+        let step_mib = reserved / STEPS_PER_RESERVE / MIB;
+        step_mib.max(1) * MIB
     }
 
     /// Returns whether less than [`Self::reserved_bytes`] is free.
@@ -117,31 +123,40 @@ impl BallastFile {
     pub fn follow(&mut self, space: DiskSpace, engine_waits: bool) -> io::Result<bool> {
         let free = space.free_bytes;
         let reserved = space.reserved_bytes();
+        let is_full = engine_waits || free < reserved / 8;
+        let is_filling_up = free < 2 * reserved;
+        let has_recovered = free >= 3 * reserved;
+
         match self.held {
-            BallastSize::Nothing if !engine_waits && free < 2 * reserved && free >= reserved / 8 => {
-                let file = File::create(&self.path)?;
-                match crate::os::allocate(&file, free.min(reserved) / 2) {
-                    // On a file system that cannot reserve space the file stays empty.
-                    Ok(()) | Err(Errno::OPNOTSUPP) => self.held = BallastSize::Whole,
-                    Err(error) => {
-                        std::fs::remove_file(&self.path)?;
-                        return Err(error.into());
-                    }
-                }
-            }
-            BallastSize::Whole if engine_waits || free < reserved / 8 => {
+            BallastSize::Nothing if is_filling_up && !is_full => self.create(free.min(reserved) / 2)?,
+            BallastSize::Whole if is_full => {
                 let file = File::options().write(true).open(&self.path)?;
                 file.set_len(file.metadata()?.len() / 4)?;
                 self.held = BallastSize::Quarter;
                 return Ok(true);
             }
-            BallastSize::Whole | BallastSize::Quarter if free >= 3 * reserved => {
+            BallastSize::Whole | BallastSize::Quarter if has_recovered => {
                 std::fs::remove_file(&self.path)?;
                 self.held = BallastSize::Nothing;
             }
             _ => {}
         }
         Ok(false)
+    }
+
+    fn create(&mut self, bytes: u64) -> io::Result<()> {
+        let file = File::create(&self.path)?;
+        match crate::os::allocate(&file, bytes) {
+            // On a file system that cannot reserve space the file stays empty.
+            Ok(()) | Err(Errno::OPNOTSUPP) => {
+                self.held = BallastSize::Whole;
+                Ok(())
+            }
+            Err(error) => {
+                std::fs::remove_file(&self.path)?;
+                Err(error.into())
+            }
+        }
     }
 }
 

@@ -7,6 +7,11 @@ use std::path::Path;
 
 use crate::error::{IoContext, StorageError};
 
+/// Mode of a file that only its owner can use.
+pub(crate) const FILE_MODE: u32 = 0o600;
+/// Mode of a directory that only its owner can use.
+const DIR_MODE: u32 = 0o700;
+
 /// Makes the entries of a directory durable.
 pub(crate) fn sync_dir(dir: &Path) -> Result<(), StorageError> {
     File::open(dir).and_then(|dir| dir.sync_all()).context("sync a directory", dir)
@@ -30,11 +35,13 @@ pub(crate) fn create_dir(dir: &Path) -> Result<(), StorageError> {
     if dir.is_dir() {
         return Ok(());
     }
+
     let above = parent(dir);
     if above != dir && !above.exists() {
         create_dir(above)?;
     }
-    DirBuilder::new().mode(0o700).create(dir).context("create a directory", dir)?;
+
+    DirBuilder::new().mode(DIR_MODE).create(dir).context("create a directory", dir)?;
     sync_parent(dir)
 }
 
@@ -49,7 +56,8 @@ pub(crate) fn replace(path: &Path, temp: &Path, bytes: &[u8]) -> Result<(), Stor
 /// Writes a file that only its owner can read. Its content is durable afterwards, its directory entry is not.
 pub(crate) fn write(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
     let write = || {
-        let mut file = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(path)?;
+        let mut file =
+            OpenOptions::new().create(true).truncate(true).write(true).mode(FILE_MODE).open(path)?;
         file.write_all(bytes)?;
         file.sync_all()
     };
@@ -63,6 +71,7 @@ pub(crate) fn remove(path: &Path) -> Result<(), StorageError> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(StorageError::io("look at a file", path, error)),
     };
+
     let removed = if is_dir { fs::remove_dir_all(path) } else { fs::remove_file(path) };
     removed.context("remove", path)
 }
@@ -76,6 +85,7 @@ pub(crate) fn give_to_owner_of(dir: &Path, path: &Path) -> Result<(), StorageErr
         }
         if found.uid() == 0 { lchown(path, Some(owner.uid()), Some(owner.gid())) } else { Ok(()) }
     }
+
     let owner = fs::metadata(dir).context("look at a file", dir)?;
     if owner.uid() == 0 || !rustix::process::geteuid().is_root() {
         return Ok(());

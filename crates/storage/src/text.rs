@@ -16,6 +16,7 @@ pub(crate) fn encode(title: &str, fields: &[(&str, String)]) -> Vec<u8> {
     for (name, value) in fields {
         text.push_str(&format!("{name} {value}\n"));
     }
+
     let crc = crc32c::crc32c(text.as_bytes());
     format!("{text}{CHECKSUM} {crc:08x}\n").into_bytes()
 }
@@ -62,6 +63,7 @@ impl<'a> Fields<'a> {
         if stored != format!("{:08x}", crc32c::crc32c(content.as_bytes())) {
             return Err(self.damaged("checksum does not match"));
         }
+
         if self.lines.next().is_some() {
             return Err(self.damaged("unexpected data after the checksum"));
         }

@@ -2,14 +2,21 @@
 
 use crate::os::set_thread_nice;
 
+const NICE_BOOSTED: i32 = -10;
+const NICE_LONG_WORK: i32 = 5;
+const NICE_BACKGROUND: i32 = 10;
+
 /// Calls `task` once for each number below `count`, on one thread per processor, but on at most eight. The calling
 /// thread is one of them.
 #[cfg(feature = "rocksdb")]
 pub(crate) fn run_in_parallel(count: usize, task: &(dyn Fn(usize) + Sync)) {
     const THREADS_MAX: usize = 8;
-    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX).min(count);
+
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = processors.min(THREADS_MAX).min(count);
     let numbers = parking_lot::Mutex::new(0..count);
     let work = || std::iter::from_fn(|| numbers.lock().next()).for_each(task);
+
     std::thread::scope(|scope| {
         for _ in 1..threads {
             // If a thread cannot start, the others take its tasks.
@@ -25,20 +32,20 @@ pub(crate) fn run_in_parallel(count: usize, task: &(dyn Fn(usize) + Sync)) {
 /// Needs `CAP_SYS_NICE` or a resource limit that allows it. Returns `false` if it was not permitted and nothing
 /// changed.
 pub fn boost_current_thread() -> bool {
-    set_thread_nice(-10)
+    set_thread_nice(NICE_BOOSTED)
 }
 
 /// Lowers the calling thread's CPU weight to about a third of normal. This is meant for long-running work that competes
 /// with calls taking only a few microseconds.
 pub fn lower_thread_priority() {
     // Lowering the priority is always permitted. Should it fail anyway, the thread just keeps its current priority.
-    set_thread_nice(5);
+    set_thread_nice(NICE_LONG_WORK);
 }
 
 /// Gives the calling thread a low priority: for background work that no request waits for.
 pub fn lower_current_thread() {
     // Lowering the priority is always permitted. Should it fail anyway, the thread just keeps its current priority.
-    set_thread_nice(10);
+    set_thread_nice(NICE_BACKGROUND);
 }
 
 #[cfg(test)]

@@ -38,19 +38,24 @@ pub fn memory_bytes() -> Option<u64> {
 fn memory_bytes_below(root: &Path) -> Option<u64> {
     let text = fs::read_to_string(root.join("proc/meminfo")).ok()?;
     let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let machine = total.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.saturating_mul(1024);
+    let machine_kib: u64 = total.trim().strip_suffix(" kB")?.parse().ok()?;
+    let machine_bytes = machine_kib.saturating_mul(1024);
+
     let groups = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
-    let limits = groups.lines().filter_map(|line| {
-        let mut fields = line.splitn(3, ':').skip(1);
-        let controllers = fields.next()?;
-        let group = fields.next()?;
-        match controllers {
-            "" => smallest_limit(&root.join("sys/fs/cgroup"), group, "memory.max"),
-            "memory" => smallest_limit(&root.join("sys/fs/cgroup/memory"), group, "memory.limit_in_bytes"),
-            _ => None,
-        }
-    });
-    Some(limits.fold(machine, u64::min))
+    let limits = groups.lines().filter_map(|line| limit_of_group(root, line));
+    Some(limits.fold(machine_bytes, u64::min))
+}
+
+/// Returns the memory limit for a line of `/proc/self/cgroup`: `id:controllers:group`. Version 2 names no controllers.
+fn limit_of_group(root: &Path, line: &str) -> Option<u64> {
+    let mut fields = line.splitn(3, ':').skip(1);
+    let controllers = fields.next()?;
+    let group = fields.next()?;
+    match controllers {
+        "" => smallest_limit(&root.join("sys/fs/cgroup"), group, "memory.max"),
+        "memory" => smallest_limit(&root.join("sys/fs/cgroup/memory"), group, "memory.limit_in_bytes"),
+        _ => None,
+    }
 }
 
 /// Returns the lowest limit set on a cgroup or any of its ancestors. Missing directories are skipped, because a
