@@ -25,6 +25,7 @@ mod restore;
 mod tests;
 mod write;
 
+use bytes::BufMut as _;
 use folkmoot_core::apply::meta::Applied;
 use folkmoot_core::env::{Engine, EngineError, Family, MemoryEngine, ScanStep, WriteBatch};
 use folkmoot_core::error::Fatal;
@@ -46,6 +47,12 @@ const ALIGNMENT_BYTES: usize = 512;
 const BLOCK_HEADER_BYTES: usize = 28;
 const TRAILER_BYTES: usize = 60;
 const DIGEST_BYTES: usize = 32;
+const CRC_BYTES: usize = 4;
+/// Size of the magic of a block and of the trailer.
+const MAGIC_BYTES: usize = 4;
+/// Size of a field that is always zero.
+const RESERVED_BYTES: usize = 4;
+const HEADER_CRC_OFFSET: usize = HEADER_BYTES - CRC_BYTES;
 /// The writer starts a new block once the current one exceeds this size.
 const BLOCK_BYTES_TARGET: usize = 64 << 10;
 /// Maximum block payload in bytes. This is far larger than any single row.
@@ -53,8 +60,8 @@ const BLOCK_BYTES_MAX: u32 = 256 << 20;
 
 /// The first bytes of an archive.
 pub const HEADER_MAGIC: [u8; 8] = *b"FOLKARC\n";
-const BLOCK_MAGIC: [u8; 4] = *b"BLK\n";
-const TRAILER_MAGIC: [u8; 4] = *b"END\n";
+const BLOCK_MAGIC: [u8; MAGIC_BYTES] = *b"BLK\n";
+const TRAILER_MAGIC: [u8; MAGIC_BYTES] = *b"END\n";
 
 /// Header of an archive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -121,10 +128,12 @@ pub trait RowSource {
 
     /// Returns the applied revision if there are rows above it, because a large log entry is only partly written.
     fn early_after(&self) -> Result<Option<i64>, Fatal> {
-        match folkmoot_core::mvcc::early_revision(&self.meta()?)? {
-            0 => Ok(None),
-            early => Ok(Some(self.applied()?.revision).filter(|revision| *revision < early)),
+        let early = folkmoot_core::mvcc::early_revision(&self.meta()?)?;
+        if early == 0 {
+            return Ok(None);
         }
+        let applied = self.applied()?.revision;
+        Ok((applied < early).then_some(applied))
     }
 
     /// Returns the position of the last log entry that the rows include.
@@ -147,24 +156,33 @@ impl RowSource for MemoryEngine {
 
 fn encode_header(header: &ArchiveHeader) -> [u8; HEADER_BYTES] {
     let mut bytes = [0; HEADER_BYTES];
-    bytes[..8].copy_from_slice(&HEADER_MAGIC);
-    bytes[8..12].copy_from_slice(&ARCHIVE_FORMAT.to_le_bytes());
-    let words = [
-        header.cluster_id.0,
-        header.member_id.0,
-        header.revision.cast_unsigned(),
-        header.applied.index.0,
-        header.applied.term.0,
-    ];
-    for (at, word) in words.iter().enumerate() {
-        bytes[16 + at * 8..24 + at * 8].copy_from_slice(&word.to_le_bytes());
-    }
-    let crc = crc32c::crc32c(&bytes[..HEADER_BYTES - 4]);
-    bytes[HEADER_BYTES - 4..].copy_from_slice(&crc.to_le_bytes());
+    let mut fields = &mut bytes[..];
+    fields.put_slice(&HEADER_MAGIC);
+    fields.put_u32_le(ARCHIVE_FORMAT);
+    fields.put_bytes(0, RESERVED_BYTES);
+    fields.put_u64_le(header.cluster_id.0);
+    fields.put_u64_le(header.member_id.0);
+    fields.put_i64_le(header.revision);
+    fields.put_u64_le(header.applied.index.0);
+    fields.put_u64_le(header.applied.term.0);
+
+    let crc = header_crc(&bytes);
+    bytes[HEADER_CRC_OFFSET..].copy_from_slice(&crc.to_le_bytes());
     bytes
 }
 
 /// Returns the checksum at the end of an encoded header. It seeds all other checksums of the archive.
 fn header_crc(header: &[u8; HEADER_BYTES]) -> u32 {
-    crc32c::crc32c(&header[..HEADER_BYTES - 4])
+    crc32c::crc32c(&header[..HEADER_CRC_OFFSET])
+}
+
+/// Returns the checksum of a block. `fields` is its header up to the checksum.
+fn block_crc(seed: u32, fields: &[u8], payload: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c_append(seed, fields), payload)
+}
+
+/// Returns the number of zeros that follow a trailer that ends at `offset`.
+fn padding_bytes(offset: u64) -> usize {
+    let over = usize::try_from(offset % ALIGNMENT_BYTES as u64).expect("below 512");
+    (ALIGNMENT_BYTES - over) % ALIGNMENT_BYTES
 }

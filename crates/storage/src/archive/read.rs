@@ -2,6 +2,7 @@
 
 use std::io::{self, Read};
 
+use bytes::Buf as _;
 use folkmoot_core::env::Family;
 use folkmoot_core::types::{ClusterId, LogIndex, MemberId, Term};
 use folkmoot_core::wal::LogPoint;
@@ -9,7 +10,8 @@ use sha2::{Digest, Sha256};
 
 use super::{
     ALIGNMENT_BYTES, ARCHIVE_FORMAT, ArchiveHeader, ArchiveSummary, BLOCK_BYTES_MAX, BLOCK_HEADER_BYTES,
-    BLOCK_MAGIC, DIGEST_BYTES, HEADER_BYTES, HEADER_MAGIC, TRAILER_BYTES, TRAILER_MAGIC, header_crc,
+    BLOCK_MAGIC, CRC_BYTES, DIGEST_BYTES, HEADER_BYTES, HEADER_MAGIC, MAGIC_BYTES, RESERVED_BYTES,
+    TRAILER_BYTES, TRAILER_MAGIC, block_crc, header_crc, padding_bytes,
 };
 use crate::error::StorageError;
 
@@ -91,12 +93,34 @@ fn split_row(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     Some((key, value, rest))
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
+/// Splits a header or the trailer into the bytes that its checksum covers, and that checksum.
+fn split_crc(bytes: &[u8]) -> (&[u8], u32) {
+    let (checked, mut crc) = bytes.split_at(bytes.len() - CRC_BYTES);
+    (checked, crc.get_u32_le())
 }
 
-fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
+fn decode_header(bytes: &[u8; HEADER_BYTES]) -> Result<ArchiveHeader, StorageError> {
+    let (checked, crc) = split_crc(bytes);
+    let Some(mut fields) = checked.strip_prefix(&HEADER_MAGIC) else {
+        return Err(damaged("not a folkmoot backup, and no snapshot of etcd", 0));
+    };
+    // Future formats must keep the format number and the checksum at these offsets, so this check works for any
+    // version.
+    if crc != header_crc(bytes) {
+        return Err(damaged("header is damaged", 0));
+    }
+    let format = fields.get_u32_le();
+    if format != ARCHIVE_FORMAT {
+        return Err(StorageError::ArchiveFormat { format, newest: ARCHIVE_FORMAT });
+    }
+
+    fields.advance(RESERVED_BYTES);
+    Ok(ArchiveHeader {
+        cluster_id: ClusterId(fields.get_u64_le()),
+        member_id: MemberId(fields.get_u64_le()),
+        revision: fields.get_i64_le(),
+        applied: LogPoint { index: LogIndex(fields.get_u64_le()), term: Term(fields.get_u64_le()) },
+    })
 }
 
 impl<R: Read> ArchiveReader<R> {
@@ -112,34 +136,18 @@ impl<R: Read> ArchiveReader<R> {
             family_rows: [0; Family::ALL.len()],
             last: None,
         };
+
         let mut header = [0; HEADER_BYTES];
         archive.read_exact(&mut header)?;
-        if header[..8] != HEADER_MAGIC {
-            return Err(damaged("not a folkmoot backup, and no snapshot of etcd", 0));
-        }
-        // Future formats must keep the format number and the checksum at these offsets, so this check works for any
-        // version.
-        if u32_at(&header, HEADER_BYTES - 4) != header_crc(&header) {
-            return Err(damaged("header is damaged", 0));
-        }
-        let format = u32_at(&header, 8);
-        if format != ARCHIVE_FORMAT {
-            return Err(StorageError::ArchiveFormat { format, newest: ARCHIVE_FORMAT });
-        }
+        archive.header = decode_header(&header)?;
         archive.seed = header_crc(&header);
-        archive.header = ArchiveHeader {
-            cluster_id: ClusterId(u64_at(&header, 16)),
-            member_id: MemberId(u64_at(&header, 24)),
-            revision: u64_at(&header, 32).cast_signed(),
-            applied: LogPoint { index: LogIndex(u64_at(&header, 40)), term: Term(u64_at(&header, 48)) },
-        };
         Ok(archive)
     }
 
     /// Returns the next block, or the summary after the last one.
     pub fn next_block(&mut self) -> Result<Part, StorageError> {
         let start = self.offset;
-        let mut magic = [0; 4];
+        let mut magic = [0; MAGIC_BYTES];
         self.read_exact(&mut magic)?;
         if magic == TRAILER_MAGIC {
             return self.finish(start).map(Part::End);
@@ -147,25 +155,31 @@ impl<R: Read> ArchiveReader<R> {
         if magic != BLOCK_MAGIC {
             return Err(damaged("block is damaged", start));
         }
+
         let mut header = [0; BLOCK_HEADER_BYTES];
-        header[..4].copy_from_slice(&magic);
-        self.read_exact(&mut header[4..])?;
-        let length = u32_at(&header, 20);
+        header[..MAGIC_BYTES].copy_from_slice(&magic);
+        self.read_exact(&mut header[MAGIC_BYTES..])?;
+        let (checked, crc) = split_crc(&header);
+        let mut fields = &checked[MAGIC_BYTES..];
+        let [family, ..] = fields.get_u32_le().to_le_bytes();
+        let number = fields.get_u64_le();
+        let rows = fields.get_u32_le();
+        let length = fields.get_u32_le();
+
         if length > BLOCK_BYTES_MAX {
             return Err(damaged("block is too long", start));
         }
         let payload = self.read_payload(length)?;
-        let (checked, stored) = header.split_at(BLOCK_HEADER_BYTES - 4);
-        let crc = crc32c::crc32c_append(crc32c::crc32c_append(self.seed, checked), &payload);
-        if u32_at(stored, 0) != crc {
+        if crc != block_crc(self.seed, checked, &payload) {
             return Err(damaged("block is damaged", start));
         }
-        if u64_at(&header, 8) != self.blocks {
+
+        if number != self.blocks {
             return Err(damaged("blocks are out of order", start));
         }
         self.blocks += 1;
-        let family = Family::from_number(header[4]).ok_or_else(|| damaged("unknown row family", start))?;
-        Ok(Part::Block(Block { family, rows: u32_at(&header, 16), payload }))
+        let family = Family::from_number(family).ok_or_else(|| damaged("unknown row family", start))?;
+        Ok(Part::Block(Block { family, rows, payload }))
     }
 
     /// Checks that a block contains whole rows in ascending order, and counts them.
@@ -177,40 +191,52 @@ impl<R: Read> ArchiveReader<R> {
             if last.is_some_and(|last| last >= (block.family, key)) {
                 return Err(damaged("rows are out of order", self.offset));
             }
+
             let (family, last_key) = self.last.get_or_insert_with(|| (block.family, Vec::new()));
             *family = block.family;
             last_key.clear();
             last_key.extend_from_slice(key);
             count += 1;
         }
+
         if count != block.rows {
             return Err(damaged("row count does not match the block header", self.offset));
         }
+
         self.family_rows[usize::from(block.family.number())] += u64::from(count);
         Ok(())
     }
 
-    fn finish(&mut self, start: u64) -> Result<ArchiveSummary, StorageError> {
+    /// Checks the trailer that begins at the offset `start`. Its magic has been read.
+    fn check_trailer(&mut self, start: u64) -> Result<(), StorageError> {
         let mut trailer = [0; TRAILER_BYTES];
-        trailer[..4].copy_from_slice(&TRAILER_MAGIC);
-        self.read_exact(&mut trailer[4..])?;
-        let (checked, stored) = trailer.split_at(TRAILER_BYTES - 4);
-        if u32_at(stored, 0) != crc32c::crc32c_append(self.seed, checked) {
+        trailer[..MAGIC_BYTES].copy_from_slice(&TRAILER_MAGIC);
+        self.read_exact(&mut trailer[MAGIC_BYTES..])?;
+        let (checked, crc) = split_crc(&trailer);
+        if crc != crc32c::crc32c_append(self.seed, checked) {
             return Err(damaged("trailer is damaged", start));
         }
-        let rows_at = |family: usize| u64_at(&trailer, 16 + family * 8);
-        if u64_at(&trailer, 8) != self.blocks
-            || (0..Family::ALL.len()).any(|family| rows_at(family) != self.family_rows[family])
-        {
+
+        let mut fields = &checked[MAGIC_BYTES + RESERVED_BYTES..];
+        let blocks = fields.get_u64_le();
+        let family_rows = Family::ALL.map(|_| fields.get_u64_le());
+        if blocks != self.blocks || family_rows != self.family_rows {
             return Err(damaged("blocks or rows are missing", start));
         }
-        let over = usize::try_from(self.offset % ALIGNMENT_BYTES as u64).expect("below 512");
+        Ok(())
+    }
+
+    /// Reads the rest of the archive: the trailer at the offset `start`, the padding and the digest.
+    fn finish(&mut self, start: u64) -> Result<ArchiveSummary, StorageError> {
+        self.check_trailer(start)?;
+
         let mut padding = [0; ALIGNMENT_BYTES];
-        let padding = &mut padding[..(ALIGNMENT_BYTES - over) % ALIGNMENT_BYTES];
+        let padding = &mut padding[..padding_bytes(self.offset)];
         self.read_exact(padding)?;
         if padding.iter().any(|byte| *byte != 0) {
             return Err(damaged("padding is damaged", start));
         }
+
         let bytes = self.offset;
         let sha256: [u8; DIGEST_BYTES] = self.digest.clone().finalize().into();
         let mut rest = Vec::new();
@@ -223,9 +249,8 @@ impl<R: Read> ArchiveReader<R> {
             digest if digest == sha256 => true,
             _ => return Err(damaged("SHA-256 digest does not match", bytes)),
         };
-        let header = self.header;
-        let family_rows = self.family_rows;
-        Ok(ArchiveSummary { header, bytes, family_rows, sha256, has_digest })
+
+        Ok(ArchiveSummary { header: self.header, bytes, family_rows: self.family_rows, sha256, has_digest })
     }
 
     fn read_exact(&mut self, bytes: &mut [u8]) -> Result<(), StorageError> {
@@ -243,6 +268,7 @@ impl<R: Read> ArchiveReader<R> {
         if payload.len() as u64 != u64::from(length) {
             return Err(damaged("file ends early", self.offset));
         }
+
         self.digest.update(&payload);
         self.offset += u64::from(length);
         Ok(payload)

@@ -57,6 +57,7 @@ pub fn restore(
     rewrite: &mut Rewrite<'_>,
 ) -> Result<ArchiveSummary, StorageError> {
     DataDir::check_vacant(target)?;
+
     let mut open = || {
         let file = archive
             .rewind()
@@ -65,14 +66,15 @@ pub fn restore(
         Ok::<_, StorageError>(BufReader::with_capacity(READ_BYTES, file))
     };
     let summary = verify_archive(open()?)?;
+
     let RestoreOptions { identity, engine, wal_dir } = options;
-    store::create(target, CreateOptions { identity, origin: Origin::Backup, wal_dir }, engine, |engine| {
-        match load(open()?, engine, rewrite)? == summary {
-            true => Ok(()),
-            false => {
-                Err(StorageError::Archive { reason: "file changed while it was read".into(), offset: 0 })
-            }
+    let create_options = CreateOptions { identity, origin: Origin::Backup, wal_dir };
+    store::create(target, create_options, engine, |engine| {
+        let loaded = load(open()?, engine, rewrite)?;
+        if loaded != summary {
+            return Err(StorageError::Archive { reason: "file changed while it was read".into(), offset: 0 });
         }
+        Ok(())
     })?;
     Ok(summary)
 }
@@ -97,6 +99,7 @@ fn load(
     let write = |batch: &mut WriteBatch| {
         engine.write(&std::mem::take(batch)).map_err(|error| write_error(engine.path(), error))
     };
+
     let mut batch = WriteBatch::new();
     let mut archive = ArchiveReader::open(archive)?;
     let summary = loop {
@@ -111,6 +114,7 @@ fn load(
             Part::End(summary) => break summary,
         }
     };
+
     rewrite(RestoreRow::End, &mut batch).map_err(StorageError::Rewrite)?;
     write(&mut batch)?;
     Ok(summary)

@@ -3,15 +3,20 @@
 use std::io::{self, Write};
 use std::path::Path;
 
+use bytes::BufMut as _;
 use folkmoot_core::env::{Family, ScanStep};
 use folkmoot_core::mvcc::is_early_row;
 use sha2::{Digest, Sha256};
 
 use super::{
     ALIGNMENT_BYTES, ArchiveHeader, ArchiveSummary, BLOCK_BYTES_MAX, BLOCK_BYTES_TARGET, BLOCK_HEADER_BYTES,
-    BLOCK_MAGIC, RowSource, TRAILER_MAGIC, encode_header, header_crc,
+    BLOCK_MAGIC, RESERVED_BYTES, RowSource, TRAILER_MAGIC, block_crc, encode_header, header_crc,
+    padding_bytes,
 };
 use crate::error::StorageError;
+
+/// Keys and values are shorter than this, so that every block stays within [`BLOCK_BYTES_MAX`].
+const ROW_PART_BYTES_LIMIT: u32 = BLOCK_BYTES_MAX / 4;
 
 /// Writes `rows` to `out`, except those of a log entry that is only partly written. Does not append the digest; see
 /// [`ArchiveSummary::sha256`].
@@ -20,8 +25,8 @@ pub fn write_archive(
     out: &mut impl Write,
     header: &ArchiveHeader,
 ) -> Result<ArchiveSummary, StorageError> {
-    let unreadable = |reason| StorageError::Engine { path: Path::new("db").to_owned(), reason };
     let early_after = rows.early_after().map_err(|fatal| unreadable(fatal.to_string()))?;
+
     let encoded = encode_header(header);
     let mut writer = Writer {
         out,
@@ -33,29 +38,12 @@ pub fn write_archive(
         blocks: 0,
     };
     writer.write(&encoded).map_err(write_error)?;
+
     let mut family_rows = [0; Family::ALL.len()];
     for family in Family::ALL {
-        let count = &mut family_rows[usize::from(family.number())];
-        let mut failed = None;
-        let mut visit = |key: &[u8], value: &[u8]| {
-            if early_after.is_some_and(|revision| is_early_row(family, key, value, revision)) {
-                return ScanStep::Next;
-            }
-            *count += 1;
-            match writer.push(family, key, value) {
-                Ok(()) => ScanStep::Next,
-                Err(error) => {
-                    failed = Some(error);
-                    ScanStep::Stop
-                }
-            }
-        };
-        rows.visit_rows(family, &mut visit).map_err(|error| unreadable(error.to_string()))?;
-        if let Some(error) = failed {
-            return Err(write_error(error));
-        }
-        writer.close_block(family).map_err(write_error)?;
+        family_rows[usize::from(family.number())] = writer.write_family(rows, family, early_after)?;
     }
+
     writer.finish(&family_rows).map_err(write_error)?;
     Ok(ArchiveSummary {
         header: *header,
@@ -69,6 +57,10 @@ pub fn write_archive(
 /// Writes an archive with a blank header.
 pub(crate) fn write_rows(rows: &dyn RowSource, out: &mut impl Write) -> Result<(), StorageError> {
     write_archive(rows, out, &ArchiveHeader::blank()).map(drop)
+}
+
+fn unreadable(reason: String) -> StorageError {
+    StorageError::Engine { path: Path::new("db").to_owned(), reason }
 }
 
 fn write_error(error: io::Error) -> StorageError {
@@ -93,20 +85,51 @@ impl<W: Write> Writer<'_, W> {
         self.out.write_all(bytes)
     }
 
+    /// Writes the blocks of a family, and returns their number of rows. `early_after` is [`RowSource::early_after`].
+    fn write_family(
+        &mut self,
+        rows: &dyn RowSource,
+        family: Family,
+        early_after: Option<i64>,
+    ) -> Result<u64, StorageError> {
+        let mut count = 0;
+        let mut failed = None;
+        let mut visit = |key: &[u8], value: &[u8]| {
+            if early_after.is_some_and(|revision| is_early_row(family, key, value, revision)) {
+                return ScanStep::Next;
+            }
+            count += 1;
+            match self.push(family, key, value) {
+                Ok(()) => ScanStep::Next,
+                Err(error) => {
+                    failed = Some(error);
+                    ScanStep::Stop
+                }
+            }
+        };
+        rows.visit_rows(family, &mut visit).map_err(|error| unreadable(error.to_string()))?;
+        if let Some(error) = failed {
+            return Err(write_error(error));
+        }
+
+        self.close_block(family).map_err(write_error)?;
+        Ok(count)
+    }
+
     fn push(&mut self, family: Family, key: &[u8], value: &[u8]) -> io::Result<()> {
-        let length = |bytes: &[u8]| {
-            u32::try_from(bytes.len())
-                .ok()
-                .filter(|length| *length < BLOCK_BYTES_MAX / 4)
-                .ok_or_else(|| io::Error::other("row is too large for an archive"))
+        let length = |bytes: &[u8]| match u32::try_from(bytes.len()) {
+            Ok(length) if length < ROW_PART_BYTES_LIMIT => Ok(length),
+            _ => Err(io::Error::other("row is too large for an archive")),
         };
         let key_bytes = length(key)?;
         let value_bytes = length(value)?;
+
         self.block.extend_from_slice(&key_bytes.to_le_bytes());
         self.block.extend_from_slice(&value_bytes.to_le_bytes());
         self.block.extend_from_slice(key);
         self.block.extend_from_slice(value);
         self.block_rows += 1;
+
         if self.block.len() >= BLOCK_BYTES_TARGET { self.close_block(family) } else { Ok(()) }
     }
 
@@ -114,18 +137,21 @@ impl<W: Write> Writer<'_, W> {
         if self.block.is_empty() {
             return Ok(());
         }
+
         let payload = std::mem::take(&mut self.block);
         let length = u32::try_from(payload.len()).expect("rows and blocks are bounded");
         let mut header = Vec::with_capacity(BLOCK_HEADER_BYTES);
-        header.extend_from_slice(&BLOCK_MAGIC);
-        header.extend_from_slice(&[family.number(), 0, 0, 0]);
-        header.extend_from_slice(&self.blocks.to_le_bytes());
-        header.extend_from_slice(&self.block_rows.to_le_bytes());
-        header.extend_from_slice(&length.to_le_bytes());
-        let crc = crc32c::crc32c_append(crc32c::crc32c_append(self.seed, &header), &payload);
-        header.extend_from_slice(&crc.to_le_bytes());
+        header.put_slice(&BLOCK_MAGIC);
+        header.put_slice(&[family.number(), 0, 0, 0]);
+        header.put_u64_le(self.blocks);
+        header.put_u32_le(self.block_rows);
+        header.put_u32_le(length);
+        let crc = block_crc(self.seed, &header, &payload);
+        header.put_u32_le(crc);
+
         self.write(&header)?;
         self.write(&payload)?;
+
         self.block = payload;
         self.block.clear();
         self.block_rows = 0;
@@ -135,16 +161,17 @@ impl<W: Write> Writer<'_, W> {
 
     fn finish(&mut self, family_rows: &[u64]) -> io::Result<()> {
         let mut trailer = TRAILER_MAGIC.to_vec();
-        trailer.extend_from_slice(&[0; 4]);
-        trailer.extend_from_slice(&self.blocks.to_le_bytes());
+        trailer.put_bytes(0, RESERVED_BYTES);
+        trailer.put_u64_le(self.blocks);
         for rows in family_rows {
-            trailer.extend_from_slice(&rows.to_le_bytes());
+            trailer.put_u64_le(*rows);
         }
         let crc = crc32c::crc32c_append(self.seed, &trailer);
-        trailer.extend_from_slice(&crc.to_le_bytes());
+        trailer.put_u32_le(crc);
         self.write(&trailer)?;
-        let over = usize::try_from(self.bytes % ALIGNMENT_BYTES as u64).expect("below 512");
-        self.write(&[0; ALIGNMENT_BYTES][over..][..(ALIGNMENT_BYTES - over) % ALIGNMENT_BYTES])?;
+
+        let zeros = [0; ALIGNMENT_BYTES];
+        self.write(&zeros[..padding_bytes(self.bytes)])?;
         self.out.flush()
     }
 }
