@@ -31,6 +31,18 @@ const PAGE_BYTES: usize = 4096;
 /// A leaf of one page would be half empty with values of 2 KiB, and etcd's quota counts the file.
 const LEAF_BYTES: usize = 8 * PAGE_BYTES;
 
+/// The smallest and the largest page size of a file that is read.
+const PAGE_BYTES_MIN: u64 = 512;
+const PAGE_BYTES_MAX: u64 = 1 << 20;
+/// Number of meta pages, which are the first pages of the file.
+const META_PAGES: u64 = 2;
+/// Size of a meta page's fields, including the checksum at their end.
+const META_BYTES: usize = 64;
+/// Page of the free list in a file that has none.
+const NO_FREE_LIST: u64 = u64::MAX;
+const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+const FNV_PRIME: u64 = 0x100_0000_01b3;
+
 type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), StorageError> + 'a;
 
 struct Meta {
@@ -40,10 +52,39 @@ struct Meta {
     transaction: u64,
 }
 
+struct PageHeader {
+    id: u64,
+    kind: u16,
+    elements: u16,
+    further_pages: u32,
+}
+
+impl PageHeader {
+    /// Reads the start of `page`, which must have at least [`UNIT`] bytes.
+    fn read(mut page: &[u8]) -> Self {
+        Self {
+            id: page.get_u64_le(),
+            kind: page.get_u16_le(),
+            elements: page.get_u16_le(),
+            further_pages: page.get_u32_le(),
+        }
+    }
+
+    fn write(&self, mut page: &mut [u8]) {
+        page.put_u64_le(self.id);
+        page.put_u16_le(self.kind);
+        page.put_u16_le(self.elements);
+        page.put_u32_le(self.further_pages);
+    }
+}
+
+/// Returns the value of a bucket with this root page, and the sequence 0.
+fn bucket_value(root: u64) -> [u8; UNIT] {
+    u128::from(root).to_le_bytes()
+}
+
 fn fnv(bytes: &[u8]) -> u64 {
-    bytes
-        .iter()
-        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
+    bytes.iter().fold(FNV_OFFSET_BASIS, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(FNV_PRIME))
 }
 
 fn read_at(file: &mut (impl Read + Seek), offset: u64, buffer: &mut [u8]) -> io::Result<()> {
@@ -52,9 +93,11 @@ fn read_at(file: &mut (impl Read + Seek), offset: u64, buffer: &mut [u8]) -> io:
 }
 
 /// The page size is that of the writing system, and the first meta page may be damaged. So this tries all sizes.
-fn meta_candidates(file: &mut (impl Read + Seek)) -> impl Iterator<Item = (u64, [u8; 64])> {
-    [0].into_iter().chain((9..=20).map(|power| 1 << power)).filter_map(|offset| {
-        let mut bytes = [0; 64];
+fn meta_candidates(file: &mut (impl Read + Seek)) -> impl Iterator<Item = (u64, [u8; META_BYTES])> {
+    let page_sizes = (PAGE_BYTES_MIN.ilog2()..=PAGE_BYTES_MAX.ilog2()).map(|power| 1 << power);
+    let offsets = std::iter::once(0).chain(page_sizes);
+    offsets.filter_map(|offset| {
+        let mut bytes = [0; META_BYTES];
         read_at(file, offset + UNIT as u64, &mut bytes).ok()?;
         bytes.starts_with(&MAGIC.to_le_bytes()).then_some((offset, bytes))
     })
@@ -65,17 +108,22 @@ pub fn is_database(mut file: impl Read + Seek) -> bool {
     meta_candidates(&mut file).next().is_some()
 }
 
-fn decode_meta((offset, bytes): (u64, [u8; 64])) -> Option<Meta> {
-    let mut rest = &bytes[4..];
-    let [version, page_bytes, _] = [(); 3].map(|()| u64::from(rest.get_u32_le()));
-    let [root, _, _, page_count, transaction, checksum] = [(); 6].map(|()| rest.get_u64_le());
-    let is_placed = page_bytes >= 512 && (offset == 0 || offset == page_bytes);
-    (version == u64::from(VERSION) && is_placed && checksum == fnv(&bytes[..56])).then_some(Meta {
-        page_bytes,
-        root,
-        page_count,
-        transaction,
-    })
+fn decode_meta((offset, bytes): (u64, [u8; META_BYTES])) -> Option<Meta> {
+    let (checked, mut checksum) = bytes.split_at(META_BYTES - size_of::<u64>());
+    let mut fields = checked;
+    let _magic = fields.get_u32_le();
+    let version = fields.get_u32_le();
+    let page_bytes = u64::from(fields.get_u32_le());
+    let _flags = fields.get_u32_le();
+    let root = fields.get_u64_le();
+    let _sequence = fields.get_u64_le();
+    let _free_list = fields.get_u64_le();
+    let page_count = fields.get_u64_le();
+    let transaction = fields.get_u64_le();
+
+    let is_placed = page_bytes >= PAGE_BYTES_MIN && (offset == 0 || offset == page_bytes);
+    let is_valid = version == VERSION && is_placed && checksum.get_u64_le() == fnv(checked);
+    is_valid.then_some(Meta { page_bytes, root, page_count, transaction })
 }
 
 fn damaged(what: &str, page: u64) -> StorageError {
@@ -97,8 +145,10 @@ impl<R: Read + Seek> Reader<R> {
         let page_bytes = metas.first().map(|meta| meta.page_bytes);
         metas.retain(|meta| Some(meta.page_bytes) == page_bytes);
         let has_one_meta = metas.len() == 1;
+
         let meta = metas.into_iter().rev().max_by_key(|meta| meta.transaction);
         let meta = meta.ok_or_else(|| damaged("both meta pages are damaged", 0))?;
+
         let present = file.seek(SeekFrom::End(0)).map_err(refused)? / meta.page_bytes;
         if meta.page_count > present {
             return Err(damaged("file is cut short", present));
@@ -108,42 +158,49 @@ impl<R: Read + Seek> Reader<R> {
 
     /// Visits the name and the value of each bucket.
     pub fn buckets(&mut self, visit: &mut Visit<'_>) -> Result<(), StorageError> {
-        self.rows(&u128::from(self.meta.root).to_le_bytes(), visit)
+        self.rows(&bucket_value(self.meta.root), visit)
     }
 
     /// Visits the rows of the bucket with this value, in order.
     pub fn rows(&mut self, bucket: &[u8], visit: &mut Visit<'_>) -> Result<(), StorageError> {
         let (mut header, inline) =
             bucket.split_at_checked(UNIT).ok_or_else(|| damaged("bucket is invalid", self.meta.root))?;
-        let (id, page) = match header.get_u64_le() {
-            0 => (self.meta.root, inline.to_vec()),
-            id => (id, self.page(id)?),
-        };
-        self.walk(id, &page, 0, &mut Vec::new(), visit)
+        let root = header.get_u64_le();
+        if root == 0 {
+            return self.walk(self.meta.root, inline, 0, &mut Vec::new(), visit);
+        }
+
+        let page = self.page(root)?;
+        self.walk(root, &page, 0, &mut Vec::new(), visit)
     }
 
+    /// Reads a page, together with its further pages.
     fn page(&mut self, id: u64) -> Result<Vec<u8>, StorageError> {
         let Meta { page_bytes, page_count, .. } = self.meta;
-        if !(2..page_count).contains(&id) {
+        if !(META_PAGES..page_count).contains(&id) {
             return Err(damaged("page is out of range", id));
         }
+
         let mut page = vec![0; page_bytes as usize];
         read_at(&mut self.file, id * page_bytes, &mut page).map_err(refused)?;
-        let count = 1 + u64::from((&page[12..]).get_u32_le());
-        if (&page[..]).get_u64_le() != id || id + count > page_count || count > NODE_BYTES_MAX / page_bytes {
+        let header = PageHeader::read(&page);
+        let count = 1 + u64::from(header.further_pages);
+        if header.id != id || id + count > page_count || count > NODE_BYTES_MAX / page_bytes {
             return Err(damaged("header of a page is invalid", id));
         }
-        if self.is_visited[id as usize..][..count as usize]
-            .iter_mut()
-            .any(|seen| std::mem::replace(seen, true))
-        {
+
+        let is_visited = &mut self.is_visited[id as usize..][..count as usize];
+        if is_visited.contains(&true) {
             return Err(damaged("page is used twice", id));
         }
+        is_visited.fill(true);
+
         page.resize((count * page_bytes) as usize, 0);
         self.file.read_exact(&mut page[page_bytes as usize..]).map_err(refused)?;
         Ok(page)
     }
 
+    /// Visits the rows below `page`. `last` is the key of the previous row, and `id` names the page in errors.
     fn walk(
         &mut self,
         id: u64,
@@ -153,29 +210,36 @@ impl<R: Read + Seek> Reader<R> {
         visit: &mut Visit<'_>,
     ) -> Result<(), StorageError> {
         let outside = || damaged("element lies outside its place", id);
-        let mut header = page.get(8..UNIT).ok_or_else(outside)?;
-        let kind = header.get_u16_le();
-        let count = usize::from(header.get_u16_le());
-        if !matches!(kind, BRANCH | LEAF) || depth > DEPTH_MAX || (count == 0 && kind == BRANCH) {
+        let header = PageHeader::read(page.get(..UNIT).ok_or_else(outside)?);
+        let count = usize::from(header.elements);
+        let is_leaf = header.kind == LEAF;
+        let is_branch = header.kind == BRANCH && count > 0;
+        if !(is_leaf || is_branch) || depth > DEPTH_MAX {
             return Err(damaged("page is not a part of a tree", id));
         }
+
         // Keys and values follow the elements without gaps. This also detects a changed count or length.
         let mut used = UNIT * (1 + count);
         for at in (UNIT..used).step_by(UNIT) {
             let mut element = page.get(at..at + UNIT).ok_or_else(outside)?;
-            element.advance(if kind == LEAF { 4 } else { 0 });
-            let [offset, key_bytes] = [(); 2].map(|()| element.get_u32_le() as usize);
-            let bytes = key_bytes + if kind == LEAF { element.get_u32_le() as usize } else { 0 };
-            let (key, value) = page
-                .get(used..used + bytes)
-                .filter(|_| at + offset == used)
-                .ok_or_else(outside)?
-                .split_at(key_bytes);
-            used += bytes;
+            if is_leaf {
+                let _is_bucket = element.get_u32_le();
+            }
+            let offset = element.get_u32_le() as usize;
+            let key_bytes = element.get_u32_le() as usize;
+            let value_bytes = if is_leaf { element.get_u32_le() as usize } else { 0 };
+
+            if at + offset != used {
+                return Err(outside());
+            }
+            let row = page.get(used..used + key_bytes + value_bytes).ok_or_else(outside)?;
+            let (key, value) = row.split_at(key_bytes);
+            used += row.len();
             if key <= &last[..] {
                 return Err(damaged("keys are out of order", id));
             }
-            if kind == LEAF {
+
+            if is_leaf {
                 key.clone_into(last);
                 visit(key, value)?;
             } else {
@@ -191,8 +255,13 @@ impl<R: Read + Seek> Reader<R> {
 /// The keys and values that wait for their page. In a branch, the value is the child page.
 #[derive(Default)]
 struct Level {
-    lengths: Vec<(usize, usize)>,
+    lengths: Vec<Lengths>,
     bytes: Vec<u8>,
+}
+
+struct Lengths {
+    key_bytes: usize,
+    value_bytes: usize,
 }
 
 /// Writes a database in one pass, with one node of each level in memory. It has no free list, which etcd rebuilds.
@@ -202,13 +271,20 @@ pub struct Writer<W> {
     /// The levels of the current tree, leaves first.
     levels: Vec<Level>,
     buckets: Vec<(&'static str, u64)>,
+    /// Whether the current tree is the root, whose rows are buckets.
     is_root: bool,
 }
 
 impl<W: Write> Writer<W> {
     pub fn new(mut out: W) -> io::Result<Self> {
-        out.write_all(&[0; 2 * PAGE_BYTES])?;
-        Ok(Self { out, page_count: 2, levels: vec![Level::default()], buckets: Vec::new(), is_root: false })
+        out.write_all(&[0; META_PAGES as usize * PAGE_BYTES])?;
+        Ok(Self {
+            out,
+            page_count: META_PAGES,
+            levels: vec![Level::default()],
+            buckets: Vec::new(),
+            is_root: false,
+        })
     }
 
     /// Adds a row to the current bucket. Keys must ascend.
@@ -217,24 +293,32 @@ impl<W: Write> Writer<W> {
     }
 
     fn push(&mut self, height: usize, key: &[u8], value: &[u8]) -> io::Result<()> {
-        self.levels.resize_with(self.levels.len().max(height + 1), Level::default);
+        if self.levels.len() <= height {
+            self.levels.resize_with(height + 1, Level::default);
+        }
         let Level { lengths, bytes } = &mut self.levels[height];
-        lengths.push((key.len(), value.len()));
+        lengths.push(Lengths { key_bytes: key.len(), value_bytes: value.len() });
         bytes.put_slice(key);
         bytes.put_slice(value);
+
+        let is_leaf = height == 0;
         // bbolt panics when it rebalances a branch with one child.
-        let count = lengths.len();
-        let (least, bytes_max) = if height == 0 { (1, LEAF_BYTES) } else { (2, PAGE_BYTES) };
-        if count >= 2 * least && UNIT * (1 + count) + bytes.len() > bytes_max {
-            self.pass_up(height, count - least)
-        } else {
-            Ok(())
+        let entries_min = if is_leaf { 1 } else { 2 };
+        let bytes_max = if is_leaf { LEAF_BYTES } else { PAGE_BYTES };
+
+        let entries = lengths.len();
+        let page_bytes = UNIT * (1 + entries) + bytes.len();
+        let can_split = entries >= 2 * entries_min;
+        if can_split && page_bytes > bytes_max {
+            self.pass_up(height, entries - entries_min)?;
         }
+        Ok(())
     }
 
+    /// Writes the first `count` elements of a level, and adds their page to the level above.
     fn pass_up(&mut self, height: usize, count: usize) -> io::Result<()> {
         let Level { lengths, bytes } = &self.levels[height];
-        let first = bytes[..lengths[0].0].to_vec();
+        let first = bytes[..lengths[0].key_bytes].to_vec();
         let id = self.write_node(height, count)?;
         self.push(height + 1, &first, &id.to_le_bytes())
     }
@@ -242,34 +326,54 @@ impl<W: Write> Writer<W> {
     /// Writes the first `count` elements of a level, and returns their page.
     fn write_node(&mut self, height: usize, count: usize) -> io::Result<u64> {
         let Level { lengths, bytes } = &mut self.levels[height];
-        let id = self.page_count;
+        let is_leaf = height == 0;
         let mut page = vec![0; UNIT * (1 + count)];
-        let mut rest = &bytes[..];
         page.reserve(bytes.len() + PAGE_BYTES);
-        for (at, (key_bytes, value_bytes)) in (UNIT..).step_by(UNIT).zip(lengths.drain(..count)) {
+
+        let mut rest = &bytes[..];
+        for (position, Lengths { key_bytes, value_bytes }) in lengths.drain(..count).enumerate() {
+            let (key, after_key) = rest.split_at(key_bytes);
+            let (value, after_value) = after_key.split_at(value_bytes);
+            rest = after_value;
+
+            let at = UNIT * (1 + position);
             let offset = (page.len() - at) as u32;
-            let length = key_bytes as u32;
-            page.put(bytes::Buf::take(&mut rest, key_bytes + if height == 0 { value_bytes } else { 0 }));
-            let element = match height {
-                0 => [self.is_root.into(), offset, length, value_bytes as u32],
-                _ => [offset, length, rest.get_u32_le(), rest.get_u32_le()],
-            };
-            page[at..at + UNIT].copy_from_slice(element.map(u32::to_le_bytes).as_flattened());
+            let mut element = &mut page[at..at + UNIT];
+            if is_leaf {
+                element.put_u32_le(self.is_root.into());
+                element.put_u32_le(offset);
+                element.put_u32_le(key_bytes as u32);
+                element.put_u32_le(value_bytes as u32);
+                page.put_slice(key);
+                page.put_slice(value);
+            } else {
+                element.put_u32_le(offset);
+                element.put_u32_le(key_bytes as u32);
+                element.put_slice(value);
+                page.put_slice(key);
+            }
         }
         bytes.drain(..bytes.len() - rest.len());
+
+        let id = self.page_count;
         let pages = page.len().div_ceil(PAGE_BYTES);
+        let kind = if is_leaf { LEAF } else { BRANCH };
         page.resize(pages * PAGE_BYTES, 0);
-        put_header(&mut page, id, if height == 0 { LEAF } else { BRANCH }, count as u16, pages as u32 - 1);
+        PageHeader { id, kind, elements: count as u16, further_pages: pages as u32 - 1 }.write(&mut page);
+
         self.page_count += pages as u64;
-        self.out.write_all(&page).map(|()| id)
+        self.out.write_all(&page)?;
+        Ok(id)
     }
 
+    /// Writes all waiting elements, and returns the root page of their tree.
     fn end_tree(&mut self) -> io::Result<u64> {
         let mut height = 0;
         while height + 1 < self.levels.len() {
             self.pass_up(height, self.levels[height].lengths.len())?;
             height += 1;
         }
+
         let root = self.write_node(height, self.levels[height].lengths.len());
         self.levels.truncate(1);
         root
@@ -277,7 +381,9 @@ impl<W: Write> Writer<W> {
 
     /// Makes a bucket of the rows since the last one.
     pub fn end_bucket(&mut self, name: &'static str) -> io::Result<()> {
-        self.end_tree().map(|root| self.buckets.push((name, root)))
+        let root = self.end_tree()?;
+        self.buckets.push((name, root));
+        Ok(())
     }
 
     /// Returns the meta pages, with which the caller must overwrite the start of the file.
@@ -285,26 +391,37 @@ impl<W: Write> Writer<W> {
         self.is_root = true;
         self.buckets.sort_unstable();
         for (name, root) in std::mem::take(&mut self.buckets) {
-            self.put(name.as_bytes(), &u128::from(root).to_le_bytes())?;
+            self.put(name.as_bytes(), &bucket_value(root))?;
         }
         let root = self.end_tree()?;
-        let mut pages = vec![0; 2 * PAGE_BYTES];
+
+        let mut pages = vec![0; META_PAGES as usize * PAGE_BYTES];
         for (id, page) in (0..).zip(pages.chunks_mut(PAGE_BYTES)) {
-            let mut meta = [MAGIC, VERSION, PAGE_BYTES as u32, 0].map(u32::to_le_bytes).concat();
-            meta.extend([root, 0, u64::MAX, self.page_count, id].map(u64::to_le_bytes).as_flattened());
-            meta.put_u64_le(fnv(&meta));
-            put_header(page, id, META, 0, 0);
-            page[UNIT..][..meta.len()].copy_from_slice(&meta);
+            let meta =
+                Meta { page_bytes: PAGE_BYTES as u64, root, page_count: self.page_count, transaction: id };
+            PageHeader { id, kind: META, elements: 0, further_pages: 0 }.write(page);
+            page[UNIT..][..META_BYTES].copy_from_slice(&encode_meta(&meta));
         }
-        self.out.flush().map(|()| pages)
+
+        self.out.flush()?;
+        Ok(pages)
     }
 }
 
-fn put_header(mut page: &mut [u8], id: u64, kind: u16, count: u16, further_pages: u32) {
-    page.put_u64_le(id);
-    page.put_u16_le(kind);
-    page.put_u16_le(count);
-    page.put_u32_le(further_pages);
+fn encode_meta(meta: &Meta) -> Vec<u8> {
+    const FLAGS: u32 = 0;
+
+    let mut bytes = Vec::with_capacity(META_BYTES);
+    bytes.put_u32_le(MAGIC);
+    bytes.put_u32_le(VERSION);
+    bytes.put_u32_le(meta.page_bytes as u32);
+    bytes.put_u32_le(FLAGS);
+    bytes.put_slice(&bucket_value(meta.root));
+    bytes.put_u64_le(NO_FREE_LIST);
+    bytes.put_u64_le(meta.page_count);
+    bytes.put_u64_le(meta.transaction);
+    bytes.put_u64_le(fnv(&bytes));
+    bytes
 }
 
 #[cfg(test)]

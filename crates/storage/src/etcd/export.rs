@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use folkmoot_core::apply::meta::Applied;
 use folkmoot_core::auth::{self, EtcdAuth};
 use folkmoot_core::env::{Engine as _, Family, MemoryEngine, ScanStep, WriteBatch};
 use folkmoot_core::lease;
@@ -9,8 +10,8 @@ use folkmoot_core::mvcc::builder::{revision_key, to_etcd};
 use folkmoot_core::types::Revision;
 use prost::Message as _;
 
-use super::Lease;
 use super::bolt::Writer;
+use super::{CLUSTER_BUCKETS, Lease};
 use crate::archive::RowSource;
 
 /// Writes keys, history, leases, users and roles to `out`. Returns the bytes with which the caller must then overwrite
@@ -18,6 +19,19 @@ use crate::archive::RowSource;
 pub fn export(rows: &dyn RowSource, out: impl Write) -> io::Result<Vec<u8>> {
     let applied = rows.applied().map_err(io::Error::other)?;
     let mut writer = Writer::new(out)?;
+
+    let last_revision = write_keys(&mut writer, rows, &applied)?;
+    write_leases(&mut writer, rows)?;
+    write_meta(&mut writer, &applied, last_revision)?;
+    write_auth(&mut writer, &read_auth(rows)?)?;
+    for name in CLUSTER_BUCKETS {
+        writer.end_bucket(name)?;
+    }
+    writer.finish()
+}
+
+/// Returns the revision of the last row.
+fn write_keys(writer: &mut Writer<impl Write>, rows: &dyn RowSource, applied: &Applied) -> io::Result<i64> {
     let mut buffer = Vec::new();
     let mut last_revision = 0;
     for_each(rows, Family::Rev, |key, row| {
@@ -30,17 +44,19 @@ pub fn export(rows: &dyn RowSource, out: impl Write) -> io::Result<Vec<u8>> {
         writer.put(key, value)
     })?;
     writer.end_bucket("key")?;
+    Ok(last_revision)
+}
 
+fn write_leases(writer: &mut Writer<impl Write>, rows: &dyn RowSource) -> io::Result<()> {
     for_each(rows, Family::Lease, |key, row| {
         let (id, lease) = lease::rows::decode(key, row).map_err(io::Error::other)?;
-        writer.put(
-            key,
-            &Lease { id: id.get(), ttl: lease.granted_ttl, remaining_ttl: lease.remaining_ttl }
-                .encode_to_vec(),
-        )
+        let lease = Lease { id: id.get(), ttl: lease.granted_ttl, remaining_ttl: lease.remaining_ttl };
+        writer.put(key, &lease.encode_to_vec())
     })?;
-    writer.end_bucket("lease")?;
+    writer.end_bucket("lease")
+}
 
+fn write_meta(writer: &mut Writer<impl Write>, applied: &Applied, last_revision: i64) -> io::Result<()> {
     writer.put(b"consistent_index", &1_u64.to_be_bytes())?;
     if applied.compact_revision > 0 {
         let compacted = revision_key(Revision::start_of(applied.compact_revision));
@@ -51,21 +67,23 @@ pub fn export(rows: &dyn RowSource, out: impl Write) -> io::Result<Vec<u8>> {
         writer.put(b"scheduledCompactRev", &compacted)?;
     }
     writer.put(b"term", &1_u64.to_be_bytes())?;
-    writer.end_bucket("meta")?;
+    writer.end_bucket("meta")
+}
 
-    let auth = read_auth(rows)?;
+fn write_auth(writer: &mut Writer<impl Write>, auth: &EtcdAuth) -> io::Result<()> {
     writer.put(b"authEnabled", &[auth.is_enabled.into()])?;
     writer.put(b"authRevision", &auth.revision.to_be_bytes())?;
     writer.end_bucket("auth")?;
-    auth.users.iter().try_for_each(|user| writer.put(&user.name, &user.encode_to_vec()))?;
-    writer.end_bucket("authUsers")?;
-    auth.roles.iter().try_for_each(|role| writer.put(&role.name, &role.encode_to_vec()))?;
-    writer.end_bucket("authRoles")?;
 
-    ["alarm", "cluster", "members", "members_removed"]
-        .into_iter()
-        .try_for_each(|name| writer.end_bucket(name))?;
-    writer.finish()
+    for user in &auth.users {
+        writer.put(&user.name, &user.encode_to_vec())?;
+    }
+    writer.end_bucket("authUsers")?;
+
+    for role in &auth.roles {
+        writer.put(&role.name, &role.encode_to_vec())?;
+    }
+    writer.end_bucket("authRoles")
 }
 
 fn read_auth(rows: &dyn RowSource) -> io::Result<EtcdAuth> {
@@ -76,7 +94,9 @@ fn read_auth(rows: &dyn RowSource) -> io::Result<EtcdAuth> {
         Ok(())
     })?;
     engine.write(&batch).map_err(io::Error::other)?;
-    Ok(EtcdAuth::from(&auth::rows::load(&engine).map_err(io::Error::other)?))
+
+    let auth = auth::rows::load(&engine).map_err(io::Error::other)?;
+    Ok(EtcdAuth::from(&auth))
 }
 
 fn for_each(

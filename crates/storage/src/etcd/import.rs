@@ -1,6 +1,7 @@
 //! Builds the rows of a store from a database of etcd, and from the changes that follow it.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io::{Read, Seek};
 use std::path::Path;
 
@@ -17,13 +18,19 @@ use folkmoot_proto::mvccpb::KeyValue;
 use prost::Message;
 
 use super::bolt::Reader;
-use super::{FENCE, Lease, refused};
+use super::{CLUSTER_BUCKETS, FENCE, Lease, refused};
 use crate::archive::{RestoreRow, Rewrite};
 use crate::engine::{BATCH_BYTES, write_error};
 use crate::error::StorageError;
 
 const NEWEST_VERSION: [u32; 2] = [3, 7];
 const BUCKETS_MAX: usize = 1000;
+/// The buckets that every database of etcd has.
+const NEEDED_BUCKETS: [&str; 6] = ["key", "meta", "lease", "auth", "authUsers", "authRoles"];
+/// A database without any of these buckets belongs to another program.
+const TYPICAL_BUCKETS: [&str; 3] = ["key", "lease", "authUsers"];
+/// Most bytes of a name or a key that a message shows.
+const SHOWN_BYTES_MAX: usize = 64;
 /// Limits of the rows that are kept to name the old cluster.
 const MEMBERS_MAX: usize = 16;
 const MEMBER_BYTES_MAX: usize = 64 << 10;
@@ -71,52 +78,19 @@ impl<'a> Import<'a> {
                 .warnings
                 .push("one meta page is damaged, so etcd's last transaction may be missing".into());
         }
-        let mut buckets = BTreeMap::new();
-        reader.buckets(&mut |name, value| {
-            buckets.insert(name.to_vec(), value.to_vec());
-            if buckets.len() > BUCKETS_MAX { Err(refused("database has too many buckets")) } else { Ok(()) }
-        })?;
-        // Without this check, a damaged name would silently drop the leases, or disable authentication.
-        let needed = ["key", "meta", "lease", "auth", "authUsers", "authRoles"];
-        if !["key", "lease", "authUsers"].iter().any(|name| buckets.contains_key(name.as_bytes())) {
-            let names = Vec::from_iter(buckets.keys().take(needed.len()).map(|name| shown(name))).join(",");
-            return Err(StorageError::NoSnapshot(format!(
-                "found a bbolt database without etcd's data, such as raft.db of Consul, Nomad or Vault: pass a file \
-                 from etcdctl snapshot save; buckets={names}"
-            )));
-        }
-        if let Some(name) = needed.iter().find(|name| !buckets.contains_key(name.as_bytes())) {
-            return Err(refused(format!("database lacks a bucket of etcd bucket={name}")));
-        }
+
+        let buckets = read_buckets(&mut reader)?;
         for (name, bucket) in &buckets {
             import.file_hash = crc32c::crc32c_append(import.file_hash, name);
             let name = &*shown(name);
-            if !needed.contains(&name) && !["alarm", "cluster", "members", "members_removed"].contains(&name)
-            {
+            if !NEEDED_BUCKETS.contains(&name) && !CLUSTER_BUCKETS.contains(&name) {
                 import.warnings.push(format!("unknown bucket is left out bucket={name}"));
             }
-            reader.rows(bucket, &mut |key, value| {
-                import.file_hash = [key, value].into_iter().fold(import.file_hash, crc32c::crc32c_append);
-                let invalid = || refused(format!("row cannot be decoded bucket={name} key={}", shown(key)));
-                if name != "key" {
-                    return import.take(name, key, value).ok_or_else(invalid);
-                }
-                let (revision, is_deletion) = decode_revision_key(key).ok_or_else(invalid)?;
-                import.add(
-                    revision.main,
-                    revision.sub,
-                    &KeyValue::decode(value).map_err(|_| invalid())?,
-                    is_deletion,
-                )
-            })?;
+            reader.rows(bucket, &mut |key, value| import.read_row(name, key, value))?;
         }
+
         let version = &import.storage_version;
-        if version
-            .split_terminator('.')
-            .take(2)
-            .map(|number| number.parse().unwrap_or(u32::MAX))
-            .gt(NEWEST_VERSION)
-        {
+        if is_too_new(version) {
             return Err(refused(format!(
                 "a newer etcd wrote it, use a newer Folkmoot storageVersion={version}"
             )));
@@ -125,12 +99,30 @@ impl<'a> Import<'a> {
         Ok(import)
     }
 
-    fn take(&mut self, bucket: &str, key: &[u8], value: &[u8]) -> Option<()> {
+    fn read_row(&mut self, bucket: &str, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
+        self.file_hash = crc32c::crc32c_append(self.file_hash, key);
+        self.file_hash = crc32c::crc32c_append(self.file_hash, value);
+
+        let invalid = || refused(format!("row cannot be decoded bucket={bucket} key={}", shown(key)));
+        if bucket != "key" {
+            return self.read_other_row(bucket, key, value).ok_or_else(invalid);
+        }
+        let (revision, is_deletion) = decode_revision_key(key).ok_or_else(invalid)?;
+        let kv = KeyValue::decode(value).map_err(|_| invalid())?;
+        self.add(revision.main, revision.sub, &kv, is_deletion)
+    }
+
+    /// Reads a row of any bucket but `key`. Returns `None` if it cannot be decoded.
+    fn read_other_row(&mut self, bucket: &str, key: &[u8], value: &[u8]) -> Option<()> {
         let number = || value.try_into().ok().map(u64::from_be_bytes);
         match (bucket, key) {
-            ("lease", _) => self.leases.push(
-                Lease::decode(value).ok().filter(|lease| lease.id != 0 && lease.id.to_be_bytes() == key)?,
-            ),
+            ("lease", _) => {
+                let lease = Lease::decode(value).ok()?;
+                if lease.id == 0 || lease.id.to_be_bytes() != key {
+                    return None;
+                }
+                self.leases.push(lease);
+            }
             ("authUsers", _) => self.auth.users.push(Message::decode(value).ok()?),
             ("authRoles", _) => self.auth.roles.push(Message::decode(value).ok()?),
             ("auth", b"authEnabled") => self.auth.is_enabled = value != [0],
@@ -139,7 +131,8 @@ impl<'a> Import<'a> {
             ("meta", b"consistent_index") => self.consistent_index = number()?,
             ("meta", b"storageVersion") => self.storage_version = shown(value),
             ("meta", b"scheduledCompactRev" | b"finishedCompactRev") => {
-                self.compact_revision = self.compact_revision.max(decode_revision_key(value)?.0.main);
+                let (revision, _) = decode_revision_key(value)?;
+                self.compact_revision = self.compact_revision.max(revision.main);
             }
             ("members", _) if self.members.len() < MEMBERS_MAX && value.len() <= MEMBER_BYTES_MAX => {
                 self.members.push(value.to_vec());
@@ -199,20 +192,7 @@ impl<'a> Import<'a> {
 
     /// Writes the remaining rows, and returns the warnings. `rewrite` works as in [`crate::archive::restore`].
     pub fn finish(mut self, rewrite: &mut Rewrite<'_>) -> Result<Vec<String>, StorageError> {
-        let mut leases = BTreeMap::from_iter(self.leases.iter().map(|lease| (lease.id, *lease)));
-        let mut missing = Vec::new();
-        for id in self.builder.leases().map(|id| id.get()) {
-            leases.entry(id).or_insert_with(|| {
-                missing.push(id);
-                Lease { id, ttl: MISSING_LEASE_TTL, remaining_ttl: 0 }
-            });
-        }
-        if let Some(first) = missing.iter().min() {
-            let text = format!(
-                "keys have leases that etcd has lost, and expire {MISSING_LEASE_TTL} s after the start"
-            );
-            self.warnings.push(format!("{text} leases={} first={first:x}", missing.len()));
-        }
+        let leases = self.complete_leases();
         if self.has_encrypted_values {
             self.warnings.push(
                 "Kubernetes has encrypted some values, and their key is left out: keep the API server's \
@@ -220,14 +200,17 @@ impl<'a> Import<'a> {
                     .into(),
             );
         }
+
         let mut rows = WriteBatch::new();
         for Lease { id, ttl, remaining_ttl } in leases.into_values() {
             let ttl = ttl.clamp(1, LEASE_TTL_MAX);
             let lease = lease::Lease::new(ttl, remaining_ttl.clamp(0, ttl), LogIndex(0));
             rows.put(Family::Lease, &id.to_be_bytes(), &lease::rows::encode(&lease));
         }
-        auth::rows::put_changes(&Auth::default(), &Auth::try_from(&self.auth).map_err(refused)?, &mut rows);
+        let auth = Auth::try_from(&self.auth).map_err(refused)?;
+        auth::rows::put_changes(&Auth::default(), &auth, &mut rows);
         self.applied(&rows).write(&mut rows);
+
         for change in rows.iter() {
             match change {
                 RowChange::Put(Family::Lease, key, value) => self.batch.put(Family::Lease, key, value),
@@ -239,16 +222,40 @@ impl<'a> Import<'a> {
             }
         }
         rewrite(RestoreRow::End, &mut self.batch).map_err(StorageError::Rewrite)?;
-        self.write().map(|()| self.warnings)
+
+        self.write()?;
+        Ok(self.warnings)
+    }
+
+    /// Returns the leases by their ids, with a short lease for each id that only keys have.
+    fn complete_leases(&mut self) -> BTreeMap<i64, Lease> {
+        let mut leases = BTreeMap::from_iter(self.leases.iter().map(|lease| (lease.id, *lease)));
+        let mut missing = Vec::new();
+        for id in self.builder.leases().map(|id| id.get()) {
+            if let Entry::Vacant(entry) = leases.entry(id) {
+                entry.insert(Lease { id, ttl: MISSING_LEASE_TTL, remaining_ttl: 0 });
+                missing.push(id);
+            }
+        }
+
+        if let Some(first) = missing.iter().min() {
+            let text = format!(
+                "keys have leases that etcd has lost, and expire {MISSING_LEASE_TTL} s after the start"
+            );
+            self.warnings.push(format!("{text} leases={} first={first:x}", missing.len()));
+        }
+        leases
     }
 
     fn applied(&self, leases_and_users: &WriteBatch) -> Applied {
         let revision = self.revision();
         let compact_revision = self.compact_revision;
+
         // Members that keep etcd's cluster id accept each other. This hash reveals it if they imported different states.
         let numbers = [revision, compact_revision, self.key_count().cast_signed()].map(i64::to_le_bytes);
-        let hash =
-            crc32c::crc32c_append(crc32c::crc32c(numbers.as_flattened()), leases_and_users.bytes_from(0));
+        let hash = crc32c::crc32c(numbers.as_flattened());
+        let hash = crc32c::crc32c_append(hash, leases_and_users.bytes_from(0));
+
         Applied {
             index: LogIndex(0),
             term: Term(0),
@@ -261,6 +268,36 @@ impl<'a> Import<'a> {
     }
 }
 
+/// Returns the value of each bucket by its name, and checks that the buckets are those of etcd.
+fn read_buckets(reader: &mut Reader<impl Read + Seek>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StorageError> {
+    let mut buckets = BTreeMap::new();
+    reader.buckets(&mut |name, value| {
+        buckets.insert(name.to_vec(), value.to_vec());
+        if buckets.len() > BUCKETS_MAX { Err(refused("database has too many buckets")) } else { Ok(()) }
+    })?;
+
+    let has = |name: &str| buckets.contains_key(name.as_bytes());
+    if !TYPICAL_BUCKETS.into_iter().any(has) {
+        let first_names = buckets.keys().take(NEEDED_BUCKETS.len());
+        let names = Vec::from_iter(first_names.map(|name| shown(name))).join(",");
+        return Err(StorageError::NoSnapshot(format!(
+            "found a bbolt database without etcd's data, such as raft.db of Consul, Nomad or Vault: pass a file \
+             from etcdctl snapshot save; buckets={names}"
+        )));
+    }
+    // Without this check, a damaged name would silently drop the leases, or disable authentication.
+    if let Some(name) = NEEDED_BUCKETS.into_iter().find(|name| !has(name)) {
+        return Err(refused(format!("database lacks a bucket of etcd bucket={name}")));
+    }
+    Ok(buckets)
+}
+
+/// Returns whether a storage version is above [`NEWEST_VERSION`]. A part that is not a number counts as the highest.
+fn is_too_new(version: &str) -> bool {
+    let major_and_minor = version.split_terminator('.').take(NEWEST_VERSION.len());
+    major_and_minor.map(|number| number.parse().unwrap_or(u32::MAX)).gt(NEWEST_VERSION)
+}
+
 fn shown(bytes: &[u8]) -> String {
-    bytes[..bytes.len().min(64)].escape_ascii().to_string()
+    bytes[..bytes.len().min(SHOWN_BYTES_MAX)].escape_ascii().to_string()
 }

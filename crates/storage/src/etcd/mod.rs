@@ -31,6 +31,11 @@ use crate::error::StorageError;
 /// The member id in the alarm `CORRUPT` that fences a store.
 pub const FENCE: u64 = folkmoot_core::cluster::Alarm::FENCE.member.0;
 
+/// The buckets that describe a cluster, and not its data.
+const CLUSTER_BUCKETS: [&str; 4] = ["alarm", "cluster", "members", "members_removed"];
+/// Size of one read for [`digest`].
+const READ_BYTES: usize = 256 << 10;
+
 /// A lease in etcd's database.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Lease {
@@ -48,7 +53,7 @@ pub struct Lease {
 /// Returns the SHA-256 of the first `bytes` of a file.
 pub fn digest(file: &File, bytes: u64) -> std::io::Result<[u8; 32]> {
     let mut digest = Sha256::new();
-    let mut buffer = vec![0; 256 << 10];
+    let mut buffer = vec![0; READ_BYTES];
     for offset in (0..bytes).step_by(buffer.len()) {
         buffer.truncate((bytes - offset) as usize);
         file.read_exact_at(&mut buffer, offset)?;

@@ -18,6 +18,13 @@ const ENTRY: i64 = 2;
 const CRC_SEED: i64 = 4;
 const SNAPSHOT: i64 = 5;
 
+/// Number of low bits of a frame's first word that hold the length of its record.
+const LENGTH_BITS: u32 = 56;
+const LENGTH_MASK: u64 = (1 << LENGTH_BITS) - 1;
+const PADDING_MASK: u64 = 0b111;
+/// Field number of the header of an `InternalRaftRequest`.
+const HEADER_FIELD: u32 = 100;
+
 #[derive(Message)]
 struct Record {
     #[prost(int64, tag = "1")]
@@ -29,13 +36,20 @@ struct Record {
     data: Bytes,
 }
 
-/// The ids of member and cluster, or the index and the term of a snapshot.
 #[derive(Message)]
-struct Pair {
+struct Metadata {
     #[prost(uint64, tag = "1")]
-    first: u64,
+    member_id: u64,
     #[prost(uint64, tag = "2")]
-    second: u64,
+    cluster_id: u64,
+}
+
+#[derive(Message)]
+struct Snapshot {
+    #[prost(uint64, tag = "1")]
+    index: u64,
+    #[prost(uint64, tag = "2")]
+    term: u64,
 }
 
 #[derive(Message)]
@@ -80,12 +94,14 @@ pub struct LogTail {
 pub fn read_log(dir: &Path, applied: u64) -> Result<LogTail, StorageError> {
     let paths = dir.read_dir().and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
     let paths: BTreeSet<_> = paths.context("read etcd's log", dir)?;
+
     let mut tail = LogTail::default();
     for path in paths.iter().filter(|path| path.extension().is_some_and(|end| end == "wal")) {
         let segment = std::fs::read(path).context("read etcd's log", path)?;
         tail.add_segment(segment.into(), applied)
             .ok_or_else(|| refused(format!("log is damaged file={}", path.display())))?;
     }
+
     if tail.cluster_id == 0 {
         Err(refused(format!("log is missing dir={}", dir.display())))
     } else {
@@ -97,44 +113,75 @@ impl LogTail {
     /// Adds the next segment. Returns `None` if it is damaged.
     pub fn add_segment(&mut self, mut bytes: Bytes, applied: u64) -> Option<()> {
         while let Ok(frame @ 1..) = bytes.try_get_u64_le() {
-            let length = (frame << 8 >> 8) as usize;
-            let padding = (frame >> 56 & 7) as usize;
-            let Record { kind, crc, data } =
-                Record::decode(&bytes.get(..length + padding)?[..length]).ok()?;
+            let length = (frame & LENGTH_MASK) as usize;
+            let padding = ((frame >> LENGTH_BITS) & PADDING_MASK) as usize;
+            let padded = bytes.get(..length + padding)?;
+            let record = Record::decode(&padded[..length]).ok()?;
             bytes.advance(length + padding);
-            let before = self.crc.replace(crc).or((kind == CRC_SEED).then_some(crc))?;
-            if crc32c::crc32c_append(before, &data) != crc {
-                return None;
-            }
-            match kind {
-                METADATA => self.cluster_id = Pair::decode(data).ok()?.second,
-                SNAPSHOT => {
-                    self.writes.extend(Some(Pair::decode(data).ok()?.first).filter(|index| *index > applied))
+
+            self.check_crc(&record)?;
+            self.add_record(record, applied)?;
+        }
+        Some(())
+    }
+
+    /// Returns `None` unless the record's checksum continues that of the previous record. A log begins with a seed.
+    fn check_crc(&mut self, record: &Record) -> Option<()> {
+        let before = match self.crc.replace(record.crc) {
+            Some(before) => before,
+            None if record.kind == CRC_SEED => record.crc,
+            None => return None,
+        };
+        (crc32c::crc32c_append(before, &record.data) == record.crc).then_some(())
+    }
+
+    fn add_record(&mut self, record: Record, applied: u64) -> Option<()> {
+        match record.kind {
+            METADATA => self.cluster_id = Metadata::decode(record.data).ok()?.cluster_id,
+            SNAPSHOT => {
+                let index = Snapshot::decode(record.data).ok()?.index;
+                if index > applied {
+                    self.writes.insert(index);
                 }
-                ENTRY => {
-                    let Entry { index, data } = Entry::decode(data).ok()?;
-                    self.has_v2_writes |= V2Request::decode(&data[..]).is_ok_and(|one| one.writes_a_key());
-                    // The entry of a later leader replaces those from its index on.
-                    self.writes.split_off(&index);
-                    self.writes.extend((index > applied && is_write(&data)).then_some(index));
-                }
-                _ => {}
             }
+            ENTRY => {
+                let Entry { index, data } = Entry::decode(record.data).ok()?;
+                self.has_v2_writes |= V2Request::decode(&data[..]).is_ok_and(|one| one.writes_a_key());
+
+                // The entry of a later leader replaces those from its index on.
+                self.writes.split_off(&index);
+                if index > applied && is_write(&data) {
+                    self.writes.insert(index);
+                }
+            }
+            _ => {}
         }
         Some(())
     }
 }
 
-/// Checks the field numbers of an `InternalRaftRequest`. Other entries lack its header, the field 100.
+/// Checks the field numbers of an `InternalRaftRequest`. Other entries lack its header.
 fn is_write(mut request: &[u8]) -> bool {
     let mut has_header = false;
     let mut has_write = false;
     while let Ok((tag, wire_type)) = decode_key(&mut request)
         && skip_field(wire_type, tag, &mut request, DecodeContext::default()).is_ok()
     {
-        has_header |= tag == 100;
-        has_write |=
-            matches!(tag, 4..=9 | 1000 | 1011 | 1100 | 1101 | 1103..=1105 | 1200 | 1201 | 1203 | 1204);
+        has_header |= tag == HEADER_FIELD;
+        has_write |= is_write_field(tag);
     }
     has_header && has_write
+}
+
+/// Returns whether this field of an `InternalRaftRequest` holds a request that can change keys, leases or users.
+fn is_write_field(tag: u32) -> bool {
+    // Put, delete, transaction, compaction, lease grant and lease revocation.
+    let changes_store = matches!(tag, 4..=9);
+    // Enable and disable.
+    let switches_auth = matches!(tag, 1000 | 1011);
+    // Add, delete, change the password, grant and revoke a role.
+    let changes_user = matches!(tag, 1100 | 1101 | 1103..=1105);
+    // Add, delete, grant and revoke a permission.
+    let changes_role = matches!(tag, 1200 | 1201 | 1203 | 1204);
+    changes_store || switches_auth || changes_user || changes_role
 }
