@@ -37,6 +37,11 @@ const NEW_FILE: &str = "rows.new";
 const PAGE_BYTES: u64 = 4096;
 /// How long a defragmentation in place waits for running reads.
 const READERS_TIMEOUT: Duration = Duration::from_secs(1);
+const READERS_POLL_PAUSE: Duration = Duration::from_millis(1);
+/// Pages are at least half full, so data takes up to this many times its size.
+const PAGE_OVERHEAD_FACTOR: u64 = 2;
+/// Unit of a file's number of blocks.
+const STAT_BLOCK_BYTES: u64 = 512;
 
 type Slice = &'static [u8];
 type PerFamily<T> = [T; Family::ALL.len()];
@@ -104,24 +109,31 @@ fn commit(
     // back to an earlier flush.
     txn.set_quick_repair(matches!(durability, Durability::Immediate));
     txn.set_durability(durability).map_err(failed)?;
+
     let tables = Family::ALL.into_iter().map(|family| txn.open_table(table(family)));
     let mut tables = tables.collect::<Result<Vec<_>, _>>().map_err(failed)?;
+
     let mut growth = [0; Family::ALL.len()];
     let mut stored = Vec::new();
     for change in batch.iter() {
-        let (RowChange::Put(family, ..) | RowChange::Delete(family, _)) = change;
+        let (RowChange::Put(family, key, _) | RowChange::Delete(family, key)) = change;
+        let table = &mut tables[family as usize];
         let growth = &mut growth[family as usize];
-        let (key, old) = match change {
-            RowChange::Put(family, key, value) => {
+
+        let old = match change {
+            RowChange::Put(_, _, value) => {
                 value.clone_into(&mut stored);
                 stored.extend(checksum(key, value));
                 *growth += (key.len() + stored.len()) as i64;
-                (key, tables[family as usize].insert(key, stored.as_slice()))
+                table.insert(key, stored.as_slice())
             }
-            RowChange::Delete(family, key) => (key, tables[family as usize].remove(key)),
+            RowChange::Delete(..) => table.remove(key),
         };
-        *growth -= old.map_err(failed)?.map_or(0, |old| key.len() + old.value().len()) as i64;
+        if let Some(old) = old.map_err(failed)? {
+            *growth -= (key.len() + old.value().len()) as i64;
+        }
     }
+
     drop(tables);
     txn.commit().map_err(failed)?;
     Ok(growth)
@@ -188,12 +200,14 @@ impl BtreeEngine {
         let new = path.join(NEW_FILE);
         let cache_bytes = options.block_cache_bytes;
         let unusable = |error| write_error(path, error);
+
         files::remove(&new)?;
         if !file.exists() {
             drop(create(&new, cache_bytes, None).map_err(unusable)?);
             fs::rename(&new, &file).context("rename a file", &file)?;
             files::sync_dir(path)?;
         }
+
         Self::open_with(path, cache_bytes, |builder| builder.open(&file))
     }
 
@@ -214,11 +228,13 @@ impl BtreeEngine {
     ) -> Result<Self, StorageError> {
         let file = path.join(EngineKind::Btree.file_name());
         let unusable = |error| write_error(path, error);
+
         let db = open(redb::Builder::new().set_cache_size(cache_bytes).set_check_integrity_on_open(true));
         let db = db.map_err(|error| match error.into() {
             redb::Error::Corrupted(reason) => StorageError::EngineDamaged { path: file, reason },
             other => unusable(failed(other)),
         })?;
+
         let current = Commit::last(Arc::new(db)).map_err(unusable)?;
         Ok(Self {
             path: path.to_owned(),
@@ -243,7 +259,10 @@ impl BtreeEngine {
         let writing = self.writing.lock();
         writing.clone()?;
         let db = Arc::clone(&self.current.load_full().ok_or_else(closed)?.db);
-        for (bytes, growth) in self.live_bytes.iter().zip(commit(&db, batch, durability)?) {
+
+        let growths = commit(&db, batch, durability)?;
+        for (bytes, growth) in self.live_bytes.iter().zip(growths) {
+            // The addition wraps, so a negative growth subtracts.
             bytes.fetch_add(growth.cast_unsigned(), Relaxed);
         }
         self.current.store(Some(Commit::last(db)?));
@@ -252,16 +271,15 @@ impl BtreeEngine {
 
     /// Returns the last commit. Waits for the end of a defragmentation in place.
     fn last_commit(&self) -> Result<Arc<Commit>, EngineError> {
-        let after_wait = || {
-            let _writing = self.writing.lock();
-            self.current.load_full()
-        };
-        self.current.load_full().or_else(after_wait).ok_or_else(closed)
+        if let Some(commit) = self.current.load_full() {
+            return Ok(commit);
+        }
+        let _writing = self.writing.lock();
+        self.current.load_full().ok_or_else(closed)
     }
 
-    /// Estimates the disk space for a batch. Pages are at least half full, so data takes up to twice its size. In
-    /// addition, each changed row may cause a page of its table to be copied, except for new revisions, which are
-    /// appended.
+    /// Estimates the disk space for a batch. Besides its data, each changed row may cause a page of its table to be
+    /// copied, except for new revisions, which are appended.
     fn bytes_for(&self, batch: &WriteBatch) -> u64 {
         let mut copied = PerFamily::<u64>::default();
         for change in batch.iter() {
@@ -272,9 +290,32 @@ impl BtreeEngine {
                 }
             }
         }
-        let copied =
-            copied.into_iter().zip(&self.live_bytes).map(|(bytes, live)| bytes.min(2 * live.load(Relaxed)));
-        2 * batch.size_bytes() as u64 + copied.sum::<u64>()
+
+        let mut bytes = PAGE_OVERHEAD_FACTOR * batch.size_bytes() as u64;
+        for (copied_bytes, live_bytes) in copied.into_iter().zip(&self.live_bytes) {
+            let table_bytes = PAGE_OVERHEAD_FACTOR * live_bytes.load(Relaxed);
+            bytes += copied_bytes.min(table_bytes);
+        }
+        bytes
+    }
+
+    /// Returns whether the unflushed pages and a batch need half of the free disk space, while the pages still fit.
+    fn must_flush_early(&self, free_bytes: u64, batch_bytes: u64) -> bool {
+        if self.dirty_bytes.load(Relaxed) == 0 {
+            return false;
+        }
+        let flush_bytes = self.flush_bytes();
+        let needs_half = flush_bytes >= (free_bytes / 2).saturating_sub(batch_bytes);
+        needs_half && flush_bytes < free_bytes
+    }
+
+    /// Copies `rows` into a file at `new`, which then replaces the database's file.
+    fn replace_file(&self, rows: &View, new: &Path) -> Result<Arc<Commit>, StorageError> {
+        let unusable = |error| write_error(&self.path, error);
+        let db = create(new, self.cache_bytes, Some(rows)).map_err(unusable)?;
+        let copy = Commit::last(db.into()).map_err(unusable)?;
+        fs::rename(new, self.file()).context("rename a file", new)?;
+        Ok(copy)
     }
 
     /// Moves pages into the gaps of the file and truncates it, which needs almost no free space. redb allows no
@@ -283,17 +324,21 @@ impl BtreeEngine {
         let mut db = Arc::clone(&self.current.swap(None).ok_or_else(closed)?.db);
         let deadline = Instant::now() + READERS_TIMEOUT;
         while Arc::strong_count(&db) > 1 && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_millis(1));
+            std::thread::sleep(READERS_POLL_PAUSE);
         }
+
         let compacted = match Arc::get_mut(&mut db) {
             Some(db) => db.compact(CompactionMode::Maximum).map_err(failed),
             None => Err(EngineError(
                 "no space for a copy, and a backup or a long read is running: try again".into(),
             )),
         };
+
         let flushed = compacted.and_then(|_| commit(&db, &WriteBatch::new(), Durability::Immediate));
         self.current.store(Some(Commit::last(db)?));
-        flushed.map(|_| self.dirty_bytes.store(0, Relaxed))
+        flushed?;
+        self.dirty_bytes.store(0, Relaxed);
+        Ok(())
     }
 }
 
@@ -304,8 +349,11 @@ fn closed() -> EngineError {
 impl Engine for BtreeEngine {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let get = |commit: &Commit| {
-            let stored = commit.tables[family as usize].get(key).map_err(failed)?;
-            stored.map(|stored| verified(key, stored.value()).map(Bytes::copy_from_slice)).transpose()
+            let Some(stored) = commit.tables[family as usize].get(key).map_err(failed)? else {
+                return Ok(None);
+            };
+            let value = verified(key, stored.value())?;
+            Ok(Some(Bytes::copy_from_slice(value)))
         };
         match &*self.current.load() {
             Some(commit) => get(commit),
@@ -324,15 +372,13 @@ impl Engine for BtreeEngine {
     }
 
     fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
-        // Flush early once the unflushed pages and this batch need half of the free disk space, while the pages fit.
         let mut space = self.disk_space()?;
         let bytes = self.bytes_for(batch);
-        if self.dirty_bytes.load(Relaxed) > 0
-            && ((space.free_bytes / 2).saturating_sub(bytes)..space.free_bytes).contains(&self.flush_bytes())
-        {
+        if self.must_flush_early(space.free_bytes, bytes) {
             self.flush()?;
             space = self.disk_space()?;
         }
+
         if space.free_bytes < self.flush_bytes() + bytes {
             return Err(no_space());
         }
@@ -349,7 +395,7 @@ impl Engine for BtreeEngine {
         let live_bytes = EMPTY_BYTES + self.live_bytes.iter().map(|bytes| bytes.load(Relaxed)).sum::<u64>();
         // Count allocated blocks instead of the file's length: redb doubles the length ahead of use, so the file is
         // sparse.
-        let allocated = fs::metadata(self.file()).map_or(0, |metadata| metadata.blocks() * 512);
+        let allocated = fs::metadata(self.file()).map_or(0, |metadata| metadata.blocks() * STAT_BLOCK_BYTES);
         EngineUsage { total_bytes: allocated.max(live_bytes), live_bytes }
     }
 }
@@ -378,22 +424,31 @@ impl Database for BtreeEngine {
         let unusable = |error| write_error(&self.path, error);
         let mut writing = self.writing.lock();
         let free_bytes = self.disk_space().map_err(unusable)?.free_bytes;
-        if free_bytes < SPARE_BYTES + 2 * self.usage().live_bytes {
-            let fits = free_bytes >= self.flush_bytes();
-            return if fits { self.compact_in_place() } else { Err(no_space()) }.map_err(unusable);
+
+        let copy_bytes = SPARE_BYTES + PAGE_OVERHEAD_FACTOR * self.usage().live_bytes;
+        if free_bytes < copy_bytes {
+            if free_bytes < self.flush_bytes() {
+                return Err(unusable(no_space()));
+            }
+            return self.compact_in_place().map_err(unusable);
         }
+
         let rows = View { commit: self.current.load_full().ok_or_else(closed), _count: self.views.clone() };
-        let copy = create(&new, self.cache_bytes, Some(&rows)).and_then(|db| Commit::last(db.into()));
-        let renamed = copy
-            .map_err(unusable)
-            .and_then(|copy| fs::rename(&new, self.file()).context("rename a file", &new).map(|()| copy));
-        match renamed {
+        match self.replace_file(&rows, &new) {
             Ok(copy) => self.current.store(Some(copy)),
-            Err(error) => return files::remove(&new).and(Err(error)),
+            Err(error) => {
+                files::remove(&new)?;
+                return Err(error);
+            }
         }
+
         self.dirty_bytes.store(0, Relaxed);
         // Without this sync, a power failure could bring the old file back and lose later flushes.
-        files::sync_dir(&self.path).inspect_err(|error| *writing = Err(EngineError(error.to_string())))
+        let synced = files::sync_dir(&self.path);
+        if let Err(error) = &synced {
+            *writing = Err(EngineError(error.to_string()));
+        }
+        synced
     }
 
     fn memory_bytes(&self) -> u64 {

@@ -67,6 +67,7 @@ impl FromStr for EngineKind {
     fn from_str(name: &str) -> Result<Self, String> {
         let kind = Self::ALL.into_iter().find(|kind| kind.name() == name);
         let kind = kind.ok_or("expected rocksdb, btree or memory")?;
-        kind.check_built().map(|()| kind).map_err(|error| error.to_string())
+        kind.check_built().map_err(|error| error.to_string())?;
+        Ok(kind)
     }
 }

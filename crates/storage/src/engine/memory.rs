@@ -49,8 +49,10 @@ impl MapEngine {
         let engine = Self { path: path.to_owned(), rows: RwLock::default(), saving: Mutex::default() };
         let file = path.join(EngineKind::Memory.file_name());
         if !file.exists() {
-            return engine.save().map(|()| engine);
+            engine.save()?;
+            return Ok(engine);
         }
+
         match archive::load_file(&file, &engine) {
             Err(StorageError::Archive { reason, .. } | StorageError::ArchiveRead { reason, .. }) => {
                 Err(StorageError::EngineDamaged { path: file, reason })
@@ -63,6 +65,7 @@ impl MapEngine {
         let _saving = self.saving.lock();
         let path = self.path.join(EngineKind::Memory.file_name());
         let temp = path.with_extension("new");
+
         let file = File::create(&temp).context("create a file", &temp)?;
         let written = archive::write_rows(&*self.view(), &mut BufWriter::new(&file))
             .and_then(|()| file.sync_all().context("sync a file", &temp));
@@ -70,6 +73,7 @@ impl MapEngine {
             files::remove(&temp)?;
             return written;
         }
+
         fs::rename(&temp, &path).context("rename a file", &path)?;
         files::sync_dir(&self.path)
     }
@@ -78,7 +82,10 @@ impl MapEngine {
 fn scan(map: &Map, from: &[u8], to: Option<&[u8]>, visit: &mut dyn FnMut(&[u8], &[u8]) -> ScanStep) {
     let seek = |from: &[u8]| map.range::<_, [u8]>((Bound::Included(from), Bound::Unbounded));
     let mut rows = seek(from);
-    while let Some((key, value)) = rows.next().filter(|(key, _)| to.is_none_or(|to| key[..] < *to)) {
+    while let Some((key, value)) = rows.next() {
+        if to.is_some_and(|to| key[..] >= *to) {
+            return;
+        }
         match visit(key, value) {
             ScanStep::Next => {}
             ScanStep::Seek(target) => rows = seek(&target),
@@ -108,13 +115,14 @@ impl Engine for MapEngine {
         let size = |key: &[u8], value: &[u8]| (LENGTHS_BYTES + key.len() + value.len()) as u64;
         let mut rows = self.rows.write();
         for change in batch.iter() {
-            let (key, old) = match change {
-                RowChange::Put(family, key, value) => {
+            let (RowChange::Put(family, key, _) | RowChange::Delete(family, key)) = change;
+            let old = match change {
+                RowChange::Put(_, _, value) => {
                     rows.bytes += size(key, value);
                     let map = &mut rows.families[family as usize];
-                    (key, map.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)))
+                    map.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))
                 }
-                RowChange::Delete(family, key) => (key, rows.families[family as usize].remove(key)),
+                RowChange::Delete(..) => rows.families[family as usize].remove(key),
             };
             rows.bytes -= old.map_or(0, |old| size(key, &old));
         }
@@ -160,7 +168,8 @@ impl Database for MapEngine {
 
     fn memory_bytes(&self) -> u64 {
         let rows = self.rows.read();
-        rows.bytes + rows.families.iter().map(|map| map.len() as u64 * ROW_OVERHEAD_BYTES).sum::<u64>()
+        let count: u64 = rows.families.iter().map(|map| map.len() as u64).sum();
+        rows.bytes + count * ROW_OVERHEAD_BYTES
     }
 
     /// The next flush may grow the file, and a second file must still fit beside it afterwards.

@@ -108,6 +108,7 @@ pub fn open(
 ) -> Result<Arc<dyn Database>, StorageError> {
     let found = EngineKind::of_dir(path).or(kind).unwrap_or_default();
     check_kind(path, found, kind)?;
+
     crate::files::create_dir(path)?;
     Ok(match found {
         #[cfg(feature = "rocksdb")]
@@ -131,6 +132,7 @@ pub(crate) fn open_read_only(
     let missing = || StorageError::Missing { part: "database", path: path.to_owned() };
     let found = EngineKind::of_dir(path).ok_or_else(missing)?;
     check_kind(path, found, kind)?;
+
     Ok(match found {
         #[cfg(feature = "rocksdb")]
         EngineKind::RocksDb => Arc::new(rocks::RocksEngine::open_read_only(path, options)?),
@@ -152,6 +154,7 @@ pub(crate) fn make_writable(
     if kind == EngineKind::Memory {
         return Ok(engine);
     }
+
     drop(engine);
     open(&path, Some(kind), options)
 }

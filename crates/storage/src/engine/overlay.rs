@@ -46,9 +46,12 @@ impl StorageBackend for Overlay {
         if out.len() > distance(offset, changes.length) {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
-        let (stored, zeros) = out.split_at_mut(distance(offset, changes.file_length).min(out.len()));
+
+        let stored_bytes = distance(offset, changes.file_length).min(out.len());
+        let (stored, zeros) = out.split_at_mut(stored_bytes);
         self.file.read_exact_at(stored, offset)?;
         zeros.fill(0);
+
         for (at, bytes) in &changes.writes {
             let from = bytes.get(distance(*at, offset)..).unwrap_or_default();
             let to = out.get_mut(distance(offset, *at)..).unwrap_or_default();
@@ -60,8 +63,11 @@ impl StorageBackend for Overlay {
 
     fn set_len(&self, length: u64) -> Result<(), BackendError> {
         let mut changes = self.changes.lock();
-        (changes.length, changes.file_length) = (length, changes.file_length.min(length));
-        changes.writes.iter_mut().for_each(|(at, bytes)| bytes.truncate(distance(*at, length)));
+        changes.length = length;
+        changes.file_length = changes.file_length.min(length);
+        for (at, bytes) in &mut changes.writes {
+            bytes.truncate(distance(*at, length));
+        }
         Ok(())
     }
 

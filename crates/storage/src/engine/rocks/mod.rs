@@ -39,6 +39,15 @@ const LARGE_BUFFERS_BYTES_MIN: u64 = 8 << 20;
 /// Large write buffers have at least the size of the SST files divided by this number. Early flushes therefore add few
 /// files, and none to a large store.
 const LARGE_BUFFERS_SHARE: u64 = 32;
+/// A store counts as large once its SST files have this many times the configured size of the write buffers.
+const LARGE_STORE_FACTOR: u64 = 32;
+/// The write buffers of a large store grow by this factor.
+const ENLARGEMENT_FACTOR: usize = 4;
+
+/// Property with the size of the write buffers, in bytes.
+const BUFFERS_BYTES: &str = "rocksdb.cur-size-all-mem-tables";
+/// Property with the size of the SST files, in bytes.
+const TABLES_BYTES: &str = "rocksdb.live-sst-files-size";
 
 /// A database of one member; see the module documentation.
 pub struct RocksEngine {
@@ -65,6 +74,7 @@ impl RocksEngine {
             database.create_if_missing(false);
             DB::open_cf_descriptors_read_only(database, path, families, false)
         })?;
+
         // RocksDB opens most tables only when a read needs them.
         for table in engine.db.live_files().map_err(|error| engine_error(path, &error))? {
             let path = path.join(table.name.trim_start_matches('/'));
@@ -85,16 +95,19 @@ impl RocksEngine {
     ) -> Result<Self, StorageError> {
         let failed = |error| engine_error(path, &error);
         let (mut database, cache, write_buffers) = options::database(&options).map_err(failed)?;
+
+        let describe = |name, family| {
+            let settings = options::family(family, &options, &cache, path).map_err(failed)?;
+            Ok::<_, StorageError>(ColumnFamilyDescriptor::new(name, settings))
+        };
         // RocksDB requires a default family; it stays empty.
-        let names =
-            [("default", Family::Meta)].into_iter().chain(Family::ALL.map(|family| (family.name(), family)));
-        let families = names
-            .map(|(name, family)| {
-                Ok(ColumnFamilyDescriptor::new(name, options::family(family, &options, &cache, path)?))
-            })
-            .collect::<Result<_, _>>();
+        let mut families = vec![describe("default", Family::Meta)?];
+        for family in Family::ALL {
+            families.push(describe(family.name(), family)?);
+        }
+
         Ok(Self {
-            db: families.and_then(|families| open(&mut database, families)).map_err(failed)?,
+            db: open(&mut database, families).map_err(failed)?,
             path: path.to_owned(),
             options,
             write_buffers,
@@ -114,6 +127,7 @@ impl RocksEngine {
                 wanted += entry.metadata().map_or(0, |metadata| metadata.len());
             }
         }
+
         let space = DiskSpace::of(files::parent(path)).context("look for free space", path)?;
         if space.free_bytes < wanted {
             return Err(StorageError::NoSpace {
@@ -133,16 +147,17 @@ impl RocksEngine {
     /// buffer it was flushed from.
     fn enlarge_tables(&self) {
         let small = self.options.write_buffer_bytes;
-        let large = 4 * self.options.write_buffer_bytes;
-        if self.write_buffers.get_buffer_size() < large
-            && self.options.block_cache_bytes >= large
-            && self.property("rocksdb.live-sst-files-size") >= 32 * small as u64
-        {
-            let bytes = (large / 4 * 3).to_string();
-            // If this fails, the next flush tries again.
-            if self.db.set_options_cf(self.family(Family::Rev), &[("write_buffer_size", &bytes)]).is_ok() {
-                self.write_buffers.set_buffer_size(large);
-            }
+        let large = ENLARGEMENT_FACTOR * small;
+        let is_enlarged = self.write_buffers.get_buffer_size() >= large;
+        let has_memory = self.options.block_cache_bytes >= large;
+        if is_enlarged || !has_memory || self.property(TABLES_BYTES) < LARGE_STORE_FACTOR * small as u64 {
+            return;
+        }
+
+        let rev_bytes = (large / 4 * 3).to_string();
+        // If this fails, the next flush tries again.
+        if self.db.set_options_cf(self.family(Family::Rev), &[("write_buffer_size", &rev_bytes)]).is_ok() {
+            self.write_buffers.set_buffer_size(large);
         }
     }
 
@@ -208,6 +223,7 @@ impl Engine for RocksEngine {
         if to.is_some_and(|to| to <= from) {
             return Ok(());
         }
+
         let mut options = read_options(to);
         // Scans without an upper bound read each row only once, and would evict the blocks that other scans need.
         options.fill_cache(to.is_some());
@@ -228,9 +244,11 @@ impl Engine for RocksEngine {
                 }
             }
         }
+
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         let written = self.db.write_opt(rows, &options);
+
         for change in batch.iter() {
             if let RowChange::Put(Family::Rev, key, _) | RowChange::Delete(Family::Rev, key) = change {
                 self.row_cache.invalidate(key);
@@ -246,9 +264,9 @@ impl Engine for RocksEngine {
     }
 
     fn usage(&self) -> EngineUsage {
-        let memory = self.property("rocksdb.cur-size-all-mem-tables");
+        let memory = self.property(BUFFERS_BYTES);
         // This excludes obsolete SST files that are kept only because a reader is still using them.
-        let tables = self.property("rocksdb.live-sst-files-size");
+        let tables = self.property(TABLES_BYTES);
         let total_bytes = EMPTY_BYTES + memory + tables;
         let live = EMPTY_BYTES + memory + self.property("rocksdb.estimate-live-data-size");
         EngineUsage { total_bytes, live_bytes: live.min(total_bytes) }
@@ -287,28 +305,31 @@ impl Database for RocksEngine {
             let exists = std::io::ErrorKind::AlreadyExists.into();
             return Err(StorageError::io("make a copy of the database", path, exists));
         }
+
         // Check for space first. A checkpoint triggers a flush, and if that runs out of space, RocksDB also rejects
         // later writes.
         self.check_space_for_checkpoint(path)?;
         let made = Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(path));
-        made.map(|()| true).map_err(|error| {
+        if let Err(error) = made {
             // Only `path` needs cleaning up: RocksDB removes its own staging directory.
             let _ = files::remove(path);
-            engine_error(path, &error)
-        })
+            return Err(engine_error(path, &error));
+        }
+        Ok(true)
     }
 
     fn has_large_buffers(&self) -> bool {
-        let share = self.property("rocksdb.live-sst-files-size") / LARGE_BUFFERS_SHARE;
-        self.property("rocksdb.cur-size-all-mem-tables") >= share.max(LARGE_BUFFERS_BYTES_MIN)
+        let share = self.property(TABLES_BYTES) / LARGE_BUFFERS_SHARE;
+        self.property(BUFFERS_BYTES) >= share.max(LARGE_BUFFERS_BYTES_MIN)
     }
 
     fn flush_bytes(&self) -> u64 {
-        SPARE_BYTES + self.property("rocksdb.cur-size-all-mem-tables")
+        SPARE_BYTES + self.property(BUFFERS_BYTES)
     }
 
     fn compact_all(&self) -> Result<(), StorageError> {
         self.flush_all().map_err(|error| engine_error(&self.path, &error))?;
+
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
         options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
@@ -335,7 +356,7 @@ impl Database for RocksEngine {
         let blocks = self.db.property_int_value_cf(self.family(Family::Idx), "rocksdb.block-cache-usage");
         let caches = blocks.ok().flatten().unwrap_or(0) + self.row_cache.memory_bytes();
         let tables = self.property("rocksdb.estimate-table-readers-mem");
-        caches + tables + self.property("rocksdb.cur-size-all-mem-tables")
+        caches + tables + self.property(BUFFERS_BYTES)
     }
 
     fn view_count(&self) -> u64 {

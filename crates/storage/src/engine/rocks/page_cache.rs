@@ -25,6 +25,7 @@ impl Evicted {
         files.retain(|file| file.column_family_name == Family::Rev.name());
         // The keys are revisions, so this puts the newest file first.
         files.sort_unstable_by(|a, b| b.end_key.cmp(&a.end_key));
+
         // Rebuild the set, so that the names of deleted files do not accumulate.
         let before = std::mem::take(&mut self.0);
         let mut newer_bytes = 0;

@@ -58,7 +58,10 @@ impl RowCache {
         if rand::random_ratio(1, MISSES_PER_ADDED_ROW) {
             return self.get_or_add(key, read);
         }
-        self.0.get(key).map_or_else(read, |row| Ok(Some(row)))
+        match self.0.get(key) {
+            Some(row) => Ok(Some(row)),
+            None => read(),
+        }
     }
 
     fn get_or_add<E>(
