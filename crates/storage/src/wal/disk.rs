@@ -13,6 +13,7 @@ use rustix::io::Errno;
 
 use super::pages::is_aligned;
 use crate::disk_space::DiskSpace;
+use crate::files::FILE_MODE;
 use crate::os;
 
 /// Number of attempts to reserve space for a new segment on a full disk. Retrying helps because a RocksDB compaction
@@ -89,7 +90,8 @@ impl RealDisk {
     fn open_with(&self, name: &str, options: &OpenOptions) -> io::Result<RealFile> {
         let path = self.path(name);
         let buffered = options.open(&path)?;
-        Ok(RealFile { buffered, direct: self.direct_io.then(|| os::open_direct(&path)).flatten() })
+        let direct = if self.direct_io { os::open_direct(&path) } else { None };
+        Ok(RealFile { buffered, direct })
     }
 }
 
@@ -124,7 +126,7 @@ impl Disk for RealDisk {
     }
 
     fn create(&self, name: &str) -> io::Result<RealFile> {
-        self.open_with(name, OpenOptions::new().read(true).write(true).create_new(true).mode(0o600))
+        self.open_with(name, OpenOptions::new().read(true).write(true).create_new(true).mode(FILE_MODE))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -154,7 +156,9 @@ impl Disk for RealDisk {
 
 impl WalFile for RealFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        if let Some(direct) = self.direct.as_ref().filter(|_| is_aligned(bytes, offset)) {
+        if let Some(direct) = &self.direct
+            && is_aligned(bytes, offset)
+        {
             match direct.write_all_at(bytes, offset) {
                 // The file system needs a larger alignment, or rejects direct I/O only when it is used.
                 Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => {}

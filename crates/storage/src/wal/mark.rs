@@ -8,6 +8,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 use crate::error::{IoContext, StorageError};
+use crate::files::{self, FILE_MODE};
 use crate::text::{self, Fields};
 
 const TITLE: &str = "folkmoot log mark";
@@ -30,7 +31,8 @@ impl Mark {
         let mut next =
             |name| u64::from_str_radix(fields.next(name)?, 16).map_err(|_| fields.damaged("invalid number"));
         let mark = Self { segment: next("segment")?, nonce: next("nonce")?, frame: next("frame")? };
-        fields.check().map(|()| mark)
+        fields.check()?;
+        Ok(mark)
     }
 
     /// Durably overwrites the file. It has a fixed size within one sector, so this is atomic and needs no free space.
@@ -45,7 +47,8 @@ impl Mark {
 
 /// Opens the file of the mark for writing, or creates it.
 pub(super) fn open(path: &Path) -> Result<File, StorageError> {
-    let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path);
+    let file = File::options().write(true).create(true).truncate(false).mode(FILE_MODE).open(path);
     let file = file.context("open the log mark", path)?;
-    crate::files::sync_parent(path).map(|()| file)
+    files::sync_parent(path)?;
+    Ok(file)
 }

@@ -38,7 +38,7 @@ use folkmoot_core::limits::WAL_SEGMENT_BYTES;
 use folkmoot_core::types::LogIndex;
 use folkmoot_core::wal::{
     BatchBuilder, Chain, FRAME_PAYLOAD_BYTES_MAX, Identity, Recovered, SEGMENT_HEADER_BYTES, Salt,
-    SegmentHeader, WalBatch, encode_frame, frame_bytes, records,
+    SegmentHeader, Tail, WalBatch, encode_frame, frame_bytes, records,
 };
 
 use self::mark::Mark;
@@ -56,6 +56,10 @@ const BUFFER_BYTES_KEPT: usize = 4 << 20;
 /// Size of a new segment while the disk has no space for a full-sized one. The segment is made larger if its first
 /// frame would not fit.
 const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
+/// Number of a log's first segment.
+const FIRST_SEQUENCE: u64 = 1;
+/// Number of a log's first frame.
+const FIRST_FRAME: u64 = 1;
 const SEGMENT_SUFFIX: &str = ".wal";
 const FIRST_SUFFIX: &str = ".first";
 
@@ -124,6 +128,36 @@ struct ActiveSegment<D: Disk> {
     nonce: u64,
 }
 
+impl<D: Disk> ActiveSegment<D> {
+    /// Opens the newest segment of a recovered log, and makes its end durable. `content` is the whole file.
+    fn reopen(disk: &D, name: &str, tail: &Tail, content: &[u8], nonce: u64) -> Result<Self, StorageError> {
+        let path = disk.path(name);
+        let file = disk.open(name).context("open a log segment", &path)?;
+        if tail.is_torn() {
+            tracing::info!(
+                path = %path.display(), offset = tail.offset,
+                "dropped an incomplete write at the end of the log, it was never acknowledged"
+            );
+        }
+
+        make_tail_durable::<D>(&file, tail, content).context("write a log segment", &path)?;
+        // A crash may have happened between a rename and its sync.
+        sync_dir(disk)?;
+
+        let end = usize::try_from(tail.offset).expect("the segment is in memory");
+        let partial_page = partial_page(&content[..end]).to_vec();
+        Ok(Self {
+            file,
+            path,
+            bytes: tail.segment_bytes,
+            offset: tail.offset,
+            partial_page,
+            salt: tail.salt,
+            nonce,
+        })
+    }
+}
+
 impl Wal {
     /// Opens the log in `dir`, which must exist, or creates one. Starts a thread that prepares spare segments.
     pub fn open(dir: &Path, identity: Identity) -> Result<(Self, Recovered), StorageError> {
@@ -171,42 +205,24 @@ impl<D: Disk> Wal<D> {
             nonces,
             newest,
         } = log;
-        let dir = disk.path("");
         let spares = SparePool::open(disk.clone(), options.segment_bytes, &files)?;
-        // Obsolete segments, left by an interrupted purge.
-        let waste = segments.clone().into_iter().take_while(|(number, _)| *number < first_sequence);
-        for (number, segment) in waste {
-            remove_segment(&disk, &mut segments, &spares, number, &segment)?;
-        }
+        // An interrupted purge leaves obsolete segments.
+        remove_segments_before(&disk, &mut segments, &spares, first_sequence)?;
 
         let mut chain = recovered.chain.clone();
         let (current, next_frame) = match (recovered.tail, segments.values().next_back()) {
             (Some(tail), Some(Segment { name, .. })) => {
-                let path = disk.path(name);
-                let file = disk.open(name).context("open a log segment", &path)?;
-                if tail.is_torn() {
-                    tracing::info!(
-                        path = %path.display(), offset = tail.offset,
-                        "dropped an incomplete write at the end of the log, it was never acknowledged"
-                    );
-                }
-                make_tail_durable::<D>(&file, &tail, &newest).context("write a log segment", &path)?;
-                // A crash may have happened between a rename and its sync.
-                disk.sync_dir().context("sync the log's directory", &dir)?;
-                let bytes = tail.segment_bytes;
-                let offset = tail.offset;
-                let salt = tail.salt;
-                let end = usize::try_from(offset).expect("the segment is in memory");
-                let partial_page = partial_page(&newest[..end]).to_vec();
-                let nonce = nonces[&tail.sequence];
-                (ActiveSegment { file, path, bytes, offset, partial_page, salt, nonce }, tail.next_frame)
+                let current = ActiveSegment::reopen(&disk, name, &tail, &newest, nonces[&tail.sequence])?;
+                (current, tail.next_frame)
             }
             _ => {
                 let first_bytes = options.first_segment_bytes.min(options.segment_bytes);
                 let spare = spares.make(first_bytes)?.expect("not closed yet");
-                (start_segment(&disk, identity, &mut chain, &mut segments, spare, 1)?, 1)
+                let current = start_segment(&disk, identity, &mut chain, &mut segments, spare, FIRST_FRAME)?;
+                (current, FIRST_FRAME)
             }
         };
+
         let wal = Self {
             disk,
             identity,
@@ -257,9 +273,8 @@ impl<D: Disk> Wal<D> {
         self.sync()?;
         let Some((file, path)) = &self.mark else { return Ok(()) };
         let segment = self.chain.newest().expect("an open log has a segment");
-        Mark { segment, nonce: self.current.nonce, frame: self.synced }
-            .write(file)
-            .context("write the log mark", path)
+        let mark = Mark { segment, nonce: self.current.nonce, frame: self.synced };
+        mark.write(file).context("write the log mark", path)
     }
 
     /// Removes segments that contain only entries up to `up_to`. The engine must already have persisted their effects.
@@ -317,6 +332,7 @@ impl<D: Disk> Wal<D> {
             parts.push(&batch.bytes);
             payload_bytes += bytes;
         }
+
         if payload_bytes > 0 {
             self.write_frame(&parts, payload_bytes)?;
         }
@@ -328,15 +344,8 @@ impl<D: Disk> Wal<D> {
         if self.current.offset + frame > self.current.bytes {
             self.rotate(frame)?;
         }
-        for part in parts {
-            for record in records(part) {
-                let Ok(record) = record else {
-                    let reason = "batch has invalid records";
-                    return Err(StorageError::LogBatch { reason, bytes: part.len() });
-                };
-                self.chain.observe(&record)?;
-            }
-        }
+        self.observe_records(parts)?;
+
         let current = &mut self.current;
         let start = current.offset - current.partial_page.len() as u64;
         let end = current.offset + frame;
@@ -346,24 +355,45 @@ impl<D: Disk> Wal<D> {
             bytes.extend_from_slice(&current.partial_page);
             encode_frame(bytes, current.salt, self.next_frame, self.synced, parts);
         });
+
         let pages = self.buffer.as_slice();
         current.file.write_at(pages, start).context("write to the log", &current.path)?;
         current.offset = end;
         partial_page(&pages[..length(end)]).clone_into(&mut current.partial_page);
         self.next_frame += 1;
+
         if self.buffer.capacity() > BUFFER_BYTES_KEPT {
             self.buffer = Pages::default();
         }
+
         self.spares.frame_written(payload_bytes);
-        // Request a spare segment once the current one is half full: early enough to have it ready in time, and late
-        // enough that a mostly idle member never prepares one.
-        if current.offset > current.bytes / 2
+        self.request_spare_if_due();
+        Ok(())
+    }
+
+    /// Adds the records of a frame to the chain, which rejects a log that recovery would reject.
+    fn observe_records(&mut self, parts: &[&[u8]]) -> Result<(), StorageError> {
+        for part in parts {
+            for record in records(part) {
+                let Ok(record) = record else {
+                    let reason = "batch has invalid records";
+                    return Err(StorageError::LogBatch { reason, bytes: part.len() });
+                };
+                self.chain.observe(&record)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Requests a spare segment once the current one is half full: early enough to have it ready in time, and late
+    /// enough that a mostly idle member never prepares one.
+    fn request_spare_if_due(&self) {
+        if self.current.offset > self.current.bytes / 2
             && let Some(thread) = &self.spare_thread
             && self.spares.is_empty()
         {
             thread.request();
         }
-        Ok(())
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
@@ -377,6 +407,7 @@ impl<D: Disk> Wal<D> {
     /// Switches to a new segment with room for a frame of `frame` bytes.
     fn rotate(&mut self, frame: u64) -> Result<(), StorageError> {
         self.sync()?;
+
         let needed = (SEGMENT_HEADER_BYTES as u64 + frame).next_multiple_of(PAGE_BYTES as u64);
         let spare = match self.spares.take(needed) {
             Some(spare) => spare,
@@ -389,6 +420,7 @@ impl<D: Disk> Wal<D> {
                 self.spares.reserve(wanted.max(needed))?
             }
         };
+
         self.current = start_segment(
             &self.disk,
             self.identity,
@@ -407,43 +439,54 @@ impl<D: Disk> Wal<D> {
     /// are obsolete.
     fn start_with(&mut self, first: u64) -> Result<(), StorageError> {
         let segment = self.segments.get_mut(&first).expect("the chain lists the same segments");
-        let name = segment_name(first, true);
+        let name = first_segment_name(first);
         let path = self.disk.path(&name);
         self.disk.rename(&segment.name, &name).context("rename a log segment", &path)?;
-        self.disk.sync_dir().context("sync the log's directory", &self.disk.path(""))?;
+        sync_dir(&self.disk)?;
         segment.name = name;
+
         if self.chain.newest() == Some(first) {
             self.current.path = path;
         }
-        let waste = self.segments.clone().into_iter().take_while(|(number, _)| *number < first);
-        for (number, segment) in waste {
-            remove_segment(&self.disk, &mut self.segments, &self.spares, number, &segment)?;
-        }
+
+        remove_segments_before(&self.disk, &mut self.segments, &self.spares, first)?;
         self.chain.remove_before(first);
         Ok(())
     }
 }
 
-/// Recycles an obsolete segment as a spare, or deletes it. The change is synced, so the file is then safe to overwrite.
-fn remove_segment<D: Disk>(
+fn sync_dir(disk: &impl Disk) -> Result<(), StorageError> {
+    disk.sync_dir().context("sync the log's directory", &disk.path(""))
+}
+
+/// Removes the segments before segment `first`, oldest first.
+fn remove_segments_before<D: Disk>(
     disk: &D,
     segments: &mut Segments,
     spares: &SparePool<D>,
-    number: u64,
-    segment: &Segment,
+    first: u64,
 ) -> Result<(), StorageError> {
+    while let Some(oldest) = segments.first_entry()
+        && *oldest.key() < first
+    {
+        remove_segment(disk, spares, oldest.get())?;
+        oldest.remove();
+    }
+    Ok(())
+}
+
+/// Recycles an obsolete segment as a spare, or deletes it. The change is synced, so the file is then safe to overwrite.
+fn remove_segment<D: Disk>(disk: &D, spares: &SparePool<D>, segment: &Segment) -> Result<(), StorageError> {
     let path = disk.path(&segment.name);
-    let spare = spares.wants(segment.bytes).then(|| Spare { name: spares.new_name(), bytes: segment.bytes });
-    match &spare {
-        Some(spare) => disk.rename(&segment.name, &spare.name),
-        None => disk.remove(&segment.name),
+    if !spares.wants(segment.bytes) {
+        disk.remove(&segment.name).context("remove a log segment", &path)?;
+        return sync_dir(disk);
     }
-    .context("remove a log segment", &path)?;
-    disk.sync_dir().context("sync the log's directory", &disk.path(""))?;
-    segments.remove(&number);
-    if let Some(spare) = spare {
-        spares.add(spare);
-    }
+
+    let spare = Spare { name: spares.new_name(), bytes: segment.bytes };
+    disk.rename(&segment.name, &spare.name).context("remove a log segment", &path)?;
+    sync_dir(disk)?;
+    spares.add(spare);
     Ok(())
 }
 
@@ -456,7 +499,7 @@ fn start_segment<D: Disk>(
     spare: Spare,
     first_frame: u64,
 ) -> Result<ActiveSegment<D>, StorageError> {
-    let sequence = chain.newest().map_or(1, |newest| newest + 1);
+    let sequence = chain.newest().map_or(FIRST_SEQUENCE, |newest| newest + 1);
     let header = SegmentHeader {
         identity,
         sequence,
@@ -466,18 +509,22 @@ fn start_segment<D: Disk>(
         hard_state: chain.hard_state,
         last: chain.last,
     };
+
     let spare_path = disk.path(&spare.name);
     let partial_page = header.encode().to_vec();
     let mut page = Pages::default();
     let page_bytes = PAGE_BYTES.min(usize::try_from(spare.bytes).unwrap_or(PAGE_BYTES));
     page.fill(page_bytes, |bytes| bytes.extend_from_slice(&partial_page));
+
     let file = disk.open(&spare.name).context("open a log segment", &spare_path)?;
     file.write_at(page.as_slice(), 0).context("write a log segment", &spare_path)?;
     file.sync_data().context("sync a log segment", &spare_path)?;
-    let name = segment_name(sequence, false);
+
+    let name = segment_name(sequence);
     let path = disk.path(&name);
     disk.rename(&spare.name, &name).context("rename a log segment", &path)?;
-    disk.sync_dir().context("sync the log's directory", &disk.path(""))?;
+    sync_dir(disk)?;
+
     chain.open_segment(sequence);
     segments.insert(sequence, Segment { name, bytes: spare.bytes });
     let offset = SEGMENT_HEADER_BYTES as u64;
@@ -497,23 +544,24 @@ fn start_segment<D: Disk>(
 ///
 /// Syncing alone would not be enough. After a failed sync, the OS may mark pages clean without having written them, so
 /// the data reads back correctly but a new sync skips it.
-fn make_tail_durable<D: Disk>(
-    file: &D::File,
-    tail: &folkmoot_core::wal::Tail,
-    bytes: &[u8],
-) -> std::io::Result<()> {
+fn make_tail_durable<D: Disk>(file: &D::File, tail: &Tail, bytes: &[u8]) -> std::io::Result<()> {
     let at = |offset: u64| usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len());
     let unproven = bytes.get(at(tail.unproven_from)..at(tail.offset)).unwrap_or_default();
     if !unproven.is_empty() {
         file.write_at(unproven, tail.unproven_from)?;
     }
+
     if tail.is_torn() {
         file.write_at(&vec![0; at(tail.zero_until) - at(tail.offset)], tail.offset)?;
     }
     file.sync_data()
 }
 
-fn segment_name(sequence: u64, is_first: bool) -> String {
-    let first = if is_first { FIRST_SUFFIX } else { "" };
-    format!("{sequence:016x}{first}{SEGMENT_SUFFIX}")
+fn segment_name(sequence: u64) -> String {
+    format!("{sequence:016x}{SEGMENT_SUFFIX}")
+}
+
+/// Returns the name that marks a segment as the start of the log.
+fn first_segment_name(sequence: u64) -> String {
+    format!("{sequence:016x}{FIRST_SUFFIX}{SEGMENT_SUFFIX}")
 }

@@ -26,8 +26,11 @@ impl Pages {
             // Growing the vector would copy its old content.
             self.bytes = Vec::with_capacity(length + length / 2 + PAGE_BYTES);
         }
-        self.start = self.bytes.as_ptr().addr().wrapping_neg() % PAGE_BYTES;
+
+        let address = self.bytes.as_ptr().addr();
+        self.start = address.next_multiple_of(PAGE_BYTES) - address;
         self.bytes.resize(self.start, 0);
+
         append(&mut self.bytes);
         assert!(self.bytes.len() <= self.start + length, "content exceeds its length; length={length}");
         self.bytes.resize(self.start + length, 0);

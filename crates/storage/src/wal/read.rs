@@ -6,7 +6,10 @@ use std::path::Path;
 use folkmoot_core::wal::{Identity, Recovered, Recovery, SegmentHeader};
 
 use super::mark::Mark;
-use super::{Disk, FIRST_SUFFIX, RealDisk, SEGMENT_SUFFIX, Segment, Segments, WalOptions, segment_name};
+use super::{
+    Disk, FIRST_SEQUENCE, FIRST_SUFFIX, RealDisk, SEGMENT_SUFFIX, Segment, Segments, WalOptions,
+    first_segment_name, segment_name,
+};
 use crate::error::{IoContext, StorageError};
 
 /// A log that was read, and is not open for writing yet.
@@ -28,11 +31,8 @@ pub(crate) struct ReadLog<D: Disk = RealDisk> {
 impl ReadLog {
     /// Reads the log in `dir`.
     pub fn in_dir(dir: &Path, identity: Identity, options: WalOptions) -> Result<Self, StorageError> {
-        Self::on(
-            if options.direct_io { RealDisk::direct(dir) } else { RealDisk::new(dir) },
-            identity,
-            options,
-        )
+        let disk = if options.direct_io { RealDisk::direct(dir) } else { RealDisk::new(dir) };
+        Self::on(disk, identity, options)
     }
 }
 
@@ -41,6 +41,7 @@ impl<D: Disk> ReadLog<D> {
         let dir = disk.path("");
         let files = disk.list().context("list the log's directory", &dir)?;
         let (segments, first_sequence) = list_segments(&dir, &files)?;
+
         let mut recovery =
             Recovery::new(identity).starting_with(first_sequence).discard_through(options.discard_through);
         let log_error = |source| StorageError::Log { dir: dir.clone(), source };
@@ -51,31 +52,33 @@ impl<D: Disk> ReadLog<D> {
             drop(std::mem::take(&mut newest));
             newest = disk.read(name).context("read a log segment", &disk.path(name))?;
             recovery.segment(name, &newest).map_err(log_error)?;
+
             let header = SegmentHeader::decode(name, &newest).map_err(log_error)?;
             if header.sequence != *number {
-                let path = disk.path(&segment_name(header.sequence, false));
+                let path = disk.path(&segment_name(header.sequence));
                 return Err(StorageError::Missing { part: "segment of the write-ahead log", path });
             }
             nonces.insert(*number, header.nonce);
         }
+
         let recovered = recovery.finish().map_err(log_error)?;
         Ok(Self { recovered, disk, identity, options, files, segments, first_sequence, nonces, newest })
     }
 
     /// Fails unless the log reaches the mark in the file `path`. Without a readable mark, any log passes.
     pub fn check_mark(&self, path: &Path) -> Result<(), StorageError> {
-        let mark = match Mark::read(path) {
-            Ok(mark) => mark,
-            Err(_) => {
-                tracing::warn!(path = %path.display(), "no valid log mark, cannot check that the log is complete");
-                return Ok(());
-            }
+        let Ok(mark) = Mark::read(path) else {
+            tracing::warn!(path = %path.display(), "no valid log mark, cannot check that the log is complete");
+            return Ok(());
         };
+
         let has_frame = self.recovered.tail.is_some_and(|tail| tail.next_frame > mark.frame);
-        if has_frame && self.nonces.get(&mark.segment) == Some(&mark.nonce) {
+        let has_segment = self.nonces.get(&mark.segment) == Some(&mark.nonce);
+        if has_frame && has_segment {
             return Ok(());
         }
-        let segment = self.disk.path(&segment_name(mark.segment, false));
+
+        let segment = self.disk.path(&segment_name(mark.segment));
         Err(StorageError::LogIncomplete { segment, mark: path.to_owned() })
     }
 }
@@ -83,17 +86,16 @@ impl<D: Disk> ReadLog<D> {
 /// Returns the segments among `files`, and the number of the one that the log starts with.
 fn list_segments(dir: &Path, files: &[(String, u64)]) -> Result<(Segments, u64), StorageError> {
     let mut segments = Segments::new();
-    let mut first = 1;
+    let mut first = FIRST_SEQUENCE;
     for (name, bytes) in files {
         let Some(stem) = name.strip_suffix(SEGMENT_SUFFIX) else { continue };
-        let (digits, is_first) = match stem.strip_suffix(FIRST_SUFFIX) {
-            Some(digits) => (digits, true),
-            None => (stem, false),
-        };
+        let digits = stem.strip_suffix(FIRST_SUFFIX).unwrap_or(stem);
         let Ok(number) = u64::from_str_radix(digits, 16) else { continue };
-        if *name != segment_name(number, is_first) {
+        let is_first = *name == first_segment_name(number);
+        if !is_first && *name != segment_name(number) {
             continue;
         }
+
         if is_first {
             first = first.max(number);
         }

@@ -5,7 +5,7 @@
 //! Filling is slow, so it runs on a separate thread. If no spare is ready, the log falls back to an `fallocate`d file.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
@@ -30,6 +30,13 @@ const UNFINISHED_SUFFIX: &str = ".new";
 pub(super) struct Spare {
     pub name: String,
     pub bytes: u64,
+}
+
+/// The outcome of filling a spare with zeros.
+enum Fill {
+    Complete,
+    /// The log is being closed.
+    Cancelled,
 }
 
 /// The spares of a log. Clones share them.
@@ -57,14 +64,14 @@ impl<D: Disk> SparePool<D> {
         for (name, bytes) in files {
             let number =
                 |suffix| name.strip_suffix(suffix).and_then(|number| u64::from_str_radix(number, 16).ok());
-            if let Some(number) = number(SPARE_SUFFIX).or_else(|| number(UNFINISHED_SUFFIX)) {
-                state.next_number = state.next_number.max(number.saturating_add(1));
-                if name.ends_with(SPARE_SUFFIX) && *bytes == segment_bytes && state.ready.len() < SPARES_KEPT
-                {
-                    state.ready.push(Spare { name: name.clone(), bytes: *bytes });
-                } else {
-                    disk.remove(name).context("remove a spare log segment", &disk.path(name))?;
-                }
+            let Some(number) = number(SPARE_SUFFIX).or_else(|| number(UNFINISHED_SUFFIX)) else { continue };
+            state.next_number = state.next_number.max(number.saturating_add(1));
+
+            let is_usable = name.ends_with(SPARE_SUFFIX) && *bytes == segment_bytes;
+            if is_usable && state.ready.len() < SPARES_KEPT {
+                state.ready.push(Spare { name: name.clone(), bytes: *bytes });
+            } else {
+                disk.remove(name).context("remove a spare log segment", &disk.path(name))?;
             }
         }
         Ok(Self { disk, segment_bytes, state: Arc::new(Mutex::new(state)), closed: Arc::default() })
@@ -120,6 +127,7 @@ impl<D: Disk> SparePool<D> {
         if !self.disk.has_space(self.segment_bytes) {
             return Ok(false);
         }
+
         {
             let mut state = self.lock();
             if state.preparing || !state.ready.is_empty() {
@@ -127,6 +135,7 @@ impl<D: Disk> SparePool<D> {
             }
             state.preparing = true;
         }
+
         let made = self.make(self.segment_bytes);
         let mut state = self.lock();
         state.preparing = false;
@@ -145,37 +154,44 @@ impl<D: Disk> SparePool<D> {
         let unfinished = Self::name(number, UNFINISHED_SUFFIX);
         let path = self.disk.path(&unfinished);
         let file = self.disk.create(&unfinished).context("create a log segment", &path)?;
-        match self.fill(&file, bytes) {
-            Ok(true) => {}
-            other => {
-                drop(file);
-                // Errors are ignored: the next start removes the file.
-                let _ = self.disk.remove(&unfinished);
-                return other.map(|_| None).context("write a log segment", &path);
-            }
+
+        let filled = self.fill(&file, bytes);
+        if !matches!(filled, Ok(Fill::Complete)) {
+            drop(file);
+            // Errors are ignored: the next start removes the file.
+            let _ = self.disk.remove(&unfinished);
+            filled.context("write a log segment", &path)?;
+            return Ok(None);
         }
+
         let name = Self::name(number, SPARE_SUFFIX);
         self.disk.rename(&unfinished, &name).context("rename a log segment", &path)?;
         Ok(Some(Spare { name, bytes }))
     }
 
-    fn fill(&self, file: &D::File, bytes: u64) -> std::io::Result<bool> {
+    fn fill(&self, file: &D::File, bytes: u64) -> std::io::Result<Fill> {
         let zeros = Pages::zeroed(FILL_BYTES_MAX.min(usize::try_from(bytes).unwrap_or(FILL_BYTES_MAX)));
         let zeros = zeros.as_slice();
+
         let mut offset = 0;
         while offset < bytes {
             if self.closed.load(Ordering::Relaxed) {
-                return Ok(false);
+                return Ok(Fill::Cancelled);
             }
-            let piece =
-                self.lock().frame_bytes.saturating_mul(FILL_FRAMES).clamp(FILL_BYTES_MIN, FILL_BYTES_MAX);
-            // Direct I/O needs whole pages.
-            let count = (bytes - offset).min(piece.next_power_of_two() as u64);
+            let count = (bytes - offset).min(self.piece_bytes());
             file.write_at(&zeros[..usize::try_from(count).expect("at most a buffer")], offset)?;
             file.sync_data()?;
             offset += count;
         }
-        Ok(true)
+        Ok(Fill::Complete)
+    }
+
+    /// Returns the number of zeros to write before the next sync; see [`FILL_FRAMES`].
+    fn piece_bytes(&self) -> u64 {
+        let frame_bytes = self.lock().frame_bytes;
+        let piece = frame_bytes.saturating_mul(FILL_FRAMES).clamp(FILL_BYTES_MIN, FILL_BYTES_MAX);
+        // Direct I/O needs whole pages.
+        piece.next_power_of_two() as u64
     }
 
     /// Creates a file of this size quickly: its space is reserved, but not written.
@@ -183,6 +199,7 @@ impl<D: Disk> SparePool<D> {
         let name = self.new_name();
         let path = self.disk.path(&name);
         let file = self.disk.create(&name).context("create a log segment", &path)?;
+
         let reserved = file.reserve(bytes).and_then(|()| file.sync_data());
         if let Err(error) = reserved {
             let _ = self.disk.remove(&name);
@@ -223,10 +240,10 @@ impl SpareThread {
 
     /// Requests a spare, without waiting for it.
     pub fn request(&self) {
-        match self.wanted.as_ref().map(|wanted| wanted.try_send(())) {
-            // Full: an earlier request is still pending. Disconnected: the thread panicked, and the log continues
-            // without spare segments.
-            Some(Ok(()) | Err(TrySendError::Full(()) | TrySendError::Disconnected(()))) | None => {}
+        if let Some(wanted) = &self.wanted {
+            // This fails if an earlier request is still pending, or if the thread has panicked. After a panic, the log
+            // continues without spare segments.
+            let _ = wanted.try_send(());
         }
     }
 }
