@@ -38,6 +38,7 @@ pub fn create(
     DataDir::create(path, options, |dir| {
         let engine = engine::open(&dir.db_dir(), Some(kind), EngineOptions::default())?;
         fill(&*engine)?;
+
         let mut batch = WriteBatch::new();
         batch.put(Family::Meta, DISK_KEY, &dir.disk_id().to_le_bytes());
         engine
@@ -46,6 +47,7 @@ pub fn create(
             .map_err(|error| write_error(engine.path(), error))?;
         drop(engine);
         files::sync_dir(&dir.db_dir())?;
+
         let (mut wal, _) =
             Wal::open_on(RealDisk::new(&dir.wal_dir()), dir.identity().into(), WalOptions::default())?;
         wal.keep_mark_in(&dir.log_mark())
@@ -95,6 +97,7 @@ impl CheckedStore {
     /// A part is missing, damaged, too old for the other parts, or from another directory.
     pub fn read(dir: DataDir, options: StoreOptions) -> Result<Self, StorageError> {
         let (engine, applied) = read_database(&dir, options)?;
+
         let is_alone = applied.conf_state.voters.len() + applied.conf_state.learners.len() <= 1;
         let kept = if is_alone { 0 } else { options.kept_entries };
         let discard_through = LogIndex(applied.index.0.saturating_sub(kept));
@@ -105,6 +108,7 @@ impl CheckedStore {
             direct_io: options.direct_io,
             ..WalOptions::default()
         };
+
         if !dir.wal_dir().is_dir() {
             return Err(dir.missing_log());
         }
@@ -112,6 +116,7 @@ impl CheckedStore {
         if log.recovered.tail.is_none() {
             return Err(dir.missing_log());
         }
+
         log.check_mark(&dir.log_mark())?;
         check_log(&*engine, &applied, &log.recovered).map_err(|source| inconsistent(&dir, source))?;
         Ok(Self { engine, applied, log, options, dir })
@@ -160,8 +165,13 @@ impl CheckedStore {
     ) -> Result<T, StorageError> {
         let Self { engine, log, options, mut dir, .. } = self;
         drop(log);
-        let done = dir.clean_up().and_then(|()| work(&dir, engine::make_writable(engine, options.engine)?));
-        dir.restore_owner().and(done)
+
+        let done = dir.clean_up().and_then(|()| {
+            let engine = engine::make_writable(engine, options.engine)?;
+            work(&dir, engine)
+        });
+        dir.restore_owner()?;
+        done
     }
 }
 
@@ -179,6 +189,7 @@ pub fn salvage(dir: &DataDir) -> Result<(Arc<dyn Database>, Replayed), StorageEr
             Recovered { start: LogPoint { index: applied.index, term: applied.term }, ..Recovered::default() }
         }
     };
+
     let state = replay(engine.clone(), &log).map_err(|source| inconsistent(dir, source))?;
     Ok((engine, state))
 }
@@ -189,6 +200,7 @@ fn read_database(dir: &DataDir, options: StoreOptions) -> Result<(Arc<dyn Databa
     let engine = engine::open_read_only(&path, options.kind, options.engine)?;
     let applied = Applied::load(&*engine).map_err(invalid)?;
     let applied = applied.ok_or_else(|| StorageError::Missing { part: "database", path: path.clone() })?;
+
     let disk_id = engine.get(Family::Meta, DISK_KEY).map_err(|error| invalid(error.into()))?;
     let is_own = disk_id.is_some_and(|id| id[..] == dir.disk_id().to_le_bytes());
     if applied.cluster_id != dir.identity().cluster_id || !is_own {

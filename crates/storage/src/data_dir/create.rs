@@ -48,12 +48,19 @@ impl DataDir {
         fill: impl FnOnce(&Self) -> Result<(), StorageError>,
     ) -> Result<Self, StorageError> {
         Self::check_vacant(root)?;
+
         let mut new_dirs = vec![root.join(MEMBER), root.to_owned()];
         new_dirs.retain(|dir| !dir.exists());
         files::create_dir(root)?;
+
         let created = Self::create_in(root, options, fill);
-        // Directories that are not empty stay.
-        created.inspect_err(|_| new_dirs.iter().for_each(|dir| drop(fs::remove_dir(dir))))
+        if created.is_err() {
+            for dir in new_dirs {
+                // Directories that are not empty stay.
+                let _ = fs::remove_dir(dir);
+            }
+        }
+        created
     }
 
     /// Marks a directory without a member as used, so that no empty cluster starts in it while its data is missing.
@@ -61,6 +68,7 @@ impl DataDir {
         Self::check_vacant(root)?;
         files::create_dir(root)?;
         let mut lock = Lock::take(root)?;
+        // This fails if the lock file belongs to another program.
         lock.was_used()?;
         lock.keep();
         lock.record_owner()
@@ -68,7 +76,10 @@ impl DataDir {
 
     /// Fails unless `root` is without a member's data.
     pub fn check_vacant(root: &Path) -> Result<(), StorageError> {
-        layout::find(root)?.map_or(Ok(()), |(dir, _)| Err(StorageError::HasData { dir }))
+        match layout::find(root)? {
+            Some((dir, _)) => Err(StorageError::HasData { dir }),
+            None => Ok(()),
+        }
     }
 
     fn create_in(
@@ -82,25 +93,33 @@ impl DataDir {
         if lock.was_used()? && options.origin == Origin::NewCluster {
             return Err(StorageError::MemberRemoved { dir: root.to_owned() });
         }
+
         let path = root.join(MEMBER);
         let log = wal_dir::choose(root, options.wal_dir, options.identity.member_id)?;
         if options.origin == Origin::Backup {
             // A start after an interrupted restore must not create an empty cluster.
             lock.record_owner()?;
         }
+
         files::create_dir(&path)?;
         lock.extend_to(&path)?;
         let meta = Meta { identity: options.identity, disk_id: rand::random() };
         let mut dir = Self::new(root, path, meta, EngineNumber::FIRST, lock);
-        let new_log =
-            log.as_deref().map(|log| log.ancestors().take_while(|dir| !dir.exists()).last().unwrap_or(log));
-        // If discarding fails, the next attempt repeats it.
-        dir.build(log.as_deref(), fill).inspect_err(|_| drop(dir.discard()))?;
+        let new_log = log.as_deref().map(topmost_missing);
+
+        if let Err(error) = dir.build(log.as_deref(), fill) {
+            // If discarding fails, the next attempt repeats it.
+            let _ = dir.discard();
+            return Err(error);
+        }
         dir.write_meta()?;
         dir.clean_up()?;
+
         if options.origin == Origin::Backup {
             dir.restore_owner()?;
-            new_log.map_or(Ok(()), |log| files::give_to_owner_of(root, log))?;
+            if let Some(log) = new_log {
+                files::give_to_owner_of(root, log)?;
+            }
         }
         Ok(dir)
     }
@@ -112,6 +131,7 @@ impl DataDir {
     ) -> Result<(), StorageError> {
         self.discard()?;
         files::replace(&self.path.join(META), &self.path.join(META_TEMP), meta::INCOMPLETE)?;
+
         wal_dir::create(&self.wal_dir(), log)?;
         self.lock.extend_to(&self.path.join(WAL))?;
         files::create_dir(&self.db_dir())?;
@@ -124,10 +144,21 @@ impl DataDir {
             if dir.is_symlink() {
                 files::remove(&dir)?;
             }
-            layout::list(&dir)?.iter().try_for_each(|name| files::remove(&dir.join(name)))?;
+            for name in layout::list(&dir)? {
+                files::remove(&dir.join(name))?;
+            }
             // A mount point stays.
             let _ = fs::remove_dir(dir);
         }
-        [LOG_MARK, META_TEMP, META].iter().try_for_each(|name| files::remove(&self.path.join(name)))
+
+        for name in [LOG_MARK, META_TEMP, META] {
+            files::remove(&self.path.join(name))?;
+        }
+        Ok(())
     }
+}
+
+/// Returns the topmost directory that creating `dir` would create, or `dir` itself if it exists.
+fn topmost_missing(dir: &Path) -> &Path {
+    dir.ancestors().take_while(|ancestor| !ancestor.exists()).last().unwrap_or(dir)
 }

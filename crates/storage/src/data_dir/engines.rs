@@ -63,6 +63,7 @@ pub(super) fn current(dir: &Path) -> Result<EngineNumber, StorageError> {
     if !path.exists() {
         return Ok(EngineNumber::FIRST);
     }
+
     let bytes = text::read(&path)?;
     let mut fields = Fields::new(&path, &bytes, TITLE)?;
     let name = fields.next("directory")?;
@@ -80,10 +81,14 @@ fn disposable_marker(dir: &Path, number: EngineNumber) -> PathBuf {
 pub(super) fn remove_others(dir: &Path, current: EngineNumber) -> Result<(), StorageError> {
     files::remove(&dir.join(POINTER_TEMP))?;
     for name in layout::list(dir)? {
-        match EngineNumber::from_name(&name).filter(|number| *number != current) {
-            Some(number) if disposable_marker(dir, number).exists() => remove(dir, number)?,
-            Some(_) => warn_about_unused(&dir.join(name)),
-            None => {}
+        let Some(number) = EngineNumber::from_name(&name) else { continue };
+        if number == current {
+            continue;
+        }
+        if disposable_marker(dir, number).exists() {
+            remove(dir, number)?;
+        } else {
+            warn_about_unused(&dir.join(name));
         }
     }
     Ok(())
@@ -151,19 +156,25 @@ pub(super) fn install(
         files::write(&marker, b"")?;
         files::sync_parent(&marker)?;
     }
+
     before(Step::SyncStaged)?;
     sync_all(staged)?;
+
     before(Step::Move)?;
     fs::rename(staged, dir.join(number.to_string())).context("rename a directory", staged)?;
+
     before(Step::SyncMove)?;
     files::sync_dir(dir)?;
     files::sync_parent(staged)?;
+
     before(Step::WritePointer)?;
     let pointer = dir.join(POINTER);
     let temp = dir.join(POINTER_TEMP);
     files::write(&temp, &text::encode(TITLE, &[("directory", number.to_string())]))?;
+
     before(Step::ReplacePointer)?;
     fs::rename(&temp, &pointer).context("rename a file", &pointer)?;
+
     before(Step::SyncPointer)?;
     // If this sync fails, the member could find either engine after a restart. So never return `NoSpace` here, because
     // the caller would assume that the old engine is still current.

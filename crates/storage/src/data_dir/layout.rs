@@ -18,8 +18,6 @@ const LOST_AND_FOUND: &str = "lost+found";
 /// complete member.
 pub(super) fn find(root: &Path) -> Result<Option<(PathBuf, Meta)>, StorageError> {
     let folder = root.join(MEMBER);
-    let has = |dir: &Path, wanted| Ok::<_, StorageError>(list(dir)?.iter().any(|name| name == wanted));
-    let lost = |dir: &Path| StorageError::Missing { part: "description of the member", path: dir.join(META) };
     if has(root, META)? {
         // Older formats had the file here. Reading it reports them with their number.
         meta::read(&root.join(META))?;
@@ -37,19 +35,36 @@ pub(super) fn find(root: &Path) -> Result<Option<(PathBuf, Meta)>, StorageError>
     } else if has(&folder, LOG_MARK)? || !(has_etcd_files || is_unused(&folder)?) {
         return Err(lost(&folder));
     }
-    let is_database = |name: &String| {
-        EngineNumber::from_name(name).is_some() && EngineKind::of_dir(&root.join(name)).is_some()
-    };
-    let has_log = |dir: &Path| list(dir).is_ok_and(|names| names.iter().any(|name| name.ends_with(".wal")));
+
     // The names of etcd's log segments end like ours.
     let has_own_log = !has_etcd_files && (has_log(root) || has_log(&root.join(WAL)));
-    if has_own_log || list(root)?.iter().any(is_database) {
+    if has_own_log || has_database(root)? {
         return Err(lost(root));
     }
     if has_etcd_files {
         return Err(StorageError::EtcdDir { dir: root.to_owned() });
     }
     Ok(None)
+}
+
+fn has(dir: &Path, wanted: &str) -> Result<bool, StorageError> {
+    Ok(list(dir)?.iter().any(|name| name == wanted))
+}
+
+fn has_log(dir: &Path) -> bool {
+    list(dir).is_ok_and(|names| names.iter().any(|name| name.ends_with(".wal")))
+}
+
+fn has_database(dir: &Path) -> Result<bool, StorageError> {
+    let is_database = |name: &String| {
+        EngineNumber::from_name(name).is_some() && EngineKind::of_dir(&dir.join(name)).is_some()
+    };
+    Ok(list(dir)?.iter().any(is_database))
+}
+
+/// Returns the error for a member's data in `dir` that lacks its `meta`.
+fn lost(dir: &Path) -> StorageError {
+    StorageError::Missing { part: "description of the member", path: dir.join(META) }
 }
 
 /// Returns the path of etcd's database, if the directory has one.

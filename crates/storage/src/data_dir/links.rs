@@ -25,10 +25,12 @@ pub(super) fn claim(link: &Path) -> Result<(), StorageError> {
     if recorded == own {
         return Ok(());
     }
+
     let inode = |path: &Path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
     // Two mounts can show the same directory under different paths.
     if inode(recorded) == inode(link) && inode(files::parent(recorded)) != inode(&dir) {
         return Err(StorageError::SharedFolder { link: own, other: recorded.to_owned() });
     }
+
     files::replace(&claim, &claim.with_extension("new"), own.as_os_str().as_bytes())
 }

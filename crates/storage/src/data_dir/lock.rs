@@ -16,7 +16,10 @@ use crate::{files, text};
 /// How long to retry. A forked child shares its parent's locks until it calls `exec`, so a lock that was just released
 /// may still be held.
 const TIMEOUT: Duration = Duration::from_millis(500);
+const RETRY_PAUSE: Duration = Duration::from_millis(5);
 const OWNER_PREFIX: &str = "pid ";
+/// Most characters of the file that an error shows.
+const OWNER_CHARS_MAX: usize = 100;
 
 /// Excludes other processes until it is dropped.
 #[derive(Debug)]
@@ -33,14 +36,8 @@ impl Lock {
     pub fn take(root: &Path) -> Result<Self, StorageError> {
         let path = root.join(LOCK);
         let is_temporary = !path.exists();
-        let mut options = File::options();
-        options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let file = options.open(&path).or_else(|error| match error.kind() {
-            // A backup can be taken from a volume that is mounted read-only.
-            std::io::ErrorKind::ReadOnlyFilesystem => File::open(&path).map_err(|_| error),
-            _ => Err(error),
-        });
-        let file = file.context("open the lock file", &path)?;
+        let file = open(&path).context("open the lock file", &path)?;
+
         flock(&file).map_err(|error| match error {
             Errno::WOULDBLOCK => StorageError::Locked { dir: root.to_owned(), owner: owner(&path) },
             other => StorageError::io("lock the data directory", &path, other.into()),
@@ -66,8 +63,11 @@ impl Lock {
     /// `ForeignDir` if the file belongs to another program.
     pub fn was_used(&self) -> Result<bool, StorageError> {
         let owner = owner(&self.path);
-        if owner.is_empty() || owner.starts_with(OWNER_PREFIX) {
-            return Ok(!owner.is_empty());
+        if owner.is_empty() {
+            return Ok(false);
+        }
+        if owner.starts_with(OWNER_PREFIX) {
+            return Ok(true);
         }
         Err(StorageError::ForeignDir { dir: files::parent(&self.path).to_owned(), found: LOCK.into() })
     }
@@ -102,17 +102,26 @@ impl Drop for Lock {
     }
 }
 
+fn open(path: &Path) -> std::io::Result<File> {
+    let mut options = File::options();
+    options.read(true).write(true).create(true).truncate(false).mode(files::FILE_MODE);
+    options.open(path).or_else(|error| match error.kind() {
+        // A backup can be taken from a volume that is mounted read-only.
+        std::io::ErrorKind::ReadOnlyFilesystem => File::open(path).map_err(|_| error),
+        _ => Err(error),
+    })
+}
+
 fn owner(path: &Path) -> String {
-    String::from_utf8_lossy(&text::read(path).unwrap_or_default()).trim().chars().take(100).collect()
+    let bytes = text::read(path).unwrap_or_default();
+    String::from_utf8_lossy(&bytes).trim().chars().take(OWNER_CHARS_MAX).collect()
 }
 
 fn flock(file: &File) -> Result<(), Errno> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         match rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive) {
-            Err(Errno::WOULDBLOCK) if Instant::now() < deadline => {
-                std::thread::sleep(Duration::from_millis(5))
-            }
+            Err(Errno::WOULDBLOCK) if Instant::now() < deadline => std::thread::sleep(RETRY_PAUSE),
             result => return result,
         }
     }

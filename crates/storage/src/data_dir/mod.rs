@@ -59,6 +59,9 @@ const LOG_MARK: &str = "log-mark";
 const TMP: &str = "tmp";
 /// Start of the name of each temporary entry. Other entries of `tmp` may be an operator's, and are never removed.
 const SCRATCH_PREFIX: &str = "scratch.";
+const PERMISSION_BITS: u32 = 0o777;
+/// The permissions of the group and of other users.
+const OTHERS_BITS: u32 = 0o077;
 
 /// Cluster and member that a directory belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -118,11 +121,13 @@ impl DataDir {
         let mut lock = Lock::take(root)?;
         let (path, meta) = find()?;
         lock.extend_to(&path)?;
+
         // A missing log is reported when it is read, so that the database can still be salvaged.
         if path.join(WAL).is_dir() {
             wal_dir::check(root, &path.join(WAL), wal_dir, meta.identity.member_id)?;
             lock.extend_to(&path.join(WAL))?;
         }
+
         let engine = engines::current(&path)?;
         Ok(Self::new(root, path, meta, engine, lock))
     }
@@ -143,8 +148,22 @@ impl DataDir {
         for link in [self.wal_dir(), self.db_dir()].iter().filter(|path| path.is_symlink()) {
             links::claim(link)?;
         }
+
         warn_about_permissions(&self.path);
-        self.set_aside_files().for_each(|path| warn_about_unused(&path));
+        self.warn_about_leftovers();
+
+        engines::remove_others(&self.path, self.engine())?;
+        self.remove_scratch()?;
+        files::create_dir(&self.snap_dir())?;
+
+        self.lock.keep();
+        self.lock.record_owner()
+    }
+
+    fn warn_about_leftovers(&self) {
+        for path in self.set_aside_files() {
+            warn_about_unused(&path);
+        }
         if let Some(path) = layout::etcd_database(&self.root) {
             tracing::warn!(
                 path = %path.display(),
@@ -152,18 +171,18 @@ impl DataDir {
                  remove the file unless etcd has served clients"
             );
         }
-        engines::remove_others(&self.path, self.engine())?;
+    }
+
+    fn remove_scratch(&self) -> Result<(), StorageError> {
         let tmp = self.path.join(TMP);
         for name in layout::list(&tmp)? {
-            match name.starts_with(SCRATCH_PREFIX) {
-                true => files::remove(&tmp.join(name))?,
-                false => warn_about_unused(&tmp.join(name)),
+            if name.starts_with(SCRATCH_PREFIX) {
+                files::remove(&tmp.join(name))?;
+            } else {
+                warn_about_unused(&tmp.join(name));
             }
         }
-        files::create_dir(&self.snap_dir())?;
-
-        self.lock.keep();
-        self.lock.record_owner()
+        Ok(())
     }
 
     fn write_meta(&self) -> Result<(), StorageError> {
@@ -215,6 +234,7 @@ impl DataDir {
             }),
             false => 0,
         };
+
         let generation = at_least.max(last.saturating_add(1));
         let bytes = text::encode(GENERATION_TITLE, &[(GENERATION, generation.to_string())]);
         files::replace(&path, &self.path.join(GENERATION_TEMP), &bytes)?;
@@ -265,12 +285,14 @@ impl DataDir {
     pub fn install_engine(&self, staged: &Path) -> Result<PathBuf, StorageError> {
         let mut engine = self.engine.lock().expect("nothing panics while it is held");
         snapshot::check_has_database(staged)?;
+
         let number = engines::next_number(&self.path, *engine);
         let installed = engines::install(&self.path, staged, *engine, number, &mut |_| Ok(()));
         if let Err(StorageError::NoSpace { .. }) = installed {
             engines::discard(&self.path, staged, number);
         }
         installed?;
+
         *engine = number;
         Ok(self.path.join(number.to_string()))
     }
@@ -281,8 +303,10 @@ impl DataDir {
         if old == self.path.join(engine.to_string()) {
             return Ok(());
         }
-        let number = old.file_name().and_then(|name| EngineNumber::from_name(name.to_str()?));
-        number.map_or(Ok(()), |number| engines::remove(&self.path, number))
+        match old.file_name().and_then(|name| EngineNumber::from_name(name.to_str()?)) {
+            Some(number) => engines::remove(&self.path, number),
+            None => Ok(()),
+        }
     }
 
     fn engine(&self) -> EngineNumber {
@@ -307,13 +331,12 @@ fn warn_about_unused(path: &Path) {
 }
 
 fn warn_about_permissions(dir: &Path) {
-    if let Ok(metadata) = fs::metadata(dir) {
-        let mode = metadata.permissions().mode() & 0o777;
-        if mode & 0o077 != 0 {
-            tracing::warn!(
-                dir = %dir.display(), mode = format!("{mode:o}"),
-                "data directory is accessible to other users, restrict it to mode 700"
-            );
-        }
+    let Ok(metadata) = fs::metadata(dir) else { return };
+    let mode = metadata.permissions().mode() & PERMISSION_BITS;
+    if mode & OTHERS_BITS != 0 {
+        tracing::warn!(
+            dir = %dir.display(), mode = format!("{mode:o}"),
+            "data directory is accessible to other users, restrict it to mode 700"
+        );
     }
 }

@@ -15,7 +15,6 @@ use crate::files;
 /// Number of files. Further repairs overwrite the last one, so that a series of repairs never displaces the state from
 /// before it.
 const FILES_MAX: usize = 3;
-const OWNER_ONLY_MODE: u32 = 0o600;
 
 impl DataDir {
     /// Durably saves `rows` in the format of `snapshot save`, and returns the file's path. `wrap` wraps the new file in
@@ -32,10 +31,14 @@ impl DataDir {
         let path = self.set_aside_path(free.unwrap_or(FILES_MAX));
         let temp = self.temp_path("set-aside");
 
-        self.save_rows(rows, &temp, wrap)
-            .and_then(|()| fs::rename(&temp, &path).context("rename a file", &path))
+        let saved = self.save_rows(rows, &temp, wrap);
+        let renamed = saved.and_then(|()| fs::rename(&temp, &path).context("rename a file", &path));
+        if let Err(error) = renamed {
             // If the removal fails, the next start removes the file.
-            .inspect_err(|_| drop(files::remove(&temp)))?;
+            let _ = files::remove(&temp);
+            return Err(error);
+        }
+
         files::sync_parent(&path)?;
         Ok(path)
     }
@@ -64,7 +67,7 @@ impl DataDir {
             applied: LogPoint { index: applied.index, term: applied.term },
         };
 
-        let file = File::options().write(true).create_new(true).mode(OWNER_ONLY_MODE).open(path);
+        let file = File::options().write(true).create_new(true).mode(files::FILE_MODE).open(path);
         let file = file.context("create a file", path)?;
         let mut out = BufWriter::new(file.try_clone().and_then(wrap).context("write a file", path)?);
         let summary = write_archive(rows, &mut out, &header)?;

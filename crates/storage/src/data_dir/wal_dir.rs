@@ -24,7 +24,11 @@ pub fn check(
     let Some(wal_dir) = wal_dir else { return Ok(()) };
     let found = resolve(entry)?;
     let expected = resolve(&wal_dir.join(member.to_string()))?;
-    if found == expected || (!entry.is_symlink() && expected.starts_with(resolve(root)?)) {
+    if found == expected {
+        return Ok(());
+    }
+    // For a `wal_dir` inside the data directory, `choose` may have kept the default location.
+    if !entry.is_symlink() && expected.starts_with(resolve(root)?) {
         return Ok(());
     }
     Err(StorageError::WalElsewhere { found, expected, link: entry.to_owned() })
@@ -41,12 +45,16 @@ pub fn choose(
     member: MemberId,
 ) -> Result<Option<PathBuf>, StorageError> {
     let Some(wal_dir) = wal_dir else { return Ok(None) };
+
     let root = resolve(root)?;
     let dir = resolve(&wal_dir.join(member.to_string()))?;
-    let device = |path: &Path| path.ancestors().find_map(|dir| Some(fs::metadata(dir).ok()?.dev()));
-    if dir.starts_with(root.join(MEMBER)) || (dir.starts_with(&root) && device(&dir) == device(&root)) {
+    if dir.starts_with(root.join(MEMBER)) {
         return Ok(None);
     }
+    if dir.starts_with(&root) && device(&dir) == device(&root) {
+        return Ok(None);
+    }
+
     if layout::list(&dir)?.is_empty() { Ok(Some(dir)) } else { Err(StorageError::WalInUse { dir }) }
 }
 
@@ -56,6 +64,11 @@ pub fn create(entry: &Path, folder: Option<&Path>) -> Result<(), StorageError> {
     files::create_dir(folder)?;
     symlink(folder, entry).context("create a link", entry)?;
     files::sync_parent(entry)
+}
+
+/// Returns the device of `path`, or of its nearest ancestor that exists.
+fn device(path: &Path) -> Option<u64> {
+    path.ancestors().find_map(|dir| Some(fs::metadata(dir).ok()?.dev()))
 }
 
 /// Returns the absolute path without links. Its end need not exist.

@@ -40,10 +40,13 @@ const SMALL: EngineOptions = EngineOptions {
 /// if the engine does not support checkpoints, or has early rows, which only an archive leaves out. `dir` must not
 /// exist and should be on the engine's file system.
 pub fn make_checkpoint(engine: &dyn Database, dir: &Path) -> Result<Option<Applied>, StorageError> {
-    if matches!(engine.view().early_after(), Ok(Some(_))) || !engine.checkpoint(dir)? {
+    let has_early_rows = matches!(engine.view().early_after(), Ok(Some(_)));
+    if has_early_rows || !engine.checkpoint(dir)? {
         return Ok(None);
     }
-    or_remove(dir, open_checkpoint(dir).and_then(|copy| applied(&*copy.view(), dir)).map(Some))
+
+    let applied = open_checkpoint(dir).and_then(|copy| applied(&*copy.view(), dir));
+    remove_on_error(dir, applied).map(Some)
 }
 
 /// Creates the directory `dir` with an archive of `rows`, and returns its applied log position. `wrap` wraps the new
@@ -55,16 +58,19 @@ pub fn make_archive<W: Write>(
 ) -> Result<Applied, StorageError> {
     let applied = applied(rows, dir)?;
     fs::create_dir(dir).context("create a directory", dir)?;
+
     let file = File::create(dir.join(ARCHIVE)).and_then(wrap).context("create a snapshot", dir);
-    or_remove(
-        dir,
-        file.and_then(|file| archive::write_rows(rows, &mut BufWriter::new(file))).map(|()| applied),
-    )
+    let written = file.and_then(|file| archive::write_rows(rows, &mut BufWriter::new(file)));
+    remove_on_error(dir, written)?;
+    Ok(applied)
 }
 
-fn or_remove<T>(dir: &Path, result: Result<T, StorageError>) -> Result<T, StorageError> {
-    // If the removal fails, the next start removes the directory.
-    result.inspect_err(|_| drop(files::remove(dir)))
+fn remove_on_error<T>(dir: &Path, result: Result<T, StorageError>) -> Result<T, StorageError> {
+    if result.is_err() {
+        // If the removal fails, the next start removes the directory.
+        let _ = files::remove(dir);
+    }
+    result
 }
 
 /// Opens a checkpoint without changing it.
@@ -88,6 +94,7 @@ pub fn receive(dir: &Path, cluster: ClusterId, kind: EngineKind) -> Result<Appli
         if EngineKind::of_dir(dir).is_some() {
             return Err(damaged(dir, "found both an archive and a database".into()));
         }
+
         let engine = engine::open(dir, Some(kind), EngineOptions::default())?;
         archive::load_file(&archive, &*engine).map_err(|error| as_damage(dir, error))?;
         files::remove(&archive)?;
@@ -99,6 +106,7 @@ pub fn receive(dir: &Path, cluster: ClusterId, kind: EngineKind) -> Result<Appli
     } else {
         return Err(StorageError::ArchiveNeeded);
     };
+
     if applied.cluster_id != cluster {
         return Err(StorageError::SnapshotForeign {
             dir: dir.to_owned(),
@@ -116,9 +124,13 @@ pub fn verify(dir: &Path) -> Result<(), StorageError> {
             .map(drop)
             .map_err(|error| as_damage(dir, error));
     }
+
     let checkpoint = open_checkpoint(dir).map_err(|error| as_damage(dir, error))?;
-    let read = |family| checkpoint.view().visit_rows(family, &mut |_, _| ScanStep::Next);
-    Family::ALL.into_iter().try_for_each(read).map_err(|error| damaged(dir, error.0))
+    for family in Family::ALL {
+        let read = checkpoint.view().visit_rows(family, &mut |_, _| ScanStep::Next);
+        read.map_err(|error| damaged(dir, error.0))?;
+    }
+    Ok(())
 }
 
 /// Durably records in a received snapshot that it was taken at `index`. If the engine is ahead of the log at startup,
@@ -127,6 +139,7 @@ pub fn verify(dir: &Path) -> Result<(), StorageError> {
 pub fn mark_installed(dir: &Path, index: LogIndex, disk_id: u64) -> Result<(), StorageError> {
     check_has_database(dir)?;
     let engine = engine::open(dir, None, SMALL)?;
+
     let mut batch = WriteBatch::new();
     batch.put(Family::Meta, INSTALLED_KEY, &index.0.to_le_bytes());
     batch.put(Family::Meta, crate::store::DISK_KEY, &disk_id.to_le_bytes());
@@ -135,7 +148,10 @@ pub fn mark_installed(dir: &Path, index: LogIndex, disk_id: u64) -> Result<(), S
 
 /// Fails unless `dir` contains a database. Without this check, opening the engine would silently create an empty one.
 pub(crate) fn check_has_database(dir: &Path) -> Result<(), StorageError> {
-    EngineKind::of_dir(dir).map(drop).ok_or_else(|| damaged(dir, "database is missing or incomplete".into()))
+    match EngineKind::of_dir(dir) {
+        Some(_) => Ok(()),
+        None => Err(damaged(dir, "database is missing or incomplete".into())),
+    }
 }
 
 /// Checks that this version reads the rows and the entries of a received snapshot. Returns its applied log position.
