@@ -123,9 +123,9 @@ pub use watch::{WatchBatch, WatchBuilder, Watcher, WhenFull};
 #[doc(hidden)]
 pub use {
     environment::host, pages::Pages, recipes::catalog::CATALOG_PREFIX, recipes::claim::Claim,
-    recipes::claim::ClaimInfo, recipes::claim_loop::Claims, recipes::lead::Candidate,
-    recipes::lead::LeaderRun, recipes::shared_lock::LockMode, recipes::wait_queue::WITHDRAWAL_MAX,
-    transport::endpoint::dial, view::PrefixView, view::ViewEvent,
+    recipes::claim::ClaimInfo, recipes::claim::ClaimKind, recipes::claim_loop::Claims,
+    recipes::lead::Candidate, recipes::lead::LeaderRun, recipes::shared_lock::LockMode,
+    recipes::wait_queue::WITHDRAWAL_MAX, transport::endpoint::dial, view::PrefixView, view::ViewEvent,
 };
 
 #[cfg(feature = "uniffi")]
