@@ -226,6 +226,16 @@ pub enum Fatal {
         /// The format found.
         format: u64,
     },
+    /// The cluster has agreed on an entry format of a later version.
+    #[error(
+        "data has the entry format of a newer version; start that version, or restore a backup from before the \
+         upgrade: format={format} newest_readable={newest}",
+        newest = crate::command::ENTRY_FORMAT
+    )]
+    NewerFormat {
+        /// The format found.
+        format: u64,
+    },
     /// The `raft` crate rejected a call that must not fail.
     #[error("consensus failed: {0}")]
     Raft(String),

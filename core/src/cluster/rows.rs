@@ -7,7 +7,7 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use super::{Alarm, AlarmKind, Alarms, Member, Members};
-use crate::command::{ENTRY_FORMAT_MIN, get_bytes, get_uv, put_bytes, put_uv};
+use crate::command::{self, ENTRY_FORMAT_MIN, get_bytes, get_uv, put_bytes, put_uv};
 use crate::env::{Engine, Family, WriteBatch, for_each_row};
 use crate::error::Fatal;
 use crate::types::MemberId;
@@ -112,6 +112,18 @@ pub fn load_entry_format(engine: &dyn Engine) -> Result<u64, Fatal> {
         return Err(Fatal::OlderFormat { format });
     }
     Ok(format)
+}
+
+/// Checks that this build reads the entry format that the cluster has agreed on.
+///
+/// # Errors
+/// `OlderFormat` or `NewerFormat`. A newer format may derive other rows from the same commands.
+pub fn check_entry_format(engine: &dyn Engine) -> Result<(), Fatal> {
+    let format = load_entry_format(engine)?;
+    if format > command::ENTRY_FORMAT {
+        return Err(Fatal::NewerFormat { format });
+    }
+    Ok(())
 }
 
 /// Reads the members, the alarms and the cluster version.
@@ -247,6 +259,19 @@ mod tests {
             put_entry_format(&mut rows, format);
             engine.write(&rows).unwrap();
             assert_eq!(load_entry_format(&engine), Err(Fatal::OlderFormat { format }));
+        }
+    }
+
+    #[test]
+    fn a_newer_entry_format_is_refused() {
+        let engine = MemoryEngine::new();
+        let newer = command::ENTRY_FORMAT + 1;
+        let outcomes = [(command::ENTRY_FORMAT, Ok(())), (newer, Err(Fatal::NewerFormat { format: newer }))];
+        for (format, outcome) in outcomes {
+            let mut rows = WriteBatch::new();
+            put_entry_format(&mut rows, format);
+            engine.write(&rows).unwrap();
+            assert_eq!(check_entry_format(&engine), outcome);
         }
     }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use folkmoot_core::apply::meta::Applied;
-use folkmoot_core::cluster::rows::load_entry_format;
+use folkmoot_core::cluster::rows::check_entry_format;
 use folkmoot_core::env::{Family, WriteBatch};
 use folkmoot_core::error::Fatal;
 use folkmoot_core::node::{Replayed, check_log, replay};
@@ -207,8 +207,8 @@ fn read_database(dir: &DataDir, options: StoreOptions) -> Result<(Arc<dyn Databa
         return Err(StorageError::ForeignDatabase { path });
     }
 
-    // The state machine checks the format, too, but only after the store has been opened for writing.
-    load_entry_format(&*engine).map_err(invalid)?;
+    // A refusal must come before the store is opened for writing.
+    check_entry_format(&*engine).map_err(invalid)?;
     Ok((engine, applied))
 }
 

@@ -14,7 +14,7 @@ use std::io::{BufReader, BufWriter, Write};
 use std::path::Path;
 
 use folkmoot_core::apply::meta::Applied;
-use folkmoot_core::cluster::rows::load_entry_format;
+use folkmoot_core::cluster::rows::check_entry_format;
 use folkmoot_core::env::{Family, ScanStep, WriteBatch};
 use folkmoot_core::types::{ClusterId, LogIndex};
 
@@ -156,7 +156,7 @@ pub(crate) fn check_has_database(dir: &Path) -> Result<(), StorageError> {
 
 /// Checks that this version reads the rows and the entries of a received snapshot. Returns its applied log position.
 fn check_formats(engine: &dyn Database, dir: &Path) -> Result<Applied, StorageError> {
-    load_entry_format(engine).map_err(|error| damaged(dir, error.to_string()))?;
+    check_entry_format(engine).map_err(|error| damaged(dir, error.to_string()))?;
     applied(&*engine.view(), dir)
 }
 
