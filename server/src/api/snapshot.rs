@@ -49,14 +49,14 @@ pub async fn stream(
     let expected_bytes = node.status().engine_live_bytes();
     let start = Instant::now();
     // The writer stops when this is dropped, which happens early if the call is cancelled.
-    let waiting = Arc::new(());
-    let waited_for = Arc::downgrade(&waiting);
+    let cancel_on_drop = Arc::new(());
+    let cancel_token = Arc::downgrade(&cancel_on_drop);
     let writing = in_background(WorkLength::Long, move || {
         let file = File::options().read(true).write(true).create_new(true).open(&path)?;
         // Unlink the file now, so that its space is freed when the stream ends or the process dies.
         std::fs::remove_file(&path)?;
 
-        let writer = CopyWriter::new(&file, waited_for, expected_bytes)?;
+        let writer = CopyWriter::new(&file, cancel_token, expected_bytes)?;
         let sha256 = match format {
             Format::Archive => archive(&*engine, writer, member_id)?.sha256,
             Format::Etcd => {
@@ -69,7 +69,7 @@ pub async fn stream(
         Ok::<_, SnapshotError>((file.metadata()?.len(), sha256, file, permit))
     });
     let (total_bytes, sha256, file, permit) = writing.await.map_err(SnapshotError::into_status)?;
-    drop(waiting);
+    drop(cancel_on_drop);
     node.counters().engine.snapshots.observe(start.elapsed());
     tracing::info!("total-bytes" = total_bytes, "sending database snapshot to client");
 

@@ -74,9 +74,10 @@ pub async fn read_in_background<T: Send + 'static>(
     reader: &Reader,
     work: impl FnOnce(&Reader) -> T + Send + 'static,
 ) -> T {
-    let wanted = Arc::new(());
-    let reader =
-        reader.through(|engine| Arc::new(CancellableEngine { engine, wanted: Arc::downgrade(&wanted) }));
+    let cancel_on_drop = Arc::new(());
+    let reader = reader.through(|engine| {
+        Arc::new(CancellableEngine { engine, cancel_token: Arc::downgrade(&cancel_on_drop) })
+    });
     in_background(length, move || work(&reader)).await
 }
 
@@ -137,12 +138,12 @@ impl<T> Drop for Task<T> {
 /// read. No client ever sees that error.
 struct CancellableEngine {
     engine: Arc<dyn Engine>,
-    wanted: Weak<()>,
+    cancel_token: Weak<()>,
 }
 
 impl CancellableEngine {
     fn check(&self) -> Result<(), EngineError> {
-        if self.wanted.strong_count() == 0 { Err(EngineError("call has ended".into())) } else { Ok(()) }
+        if self.cancel_token.strong_count() == 0 { Err(EngineError("call has ended".into())) } else { Ok(()) }
     }
 }
 

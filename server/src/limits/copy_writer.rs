@@ -11,24 +11,24 @@ use folkmoot_storage::DiskSpace;
 const CHECK_INTERVAL_BYTES: usize = 2 << 20;
 
 /// Writes a copy of the store to a file. Fails once the requester cancels the copy by dropping the `Arc` behind
-/// `waited_for`, or if writing would leave the member too little free disk space.
+/// `cancel_token`, or if writing would leave the member too little free disk space.
 pub struct CopyWriter<F> {
     file: F,
-    waited_for: Weak<()>,
+    cancel_token: Weak<()>,
     /// Bytes that may be written before the next check.
     unchecked: usize,
 }
 
 impl<F: Borrow<File>> CopyWriter<F> {
     /// Creates a writer. Fails if a copy of `expected_bytes` would not fit on the disk.
-    pub fn new(file: F, waited_for: Weak<()>, expected_bytes: u64) -> io::Result<Self> {
-        let writer = Self { file, waited_for, unchecked: CHECK_INTERVAL_BYTES };
+    pub fn new(file: F, cancel_token: Weak<()>, expected_bytes: u64) -> io::Result<Self> {
+        let writer = Self { file, cancel_token, unchecked: CHECK_INTERVAL_BYTES };
         writer.check_space(expected_bytes)?;
         Ok(writer)
     }
 
     fn check_space(&self, next_bytes: u64) -> io::Result<()> {
-        if self.waited_for.strong_count() == 0 {
+        if self.cancel_token.strong_count() == 0 {
             return Err(io::Error::other("call has ended"));
         }
 
@@ -72,11 +72,11 @@ mod tests {
     #[test]
     fn writing_a_copy_stops_when_its_call_has_ended() {
         let file = tempfile::tempfile().expect("a file");
-        let waiting = Arc::new(());
-        let mut writer = CopyWriter::new(&file, Arc::downgrade(&waiting), 0).expect("there is room");
+        let cancel_on_drop = Arc::new(());
+        let mut writer = CopyWriter::new(&file, Arc::downgrade(&cancel_on_drop), 0).expect("there is room");
         let half = vec![0; CHECK_INTERVAL_BYTES / 2];
         writer.write_all(&half).expect("the call is still waiting");
-        drop(waiting);
+        drop(cancel_on_drop);
         writer.write_all(&half).expect("cancellation is not checked yet");
         let error = writer.write_all(&half).expect_err("the call has ended");
         assert!(error.to_string().contains("call has ended"), "{error}");
@@ -85,8 +85,9 @@ mod tests {
     #[test]
     fn a_copy_that_does_not_fit_is_refused_before_its_first_byte() {
         let file = tempfile::tempfile().expect("a file");
-        let waiting = Arc::new(());
-        let refused = CopyWriter::new(&file, Arc::downgrade(&waiting), u64::MAX).err().expect("too large");
+        let cancel_on_drop = Arc::new(());
+        let refused =
+            CopyWriter::new(&file, Arc::downgrade(&cancel_on_drop), u64::MAX).err().expect("too large");
         assert_eq!(refused.kind(), io::ErrorKind::StorageFull, "{refused}");
         assert_eq!(file.metadata().expect("is open").len(), 0);
     }

@@ -26,8 +26,8 @@ pub fn is_disputed(context: &StorageContext) -> bool {
 /// because the cluster may need this member for its quorum.
 pub fn set_aside(engine: &dyn Database, dir: &DataDir) {
     // Not even a shutdown cancels the copy, because the installation would follow it.
-    let wanted = Arc::new(());
-    let writer = |file| CopyWriter::new(file, Arc::downgrade(&wanted), engine.usage().live_bytes);
+    let cancel_on_drop = Arc::new(());
+    let writer = |file| CopyWriter::new(file, Arc::downgrade(&cancel_on_drop), engine.usage().live_bytes);
 
     match dir.set_aside(&*engine.view(), writer) {
         Ok(path) => tracing::warn!(

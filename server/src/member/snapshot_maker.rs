@@ -25,14 +25,14 @@ pub struct ArchiveThread(Option<Running>);
 
 struct Running {
     /// The thread writes for as long as this token exists.
-    wanted: Arc<()>,
+    cancel_on_drop: Arc<()>,
     thread: JoinHandle<()>,
 }
 
 impl Drop for ArchiveThread {
     fn drop(&mut self) {
-        if let Some(Running { wanted, thread }) = self.0.take() {
-            drop(wanted);
+        if let Some(Running { cancel_on_drop, thread }) = self.0.take() {
+            drop(cancel_on_drop);
             thread.thread().unpark();
             // A panic has already been reported.
             let _ = thread.join();
@@ -42,6 +42,8 @@ impl Drop for ArchiveThread {
 
 /// Makes a snapshot with at least the rows written so far, and reports it to the core. After a failure, the core
 /// requests another one.
+///
+/// Returns the thread that writes an archive; `None` if the outcome has already been reported.
 pub fn make_snapshot(
     id: SnapshotId,
     engine: Arc<dyn Database>,
@@ -55,18 +57,18 @@ pub fn make_snapshot(
         return None;
     }
 
-    let wanted = Arc::new(());
-    let is_wanted = Arc::downgrade(&wanted);
+    let cancel_on_drop = Arc::new(());
+    let cancel_token = Arc::downgrade(&cancel_on_drop);
     let own_context = context.clone();
     let work = move || {
         lower_thread_priority();
-        let writer = |file| CopyWriter::new(file, is_wanted.clone(), engine.usage().live_bytes);
+        let writer = |file| CopyWriter::new(file, cancel_token.clone(), engine.usage().live_bytes);
         let made = snapshot::make_archive(&*engine.view(), &dir, writer);
         if let Err(error) = &made {
             stop_if_damaged(error, &own_context.fatal_handler);
             // Try a checkpoint next time, so that members that use RocksDB can still catch up.
             own_context.snapshots.use_archives(false);
-            if is_wanted.strong_count() > 0 {
+            if cancel_token.strong_count() > 0 {
                 std::thread::park_timeout(RETRY_PAUSE);
             }
         }
@@ -74,7 +76,7 @@ pub fn make_snapshot(
     };
 
     match spawn_thread("snapshot", &context.fatal_handler, work, || {}) {
-        Ok(thread) => Some(ArchiveThread(Some(Running { wanted, thread }))),
+        Ok(thread) => Some(ArchiveThread(Some(Running { cancel_on_drop, thread }))),
         Err(error) => {
             tracing::error!(%error, "cannot start a thread to create a snapshot");
             context.inbox.complete(Input::SnapshotNotMade { id });

@@ -123,8 +123,8 @@ fn spool_if_known(mut content: impl Read, scratch: &Path) -> io::Result<File> {
 /// Copies to a scratch file. It leaves the disk's reserve free, because a running member may share the disk.
 fn spool(head: &[u8], rest: &mut dyn Read, scratch: &Path) -> io::Result<File> {
     let mut file = scratch_file(scratch)?;
-    let alive = Arc::new(());
-    let mut writer = CopyWriter::new(&file, Arc::downgrade(&alive), 0)?;
+    let cancel_on_drop = Arc::new(());
+    let mut writer = CopyWriter::new(&file, Arc::downgrade(&cancel_on_drop), 0)?;
     io::copy(&mut head.chain(rest), &mut writer)?;
     file.rewind()?;
     Ok(file)

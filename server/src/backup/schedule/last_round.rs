@@ -71,7 +71,7 @@ impl LastRound {
         // A full backup is due only if no change file can hold the changes.
         let full_after =
             if self.settings.changes_interval.is_zero() { Duration::ZERO } else { Duration::MAX };
-        let alive = Arc::new(());
+        let cancel_on_drop = Arc::new(());
         let round = Round {
             repository: self.repository,
             settings: self.settings,
@@ -79,7 +79,7 @@ impl LastRound {
             members: status.members(),
             member_id: node.member_id(),
             spool: node.data_dir().temp_path("last-backup"),
-            alive: Arc::downgrade(&alive),
+            cancel_token: Arc::downgrade(&cancel_on_drop),
             full_after: (role != Role::Follower).then_some(full_after),
         };
 
@@ -122,7 +122,9 @@ impl Round {
 
         let time_ms = match role {
             Role::OnlyVoter => jiff::Timestamp::now().as_millisecond(),
-            Role::LastLeader | Role::Follower => complete_until_ms(&*view, newest.map(|one| one.time_ms))?,
+            Role::LastLeader | Role::Follower => {
+                complete_until_ms(&*view, newest.map(|object| object.time_ms))?
+            }
         };
         let candidates = history.map_or(listing, |own| vec![own]);
         let Captured { mut cursor, marks, cluster, changes, full, .. } =
@@ -146,8 +148,8 @@ impl Round {
 
     /// Returns the history that this member has written, or else the newest one of its cluster.
     fn own_history(&self, listing: &[History], marks: &[u64]) -> Option<History> {
-        let own = listing.iter().filter(|history| history.has_mark(marks));
-        own.max_by_key(|history| history.name == self.history).cloned()
+        let own_histories = listing.iter().filter(|history| history.has_mark(marks));
+        own_histories.max_by_key(|history| history.name == self.history).cloned()
     }
 }
 

@@ -126,7 +126,7 @@ pub(crate) struct Schedule {
     /// The backups of a superseded history go on, but count as failing: no restore would select them by itself.
     is_superseded: bool,
     /// Ends the work of the threads when the server stops.
-    alive: Arc<()>,
+    cancel_on_drop: Arc<()>,
 }
 
 impl Schedule {
@@ -151,7 +151,7 @@ impl Schedule {
             upload: None,
             retry_at: None,
             is_superseded: false,
-            alive: Arc::new(()),
+            cancel_on_drop: Arc::new(()),
         }))
     }
 
@@ -283,7 +283,7 @@ impl Schedule {
             members: node.status().members(),
             member_id: node.member_id(),
             spool: node.data_dir().temp_path("backup"),
-            alive: Arc::downgrade(&self.alive),
+            cancel_token: Arc::downgrade(&self.cancel_on_drop),
             full_after,
         };
 
@@ -432,7 +432,7 @@ struct Round {
     members: Arc<Vec<Member>>,
     member_id: MemberId,
     spool: PathBuf,
-    alive: Weak<()>,
+    cancel_token: Weak<()>,
     /// Age of the newest full backup at which another is due; `None` if none may begin.
     full_after: Option<Duration>,
 }
@@ -541,7 +541,7 @@ impl Round {
         let Applied { cluster_id, revision, term, .. } = rows.applied()?;
         let applied = LogPoint { index: LogIndex(object.point.index), term };
         let header = ArchiveHeader { cluster_id, member_id: self.member_id, revision, applied };
-        let mut out = CopyWriter::new(&file, self.alive.clone(), 0)?;
+        let mut out = CopyWriter::new(&file, self.cancel_token.clone(), 0)?;
         envelope::seal(&mut out, self.repository.keys.first(), &object.to_string(), |mut content| {
             let summary = write_archive(rows, &mut content, &header)?;
             Ok(content.write_all(&summary.sha256)?)
@@ -580,36 +580,36 @@ impl Cursor {
         // Backups are ahead of a cluster whose disks were put back to an earlier state. It must not expire them.
         let is_ahead =
             |object: &Object| object.point.index > applied.index.0 || object.revision > applied.revision;
-        let own =
+        let candidates =
             listing.iter().filter(|history| history.has_mark(marks) && !history.objects.iter().any(is_ahead));
         // Such a cluster can catch up with other writes. It then has another row at the last saved revision.
         let has_diverged = |last: &Object| {
-            let differs = |own| capture::rows_differ(own, last.point.fingerprint);
+            let differs = |own_fingerprint| capture::rows_differ(own_fingerprint, last.point.fingerprint);
             last.revision > applied.compact_revision && fingerprint(last.revision).is_ok_and(differs)
         };
-        let own = own.filter(|history| !history.objects.last().is_some_and(has_diverged));
+        let candidates = candidates.filter(|history| !history.objects.last().is_some_and(has_diverged));
 
         // A copy of a data directory has the same marks, and writes a history of its own. Its position can overtake
         // that of the original, so the content decides first.
-        let own = own.max_by_key(|history| {
+        let own_history = candidates.max_by_key(|history| {
             let last = history.objects.last();
             let has_last_write =
                 last.is_some_and(|last| fingerprint(last.revision).ok() == Some(last.point.fingerprint));
             (history.name == round.history, has_last_write, last.map(|last| last.point.index))
         });
-        let mut history = own.cloned().unwrap_or_else(|| History::new(now_ms, rand::random()));
+        let mut history = own_history.cloned().unwrap_or_else(|| History::new(now_ms, rand::random()));
 
         // A bump compacts the store, so all revisions since a recovery are above the compacted one.
         let first_revision = applied.compact_revision.max(0);
         // The bump must not hide that a member was behind the backups when it was forced.
         let start = capture::unchecked_revision(view)?.unwrap_or(first_revision);
         let others = || listing.iter().filter(|other| other.name != round.history);
-        if own.is_none() && others().any(|other| other.exceeds(start)) {
+        if own_history.is_none() && others().any(|other| other.exceeds(start)) {
             let is_abandoned =
                 consent(others()).is_some_and(|value| value == round.settings.abandoned_history);
             history.behind = (!is_abandoned).then_some(start);
         }
-        if own.is_none() && others().any(|other| other.exceeds(first_revision)) {
+        if own_history.is_none() && others().any(|other| other.exceeds(first_revision)) {
             tracing::warn!(
                 "this cluster did not start above the revisions at --backup-to, so fencing tokens may repeat: to avoid \
                  that, restore from that URL, or with a larger --bump-revision"
