@@ -69,7 +69,7 @@ pub struct Proxy {
     connector: Connector,
     next_endpoint: AtomicUsize,
     /// The address on which the proxy listens.
-    own: Option<SocketAddr>,
+    own_address: Option<SocketAddr>,
     connections: Arc<ConnectionTable>,
     /// Bounds the unanswered connections by the hash of their first bytes, which a ring of proxies repeats for ever.
     repeats: Vec<Semaphore>,
@@ -101,7 +101,7 @@ impl Proxy {
             acceptor,
             connector,
             next_endpoint: AtomicUsize::new(0),
-            own: None,
+            own_address: None,
             connections,
             repeats: (0..REPEAT_CLASSES).map(|_| Semaphore::new(repeats_max)).collect(),
             hasher: RandomState::new(),
@@ -110,7 +110,7 @@ impl Proxy {
 
     /// Forwards the connections of `listener`. Never returns.
     pub async fn serve(mut self, listener: TcpListener) {
-        self.own = listener.local_addr().ok();
+        self.own_address = listener.local_addr().ok();
         let proxy = Arc::new(self);
         if !proxy.sync_interval.is_zero() {
             tokio::spawn(Arc::clone(&proxy).follow_members());
@@ -210,7 +210,7 @@ impl Proxy {
 
     async fn sync_endpoints(self: &Arc<Self>, schemes: &[Scheme]) -> Result<(), tower::BoxError> {
         let members = tokio::time::timeout(SYNC_TIMEOUT, self.list_members()).await??;
-        let urls = endpoints_of(&members, schemes, self.own);
+        let urls = endpoints_of(&members, schemes, self.own_address);
         if urls.is_empty() {
             return Err("no member advertises a usable client URL".into());
         }
@@ -289,7 +289,7 @@ impl Proxy {
         let local = socket.local_addr()?;
         let target = socket.peer_addr()?;
         let is_this_machine = local.ip() == target.ip() || target.ip().is_loopback();
-        if is_this_machine && is_own(self.own, target) {
+        if is_this_machine && is_own(self.own_address, target) {
             return Err(io::Error::other("endpoint is this proxy, name a member in --endpoints"));
         }
 
@@ -298,26 +298,27 @@ impl Proxy {
     }
 }
 
-/// Returns whether a connection to `target` reaches the listener at `own`.
-fn is_own(own: Option<SocketAddr>, target: SocketAddr) -> bool {
-    let Some(own) = own else { return false };
-    if own.port() != target.port() {
+/// Returns whether a connection to `target` reaches the listener at `own_address`.
+fn is_own(own_address: Option<SocketAddr>, target: SocketAddr) -> bool {
+    let Some(own_address) = own_address else { return false };
+    if own_address.port() != target.port() {
         return false;
     }
 
     let ip = target.ip().to_canonical();
-    if own.ip() == ip || ip.is_unspecified() {
+    if own_address.ip() == ip || ip.is_unspecified() {
         return true;
     }
 
     // A listener on all addresses has each address of this machine, and only those can be bound.
-    own.ip().is_unspecified() && std::net::UdpSocket::bind((ip, 0)).is_ok()
+    own_address.ip().is_unspecified() && std::net::UdpSocket::bind((ip, 0)).is_ok()
 }
 
 /// Returns the client URLs to forward to. Only the configured `schemes` count, so that a sync never turns TLS off.
-/// Members may advertise the proxy's `own` address, which would make it connect to itself.
-fn endpoints_of(members: &[Member], schemes: &[Scheme], own: Option<SocketAddr>) -> Vec<ServiceUrl> {
-    let is_own = |url: &ServiceUrl| url.bind_ip().is_some_and(|ip| is_own(own, (ip, url.port).into()));
+/// Members may advertise the proxy's own address, which would make it connect to itself.
+fn endpoints_of(members: &[Member], schemes: &[Scheme], own_address: Option<SocketAddr>) -> Vec<ServiceUrl> {
+    let is_own =
+        |url: &ServiceUrl| url.bind_ip().is_some_and(|ip| is_own(own_address, (ip, url.port).into()));
     let urls = members.iter().filter(|member| !member.is_learner).flat_map(|member| &member.client_urls);
     urls.filter_map(|url| ServiceUrl::parse(url).ok())
         .filter(|url| schemes.contains(&url.scheme) && !is_own(url))

@@ -115,6 +115,7 @@ impl Auth {
                     match self.node.propose(&Caller::Anonymous, login).await {
                         Ok(Reply::Auth { revision }) => return Ok((token, revision)),
                         Ok(other) => unreachable!("unexpected reply to a login: {other:?}"),
+                        // The auth state changed after the password was checked, so check it again.
                         Err(CallError::Request(Error::AuthOldRevision)) => {}
                         Err(error) => return Err(error),
                     }

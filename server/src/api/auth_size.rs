@@ -45,5 +45,8 @@ pub(super) fn check(state: &Auth, command: &Command, memory_bytes: usize) -> Res
 }
 
 fn role_bytes(role: &Role) -> usize {
-    role.permissions.iter().map(|one| ENTRY_BYTES + one.key.len() + one.range_end.len()).sum()
+    role.permissions
+        .iter()
+        .map(|permission| ENTRY_BYTES + permission.key.len() + permission.range_end.len())
+        .sum()
 }

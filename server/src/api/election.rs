@@ -74,9 +74,9 @@ impl election_server::Election for Election {
             lease,
             ..pb::PutRequest::default()
         };
-        let own = pb::RangeRequest { key: key.clone(), ..pb::RangeRequest::default() };
+        let get_own_key = pb::RangeRequest { key: key.clone(), ..pb::RangeRequest::default() };
         let (joined, new_entry) =
-            recipe.join_queue(&key, vec![Op::RequestPut(put)], vec![Op::RequestRange(own)]).await?;
+            recipe.join_queue(&key, vec![Op::RequestPut(put)], vec![Op::RequestRange(get_own_key)]).await?;
         let entry = new_entry.unwrap_or_else(|| QueueEntry::new(recipe.clone(), key.clone()));
 
         let mut created = revision_of(&joined);

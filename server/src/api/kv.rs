@@ -316,6 +316,7 @@ impl Kv {
 
         if let Some(small) = reply.within(read::LIGHT_BYTES_MAX) {
             match in_background(WorkLength::Long, move || complete(small)).await {
+                // The response exceeds the small limit. Build it again below, within the budget for large ones.
                 Err(Failure::Request(Error::AppliedWithoutResponse)) => {}
                 result => return result.map_err(failed),
             }

@@ -31,9 +31,9 @@ impl lock_server::Lock for Lock {
         let key = queue_key(&prefix, lease);
 
         let put = pb::PutRequest { key: key.clone(), lease, ..pb::PutRequest::default() };
-        let own = pb::RangeRequest { key: key.clone(), ..pb::RangeRequest::default() };
+        let get_own_key = pb::RangeRequest { key: key.clone(), ..pb::RangeRequest::default() };
         let if_new = vec![Op::RequestPut(put), Op::RequestRange(first_under(&prefix))];
-        let if_queued = vec![Op::RequestRange(own.clone()), Op::RequestRange(first_under(&prefix))];
+        let if_queued = vec![Op::RequestRange(get_own_key.clone()), Op::RequestRange(first_under(&prefix))];
         let (joined, new_entry) = recipe.join_queue(&key, if_new, if_queued).await?;
         let created = if joined.succeeded {
             revision_of(&joined)
@@ -52,7 +52,7 @@ impl lock_server::Lock for Lock {
         // Deletes the key if the wait fails or the client disconnects.
         let entry = new_entry.unwrap_or_else(|| QueueEntry::new(recipe.clone(), key.clone()));
         recipe.wait_until_first(&prefix, created).await?;
-        let response = recipe.range(own).await?;
+        let response = recipe.range(get_own_key).await?;
         entry.keep();
         if response.kvs.is_empty() {
             return Err(Status::unknown("mutex: session is expired"));

@@ -200,7 +200,7 @@ impl Encoder for FrameEncoder {
     fn encode(&mut self, item: Framed, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
         let Framed { frame, header } = item;
         let events = frame.events.as_ref().map(|events| events.encoded(encode_events).clone());
-        let own = pb::WatchResponse {
+        let without_events = pb::WatchResponse {
             header,
             watch_id: frame.watch_id,
             created: frame.created,
@@ -211,8 +211,8 @@ impl Encoder for FrameEncoder {
             events: Vec::new(),
         };
 
-        out.reserve(own.encoded_len() + events.as_ref().map_or(0, Bytes::len));
-        own.encode(out).map_err(|error| Status::internal(error.to_string()))?;
+        out.reserve(without_events.encoded_len() + events.as_ref().map_or(0, Bytes::len));
+        without_events.encode(out).map_err(|error| Status::internal(error.to_string()))?;
         if let Some(events) = events {
             out.put_slice(&events);
         }

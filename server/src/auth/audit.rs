@@ -271,7 +271,7 @@ fn range_of(key: &Bytes, range_end: &Bytes) -> KeyRange {
 }
 
 fn keys_of_txn(txn: &TxnRequest, keys: &mut Vec<KeyRange>) {
-    keys.extend(txn.compare.iter().map(|one| range_of(&one.key, &one.range_end)));
+    keys.extend(txn.compare.iter().map(|compare| range_of(&compare.key, &compare.range_end)));
     for op in txn.success.iter().chain(&txn.failure) {
         match op {
             RequestOp::Range(range) => keys.push(range_of(&range.key, &range.range_end)),

@@ -164,8 +164,8 @@ impl Jwt {
     pub fn load(options: JwtOptions) -> Result<Self, AuthTokenError> {
         let algorithm = options.algorithm;
         let ttl = options.ttl;
-        let own = Keys::read_own(&options)?;
-        let (keys, outcome) = own.with_more(&options);
+        let own_keys = Keys::read_own(&options)?;
+        let (keys, outcome) = own_keys.with_more(&options);
         outcome?;
 
         let keys = Arc::new(RwLock::new(Arc::new(keys)));
@@ -174,7 +174,7 @@ impl Jwt {
         let jwt =
             Self { algorithm, ttl, options: options.clone(), cluster: String::new(), keys, _alive: alive };
 
-        let reload = move || reload_keys(&options, own, &current, &ended);
+        let reload = move || reload_keys(&options, own_keys, &current, &ended);
         let thread = std::thread::Builder::new().name("token-keys".into()).spawn(reload);
         thread.map_err(AuthTokenError::Thread)?;
         Ok(jwt)
@@ -255,15 +255,20 @@ impl Jwt {
 
 /// Reads the key files into `current` again and again, until the sender of `ended` is dropped. `own` has the last valid
 /// `priv-key` and `pub-key`.
-fn reload_keys(options: &JwtOptions, mut own: Keys, current: &RwLock<Arc<Keys>>, ended: &mpsc::Receiver<()>) {
+fn reload_keys(
+    options: &JwtOptions,
+    mut own_keys: Keys,
+    current: &RwLock<Arc<Keys>>,
+    ended: &mpsc::Receiver<()>,
+) {
     let mut last_error = None;
     while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(READ_EVERY) {
         let mut own_error = None;
         match Keys::read_own(options) {
-            Ok(keys) => own = keys,
+            Ok(keys) => own_keys = keys,
             Err(error) => own_error = Some(error),
         }
-        let (keys, outcome) = own.with_more(options);
+        let (keys, outcome) = own_keys.with_more(options);
         *current.write() = Arc::new(keys);
 
         let error = own_error.or(outcome.err()).map(|error| error.to_string());

@@ -71,6 +71,7 @@ impl Tokens {
         self.find_at(&Sha256::digest(token).into(), Instant::now(), is_fresh)
     }
 
+    /// Returns the user of a token that is live at `now`, and extends its life.
     /// `is_fresh` returns whether the deadline for the token's first use is still ahead.
     fn find_at(&self, hash: &TokenHash, now: Instant, is_fresh: impl Fn() -> bool) -> Option<Identity> {
         let is_live =

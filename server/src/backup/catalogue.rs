@@ -244,7 +244,8 @@ pub(crate) fn bump_above(histories: &[History], revision: i64) -> u64 {
     let of_objects = histories.iter().flat_map(|history| &history.objects).map(|object| object.revision);
     let of_clusters = histories.iter().flat_map(|history| &history.cluster).map(|cluster| cluster.revision);
     let recorded = histories.iter().map(|history| history.recorded_revision);
-    let plausible = of_objects.chain(of_clusters).chain(recorded).filter(|one| *one <= REVISION_MAX);
+    let plausible =
+        of_objects.chain(of_clusters).chain(recorded).filter(|candidate| *candidate <= REVISION_MAX);
     let highest = plausible.fold(revision, i64::max);
 
     let bump_min = highest.abs_diff(revision) + RECOVERY_REVISION_BUMP / 2;
@@ -390,7 +391,9 @@ impl History {
     /// Returns whether one of its recorded members has the name and the host of an initial member.
     pub(crate) fn shares_member(&self, initial: &InitialCluster) -> bool {
         let mut recorded = self.cluster.iter().flat_map(|cluster| cluster.members.split(','));
-        recorded.any(|one| initial.members.iter().any(|member| label(&member.name, &member.peer_urls) == one))
+        recorded.any(|recorded_label| {
+            initial.members.iter().any(|member| label(&member.name, &member.peer_urls) == recorded_label)
+        })
     }
 
     /// Returns the other histories with backups that began after this one's cluster did, or that were ahead of it when

@@ -53,10 +53,10 @@ pub fn of_new_cluster(
         return Err(ConfigError(format!("member exists with identical ID: initial cluster {cluster}")));
     }
 
-    let own = members.iter().find(|member| member.name == own_name).ok_or_else(|| {
+    let own_member = members.iter().find(|member| member.name == own_name).ok_or_else(|| {
         ConfigError(format!("couldn't find local name {own_name:?} in the initial cluster configuration"))
     })?;
-    let identity = DirIdentity { cluster_id: cluster_id(sha1, &ids), member_id: own.id };
+    let identity = DirIdentity { cluster_id: cluster_id(sha1, &ids), member_id: own_member.id };
     Ok(NewCluster { identity, members })
 }
 

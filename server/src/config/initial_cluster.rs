@@ -72,12 +72,12 @@ impl InitialCluster {
         advertise_peer: &[String],
         state: ClusterState,
     ) -> Result<(), ConfigError> {
-        let own = self.member(own_name).ok_or_else(|| {
+        let own_member = self.member(own_name).ok_or_else(|| {
             ConfigError(format!("couldn't find local name {own_name:?} in the initial cluster configuration"))
         })?;
         // Skip this check for a joining member, whose URLs the cluster already stores.
         if state != ClusterState::Existing {
-            check_own_urls(own, advertise_peer)?;
+            check_own_urls(own_member, advertise_peer)?;
         }
 
         let mut seen = BTreeSet::new();
@@ -130,9 +130,9 @@ impl Settings {
     /// # Errors
     /// Does not fail for validated settings.
     pub fn registration(&self, token: &str) -> Result<(String, String), ConfigError> {
-        let own = InitialCluster::alone(&self.config.name, &self.advertise_peer);
-        let new = identity::of_new_cluster(&own, &self.config.name, token)?;
-        Ok((format!("{:x}", new.identity.member_id.0), own.to_string()))
+        let cluster_of_one = InitialCluster::alone(&self.config.name, &self.advertise_peer);
+        let new = identity::of_new_cluster(&cluster_of_one, &self.config.name, token)?;
+        Ok((format!("{:x}", new.identity.member_id.0), cluster_of_one.to_string()))
     }
 }
 
@@ -148,19 +148,19 @@ impl fmt::Display for InitialCluster {
     }
 }
 
-fn check_own_urls(own: &InitialMember, advertise_peer: &[String]) -> Result<(), ConfigError> {
+fn check_own_urls(own_member: &InitialMember, advertise_peer: &[String]) -> Result<(), ConfigError> {
     let mut advertised = advertise_peer.to_vec();
     advertised.sort();
-    let listed = &own.peer_urls;
+    let listed = &own_member.peer_urls;
     if advertised == *listed {
         return Ok(());
     }
 
     // As in etcd, the error message shows the advertised URLs as the value of `--initial-cluster`.
-    let as_advertised = InitialCluster::alone(&own.name, &advertised);
+    let as_advertised = InitialCluster::alone(&own_member.name, &advertised);
     let joined = advertised.join(",");
     let difference = difference(&advertised, listed);
-    let message = if let Some(missing) = missing_urls(listed, &advertised, &format!("{}=", own.name)) {
+    let message = if let Some(missing) = missing_urls(listed, &advertised, &format!("{}=", own_member.name)) {
         format!(
             "--initial-cluster has {missing} but missing from --initial-advertise-peer-urls={joined} ({difference})"
         )

@@ -143,7 +143,7 @@ impl RequestSpan {
     }
 }
 
-/// OpenTelemetry's conventions treat all other statuses as client errors, which do not mark a span as failed.
+/// Returns whether a status marks a span as failed. OpenTelemetry's conventions treat all others as client errors.
 fn is_server_error(code: Code) -> bool {
     matches!(
         code,

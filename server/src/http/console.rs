@@ -84,6 +84,8 @@ async fn receive(
     }
 }
 
+/// Returns a function that opens an in-process connection to this member.
+///
 /// The connections carry no certificate for the same reason as calls of the gateway: it could belong to a proxy.
 fn connector(router: Router, peer: Option<SocketAddr>) -> Connect {
     let runtime = tokio::runtime::Handle::current();
@@ -96,12 +98,12 @@ fn connector(router: Router, peer: Option<SocketAddr>) -> Connect {
             return Err(io::Error::other("member has too many connections"));
         };
 
-        let (own, other) = UnixStream::pair()?;
-        own.set_nonblocking(true)?;
+        let (member_end, console_end) = UnixStream::pair()?;
+        member_end.set_nonblocking(true)?;
         let _inside = runtime.enter();
         let service = Arc::new(Service::new(Acceptor::plain(), Serves::Everything));
-        let socket = tokio::net::UnixStream::from_std(own)?.into();
+        let socket = tokio::net::UnixStream::from_std(member_end)?.into();
         spawn_connection(socket, admitted, service, router.clone(), other_end);
-        Ok(other)
+        Ok(console_end)
     })
 }

@@ -194,10 +194,13 @@ impl Frames {
         Ok(())
     }
 
+    /// Handles the start of a HEADERS frame: charges the connection for the memory that h2 may use for it.
     fn headers_begin(&mut self) {
         let stream = self.stream_id();
+        // A new stream has a higher id than all earlier ones.
         let are_trailers = stream <= self.last_stream;
         if are_trailers {
+            // The fields are not decoded here, so charge for as many as the limit allows.
             let fields_max = self.limits.header_bytes / FIELD_COUNTED_BYTES_MIN;
             self.trailers.set(self.trailers.bytes() + fields_max * FIELD_BYTES);
         }

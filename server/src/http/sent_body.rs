@@ -45,11 +45,12 @@ impl SentBody {
             call.end(final_code(response.headers()));
         }
 
-        let report = response.extensions_mut().remove();
+        let report = response.extensions_mut().remove::<Arc<RequestReport>>();
         let messages = has_grpc_path.then(Messages::default);
         let purpose = match response.body() {
             ResponseBody::Plain(text) if text.len() < LARGE_PLAIN_BYTES => Purpose::Response,
-            // Permits bound these. In the total of unread bytes, one of them would throttle all other clients.
+            // The number of permits already bounds such responses. Counted as unread bytes, a single one would throttle
+            // all other clients.
             _ if call.permit.is_some() => Purpose::Work,
             ResponseBody::Message(_) | ResponseBody::Plain(_) => Purpose::Response,
             _ => Purpose::Stream,

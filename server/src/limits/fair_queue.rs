@@ -122,6 +122,7 @@ struct Ticket {
 impl FairQueue {
     /// Creates a queue for `pending_max` writes. Each of `prefixes` gets a share and counters of its own.
     pub fn new(window_bytes: usize, pending_max: usize, prefixes: Vec<String>) -> Arc<Self> {
+        // The last entry counts the writes outside all prefixes.
         let state = State { counts: vec![WriteCounts::default(); prefixes.len() + 1], ..State::default() };
         Arc::new(Self {
             window_bytes,

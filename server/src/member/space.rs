@@ -167,6 +167,7 @@ impl Space {
         let pause = self.accounts.lock().time_for(bytes);
 
         if Instant::now() + pause > deadline {
+            // A rejected write must not count against the owner's other writes while it sleeps.
             drop(token);
             sleep(REJECTION_DELAY).await;
             return Err(Error::TooManyRequests);

@@ -62,7 +62,7 @@ const SPACE_RETRY_PAUSE: Duration = Duration::from_millis(100);
 const FLUSH_RETRY: Duration = Duration::from_secs(1);
 /// Interval at which the engine's size is published.
 const USAGE_PERIOD: Duration = Duration::from_millis(200);
-/// It is also published after this many bytes of rows, so that no burst passes the quota unnoticed.
+/// The engine's size is also published after this many bytes of rows, so that no burst passes the quota unnoticed.
 const USAGE_EVERY_BYTES: usize = 2 << 20;
 /// A B-tree is flushed this many times while its quota is written. Its pages count towards its size only once they are
 /// in its file, and they can take twice as much as their rows.

@@ -99,9 +99,9 @@ impl<'a> View<'a> {
 
     /// Returns the ids of the other members.
     pub fn others(&self) -> impl Iterator<Item = MemberId> + use<> {
-        let own = self.node.member_id();
+        let own_id = self.node.member_id();
         let members = self.status.members();
-        let ids: Vec<MemberId> = members.iter().map(|member| member.id).filter(|id| *id != own).collect();
+        let ids: Vec<MemberId> = members.iter().map(|member| member.id).filter(|id| *id != own_id).collect();
         ids.into_iter()
     }
 

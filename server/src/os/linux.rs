@@ -116,14 +116,15 @@ fn memory_bytes(status: &str, name: &str) -> u64 {
     kilobytes.unwrap_or(0) * 1024
 }
 
-fn started_at(own: &str, machine: &str) -> Option<f64> {
+/// Returns the start of this process in seconds since the Unix epoch, from `/proc/self/stat` and `/proc/stat`.
+fn started_at(process_stat: &str, machine_stat: &str) -> Option<f64> {
     // Counted from 0, after the name of the program. That name may contain spaces and parentheses.
     const START_TIME_FIELD: usize = 19;
 
-    let (_, fields) = own.rsplit_once(')')?;
+    let (_, fields) = process_stat.rsplit_once(')')?;
     let ticks_since_boot = fields.split_whitespace().nth(START_TIME_FIELD)?.parse::<f64>().ok()?;
 
-    let boot = machine.lines().find_map(|line| line.strip_prefix("btime "))?;
+    let boot = machine_stat.lines().find_map(|line| line.strip_prefix("btime "))?;
     let boot_seconds = boot.trim().parse::<f64>().ok()?;
     Some(boot_seconds + ticks_since_boot / TICKS_PER_SECOND)
 }

@@ -152,8 +152,8 @@ struct Survivors {
 
 /// Queries each URL of the other members once. Fails if another cluster there has a leader and lists this member.
 fn find_survivors(tls: &PeerTls, me: DirIdentity, members: &[Member]) -> Result<Survivors, StartError> {
-    let own = members.iter().find(|member| member.id == me.member_id);
-    let is_own_url = |url: &String| own.is_some_and(|own| own.peer_urls.contains(url));
+    let own_member = members.iter().find(|member| member.id == me.member_id);
+    let is_own_url = |url: &String| own_member.is_some_and(|own_member| own_member.peer_urls.contains(url));
     let lists_me =
         |info: &ClusterInfo| info.members.iter().flat_map(|member| &member.peer_urls).any(is_own_url);
 

@@ -451,7 +451,8 @@ fn take_ports(urls: &[ServiceUrl]) -> Result<Vec<PeerSocket>, StartError> {
 
 /// Returns the default advertised client URLs: the gRPC listeners' URLs, with the ports actually bound.
 fn advertised(listeners: &[Listener]) -> Vec<String> {
-    let for_calls = listeners.iter().filter(|one| matches!(one.serves, Serves::Everything | Serves::Grpc));
+    let for_calls =
+        listeners.iter().filter(|listener| matches!(listener.serves, Serves::Everything | Serves::Grpc));
     for_calls.flat_map(|listener| &listener.urls).map(ToString::to_string).collect()
 }
 

@@ -105,7 +105,7 @@ fn writable(path: &Path) -> Outcome {
     result.map_err(|error| format!("cannot write: {error}; path={}", path.display()))
 }
 
-/// A listener stays open after its address has left the machine.
+/// Checks that this machine still has the address of `url`. A listener stays open after its address has gone.
 fn bindable(url: &ServiceUrl) -> Outcome {
     let Some(ip) = url.bind_ip() else { return Ok(()) };
     if url.is_unix() || ip.is_unspecified() || ip.is_loopback() {

@@ -119,9 +119,9 @@ async fn collect(
     for member in members.iter().filter(|member| member.id != node.member_id()) {
         HashMessage { check, step: Step::Request { revision } }.send(node.peers(), member.id);
     }
-    let own = hash_kv(node, revision).await.ok()?;
+    let own_hash = hash_kv(node, revision).await.ok()?;
 
-    let mut hashes = BTreeMap::from([(node.member_id(), own.hash)]);
+    let mut hashes = BTreeMap::from([(node.member_id(), own_hash.hash)]);
     let mut missing = members.len() - 1;
     let deadline = Instant::now() + SLOWER_PEER_FACTOR * start.elapsed() + node.settings().request_timeout;
     while missing > 0
@@ -131,7 +131,7 @@ async fn collect(
             && message.check == check
         {
             missing -= 1;
-            if compact_revision == own.compact_revision {
+            if compact_revision == own_hash.compact_revision {
                 hashes.insert(from, hash);
             }
         }

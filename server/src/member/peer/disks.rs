@@ -65,15 +65,16 @@ impl KnownDisks {
     /// # Errors
     /// `SecondCluster` if one of them reports other disk ids than this member has stored.
     pub fn check_unknown(&self, store: &CheckedStore, tls: &PeerTls) -> Result<(), JoinError> {
-        let own = store.dir().identity();
-        let unknown = self.0.values().filter(|member| member.disk_id == 0 && member.id != own.member_id);
+        let own_identity = store.dir().identity();
+        let unknown =
+            self.0.values().filter(|member| member.disk_id == 0 && member.id != own_identity.member_id);
         let urls: Vec<String> = unknown.flat_map(|member| member.peer_urls.clone()).collect();
         if urls.is_empty() || self.0.values().all(|member| member.disk_id == 0) {
             return Ok(());
         }
 
         let responses = fetch_all(tls, &urls)?.into_iter().flatten();
-        for info in responses.filter(|info| info.cluster_id == own.cluster_id) {
+        for info in responses.filter(|info| info.cluster_id == own_identity.cluster_id) {
             for member in info.members {
                 if let Some(reported) = member.disk_id
                     && let Some(stored) = self.get(member.id)

@@ -236,16 +236,16 @@ fn choose(
     check_one_cluster(&known)?;
     check_name(&known, cluster, own_name)?;
 
-    let (info, own) = find_own_id(responses, cluster, own_name)?;
+    let (info, own_id) = find_own_id(responses, cluster, own_name)?;
     let has_served = |known: &ClusterInfo| {
-        let served = |member: &MemberInfo| member.id == own && member.disk_id.is_some();
+        let served = |member: &MemberInfo| member.id == own_id && member.disk_id.is_some();
         known.cluster_id == info.cluster_id
-            && (known.members.iter().any(served) || known.removed.contains(&own))
+            && (known.members.iter().any(served) || known.removed.contains(&own_id))
     };
     if known.iter().any(has_served) {
-        return Err(bootstrapped(own, cluster, own_name));
+        return Err(bootstrapped(own_id, cluster, own_name));
     }
-    Ok((DirIdentity { cluster_id: info.cluster_id, member_id: own }, info))
+    Ok((DirIdentity { cluster_id: info.cluster_id, member_id: own_id }, info))
 }
 
 fn bootstrapped(id: MemberId, cluster: &InitialCluster, own_name: &str) -> JoinError {
@@ -264,8 +264,9 @@ fn listed_urls<'a>(cluster: &'a InitialCluster, name: &str) -> &'a [String] {
 /// merged into one member with both sets of URLs, so later checks would report a misleading error. A duplicate name is
 /// allowed if `--initial-cluster` lists the other member under a different name.
 fn check_name(known: &[ClusterInfo], cluster: &InitialCluster, own_name: &str) -> Result<(), JoinError> {
-    let is_listed =
-        |member: &MemberInfo| cluster.members.iter().any(|one| same_urls(&one.peer_urls, &member.peer_urls));
+    let is_listed = |member: &MemberInfo| {
+        cluster.members.iter().any(|initial| same_urls(&initial.peer_urls, &member.peer_urls))
+    };
     // A lagging peer may still list the removed member that this one replaces.
     let is_removed = |id| known.iter().any(|info| info.removed.contains(&id));
 
@@ -295,7 +296,7 @@ fn find_own_id(
     for response in responses {
         match response {
             Ok(info) => match own_id(&info, cluster, own_name) {
-                Ok(own) => return Ok((info, own)),
+                Ok(own_id) => return Ok((info, own_id)),
                 // `NoMatch` is the more specific error: a different count may come from a member that lags behind.
                 Err(error) if matches!(mismatch, Some(JoinError::NoMatch { .. })) => drop(error),
                 Err(error) => mismatch = Some(error),
@@ -312,11 +313,11 @@ fn own_id(info: &ClusterInfo, cluster: &InitialCluster, own_name: &str) -> Resul
         return Err(JoinError::CountUnequal { given: given(), expected: info.members.len() });
     }
 
-    let mut own = None;
+    let mut own_id = None;
     for member in &info.members {
-        let found = cluster.members.iter().find(|one| same_urls(&one.peer_urls, &member.peer_urls));
+        let found = cluster.members.iter().find(|initial| same_urls(&initial.peer_urls, &member.peer_urls));
         match found {
-            Some(found) if found.name == own_name => own = Some(member.id),
+            Some(found) if found.name == own_name => own_id = Some(member.id),
             Some(_) => {}
             None => {
                 return Err(JoinError::NoMatch {
@@ -327,7 +328,7 @@ fn own_id(info: &ClusterInfo, cluster: &InitialCluster, own_name: &str) -> Resul
             }
         }
     }
-    own.ok_or_else(|| JoinError::CountUnequal { given: given(), expected: info.members.len() })
+    own_id.ok_or_else(|| JoinError::CountUnequal { given: given(), expected: info.members.len() })
 }
 
 /// Returns whether the responding member may have data, and has a member table.
@@ -382,12 +383,12 @@ pub fn admission(
         Err(error) => return Err(error),
     };
 
-    let Some((info, own)) = find_member(&used, member_id) else {
+    let Some((info, own_member)) = find_member(&used, member_id) else {
         let urls = listed_urls(cluster, own_name).join(",");
         return Err(JoinError::Unlisted { cluster: cluster_id, name: own_name.to_owned(), urls });
     };
     // Only initial members have a name before their first start.
-    if own.name.is_empty() {
+    if own_member.name.is_empty() {
         return Err(JoinError::Awaited { cluster: cluster_id, id: member_id });
     }
 
@@ -417,10 +418,16 @@ fn find_member(responses: &[ClusterInfo], id: MemberId) -> Option<(&ClusterInfo,
 ///
 /// # Errors
 /// `CreatedEmpty` if one of them belongs to another cluster, or does not list this member with this disk.
-pub fn check_blank(responses: &[Response<'_>], own: DirIdentity, disk_id: u64) -> Result<(), JoinError> {
-    let is_own =
-        |member: &MemberInfo| member.id == own.member_id && member.disk_id.is_none_or(|id| id == disk_id);
-    let fits = |info: &ClusterInfo| info.cluster_id == own.cluster_id && info.members.iter().any(is_own);
+pub fn check_blank(
+    responses: &[Response<'_>],
+    own_identity: DirIdentity,
+    disk_id: u64,
+) -> Result<(), JoinError> {
+    let is_own = |member: &MemberInfo| {
+        member.id == own_identity.member_id && member.disk_id.is_none_or(|id| id == disk_id)
+    };
+    let fits =
+        |info: &ClusterInfo| info.cluster_id == own_identity.cluster_id && info.members.iter().any(is_own);
 
     for (member, response) in responses {
         if response.as_ref().is_ok_and(|info| has_data(info) && !fits(info)) {
@@ -449,14 +456,17 @@ fn check_new(
     for info in known {
         let at_own_url = |member: &&MemberInfo| member.peer_urls.iter().any(|url| own_urls.contains(url));
         let has_own_id = |member: &&MemberInfo| member.id == identity.member_id;
-        let own = info.members.iter().find(at_own_url).or_else(|| info.members.iter().find(has_own_id));
+        let own_member =
+            info.members.iter().find(at_own_url).or_else(|| info.members.iter().find(has_own_id));
 
-        match own {
-            Some(own) if own.disk_id.is_some() || !own.client_urls.is_empty() => {
-                return Err(bootstrapped(own.id, cluster, own_name));
+        match own_member {
+            Some(own_member) if own_member.disk_id.is_some() || !own_member.client_urls.is_empty() => {
+                return Err(bootstrapped(own_member.id, cluster, own_name));
             }
-            Some(own) if (info.cluster_id, own.id) != (identity.cluster_id, identity.member_id) => {
-                awaited = Some(JoinError::Awaited { cluster: info.cluster_id, id: own.id });
+            Some(own_member)
+                if (info.cluster_id, own_member.id) != (identity.cluster_id, identity.member_id) =>
+            {
+                awaited = Some(JoinError::Awaited { cluster: info.cluster_id, id: own_member.id });
             }
             None if info.removed.contains(&identity.member_id) => {
                 let name = own_name.to_owned();

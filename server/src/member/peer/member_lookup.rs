@@ -84,7 +84,7 @@ impl AddressBook {
 impl Addresses {
     fn publish(&mut self, handle: &PeerHandle) {
         let Self { rows, removed, others, more_urls } = self;
-        others.retain(|one| rows.iter().all(|row| row.id != one.id) && !removed.contains(&one.id));
+        others.retain(|other| rows.iter().all(|row| row.id != other.id) && !removed.contains(&other.id));
         for member in rows.iter().chain(others.iter()) {
             if let Some(urls) = more_urls.get_mut(&member.id) {
                 urls.retain(|url| !member.urls.contains(url));
@@ -157,7 +157,7 @@ pub(super) async fn run(
 async fn look_up_member(peers: &Peers, cluster_id: ClusterId, tls: &PeerTls, unknown_member: MemberId) {
     for member in peers.address_book.all() {
         let Ok(info) = fetch_cluster(tls, &member.urls, WITHIN).await else { continue };
-        if info.cluster_id == cluster_id && info.members.iter().any(|one| one.id == unknown_member) {
+        if info.cluster_id == cluster_id && info.members.iter().any(|listed| listed.id == unknown_member) {
             tracing::info!(
                 "remote-peer-id" = %unknown_member, "reported-by" = %member.id,
                 "found a member that was added while this one was down"

@@ -69,8 +69,8 @@ fn duplicate(PeerSocket { urls, socket }: &PeerSocket) -> io::Result<PeerSocket>
 pub type Response<'a> = (&'a Member, Result<ClusterInfo, FetchError>);
 
 /// Queries all `members` but `own` in parallel.
-pub async fn query_others<'a>(members: &'a [Member], own: MemberId, tls: &PeerTls) -> Vec<Response<'a>> {
-    let others = Vec::from_iter(members.iter().filter(|member| member.id != own));
+pub async fn query_others<'a>(members: &'a [Member], own_id: MemberId, tls: &PeerTls) -> Vec<Response<'a>> {
+    let others = Vec::from_iter(members.iter().filter(|member| member.id != own_id));
     let queries = Vec::from_iter(others.iter().map(|member| fetch_cluster(tls, &member.peer_urls, WITHIN)));
     others.into_iter().zip(join_all(queries).await).collect()
 }

@@ -280,18 +280,19 @@ impl<'a> Reporter<'a> {
 /// # Errors
 /// Another member has data that this one could outvote.
 pub fn check_blank_store(store: &CheckedStore, tls: &PeerTls) -> Result<(), StartError> {
-    let own = store.dir().identity();
+    let own_identity = store.dir().identity();
     let (members, _, version) = rows::load(store.engine())?;
     let term = store.recovered().hard_state.term;
-    let standing = Standing::of_member(own.member_id, term, store.applied().index, !version.is_empty());
+    let standing =
+        Standing::of_member(own_identity.member_id, term, store.applied().index, !version.is_empty());
     if standing == Standing::Used {
         return Ok(());
     }
 
     let members = Vec::from_iter(members.iter().cloned());
-    let responses =
-        peer::block_on(peer::query_others(&members, own.member_id, tls)).map_err(StartError::Thread)?;
-    Ok(peer::check_blank(&responses, own, store.dir().disk_id())?)
+    let responses = peer::block_on(peer::query_others(&members, own_identity.member_id, tls))
+        .map_err(StartError::Thread)?;
+    Ok(peer::check_blank(&responses, own_identity, store.dir().disk_id())?)
 }
 
 /// Repeats [`check_blank_store`] for a running member. Never returns once that member has voted.

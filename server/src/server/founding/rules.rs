@@ -163,6 +163,8 @@ impl Founder<'_> {
         self.follow_flags(evidence)
     }
 
+    /// Returns this member's next step towards a restore of `history`.
+    ///
     /// Only one member restores, and the others join it. Several restores could each choose another state.
     fn recover(&self, history: &Choice, evidence: &Evidence<'_>) -> Step {
         // The cluster that wrote it may still run, and would be superseded.
