@@ -172,7 +172,7 @@ impl Config {
         Ok(())
     }
 
-    /// `names` are the exported names of the namespaces.
+    /// Checks the names in the settings. `names` are the exported names of the namespaces.
     fn check_names(&self, names: &[&str]) -> Result<()> {
         let is_bad_namespace = |name: &&str| {
             let count = names.iter().filter(|other| other.eq_ignore_ascii_case(name)).count();

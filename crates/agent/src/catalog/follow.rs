@@ -243,35 +243,39 @@ impl Namespace {
 
     /// Waits until one service, or all, are at least as new in the view as they are in the store now.
     pub(crate) async fn catch_up(&self, client: &Client, service: Option<&str>) -> Result<()> {
-        // Each holds two more copies of its view.
+        // A read of all services holds two more copies of the view, so only one runs at a time.
         static WHOLE_READS: Semaphore = Semaphore::const_new(1);
         let _permit = if service.is_none() { WHOLE_READS.acquire().await.ok() } else { None };
 
-        let spelling = service.map(|name| match self.view.borrow().service(name) {
+        let stored_name = service.map(|name| match self.view.borrow().service(name) {
             Some(known) => known.name.clone(),
             None => name.to_owned(),
         });
-        let stored = self.layout.view(&client.with_view_limit(self.bytes_max), spelling.as_deref()).await?;
+        let stored =
+            self.layout.view(&client.with_view_limit(self.bytes_max), stored_name.as_deref()).await?;
         let revision = stored.revision();
         let instances: Vec<_> = stored.values().filter_map(|kv| self.read(kv)).collect();
         drop(stored);
 
         // The view's revision advances only with a change in its namespace, so equal content must count too.
         let is_current = |view: &View| {
-            let is_covered = |instance: &&Instance| match &spelling {
+            let is_covered = |instance: &&Instance| match &stored_name {
                 Some(name) => *name == instance.service,
                 None => !self.may_lack_records(view, &instance.service),
             };
-            let has = |instance: &Instance| view.instance(&instance.service, &instance.id) == Some(instance);
-            let own = view.entries().map(|entry| &entry.instance).filter(is_covered);
-            let stored = instances.iter().filter(is_covered);
-            view.revision >= revision || (stored.clone().all(has) && own.count() == stored.count())
+            let is_in_view =
+                |instance: &Instance| view.instance(&instance.service, &instance.id) == Some(instance);
+            let in_view = view.entries().map(|entry| &entry.instance).filter(is_covered);
+            let in_store = instances.iter().filter(is_covered);
+            view.revision >= revision
+                || (in_store.clone().all(is_in_view) && in_view.count() == in_store.count())
         };
         let _ = self.view.subscribe().wait_for(is_current).await;
         Ok(())
     }
 
-    /// Two readers can skip different records of such a service. It must not fail the consistent reads of all others.
+    /// Returns whether a partial view may have skipped records of this service. Two readers can skip different records,
+    /// and that must not fail the consistent reads of all other services.
     fn may_lack_records(&self, view: &View, service: &str) -> bool {
         let large_bytes = self.bytes_max / LARGE_SERVICE_DIVISOR;
         view.is_partial && view.service(service).is_some_and(|service| service.bytes > large_bytes)

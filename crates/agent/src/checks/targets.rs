@@ -53,7 +53,7 @@ impl Targets {
     /// Returns the allowed addresses of a host. Fails with `PermissionDenied` if it has only others.
     pub(crate) fn select(&self, ips: &[IpAddr], port: u16) -> io::Result<Vec<SocketAddr>> {
         let allowed: Vec<_> =
-            ips.iter().map(|&ip| SocketAddr::new(ip, port)).filter(|one| self.allows(one)).collect();
+            ips.iter().map(|&ip| SocketAddr::new(ip, port)).filter(|address| self.allows(address)).collect();
         if allowed.is_empty() {
             let text = "check target not allowed: it must be on the agent's host or in --check-allow, and neither \
                         link-local nor a port of the agent";

@@ -62,7 +62,8 @@ fn pointer_to(offset: usize) -> Option<[u8; 2]> {
 }
 
 impl Response {
-    /// `question` is echoed as it is, and may be empty. `limit` is at least 512.
+    /// Starts a response of at most `limit` bytes, which is at least 512. `question` is echoed as it is, and may be
+    /// empty.
     pub fn new(request: &Metadata, question: &[u8], limit: u16, has_edns: bool) -> Self {
         let mut bytes = Vec::with_capacity(PAYLOAD_MIN.into());
         bytes.resize(HEADER_BYTES, 0);

@@ -163,7 +163,7 @@ impl Zone {
         }
     }
 
-    /// `labels` are those before the domain.
+    /// Returns the kind of a queried name. `labels` are those before the domain.
     fn classify<'a>(&'a self, labels: &'a [&'a str]) -> NameKind<'a> {
         let default_namespace = self.catalog.default_namespace();
         let is_namespace = |label: &str| self.catalog.find(label).is_some();
@@ -181,10 +181,10 @@ impl Zone {
             [hex, "addr", namespace] if is_namespace(namespace) => NameKind::Address(hex),
             ["addr", namespace] if is_namespace(namespace) => NameKind::Parent,
             // The label `service` is optional after `_SERVICE._TAG`.
-            [tag] | [_, tag] if is_marked(tag) && is_marked(labels[0]) => {
+            [tag] | [_, tag] if has_underscore(tag) && has_underscore(labels[0]) => {
                 NameKind::Service(default_namespace, labels)
             }
-            [tag, namespace] | [_, tag, namespace] if is_marked(tag) && is_marked(labels[0]) => {
+            [tag, namespace] | [_, tag, namespace] if has_underscore(tag) && has_underscore(labels[0]) => {
                 service_in(namespace, &labels[..labels.len() - 1])
             }
             [namespace] if is_namespace(namespace) => NameKind::Parent,
@@ -210,11 +210,11 @@ impl Zone {
                 dotted = labels.join(".");
                 Selector::of_dotted(&dotted)
             }
-            [service, "_tcp"] if is_marked(service) => Selector::all(&service[1..]),
-            [service, tag] if is_marked(service) && is_marked(tag) => {
+            [service, "_tcp"] if has_underscore(service) => Selector::all(&service[1..]),
+            [service, tag] if has_underscore(service) && has_underscore(tag) => {
                 Selector { tag: Some(tag[1..].to_owned()), ..Selector::all(&service[1..]) }
             }
-            [port, "_tcp", service] if is_marked(port) => {
+            [port, "_tcp", service] if has_underscore(port) => {
                 Selector { port_name: Some(&port[1..]), ..Selector::all(service) }
             }
             [service] => Selector::all(service),
@@ -232,7 +232,7 @@ impl Zone {
             let is_below =
                 |name: &String| name.strip_suffix(selector.service).is_some_and(|rest| rest.ends_with('.'));
             let is_parent = has_dotted_names && namespace.view.borrow().services.keys().any(is_below);
-            return exists(is_parent || matches!(labels, [tag] if is_marked(tag)));
+            return exists(is_parent || matches!(labels, [tag] if has_underscore(tag)));
         };
         if !admits(&service) {
             return ResponseCode::ServFail;
@@ -350,7 +350,8 @@ fn exists(is_known: bool) -> ResponseCode {
     if is_known { ResponseCode::NoError } else { ResponseCode::NXDomain }
 }
 
-fn is_marked(label: &str) -> bool {
+/// Returns whether a label begins with `_`, as the service and protocol of an SRV name do (RFC 2782).
+fn has_underscore(label: &str) -> bool {
     label.starts_with('_')
 }
 

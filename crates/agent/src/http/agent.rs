@@ -20,7 +20,7 @@ const REVISION: &str = concat!("folkmoot-", env!("CARGO_PKG_VERSION"));
 const NO_PORT: i32 = -1;
 
 impl Api {
-    /// `path` is the part after `/v1/agent/`.
+    /// Serves a read of this agent, its services or its checks. `path` is the part after `/v1/agent/`.
     pub(super) async fn read_agent(
         &self,
         path: &[&str],

@@ -130,9 +130,9 @@ impl Api {
         };
 
         let is_current = |keys: &Keys| {
-            let own = keys.select(key, matching).map(|(name, key)| (name.as_bytes(), &key.value));
+            let cached = keys.select(key, matching).map(|(name, key)| (name.as_bytes(), &key.value));
             let stored = stored.iter().map(|kv| (&kv.key[prefix.len()..], &kv.value));
-            keys.revision >= revision || own.eq(stored)
+            keys.revision >= revision || cached.eq(stored)
         };
         let _ = self.keys.subscribe().wait_for(is_current).await;
         Ok(())

@@ -48,7 +48,7 @@ const IDLE_MAX: Duration = Duration::from_secs(120);
 const STEP_TIME_MAX: Duration = Duration::from_secs(10);
 /// A request keeps its target up to this often: as received, decoded, and escaped in the keys of its slots.
 const TARGET_COPIES: usize = 8;
-/// Each can load a whole namespace.
+/// Consistent reads in progress. Each can load a whole namespace.
 const CONSISTENT_READS: Width = Width { subject: 1, owner: 2, all: 2 };
 /// Changes of registrations in progress. They wait for one disk.
 const CHANGES: Width = Width { subject: 16, owner: 32, all: 64 };
@@ -326,7 +326,7 @@ impl Api {
         match path {
             ["v1", "agent", rest @ ..] => return Box::pin(self.read_agent(rest, params, account)).await,
             ["v1", "catalog", "datacenters"] => {
-                let names = self.catalog.namespaces().iter().map(|one| one.name.as_str());
+                let names = self.catalog.namespaces().iter().map(|namespace| namespace.name.as_str());
                 return Ok(document(&names.collect(), account));
             }
             _ => {}

@@ -11,7 +11,7 @@ use crate::{Error, Result};
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);
 const WAIT_MAX: Duration = Duration::from_secs(600);
 const PARAMETERS_MAX: usize = 64;
-/// These would narrow a result. If they were ignored, traffic would go to the wrong instances.
+/// Parameters that would narrow a result. If they were ignored, traffic would go to the wrong instances.
 const UNSUPPORTED: [&str; 6] = ["filter", "ns", "peer", "partition", "node-meta", "sameness-group"];
 
 pub struct Params(Vec<(String, String)>);

@@ -213,8 +213,8 @@ impl<'a> Rows<'a> {
         let mut tagged_addresses = self.details.service.tagged_addresses.clone();
         if self.has_own_address() {
             for &tag in family_tags(&instance.host) {
-                let own = TaggedAddress { address: instance.host.clone(), port: instance.port };
-                tagged_addresses.entry(tag.into()).or_insert(own);
+                let instance_address = TaggedAddress { address: instance.host.clone(), port: instance.port };
+                tagged_addresses.entry(tag.into()).or_insert(instance_address);
             }
         }
 

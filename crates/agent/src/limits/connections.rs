@@ -388,8 +388,8 @@ impl AsRef<[u8]> for Sending {
 impl Drop for Sending {
     fn drop(&mut self) {
         self.account.with_row(|row| {
-            let own = Arc::as_ptr(&self.buffer);
-            let at = row.responses.iter().position(|(buffer, _)| buffer.as_ptr() == own);
+            let own_buffer = Arc::as_ptr(&self.buffer);
+            let at = row.responses.iter().position(|(buffer, _)| buffer.as_ptr() == own_buffer);
             at.map(|at| row.responses.swap_remove(at))
         });
     }

@@ -90,6 +90,8 @@ impl LocalServices {
         }
     }
 
+    /// Merges the service files into `table`.
+    ///
     /// The result has the instances of `files`, and those of `known` that came from the HTTP API. So a command is only
     /// ever taken from a current service file.
     fn merge(

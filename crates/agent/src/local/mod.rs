@@ -113,6 +113,8 @@ impl LocalServices {
         self.table.lock().iter().map(|local| local.definition.instance.id.clone()).collect()
     }
 
+    /// Registers an instance, or replaces the one with its id.
+    ///
     /// Earlier checks with other ids stay, and so does maintenance, unless `replaces_checks` is set.
     pub async fn register(
         self: &Arc<Self>,

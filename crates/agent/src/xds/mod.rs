@@ -102,7 +102,8 @@ impl Server {
         account: &Account,
     ) -> Result<(), Status> {
         let _counted = XDS_STREAMS.enter();
-        let mut views: Vec<_> = self.catalog.namespaces().iter().map(|one| one.view.subscribe()).collect();
+        let mut views: Vec<_> =
+            self.catalog.namespaces().iter().map(|namespace| namespace.view.subscribe()).collect();
         let mut subscriptions = Subscriptions::new(self.catalog.clone());
         let mut names = account.charge(0);
         let mut call = None;

@@ -52,6 +52,8 @@ pub fn cluster(name: &str, is_grpc: bool) -> Any {
     Any::new(CLUSTER, &cluster)
 }
 
+/// Encodes the `ClusterLoadAssignment` of a service.
+///
 /// An unknown service gets an empty assignment. Without one, calls would hang for 15 s.
 pub fn assignment(name: &str, service: Option<&Service>) -> Any {
     let encode = |cluster_name, endpoints| ClusterLoadAssignment { cluster_name, endpoints }.encode_to_vec();
@@ -96,6 +98,8 @@ fn endpoints(service: &Service) -> Vec<(IpAddr, &Entry)> {
     endpoints
 }
 
+/// Groups the endpoints of a service into localities by priority, zone and weight.
+///
 /// gRPC ignores the weights of endpoints, so each weight gets a locality of its own.
 fn localities(service: &Service) -> Vec<LocalityLbEndpoints> {
     let endpoints = endpoints(service);

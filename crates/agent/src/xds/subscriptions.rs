@@ -149,16 +149,21 @@ impl Subscriptions {
 
     /// Returns whether [`Self::next_response`] has anything to compare.
     pub fn may_respond(&self) -> bool {
-        self.by_type.iter().any(|one| one.is_waiting && one.may_differ)
+        self.by_type.iter().any(|subscription| subscription.is_waiting && subscription.may_differ)
     }
 
     pub fn is_large(&self) -> bool {
-        self.by_type.iter().any(|one| one.is_wildcard || one.names.len() > FEW_NAMES)
+        self.by_type
+            .iter()
+            .any(|subscription| subscription.is_wildcard || subscription.names.len() > FEW_NAMES)
     }
 
     /// Returns the estimated memory of all names, including those that a wildcard stands for.
     pub fn memory_bytes(&self) -> usize {
-        let names = self.by_type.iter().flat_map(|one| one.names.iter().chain(one.sent.keys()));
+        let names = self
+            .by_type
+            .iter()
+            .flat_map(|subscription| subscription.names.iter().chain(subscription.sent.keys()));
         names.map(|name| STRING_BYTES + name.len()).sum()
     }
 
