@@ -184,9 +184,9 @@ impl Conventions {
     /// Returns `<name>.folkmoot`, or etcd's default `<name>.etcd` if only that exists. If etcd's data is there, the
     /// member then refuses to start, instead of serving an empty store next to it.
     pub fn default_data_dir(&self, name: &str) -> PathBuf {
-        let own = PathBuf::from(format!("{name}.folkmoot"));
+        let folkmoot_dir = PathBuf::from(format!("{name}.folkmoot"));
         let etcd = PathBuf::from(format!("{name}.etcd"));
         let prefers_etcd = etcd.is_dir() || self.has_etcd_data_dir;
-        if prefers_etcd && !own.exists() { etcd } else { own }
+        if prefers_etcd && !folkmoot_dir.exists() { etcd } else { folkmoot_dir }
     }
 }

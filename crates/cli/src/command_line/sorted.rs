@@ -72,12 +72,15 @@ impl<'a> KnownFlag<'a> {
 }
 
 impl CommandLine {
-    /// Sorts the words that are not names of `commands`, which lead from the root to the selected command.
+    /// Divides `words` into flags, positional arguments and the words after `--`.
+    ///
+    /// `commands` lead from the root to the selected command. Their names are not among `words`.
     pub fn sort(commands: &[&Command], words: Vec<OsString>) -> Result<Self, clap::Error> {
         let path = commands[1..].iter().map(|command| command.get_name().to_owned()).collect();
         let mut line = Self { path, ..Self::default() };
 
         let selected = commands[commands.len() - 1];
+        // The position of the argument that names a child process. Later words belong to that process.
         let child_position = if conventions().child_takes_later_flags {
             selected.get_positionals().position(Arg::is_trailing_var_arg_set)
         } else {

@@ -66,6 +66,7 @@ impl AuthArgs {
 async fn enable(context: &Context) -> Result<AuthEnableResponse> {
     let store = context.store().await?.messages();
     match store.auth_enable(AuthEnableRequest {}).await {
+        // Add the role below, and retry.
         Err(error) if error.message() == ROOT_ROLE_MISSING => {}
         response => return Ok(response?),
     }

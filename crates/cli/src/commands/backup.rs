@@ -245,13 +245,14 @@ fn text(repository: &Repository, history: &History) -> Vec<u8> {
 }
 
 fn document(repository: &Repository, history: &History) -> Value {
-    let object = |one: &Object| {
-        let Object { revision, time_ms, bytes, .. } = one;
-        json!({ "name": one.to_string(), "revision": revision, "time_ms": time_ms, "bytes": bytes })
+    let describe = |object: &Object| {
+        let Object { revision, time_ms, bytes, .. } = object;
+        json!({ "name": object.to_string(), "revision": revision, "time_ms": time_ms, "bytes": bytes })
     };
-    let objects =
-        |is_full| Vec::from_iter(history.objects.iter().filter(|one| one.is_full() == is_full).map(object));
-    let range = |Range { first, last }| json!({ "first": object(&first), "last": object(&last) });
+    let objects = |is_full| {
+        Vec::from_iter(history.objects.iter().filter(|object| object.is_full() == is_full).map(describe))
+    };
+    let range = |Range { first, last }| json!({ "first": describe(&first), "last": describe(&last) });
 
     json!({
         "url": repository.url(&history.name),
@@ -263,7 +264,7 @@ fn document(repository: &Repository, history: &History) -> Value {
     })
 }
 
-/// Returns the number and size of the objects.
+/// Checks all backups of a repository, and returns the number of objects and their size in bytes.
 fn verify(repository: &Repository) -> Result<(usize, u64)> {
     let histories = repository.histories()?;
     if histories.is_empty() {

@@ -214,7 +214,7 @@ impl Measurements {
         let seconds = || self.took.iter().map(Duration::as_secs_f64);
         let count = self.took.len().max(1) as f64;
         let mean = seconds().sum::<f64>() / count;
-        let variance = seconds().map(|one| (one - mean).powi(2)).sum::<f64>() / count;
+        let variance = seconds().map(|sample| (sample - mean).powi(2)).sum::<f64>() / count;
         Duration::from_secs_f64(variance.sqrt())
     }
 

@@ -103,7 +103,7 @@ impl ElectArgs {
             log_warnings()?;
         }
 
-        // It receives each signal too, and ends the leadership.
+        // This listener receives each signal too, and ends the leadership.
         let mut stop_leading = StopRequests::listen_to_all()?;
         let mut has_started = false;
         let mut unexplained_failures = 0;

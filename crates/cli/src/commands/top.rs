@@ -76,20 +76,20 @@ fn tables(measured: &[(String, Activity)], seconds: f64) -> Vec<u8> {
     let mut clients = Vec::new();
     let mut prefixes = Vec::new();
     for (endpoint, activity) in measured {
-        clients.extend(activity.clients.iter().map(|one| {
+        clients.extend(activity.clients.iter().map(|client| {
             [
                 endpoint.clone(),
-                one.address.clone(),
-                one.user.clone(),
-                rate(one.calls),
-                size(one.received_bytes),
-                size(one.sent_bytes),
-                one.connections.to_string(),
-                one.watches.to_string(),
+                client.address.clone(),
+                client.user.clone(),
+                rate(client.calls),
+                size(client.received_bytes),
+                size(client.sent_bytes),
+                client.connections.to_string(),
+                client.watches.to_string(),
             ]
         }));
-        prefixes.extend(activity.prefixes.iter().map(|one| {
-            [endpoint.clone(), one.prefix.clone(), rate(one.reads), rate(one.writes), size(one.written_bytes)]
+        prefixes.extend(activity.prefixes.iter().map(|row| {
+            [endpoint.clone(), row.prefix.clone(), rate(row.reads), rate(row.writes), size(row.written_bytes)]
         }));
     }
 

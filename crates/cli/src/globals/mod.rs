@@ -147,11 +147,12 @@ impl Globals {
     fn tls_flags(&self, variable: impl Fn(&str) -> Option<String>, endpoints: &[String]) -> Result<TlsFlags> {
         let switch = |given, name| flag_or_variable(given, name, &variable, boolean);
         let skip_verify = switch(self.insecure_skip_tls_verify, "INSECURE_SKIP_TLS_VERIFY")? == Some(true);
-        let may_be_plain = switch(self.insecure_transport, "INSECURE_TRANSPORT")? != Some(false);
+        let forbids_plaintext = switch(self.insecure_transport, "INSECURE_TRANSPORT")? == Some(false);
 
         let has_tls_scheme =
             |endpoint: &String| endpoint.starts_with("https://") || endpoint.starts_with("unixs:");
-        let skip_applies = conventions().skip_verify_enables_tls || endpoints.iter().any(has_tls_scheme);
+        let skip_verify_implies_tls =
+            conventions().skip_verify_enables_tls || endpoints.iter().any(has_tls_scheme);
 
         let file =
             |given: &Option<PathBuf>, name| given.clone().or_else(|| variable(name).map(PathBuf::from));
@@ -160,7 +161,7 @@ impl Globals {
             cert: file(&self.cert, "CERT"),
             key: file(&self.key_file, "KEY"),
             skip_verify,
-            requires_tls: !may_be_plain || (skip_verify && skip_applies),
+            requires_tls: forbids_plaintext || (skip_verify && skip_verify_implies_tls),
         })
     }
 

@@ -272,8 +272,9 @@ fn certificate_options(url: &str, config: &Config) -> String {
         None if tls.has_certificate() => "ca.pem".into(),
         None => config.data_dir.join("tls/client/cert.pem"),
     };
-    let own = if tls.trusted_ca_file.is_some() { "--cert client.pem --key client.key " } else { "" };
-    format!("--cacert {} {own}", authorities.display())
+    let client_cert_flags =
+        if tls.trusted_ca_file.is_some() { "--cert client.pem --key client.key " } else { "" };
+    format!("--cacert {} {client_cert_flags}", authorities.display())
 }
 
 #[cfg(test)]

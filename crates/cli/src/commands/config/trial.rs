@@ -43,6 +43,8 @@ pub(super) struct TrialArgs {
 }
 
 impl TrialArgs {
+    /// Returns the rules of a trial. A health check that is a command runs without the withheld credentials.
+    ///
     /// # Errors
     /// A usage error if the health check is malformed.
     pub fn rules(&self, credentials: CredentialArgs) -> Result<Rules> {

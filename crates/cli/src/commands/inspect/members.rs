@@ -156,7 +156,7 @@ pub async fn reach(context: &Context, deadline: Instant) -> Result<Cluster> {
     let mut cluster = Cluster::new(members);
     for (endpoint, response) in given.iter().cloned().zip(responses) {
         match response {
-            Ok(reached) if cluster.members.iter().any(|one| reached.is(cluster_id, &one.member)) => {}
+            Ok(reached) if cluster.members.iter().any(|report| reached.is(cluster_id, &report.member)) => {}
             Ok(_) => cluster.strays.push(Stray::Foreign { endpoint }),
             Err(failure) if failure.is_usage() => return Err(failure),
             Err(failure) => cluster.strays.push(Stray::Silent { endpoint, reason: reason(failure) }),

@@ -71,7 +71,7 @@ fn to_json(state: &mut State, value: &Value, options: Rest<ValueOrKwargs>) -> Fi
     charged(state, unmark_json(&json.to_string()))
 }
 
-/// Jinja's own filter would print `False` and `None`.
+/// The filter `format`. Booleans and none become text first: Jinja's own filter would print `False` and `None`.
 fn format(state: &mut State, arguments: Rest<ValueOrKwargs>) -> Filtered {
     let mut arguments = arguments.into_values();
     for argument in &mut arguments {

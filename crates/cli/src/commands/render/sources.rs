@@ -135,14 +135,18 @@ impl<'a> Sources<'a> {
         let (revision, mut instances) = layout.get_at(&self.store, service, self.revision).await?;
         self.revision = revision;
         if service.is_none() {
-            let names: BTreeSet<_> = instances.into_iter().map(|one| one.service).collect();
+            let names: BTreeSet<_> = instances.into_iter().map(|instance| instance.service).collect();
             return Ok(Value::from_iter(names));
         }
 
-        instances.retain(|one| one.weight > 0);
-        let is_any_up = instances.iter().any(|one| one.health == Health::Up);
+        instances.retain(|instance| instance.weight > 0);
+        let is_any_up = instances.iter().any(|instance| instance.health == Health::Up);
         let best = if is_any_up { Health::Up } else { Health::Degraded };
-        Ok(instances.iter().filter(|one| one.health == best).map(|one| Serde(document(one))).collect())
+        Ok(instances
+            .iter()
+            .filter(|instance| instance.health == best)
+            .map(|instance| Serde(document(instance)))
+            .collect())
     }
 
     async fn open(&self, source: &Source) -> Result<Feed> {

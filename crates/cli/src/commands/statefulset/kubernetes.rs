@@ -168,9 +168,10 @@ fn read_pod(name: String, object: &Value, current_revision: &Value) -> Pod {
     let entries = |list: &str| status[list].as_array().into_iter().flatten();
 
     let is_terminating = !metadata["deletionTimestamp"].is_null();
-    let is_ready = entries("conditions").any(|one| one["type"] == "Ready" && one["status"] == "True");
-    let has_started =
-        entries("containerStatuses").any(|one| one["name"] == "member" && one["started"] == true);
+    let is_ready =
+        entries("conditions").any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
+    let has_started = entries("containerStatuses")
+        .any(|container| container["name"] == "member" && container["started"] == true);
     Pod {
         name,
         uid: metadata["uid"].as_str().unwrap_or_default().to_owned(),

@@ -107,6 +107,8 @@ fn stalled(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
     Some(Advice::new(Check::MemberStalled, problem, FirstStep::Health(member.endpoint())))
 }
 
+/// Reports the responding peers to which `member` cannot connect.
+///
 /// Two followers need their connection only after the leader has failed, so nothing else reveals its loss.
 fn disconnected(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
     let ids = &member.vitals()?.disconnected_peers;
