@@ -21,7 +21,7 @@ impl Key {
     }
 }
 
-/// These characters would let two keys look the same, or reverse the text around them.
+/// Returns whether a character would let two keys look the same, or reverse the text around it.
 fn is_invisible(c: char) -> bool {
     match c {
         // The no-break space, the soft hyphen, and the byte order mark.

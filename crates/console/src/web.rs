@@ -74,6 +74,8 @@ pub fn authority<B>(request: &Request<B>) -> &str {
     }
 }
 
+/// Returns whether a request is a POST from a page of the same origin.
+///
 /// A browser adds `Origin` to each POST, and `Sec-Fetch-Site` except on plain HTTP. A page can forge neither.
 fn is_from_own_page<B>(request: &Request<B>) -> bool {
     if request.method() != Method::POST {

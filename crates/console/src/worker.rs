@@ -39,7 +39,7 @@ pub async fn call(caller: &Caller, name: &str, arguments: &[u8], effect: Effect)
         Some(connect) => connect().map(|socket| OwnedFd::from(socket).into()),
         None => Ok(Stdio::null()),
     };
-    let (own, other) = UnixStream::pair()?;
+    let (parent_end, other) = UnixStream::pair()?;
     let _worker = tokio::process::Command::from((caller.shared.config.worker)()?)
         .stdin(connection()?)
         .stdout(connection()?)
@@ -50,11 +50,11 @@ pub async fn call(caller: &Caller, name: &str, arguments: &[u8], effect: Effect)
             Error::new(ErrorKind::Internal, format!("cannot start the console's worker: {error}"))
         })?;
 
-    let mut own = register(own)?;
-    own.write_all(&job).await?;
-    own.shutdown().await?;
+    let mut parent_end = register(parent_end)?;
+    parent_end.write_all(&job).await?;
+    parent_end.shutdown().await?;
     let mut output = Vec::new();
-    own.take(RESULT_BYTES_MAX).read_to_end(&mut output).await?;
+    parent_end.take(RESULT_BYTES_MAX).read_to_end(&mut output).await?;
 
     // Log lines may precede the result.
     let result = output.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
