@@ -156,6 +156,7 @@ pub(crate) struct Queue {
 
 impl Queue {
     /// Waits for `acquire`. `caller` identifies the task or thread of the other language, or is [`NO_CALLER`].
+    /// `failure` begins the message of a timeout, as in "lock not acquired".
     pub async fn acquire(
         &self,
         caller: i64,

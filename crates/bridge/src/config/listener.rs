@@ -148,6 +148,7 @@ impl Listener {
             let change = next_change(&mut watch).await?;
             match applier.apply(&watch, &change).await {
                 Ok(()) => break,
+                // Try the replacement, which is the next change.
                 Err(Failure { has_replacement: true, .. }) => {}
                 Err(Failure { reason, .. }) => {
                     watch.withdraw().await;
@@ -170,8 +171,8 @@ impl Listener {
 
         // Several threads may get here, and only one may start a task.
         let runtime = runtime()?;
-        let own = Arc::new(OwnedByProcess::new(Mutex::default()));
-        let replaced = self.task.compare_and_swap(&*inherited, own.clone());
+        let own_task = Arc::new(OwnedByProcess::new(Mutex::default()));
+        let replaced = self.task.compare_and_swap(&*inherited, own_task.clone());
         if !Arc::ptr_eq(&replaced, &inherited) {
             return Ok(());
         }
@@ -181,7 +182,7 @@ impl Listener {
         if APPLYING.get() == Some(current.id) {
             self.applier.record(current, true);
         }
-        own.get()?.lock().spawn_on(self.applier.clone().follow(watch.clone()), &runtime);
+        own_task.get()?.lock().spawn_on(self.applier.clone().follow(watch.clone()), &runtime);
         Ok(())
     }
 }
