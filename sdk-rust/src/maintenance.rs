@@ -148,6 +148,8 @@ impl Messages {
         self.snapshot_as(endpoint, false).await
     }
 
+    /// Streams a snapshot from the member at `endpoint`.
+    ///
     /// With `for_etcd`, a member of Folkmoot sends etcd's format, which has no times and authors.
     pub async fn snapshot_as(
         &self,

@@ -27,6 +27,7 @@ pub(crate) async fn read(
 ) -> Result<Table> {
     loop {
         match Box::pin(scan(client, keys.clone(), selection.clone(), revision)).await {
+            // A compaction overtook the scan. Start again at the current revision.
             Err(error) if revision == 0 && matches!(error.kind(), ErrorKind::Compacted { .. }) => {}
             outcome => return outcome,
         }

@@ -41,14 +41,15 @@ pub(crate) async fn keep_alive_once(
     lease: i64,
     token: &UsedToken,
 ) -> Result<Option<pb::LeaseKeepAliveResponse>, Status> {
-    let (orders, requests) = mpsc::unbounded_channel();
+    let (request_sender, requests) = mpsc::unbounded_channel();
     // Cannot fail, because the receiver exists.
-    let _ = orders.send(pb::LeaseKeepAliveRequest { id: lease });
+    let _ = request_sender.send(pb::LeaseKeepAliveRequest { id: lease });
 
     let request = connections.stream_request(outgoing(requests), token);
     let mut responses = LeaseClient::new(channel).lease_keep_alive(request).await?.into_inner();
     let response = responses.message().await;
-    drop(orders);
+    // Dropping the sender ends the request stream, so keep it until the response has arrived.
+    drop(request_sender);
     response
 }
 

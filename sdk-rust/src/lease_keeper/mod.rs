@@ -97,8 +97,8 @@ impl Keeper {
             Some(found) => &mut streams[found],
             None => {
                 let id = self.ids.fetch_add(1, Ordering::Relaxed);
-                let (commands, orders) = mpsc::unbounded_channel();
-                self.connections.handle.spawn(Stream::new(self.clone(), id, is_bound, orders).run());
+                let (commands, receiver) = mpsc::unbounded_channel();
+                self.connections.handle.spawn(Stream::new(self.clone(), id, is_bound, receiver).run());
                 streams.push(StreamHandle { id, commands, count: 0, total: 0, is_bound });
                 streams.last_mut().expect("was just added")
             }
@@ -175,7 +175,7 @@ struct Connection {
     number: u64,
     /// Index of the member.
     index: usize,
-    orders: mpsc::UnboundedSender<pb::LeaseKeepAliveRequest>,
+    request_sender: mpsc::UnboundedSender<pb::LeaseKeepAliveRequest>,
     reader: AbortHandle,
     /// Time of the last response.
     last_response: Option<BootInstant>,
@@ -379,7 +379,7 @@ impl Stream {
                     entry.repeated = false;
                 }
                 // Sending fails only if the connection has ended, and the reader task reports that separately.
-                let _ = connection.orders.send(pb::LeaseKeepAliveRequest { id: *lease });
+                let _ = connection.request_sender.send(pb::LeaseKeepAliveRequest { id: *lease });
             }
 
             // A member that does not respond must not use up the grace of a bound lease.
@@ -431,7 +431,7 @@ impl Stream {
         self.connection_count += 1;
         let number = self.connection_count;
 
-        let (orders, requests) = mpsc::unbounded_channel();
+        let (request_sender, requests) = mpsc::unbounded_channel();
         let token = connections.current_token();
         let mut request = connections.stream_request(outgoing(requests), &token);
         let is_bound = self.is_bound && link.target.is_tcp();
@@ -471,7 +471,7 @@ impl Stream {
         });
 
         let reader = reader.abort_handle();
-        self.connection = Some(Connection { number, index, orders, reader, last_response: None });
+        self.connection = Some(Connection { number, index, request_sender, reader, last_response: None });
     }
 
     /// Returns the longest pause before the next connection.

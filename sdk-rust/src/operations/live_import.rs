@@ -322,6 +322,8 @@ impl Follower {
         Ok(if compacted == 0 { NEVER_COMPACTED } else { readable })
     }
 
+    /// Fails if etcd's users or roles differ from the replica's.
+    ///
     /// Only a snapshot has the hashes of passwords, so a later change of users cannot be copied.
     async fn check_auth(&self, replica: &dyn Replica) -> Result<()> {
         let copy = replica.auth();

@@ -110,8 +110,9 @@ impl Client {
         let entered = |session: Session| async move {
             let cleanup = Cleanup(Some((session.clone(), name.to_owned())));
             let entered = match session.unless_lost(enter(&session, name, count)).await {
-                Ok((own, opened)) => {
-                    Ok(Claim::new(own, Kind::Participant { opened, cleanup, timeout }, ClaimInfo::default()))
+                Ok((waiter, opened)) => {
+                    let kind = Kind::Participant { opened, cleanup, timeout };
+                    Ok(Claim::new(waiter, kind, ClaimInfo::default()))
                 }
                 Err(error) => {
                     cleanup.run().await;
@@ -193,9 +194,9 @@ async fn enter(session: &Session, name: &str, count: u32) -> Result<(Waiter, i64
         Txn::new().when(Compare::absent(key.clone())).and_then(Put::new(&key, &value).lease(session.lease()));
     commit_with_retry(session, &put).await?;
 
-    let own = loop {
+    let waiter = loop {
         match view.get(&key) {
-            Some(own) => break Waiter::of(session, name, own),
+            Some(own_key) => break Waiter::of(session, name, own_key),
             None => view.next().await?,
         };
     };
@@ -208,31 +209,31 @@ async fn enter(session: &Session, name: &str, count: u32) -> Result<(Waiter, i64
     }
 
     let opened = |view: &PrefixView| view.get(ready.as_bytes()).map_or(0, |kv| kv.mod_revision);
-    if opened(&view) < own.created {
-        let earlier = count_earlier(&view, &own, count, opened(&view))?;
+    if opened(&view) < waiter.created {
+        let earlier = count_earlier(&view, &waiter, count, opened(&view))?;
         let is_last = earlier + 1 == count as usize;
         if is_last {
-            let once =
-                Txn::new().when(own.fence()).when(Compare::mod_revision(&*ready, Is::Less, own.created));
+            let is_not_open = Compare::mod_revision(&*ready, Is::Less, waiter.created);
+            let once = Txn::new().when(waiter.fence()).when(is_not_open);
             commit_with_retry(session, &once.and_then(Put::new(&ready, ""))).await?;
         }
     }
 
-    while opened(&view) < own.created {
+    while opened(&view) < waiter.created {
         if view.get(&key).is_none() {
-            return Err(own.missing_key());
+            return Err(waiter.missing_key());
         }
         view.next().await?;
     }
-    Ok((own, opened(&view)))
+    Ok((waiter, opened(&view)))
 }
 
 /// Returns the number of participants that have entered before `own`. `opened` is the revision at which the barrier
 /// last opened, or 0.
 ///
 /// Fails if the oldest participant states another `count`, or if the barrier has no place for `own`.
-fn count_earlier(view: &PrefixView, own: &Waiter, count: u32, opened: i64) -> Result<usize> {
-    let name = &own.name;
+fn count_earlier(view: &PrefixView, waiter: &Waiter, count: u32, opened: i64) -> Result<usize> {
+    let name = &waiter.name;
     let value = count.to_string();
     let participants = || view.below(format!("{name}/waiters/"));
 
@@ -246,7 +247,7 @@ fn count_earlier(view: &PrefixView, own: &Waiter, count: u32, opened: i64) -> Re
 
     let agreeing = participants().filter(|kv| kv.value.is_empty() || kv.value == value);
     let earlier: Vec<_> =
-        agreeing.map(|kv| kv.create_revision).filter(|created| *created < own.created).collect();
+        agreeing.map(|kv| kv.create_revision).filter(|created| *created < waiter.created).collect();
     let previous_round_remains = earlier.iter().any(|created| *created < opened);
     if earlier.len() >= count as usize || previous_round_remains {
         let text = format!("barrier is full until all participants have left name={name:?} count={count}");
@@ -256,10 +257,10 @@ fn count_earlier(view: &PrefixView, own: &Waiter, count: u32, opened: i64) -> Re
 }
 
 /// Leaves, and waits for all that had entered at the revision `opened`. Newer keys belong to the next round.
-pub(super) async fn leave(own: &Waiter, opened: i64) -> Result<()> {
-    let Waiter { session, name, .. } = own;
-    if !own.leave().await? {
-        return Err(own.missing_key());
+pub(super) async fn leave(waiter: &Waiter, opened: i64) -> Result<()> {
+    let Waiter { session, name, .. } = waiter;
+    if !waiter.leave().await? {
+        return Err(waiter.missing_key());
     }
 
     let wait = async {

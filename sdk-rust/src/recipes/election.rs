@@ -305,8 +305,8 @@ impl Leadership {
                 return Ok(());
             }
 
-            let own = response.get(0).and_then(|get| get.first());
-            let Some(kv) = own.filter(|kv| kv.create_revision == waiter.created) else {
+            let own_key = response.get(0).and_then(|get| get.first());
+            let Some(kv) = own_key.filter(|kv| kv.create_revision == waiter.created) else {
                 let text = format!("leadership lost token={}", waiter.created);
                 return Err(Error::new(ErrorKind::NotLeader, text));
             };

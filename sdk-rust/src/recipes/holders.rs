@@ -277,17 +277,17 @@ impl Client {
         let mut kvs = self.get(Get::prefix(keys::prefix(&folder))).await?.kvs;
         kvs.sort_by_key(|kv| kv.create_revision);
         let (queue, others): (Vec<_>, Vec<_>) =
-            kvs.into_iter().map(contender).partition(|one| lease_in(&one.key) == Some(one.lease));
+            kvs.into_iter().map(contender).partition(|entry| lease_in(&entry.key) == Some(entry.lease));
 
         let value =
-            queue.first().map(|one| String::from_utf8_lossy(&one.owner).into_owned()).unwrap_or_default();
+            queue.first().map(|first| String::from_utf8_lossy(&first.owner).into_owned()).unwrap_or_default();
         match folder.rsplit_once('/') {
             Some((name, "members")) if is_count(&value) => self.partition_owners(name).await,
             Some((name, "members")) if is_schedule(&value) => self.job_runner(name, queue).await,
             Some((name, "waiters")) if is_count(&value) => self.barrier_participants(name, queue).await,
             Some((name, "claims")) if queue.is_empty() => {
-                let claims = others.into_iter().filter(|one| one.lease != 0);
-                Ok(claims.map(|one| status("message", name, Some(one), &[])).collect())
+                let claims = others.into_iter().filter(|claim| claim.lease != 0);
+                Ok(claims.map(|claim| status("message", name, Some(claim), &[])).collect())
             }
             _ => match blocked(&folder, &queue, &others) {
                 Some(blocked) => Ok(vec![blocked]),
@@ -320,13 +320,17 @@ impl Client {
         if ready.kvs.is_empty() {
             return Ok(vec![status("barrier", name, None, &participants)]);
         }
-        Ok(participants.into_iter().map(|one| status("barrier", name, Some(one), &[])).collect())
+        Ok(participants
+            .into_iter()
+            .map(|participant| status("barrier", name, Some(participant), &[]))
+            .collect())
     }
 
     async fn partition_owners(&self, name: &str) -> Result<Vec<LockStatus>> {
         let owners = self.leased_keys(Get::prefix(format!("{name}/partitions/"))).await?;
         let index_of = |owner: &Contender| split(&owner.key)?.1.parse::<u32>().ok();
-        let mut owners: Vec<_> = owners.into_iter().filter_map(|one| Some((index_of(&one)?, one))).collect();
+        let mut owners: Vec<_> =
+            owners.into_iter().filter_map(|owner| Some((index_of(&owner)?, owner))).collect();
         owners.sort_by_key(|(index, _)| *index);
 
         let describe = |(index, one)| status("partition", &format!("{name}/{index}"), Some(one), &[]);
@@ -345,7 +349,7 @@ impl Client {
 
         let at_join = Get::prefix(keys::prefix(name)).at_revision(holder.revision);
         let mut ahead = self.leased_keys(at_join).await.unwrap_or_default();
-        ahead.retain(|one| one.key != holder.key && lease_in(&one.key) == Some(one.lease));
+        ahead.retain(|entry| entry.key != holder.key && lease_in(&entry.key) == Some(entry.lease));
         if is_admitted(name, holder, &ahead) {
             return since;
         }
@@ -368,7 +372,7 @@ impl Client {
         departures.sort_unstable();
         for Departure { time_ms, lease, .. } in departures {
             since = since.max(time_ms);
-            ahead.retain(|one| one.lease != lease);
+            ahead.retain(|entry| entry.lease != lease);
             if is_admitted(name, holder, &ahead) {
                 break;
             }

@@ -100,10 +100,13 @@ impl Group {
 }
 
 /// Returns the error for a client whose setting `what` differs from the one in the key `other`.
-pub(super) fn disagreement(what: &str, name: &str, own: &str, other: &KeyValue) -> Error {
+pub(super) fn disagreement(what: &str, name: &str, own_value: &str, other: &KeyValue) -> Error {
     let theirs: String = other.value_text().chars().take(SHOWN_CHARS_MAX).collect();
     let text = format!("{what} differs from that of other clients, stop them first or choose another name");
-    Error::new(ErrorKind::FailedPrecondition, format!("{text} name={name:?} own={own} theirs={theirs:?}"))
+    Error::new(
+        ErrorKind::FailedPrecondition,
+        format!("{text} name={name:?} own={own_value} theirs={theirs:?}"),
+    )
 }
 
 #[derive(Debug)]

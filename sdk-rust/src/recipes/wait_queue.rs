@@ -361,11 +361,11 @@ fn join_txn(name: &str, key: &Bytes, lease: i64, options: &WaiterOptions) -> Txn
 }
 
 /// Returns the key just ahead of `own`, if there is one and `queue` holds the whole queue.
-fn predecessor<'a>(own: &KeyValue, queue: &'a GetResponse) -> Option<&'a KeyValue> {
+fn predecessor<'a>(own_key: &KeyValue, queue: &'a GetResponse) -> Option<&'a KeyValue> {
     if queue.more {
         return None;
     }
-    let ahead = queue.kvs.iter().filter(|other| other.create_revision < own.create_revision);
+    let ahead = queue.kvs.iter().filter(|other| other.create_revision < own_key.create_revision);
     ahead.max_by_key(|other| other.create_revision)
 }
 

@@ -169,6 +169,7 @@ impl Waiter {
             waiter.read_revision = response.header.revision;
             let mut watcher = waiter.watch(&waiter.key)?;
             match until_deleted(&mut watcher).await {
+                // The watch may have missed the deletion, so read the key again.
                 Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => {}
                 end => return end,
             }
@@ -191,8 +192,8 @@ impl Waiter {
         mut predecessor_lease: Option<i64>,
         mut known: Option<Position>,
     ) -> Result<()> {
-        let own = self.clone();
-        let mut lost = std::pin::pin!(own.lost());
+        let waiter = self.clone();
+        let mut lost = std::pin::pin!(waiter.lost());
         let session = self.session.clone();
 
         loop {
@@ -222,6 +223,7 @@ impl Waiter {
                 why = &mut lost => return Err(why),
                 end = until_deleted(&mut predecessor) => match end {
                     Ok(()) => {}
+                    // The watch may have missed the deletion, so read the queue again.
                     Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => {}
                     Err(error) => return Err(or_lost(&session, error)),
                 },

@@ -28,6 +28,7 @@ pub(crate) async fn follow(connections: Weak<Connections>) {
             () = look_up(&strong) => {}
             _ = closing.changed() => return,
         }
+        // Do not keep the connections alive during the pause.
         drop(strong);
 
         let due = async {

@@ -41,6 +41,7 @@ pub(crate) async fn follow(connections: Weak<Connections>, index: usize) {
             was_reported = true;
         }
 
+        // Do not keep the connections alive during the pause.
         drop(strong);
         tokio::select! {
             () = backoff.wait() => {}

@@ -38,6 +38,7 @@ pub(crate) async fn follow(connections: Weak<Connections>, interval: Duration) {
             Err(error) => tracing::debug!(%error, "member list could not be read"),
         }
 
+        // Do not keep the connections alive during the pause.
         drop(strong);
         tokio::select! {
             () = tokio::time::sleep(interval) => {}

@@ -111,11 +111,11 @@ impl Hub {
         let handle = match streams.iter().position(|handle| handle.count < WATCHES_MAX) {
             Some(found) => &mut streams[found],
             None => {
-                let (commands, orders) = mpsc::unbounded_channel();
+                let (commands, command_receiver) = mpsc::unbounded_channel();
                 self.connections.handle.spawn(stream::run(
                     self.clone(),
                     id,
-                    orders,
+                    command_receiver,
                     self.connections.seen.epochs(),
                     self.connections.closing(),
                 ));

@@ -153,7 +153,7 @@ impl Stream {
 
     /// Opens a connection and uses it until it fails or is no longer needed. Returns why it ended.
     async fn connection(&mut self) -> &'static str {
-        let (out, orders) = mpsc::unbounded_channel();
+        let (out, requests) = mpsc::unbounded_channel();
         self.out = Some(out);
         let ids: Vec<u64> = self.watches.keys().copied().collect();
         for id in ids {
@@ -166,12 +166,12 @@ impl Stream {
         self.member = index;
         let mark = connections.seen.mark();
 
-        let orders = futures_util::stream::unfold(orders, |mut orders| async {
-            orders.recv().await.map(|order| (order, orders))
+        let requests = futures_util::stream::unfold(requests, |mut requests| async {
+            requests.recv().await.map(|request| (request, requests))
         });
         let mut client = WatchClient::new(link.channel.clone()).max_decoding_message_size(usize::MAX);
         self.token = connections.current_token();
-        let request = connections.stream_request(orders, &self.token);
+        let request = connections.stream_request(requests, &self.token);
 
         let opening = async move { client.watch(request).await };
         let deadline = tokio::time::sleep(connections.options.connect_timeout + PROGRESS_TIMEOUT);

@@ -53,6 +53,8 @@ pub(super) struct Rollout {
 }
 
 impl Rollout {
+    /// Returns whether a reader is within the percentage and has all the labels.
+    ///
     /// A reader's position depends only on its id and the namespace, so a larger percentage keeps all earlier readers.
     pub fn selects(&self, namespace: &str, id: &str, labels: &BTreeMap<String, String>) -> bool {
         let hash = Sha256::digest(format!("{namespace}:{id}"));

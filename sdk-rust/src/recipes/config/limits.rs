@@ -98,6 +98,8 @@ impl TreeSize {
     }
 }
 
+/// Returns the size in bytes that is counted for a value and all values within it.
+///
 /// Each value counts with its whole path, because changes, faults and environment variables spell that out.
 pub(super) fn expanded_bytes(value: &Value, path_bytes: usize) -> usize {
     let content = match value {

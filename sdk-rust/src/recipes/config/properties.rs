@@ -194,6 +194,8 @@ impl<'a> Branch<'a> {
         self.value.is_some() && !self.children.is_empty()
     }
 
+    /// Converts the children into a JSON object.
+    ///
     /// If `a` has both a value and the key `b` below it, as loggers do, that key becomes `a.b`.
     fn into_object(self) -> Result<Map<String, Value>, String> {
         let mut children = Vec::from_iter(self.children);

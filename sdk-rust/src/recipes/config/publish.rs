@@ -464,7 +464,10 @@ impl Publish {
         }
     }
 
-    /// A return to working values matters more than the history. Other releases delete only those that they expire.
+    /// Returns the old releases that a new release may delete.
+    ///
+    /// A rollback or an abort may delete more, because a return to working values matters more than the history. Other
+    /// releases delete only those that they expire.
     fn eviction(&self, snapshot: &Snapshot, plan: &Plan) -> Eviction {
         let Snapshot { ledger, head, .. } = snapshot;
         if matches!(plan.kind, ReleaseKind::Rollback | ReleaseKind::Abort) {

@@ -85,7 +85,7 @@ impl<'a> Mask<'a> {
         }
     }
 
-    /// An escape hides which value a text comes from, so all of it up to the next spaces is removed.
+    /// Hides each word that contains an escape, because the escape obscures which value the word comes from.
     fn hide_escapes(&mut self) {
         let is_escape = |pair: &[u8]| matches!(pair, [b'\\', b'u' | b'x' | b'0'..=b'7'] | [b'%', b'0'..=b'9' | b'a'..=b'f']);
 

@@ -38,7 +38,8 @@ impl Eviction {
         }
     }
 
-    /// May also delete the values of later releases, unless `target` or a running release needs them.
+    /// Like [`Self::before`], but may also delete the values of later releases, unless `target` or a running release
+    /// needs them.
     pub fn around(snapshot: &Snapshot, target: i64) -> Self {
         let Snapshot { ledger, head, .. } = snapshot;
         let rollout = head.rollout.as_ref().map_or(0, |rollout| rollout.release);

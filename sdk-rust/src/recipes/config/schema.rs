@@ -76,12 +76,12 @@ fn is_local(root: &Value, subschema: &Value, keyword: &str, argument: &Value) ->
 /// Counts the patterns of a schema. Each counted repetition, as in `.{5000}`, may be compiled on its own.
 fn count_patterns(schema: &Value) -> usize {
     let names = schema["patternProperties"].as_object().into_iter().flat_map(|patterns| patterns.keys());
-    let own = names.map(String::as_str).chain(schema["pattern"].as_str());
-    let own: usize = own.map(|pattern| pattern.matches('{').count().max(1)).sum();
+    let patterns = names.map(String::as_str).chain(schema["pattern"].as_str());
+    let own_count: usize = patterns.map(|pattern| pattern.matches('{').count().max(1)).sum();
 
     let fields = schema.as_object().into_iter().flat_map(|fields| fields.values());
     let inner = fields.chain(schema.as_array().into_iter().flatten());
-    own + inner.map(count_patterns).sum::<usize>()
+    own_count + inner.map(count_patterns).sum::<usize>()
 }
 
 /// Returns the memory that each pattern of a schema may take.

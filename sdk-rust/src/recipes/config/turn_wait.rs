@@ -56,6 +56,7 @@ impl TurnWait {
         if let Some(position) = position {
             match self.follow(version, position, reported).await {
                 Ok(standing) => return standing,
+                // A reader that may not read the reports falls back to the random delay.
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
                 Err(error) => {
                     self.announce(&format!("release waits, because the reports are unreadable: {error}"));

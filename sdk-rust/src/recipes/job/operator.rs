@@ -115,10 +115,10 @@ impl Client {
         let keys = JobKeys::of(name);
         // Each key is named, because another recipe may lie below this one.
         let runs = (0..RUNS_KEPT - 1).map(|place| format!("{}{place}", keys.runs));
-        let own = runs.chain([keys.last, keys.paused, keys.requested]);
+        let job_keys = runs.chain([keys.last, keys.paused, keys.requested]);
 
         let mut txn = Txn::new().when(Compare::absent(Keys::prefix(keys.members)));
-        for key in own {
+        for key in job_keys {
             txn = txn.and_then(Delete::new(key));
         }
         if !self.commit(txn).await?.succeeded {

@@ -157,7 +157,8 @@ impl Receiver<'_> {
         Ok(Head { candidates, next_due_ms, revision: claimed.header.revision })
     }
 
-    /// The changes that made claims fail end this wait too.
+    /// Waits until the queue has changed since `head` was read, or until the next message is due. The changes that made
+    /// claims fail end this wait too.
     async fn wait_for_change(&self, head: &Head) -> Result<()> {
         let queue = Keys::prefix(prefix(&self.keys.name));
         let mut changes = self.session.client().watch(queue).open_at(head.revision + 1)?;

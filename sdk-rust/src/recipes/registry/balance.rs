@@ -251,6 +251,7 @@ impl Picker {
         Some(self.hosts[chosen].instance.clone())
     }
 
+    /// Picks one of `candidates`, which are indexes into `hosts`, by the policy. Only `RingHash` uses `key`.
     fn choose(
         &mut self,
         candidates: &[usize],
@@ -262,6 +263,7 @@ impl Picker {
         let total: i64 = candidates.iter().map(|index| weight(&self.hosts[*index])).sum();
         match self.policy {
             Policy::RoundRobin => {
+                // Smooth weighted round robin: each candidate gains its weight, and the highest loses the total.
                 for index in candidates {
                     self.hosts[*index].current += i64::from(self.hosts[*index].instance.weight);
                 }
@@ -271,10 +273,10 @@ impl Picker {
                 Some(best)
             }
             Policy::WeightedRandom => {
-                let mut at = rng.random_range(0..total.max(1));
+                let mut weight_left = rng.random_range(0..total.max(1));
                 for &index in candidates {
-                    at -= weight(&self.hosts[index]);
-                    if at < 0 {
+                    weight_left -= weight(&self.hosts[index]);
+                    if weight_left < 0 {
                         return Some(index);
                     }
                 }
@@ -288,8 +290,8 @@ impl Picker {
                     let second = (first + rng.random_range(1..candidates.len())) % candidates.len();
                     let first = candidates[first];
                     let second = candidates[second];
-                    let less = self.hosts[second].load(now) < self.hosts[first].load(now);
-                    Some(if less { second } else { first })
+                    let is_second_less_loaded = self.hosts[second].load(now) < self.hosts[first].load(now);
+                    Some(if is_second_less_loaded { second } else { first })
                 }
             },
             Policy::RingHash => candidates.iter().copied().max_by(|a, b| {

@@ -167,6 +167,8 @@ impl Selection for Layout {
     }
 }
 
+/// Parses a record of go-zero; `None` if the key is not one.
+///
 /// go-zero stores `host:port` with a lease. The id is that lease in decimal, or a configured number.
 fn go_zero(service: &str, id: &str, kv: &KeyValue) -> Option<Instance> {
     // A candidate of an election can have the same value. Its id is the lease in hexadecimal, which may lack letters.

@@ -406,8 +406,9 @@ impl RegistrationTask {
 
     async fn deregister(&self, session: Session) -> Result<()> {
         let key = self.key();
-        let own = Compare::lease(key.clone(), Is::Equal, session.lease());
-        let deleted = self.client.commit_idempotent(Txn::new().when(own).and_then(Delete::new(key))).await;
+        let has_own_lease = Compare::lease(key.clone(), Is::Equal, session.lease());
+        let deleted =
+            self.client.commit_idempotent(Txn::new().when(has_own_lease).and_then(Delete::new(key))).await;
         let closed = session.close().await;
         deleted.map(drop).and(closed)
     }
