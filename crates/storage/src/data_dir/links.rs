@@ -18,19 +18,19 @@ const CLAIM: &str = "linked-from";
 /// `SharedFolder` if another link is recorded, and still leads there.
 pub(super) fn claim(link: &Path) -> Result<(), StorageError> {
     let dir = fs::canonicalize(files::parent(link)).context("find the directory", link)?;
-    let own = dir.join(link.file_name().unwrap_or_default());
+    let own_link = dir.join(link.file_name().unwrap_or_default());
     let claim = link.join(CLAIM);
     let recorded = fs::read(&claim).unwrap_or_default();
     let recorded = Path::new(OsStr::from_bytes(&recorded));
-    if recorded == own {
+    if recorded == own_link {
         return Ok(());
     }
 
     let inode = |path: &Path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
     // Two mounts can show the same directory under different paths.
     if inode(recorded) == inode(link) && inode(files::parent(recorded)) != inode(&dir) {
-        return Err(StorageError::SharedFolder { link: own, other: recorded.to_owned() });
+        return Err(StorageError::SharedFolder { link: own_link, other: recorded.to_owned() });
     }
 
-    files::replace(&claim, &claim.with_extension("new"), own.as_os_str().as_bytes())
+    files::replace(&claim, &claim.with_extension("new"), own_link.as_os_str().as_bytes())
 }

@@ -146,7 +146,8 @@ impl LogTail {
             }
             ENTRY => {
                 let Entry { index, data } = Entry::decode(record.data).ok()?;
-                self.has_v2_writes |= V2Request::decode(&data[..]).is_ok_and(|one| one.writes_a_key());
+                self.has_v2_writes |=
+                    V2Request::decode(&data[..]).is_ok_and(|request| request.writes_a_key());
 
                 // The entry of a later leader replaces those from its index on.
                 self.writes.split_off(&index);

@@ -162,8 +162,8 @@ impl DiskState {
     fn check_space(&self, file: u64, end: usize) -> Result<()> {
         let others = self.names.values().filter(|other| **other != file);
         let used: usize = others.map(|other| self.files[other].cached.len()).sum();
-        let own = self.files[&file].cached.len();
-        if end > own && used + end > self.capacity {
+        let file_bytes = self.files[&file].cached.len();
+        if end > file_bytes && used + end > self.capacity {
             return Err(ErrorKind::StorageFull.into());
         }
         Ok(())
