@@ -61,7 +61,7 @@ impl Caller {
         Self::new(Arc::clone(&self.shared), Identity { login: None, ..self.identity }, self.connect.clone())
     }
 
-    /// Returns the endpoints of the store.
+    /// Returns the endpoints of the store. Inside a member, which `connect` indicates, that member is the only one.
     pub fn endpoints(&self) -> Vec<String> {
         if self.connect.is_some() { vec![OWN_MEMBER.into()] } else { self.shared.config.endpoints.clone() }
     }

@@ -93,6 +93,7 @@ impl Range {
         Self::of_wire(&start, &end)
     }
 
+    /// Converts etcd's form of a range: an empty `range_end` means one key, and a zero byte means no upper bound.
     pub fn of_wire(key: &[u8], range_end: &[u8]) -> Self {
         let end = match range_end {
             b"" => Some(Key::after(key)),
@@ -110,6 +111,7 @@ impl Range {
         self.start <= *key && self.end.as_ref().is_none_or(|end| key < end)
     }
 
+    /// Returns the keys that are in both ranges; `None` if there are none.
     pub fn intersection(&self, other: &Self) -> Option<Self> {
         let start = (&self.start).max(&other.start).clone();
         let end = [&self.end, &other.end].into_iter().flatten().min().cloned();
@@ -136,6 +138,7 @@ impl Range {
         merged
     }
 
+    /// Returns the range in the form that the SDK takes.
     pub fn keys(&self) -> Keys {
         match &self.end {
             Some(end) if *end == Key::after(&self.start.0) => Keys::one(&self.start.0),

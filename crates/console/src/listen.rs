@@ -54,11 +54,13 @@ impl Console {
                 if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
                     tracing::debug!(%error, "connection ended");
                 }
+                // This moves the permit into the task, which holds it until the connection ends.
                 drop(permit);
             });
         }
     }
 
+    /// Checks the host name of a request, reads its body, and answers it.
     async fn receive(
         &self,
         request: Request<Incoming>,

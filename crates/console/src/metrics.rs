@@ -45,12 +45,13 @@ impl Histogram {
     }
 }
 
-/// Returns `None` if the member does not serve its metrics at this endpoint.
+/// Returns the counters of a member; `None` if it does not serve its metrics at this endpoint in time.
 pub async fn read(caller: &Caller, endpoint: &str) -> Option<Counters> {
     let page = tokio::time::timeout(CONNECT_TIMEOUT, fetch(caller, endpoint)).await.ok()??;
     Some(parse(&String::from_utf8_lossy(&page)))
 }
 
+/// Returns the page `/metrics` of a member; `None` after any failure.
 async fn fetch(caller: &Caller, endpoint: &str) -> Option<Bytes> {
     // Without TLS, etcd passes all of HTTP/2 to gRPC.
     if endpoint == OWN_MEMBER {
@@ -78,6 +79,7 @@ async fn fetch_with_http1(socket: Box<dyn Socket>, host: &str) -> Option<Bytes> 
     collect(response.map(Body::new)).await
 }
 
+/// Returns the body of a successful response; `None` if it is broken or too large.
 async fn collect(response: http::Response<Body>) -> Option<Bytes> {
     if !response.status().is_success() {
         return None;
@@ -86,6 +88,7 @@ async fn collect(response: http::Response<Body>) -> Option<Bytes> {
     Some(body.to_bytes())
 }
 
+/// Sums up the series that the charts need, from Prometheus' text format.
 fn parse(page: &str) -> Counters {
     let mut counters = Counters::default();
     for (series, value) in page.lines().filter_map(|line| line.rsplit_once(' ')) {

@@ -32,7 +32,8 @@ impl Permits {
         Self { all: Arc::new(Semaphore::new(total)), per_address, shares: Mutex::default() }
     }
 
-    /// Returns `None` if no permit becomes free in time.
+    /// Takes a permit from the share of the address, and then from the total. Returns `None` if none becomes free in
+    /// time.
     pub async fn acquire(&self, address: Option<IpAddr>, timeout: Duration) -> Option<Permit> {
         let share = {
             let mut shares = self.shares.lock();

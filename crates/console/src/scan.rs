@@ -87,6 +87,7 @@ impl<'a> Scan<'a> {
 
         let page = match limit_reads(PAGE_BYTES_MAX, self.client.get(get)).await {
             Err(error) if is_over_limit(&error) && self.page_keys > 1 => {
+                // The position stays, so the next call requests the same keys in a shorter page.
                 self.page_keys = self.page_keys.div_ceil(SHRINK_DIVISOR);
                 return Ok(Some(Vec::new()));
             }
@@ -119,7 +120,7 @@ impl<'a> Scan<'a> {
         let is_folder = |child: &Key| child.0.len() > prefix_bytes && child.0.ends_with(b"/");
 
         while let Some(page) = self.next().await? {
-            let before = children.len();
+            let earlier_children = children.len();
             for kv in page {
                 let slash = memchr::memchr(b'/', &kv.key[prefix_bytes..]);
                 let child = slash.map_or(&kv.key[..], |at| &kv.key[..=prefix_bytes + at]);
@@ -139,8 +140,8 @@ impl<'a> Scan<'a> {
             {
                 self.seek(end);
                 // Long pages are wasted on large folders.
-                let found = children.len() - before;
-                self.page_keys = self.page_keys.min(KEYS_PER_CHILD * found.max(1));
+                let new_children = children.len() - earlier_children;
+                self.page_keys = self.page_keys.min(KEYS_PER_CHILD * new_children.max(1));
             }
         }
         Ok((children, None))

@@ -50,7 +50,8 @@ fn rests_after<'a>(text: &'a [u8], word: &'a str) -> impl Iterator<Item = &'a [u
     memmem::find_iter(text, word).map(move |at| &text[at + word.len()..])
 }
 
-/// Only the schema of a namespace marks its secrets, and only a worker may evaluate it.
+/// Returns whether a key holds values of a configuration, which all stay hidden. Only the schema of a namespace marks
+/// its secrets, and only a worker may evaluate it.
 fn is_configuration(key: &[u8]) -> bool {
     let mut names = key.split(|byte| *byte == b'/');
     names.next() == Some(b"config") && matches!(names.nth(1), Some(b"items" | b"values" | b"head.staged"))

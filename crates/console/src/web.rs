@@ -31,6 +31,7 @@ const POLICY: [(&str, &str); 6] = [
     ("cache-control", "no-store"),
 ];
 
+/// Answers a request with a file of the application or, below `api/`, with the result of a call.
 pub async fn route(
     shared: Arc<Shared>,
     request: Request<Bytes>,
@@ -89,12 +90,14 @@ fn is_from_own_page<B>(request: &Request<B>) -> bool {
     origin.is_some_and(|(_, page)| page.eq_ignore_ascii_case(authority(request)))
 }
 
-/// Browsers share cookies among the ports of a host, which may belong to different clusters.
+/// Returns the name of the login cookie, which includes the port. Browsers share cookies among the ports of a host,
+/// which may belong to different clusters.
 fn cookie_name<B>(request: &Request<B>) -> String {
     let port = authority(request).rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
     format!("folkmoot-{}", port.unwrap_or(0))
 }
 
+/// Returns the login in the cookie; `None` if it is missing, is malformed, or has no real token.
 fn login_of<B>(request: &Request<B>) -> Option<Login> {
     let start = cookie_name(request) + "=";
     let lines = request.headers().get_all(header::COOKIE);
@@ -103,7 +106,8 @@ fn login_of<B>(request: &Request<B>) -> Option<Login> {
 
     let json = BASE64_URL_SAFE_NO_PAD.decode(value).ok()?;
     let login: Login = serde_json::from_slice(&json).ok()?;
-    (!["", ANONYMOUS].contains(&login.token.trim())).then_some(login)
+    let has_token = !["", ANONYMOUS].contains(&login.token.trim());
+    has_token.then_some(login)
 }
 
 /// Sets the cookie, or removes it. Without a `Path`, the browser sends it only to the folder of the API.
@@ -121,6 +125,7 @@ fn with_login<B>(request: &Request<B>, login: Option<Login>) -> Result<Response<
     Ok(response)
 }
 
+/// Returns a response with status 200, this content type and this body.
 pub fn content(kind: &'static str, bytes: impl Into<Bytes>) -> Response<Body> {
     let bytes = bytes.into();
     let length = bytes.len();
@@ -137,6 +142,7 @@ fn redirect(to: &'static str) -> Response<Body> {
     response
 }
 
+/// Returns an error as JSON, with the HTTP status for its code.
 pub fn failure(error: Error) -> Response<Body> {
     let mut response = content(JSON, serde_json::json!(error).to_string());
     *response.status_mut() = match &*error.code {
@@ -151,6 +157,7 @@ pub fn failure(error: Error) -> Response<Body> {
     response
 }
 
+/// Adds those headers of [`POLICY`] that the response has not set itself.
 pub fn with_policy(mut response: Response<Body>) -> Response<Body> {
     for (name, value) in POLICY {
         response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));

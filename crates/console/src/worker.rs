@@ -39,11 +39,11 @@ pub async fn call(caller: &Caller, name: &str, arguments: &[u8], effect: Effect)
         Some(connect) => connect().map(|socket| OwnedFd::from(socket).into()),
         None => Ok(Stdio::null()),
     };
-    let (parent_end, other) = UnixStream::pair()?;
+    let (parent_end, worker_end) = UnixStream::pair()?;
     let _worker = tokio::process::Command::from((caller.shared.config.worker)()?)
         .stdin(connection()?)
         .stdout(connection()?)
-        .stderr(OwnedFd::from(other))
+        .stderr(OwnedFd::from(worker_end))
         .kill_on_drop(true)
         .spawn()
         .map_err(|error| {
@@ -58,6 +58,7 @@ pub async fn call(caller: &Caller, name: &str, arguments: &[u8], effect: Effect)
 
     // Log lines may precede the result.
     let result = output.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
+    // A worker that ends without a result is taken to have reached its limit of memory.
     serde_json::from_slice(result).unwrap_or_else(|_| {
         let text = "configuration takes too much memory for the console, use folkmoot config";
         Err(Error {

@@ -22,6 +22,7 @@ pub struct Credentials {
     password: String,
 }
 
+/// Exchanges a name and a password for a login; `None` if authentication is disabled.
 pub async fn log_in(caller: &Caller, Credentials { user, password }: Credentials) -> Result<Option<Login>> {
     let request = AuthenticateRequest { name: user.clone(), password };
     match caller.store()?.messages().authenticate(request).await {
@@ -51,6 +52,7 @@ async fn permissions(
     reads.buffered(CONCURRENT_READS).try_collect().await
 }
 
+/// Returns a role with its permissions.
 async fn of_role(store: &Client, role: String) -> folkmoot_client::Result<(String, Vec<Permission>)> {
     // The role `root` has all rights, and need not exist.
     if role == ROOT {
@@ -64,6 +66,7 @@ async fn of_role(store: &Client, role: String) -> folkmoot_client::Result<(Strin
 
 /// Returns the caller and its rights, so that the pages offer only actions that can succeed.
 pub async fn session(caller: &Caller, _: Nothing) -> Result<Value> {
+    // The rights start as those of `root`, and are narrowed once the roles are known.
     let is_read_only = caller.shared.config.is_read_only;
     let mut session = json!({
         "user": null, "is_root": true, "is_read_only": is_read_only, "readable": null, "writable": null,
@@ -100,6 +103,7 @@ fn granted_ranges(roles: &BTreeMap<String, Vec<Permission>>, access: Access) -> 
     Range::union(roles.values().flatten().filter(grants).map(Range::of_permission).collect())
 }
 
+/// Returns a permission as JSON, with the kind of its range.
 fn describe(permission: &Permission) -> Value {
     let Permission { access, key, range_end } = permission;
     let kind = match (&key[..], &range_end[..]) {
@@ -119,6 +123,7 @@ pub struct List {
     only: Option<String>,
 }
 
+/// Returns the users with their roles, and the roles with their permissions.
 pub async fn list(caller: &Caller, List { only }: List) -> Result<Value> {
     let store = &caller.store()?;
     let (roles, users) = match only {

@@ -34,6 +34,7 @@ impl Reached {
     }
 }
 
+/// Requests the status of the member at one endpoint. Fails early if the endpoint refuses connections.
 async fn reach(caller: &Caller, endpoint: &str) -> Result<Reached> {
     let client = caller.client(&[endpoint.to_owned()])?;
     let endpoint = client.endpoints()?.pop().unwrap_or_default();
@@ -53,9 +54,10 @@ async fn reach(caller: &Caller, endpoint: &str) -> Result<Reached> {
     Ok(Reached { client, endpoint, status })
 }
 
-/// Tries the configured endpoints first, because the advertised URLs may not be reachable from here.
-async fn reach_member(caller: &Caller, member: &Member, given: &[Result<Reached>]) -> Result<Reached> {
-    if let Some(reached) = given.iter().flatten().find(|reached| reached.id() == member.id) {
+/// Finds a way to a member: among `configured`, the results for the console's own endpoints, or else through its client
+/// URLs. These come second, because they may not be reachable from here.
+async fn reach_member(caller: &Caller, member: &Member, configured: &[Result<Reached>]) -> Result<Reached> {
+    if let Some(reached) = configured.iter().flatten().find(|reached| reached.id() == member.id) {
         return Ok(reached.clone());
     }
 
@@ -74,11 +76,12 @@ async fn reach_member(caller: &Caller, member: &Member, given: &[Result<Reached>
 async fn members(caller: &Caller) -> Result<Vec<(Member, Result<Reached>)>> {
     let store = caller.store()?;
     let mut members = store.messages().member_list(MemberListRequest { linearizable: false }).await?.members;
+    // A member has no name until it has started. Those come last.
     members.sort_by_key(|member| (member.name.is_empty(), member.name.clone()));
 
-    let given = &join_all(store.endpoints()?.iter().map(|endpoint| reach(caller, endpoint))).await;
+    let configured = &join_all(store.endpoints()?.iter().map(|endpoint| reach(caller, endpoint))).await;
     let members = stream::iter(members).map(|member| async move {
-        let reached = reach_member(caller, &member, given).await;
+        let reached = reach_member(caller, &member, configured).await;
         (member, reached)
     });
     Ok(members.buffered(CONCURRENT_MEMBERS).collect().await)
@@ -89,6 +92,7 @@ fn responding(members: &[(Member, Result<Reached>)]) -> impl Iterator<Item = &Re
     members.iter().filter_map(|(_, reached)| reached.as_ref().ok())
 }
 
+/// Classifies the result of [`reach`]. A failure with a certificate does not show that the member is down.
 fn state_of(reached: Result<Reached>) -> MemberState {
     match reached {
         Ok(reached) => MemberState::Up(reached.status),
@@ -151,6 +155,7 @@ pub fn active_alarms<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> 
     alarms
 }
 
+/// Returns the members with their state, the active alarms, and the advice of `folkmoot inspect`.
 pub async fn status(caller: &Caller, _: Nothing) -> Result<Value> {
     let members = members(caller).await?;
     let alarms = active_alarms(responding(&members).map(|reached| &reached.status));
@@ -176,16 +181,16 @@ pub struct Activity {
 
 /// Returns the counters of each member that responds, and of its clients.
 pub async fn activity(caller: &Caller, Activity { with_clients }: Activity) -> Result<Vec<Value>> {
-    let mut all = Vec::new();
+    let mut activities = Vec::new();
     for (member, reached) in members(caller).await? {
         let Ok(Reached { client, endpoint, .. }) = reached else { continue };
 
         let counters = metrics::read(caller, &endpoint).await;
         let top = if with_clients { client.top(&endpoint, Duration::ZERO).await.ok() } else { None };
         let clients = top.as_ref().map(|top| &top.clients[..top.clients.len().min(CLIENTS_MAX)]);
-        all.push(json!({ "member": hex(member.id), "counters": counters, "clients": clients }));
+        activities.push(json!({ "member": hex(member.id), "counters": counters, "clients": clients }));
     }
-    Ok(all)
+    Ok(activities)
 }
 
 #[derive(Deserialize)]
@@ -214,7 +219,10 @@ pub async fn change(caller: &Caller, change: Change) -> Result<()> {
     };
 
     match change {
-        Change::Add { peer_url } => drop(store.member_add(vec![peer_url], true).await?),
+        Change::Add { peer_url } => {
+            let is_learner = true;
+            store.member_add(vec![peer_url], is_learner).await?;
+        }
         Change::Promote { id } => drop(store.member_promote(parse(id)?).await?),
         Change::Remove { id } => drop(store.member_remove(parse(id)?).await?),
         Change::MoveLeader { id } => {

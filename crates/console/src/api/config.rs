@@ -29,6 +29,7 @@ pub struct List {
     readable: Readable,
 }
 
+/// Returns the names of the configurations that the caller may read, and whether the list was cut short.
 pub async fn list(caller: &Caller, List { readable }: List) -> Result<Value> {
     let store = caller.store()?;
     let scan = Scan::new(&store, readable.within(PREFIX.as_bytes()), Content::Keys);
@@ -61,6 +62,7 @@ struct Item {
     is_staged: bool,
 }
 
+/// Returns all that the page of a configuration shows. Secrets are masked unless `reveal` is set.
 pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) -> Result<Value> {
     let config = caller.store()?.config(namespace);
     let (items, revision) = config.items().await?;
@@ -72,7 +74,8 @@ pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) ->
     let rollout = rollout_in_progress(&releases);
     // A further change joins the rollout, so its edit must begin with the staged text.
     if let Some(rollout) = rollout {
-        for ItemChange { path, after, .. } in config.diff(None, Some(rollout.number), true).await? {
+        let show_secrets = true;
+        for ItemChange { path, after, .. } in config.diff(None, Some(rollout.number), show_secrets).await? {
             match after {
                 Some(text) => items.insert(path, Item { value: text.into(), is_staged: true }),
                 None => items.remove(&path),
@@ -135,6 +138,7 @@ pub struct Diff {
     reveal: bool,
 }
 
+/// Returns the items that differ between two releases. Secrets are masked unless `reveal` is set.
 pub async fn diff(
     caller: &Caller,
     Diff { namespace, before, after, reveal, .. }: Diff,
@@ -172,6 +176,8 @@ pub struct Draft {
     percent: Option<u8>,
 }
 
+/// Turns a draft into a publication that is ready to run. Fails if a release was made since the edit began, other than
+/// one from outside.
 async fn publication(caller: &Caller, draft: Draft) -> Result<Publish> {
     let config = caller.store()?.config(draft.namespace);
     let mut publish = config.publish().based_on(draft.based_on).message(draft.message);
@@ -208,7 +214,8 @@ fn superseded() -> Error {
 
 /// Makes all checks of a publication, and writes nothing.
 pub async fn preview(caller: &Caller, draft: Draft) -> Result<()> {
-    publication(caller, draft).await?.preview(false).await?;
+    let show_secrets = false;
+    publication(caller, draft).await?.preview(show_secrets).await?;
     Ok(())
 }
 
@@ -236,6 +243,7 @@ enum Action {
     Rollback(i64),
 }
 
+/// Promotes or aborts the rollout, or rolls back, unless the configuration has changed since the user saw it.
 pub async fn conclude(
     caller: &Caller,
     Conclude { namespace, seen, message, action, .. }: Conclude,
@@ -251,6 +259,7 @@ pub async fn conclude(
     Ok(release)
 }
 
+/// Fails with a conflict unless `seen` is the current [`state`] of the configuration.
 async fn check_seen(config: &Config, seen: &str) -> Result<()> {
     let (items, _) = config.items().await?;
     let releases = config.newest_releases(1).await?;
@@ -268,5 +277,6 @@ pub struct Deletion {
 pub async fn delete(caller: &Caller, Deletion { namespace, seen }: Deletion) -> Result<()> {
     let config = caller.store()?.config(namespace);
     check_seen(&config, &seen).await?;
-    Ok(config.delete(false).await?)
+    let force = false;
+    Ok(config.delete(force).await?)
 }

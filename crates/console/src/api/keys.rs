@@ -62,6 +62,7 @@ pub struct Selection {
 }
 
 impl Selection {
+    /// Returns a scan of the readable keys below the prefix, which continues at `from`.
     fn scan<'a>(&self, store: &'a Client, content: Content) -> Scan<'a> {
         let mut scan = Scan::new(store, self.readable.within(&self.prefix.0), content);
         scan.seek(self.from.clone().unwrap_or_default());
@@ -69,6 +70,7 @@ impl Selection {
     }
 }
 
+/// Returns one page of the keys and folders directly below a prefix.
 pub async fn list(caller: &Caller, selection: Selection) -> Result<Value> {
     let store = caller.store()?;
     let scan = selection.scan(&store, Content::Keys);
@@ -99,6 +101,7 @@ pub async fn search(caller: &Caller, selection: Selection) -> Result<Value> {
     let next = 'scan: loop {
         let Some(page) = scan.next().await? else { break None };
         for (index, KeyValue { key, value, .. }) in page.iter().enumerate() {
+            // If only the key matches, the excerpt shows the start of the value.
             let at = match find(value) {
                 Some(at) => at,
                 None if find(key).is_some() => 0,
@@ -138,8 +141,9 @@ pub struct History {
 }
 
 /// Returns the last change of a key up to a revision. On etcd it has no time and no author, and is never a deletion.
+/// Returns `None` if there is none, or if it has been compacted.
 async fn version_at(store: &Client, key: &[u8], revision: i64) -> Result<Option<KeyVersion>> {
-    let found = match store.history_at(key, revision, 1).await {
+    let version = match store.history_at(key, revision, 1).await {
         Err(error) if error.kind() == ErrorKind::FailedPrecondition => {
             let response = store.get(Get::new(key).at_revision(revision)).await;
             response.map(|mut response| response.kvs.pop().map(version_without_author))
@@ -147,9 +151,9 @@ async fn version_at(store: &Client, key: &[u8], revision: i64) -> Result<Option<
         versions => versions.map(|mut versions| versions.pop()),
     };
 
-    match found {
+    match version {
         Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => Ok(None),
-        found => Ok(found?),
+        version => Ok(version?),
     }
 }
 
@@ -183,6 +187,7 @@ pub async fn history(caller: &Caller, History { key, mut until, reveal }: Histor
     let mut bytes = 0;
     let end = loop {
         let Some(version) = version_at(&store, &key.0, until).await? else {
+            // Only a read at that revision shows whether older versions were compacted, or never existed.
             let before = store.get(Get::new(&key.0[..]).count_only().at_revision(until.max(1))).await;
             let is_compacted = before.is_err_and(|error| matches!(error.kind(), ErrorKind::Compacted { .. }));
             break if is_compacted { HistoryEnd::Compaction } else { HistoryEnd::Start };

@@ -23,6 +23,7 @@ pub struct List {
     readable: Readable,
 }
 
+/// Returns the locks below a prefix, and whether the list was cut short.
 pub async fn list(caller: &Caller, List { prefix, readable }: List) -> Result<Value> {
     let store = caller.store()?;
     let ranges = readable.within(prefix.as_bytes()).iter().map(Range::keys).collect();
@@ -35,6 +36,7 @@ pub async fn list(caller: &Caller, List { prefix, readable }: List) -> Result<Va
     Ok(json!({ "locks": locks, "is_partial": is_partial }))
 }
 
+/// Returns the name to show for a holder or a waiter: its lease, if its own name is empty or looks like a secret.
 fn owner(contender: &Contender) -> String {
     if contender.owner.is_empty() || is_secret(&contender.key, &contender.owner) {
         format!("lease {:x}", contender.lease)
@@ -43,8 +45,10 @@ fn owner(contender: &Contender) -> String {
     }
 }
 
+/// Returns a lock as JSON. Its `lease` is null if the lease has ended or cannot be read.
 async fn describe(store: &Client, LockStatus { name, holder, since_ms, waiters, kind }: LockStatus) -> Value {
-    let lease = store.lease_ttl(holder.lease, false).await.ok().flatten();
+    let with_keys = false;
+    let lease = store.lease_ttl(holder.lease, with_keys).await.ok().flatten();
     let lease =
         lease.map(|lease| json!({ "left_s": lease.remaining.as_secs(), "ttl_s": lease.granted.as_secs() }));
     let first_waiters = Value::from_iter(waiters.iter().take(WAITERS_MAX).map(owner));

@@ -147,6 +147,7 @@ fn unknown() -> Error {
     Error::new(ErrorKind::NotFound, "no such call, reload the page")
 }
 
+/// Checks that a call is allowed and not too large, and waits for a permit of its class.
 async fn admit(caller: &Caller, class: Class, effect: Effect, arguments: &[u8]) -> Result<Permit> {
     if effect == Effect::Change && caller.shared.config.is_read_only {
         return Err(Error::new(ErrorKind::PermissionDenied, "this console is read-only"));

@@ -133,6 +133,7 @@ pub struct List {
     readable: Readable,
 }
 
+/// Returns a summary of each readable service: its instances by health, and some of its versions and zones.
 pub async fn list(caller: &Caller, List { readable }: List) -> Result<Rows<Service>> {
     let store = caller.store()?;
     let mut bytes = 0;
@@ -161,7 +162,8 @@ pub struct Instances {
     service: String,
 }
 
-/// Keeps each instance as a text, which takes much less memory than its lists and maps.
+/// Returns the instances of a service. Keeps each instance as a text, which takes much less memory than its lists and
+/// maps.
 pub async fn instances(caller: &Caller, Instances { namespace, service }: Instances) -> Result<Rows<String>> {
     let store = caller.store()?;
     let ranges = Readable(None).within(format!("services/{namespace}/{service}/").as_bytes());
@@ -181,6 +183,7 @@ pub struct Drain {
     undo: bool,
 }
 
+/// Marks an instance as draining or, with `undo`, as up.
 pub async fn drain(caller: &Caller, Drain { namespace, service, id, undo }: Drain) -> Result<()> {
     let health = if undo { Health::Up } else { Health::Draining };
     Ok(caller.store()?.registry(namespace).set_health(&service, &id, health).await?)
