@@ -149,6 +149,7 @@ impl Config {
         self.check_names(&names)
     }
 
+    /// Fails if a listener beyond loopback is unprotected, and no flag allows that.
     fn check_listeners(&self) -> Result<()> {
         if self.dns_listen.is_beyond_loopback() && self.dns_allow.is_empty() {
             return Err(Error::invalid(

@@ -76,6 +76,7 @@ impl Details {
         details
     }
 
+    /// Stores the details in the attribute of a record, unless all have their default.
     pub fn attach_to(&self, instance: &mut Instance) {
         if !is_default(self) {
             let json = serde_json::to_string(self).expect("all keys are strings");
@@ -128,9 +129,9 @@ pub fn own_attributes(instance: &Instance) -> impl Iterator<Item = (&String, &St
 
 /// Returns whether two records differ at most in their health and their checks.
 pub fn is_same_registration(old: &Instance, new: &Instance) -> bool {
-    fn fields(one: &Instance) -> impl PartialEq {
-        let Instance { service, id, host, port, weight, zone, version, tags, .. } = one;
-        (service, id, host, port, weight, zone, version, tags, Details::of(one).service)
+    fn fields(instance: &Instance) -> impl PartialEq {
+        let Instance { service, id, host, port, weight, zone, version, tags, .. } = instance;
+        (service, id, host, port, weight, zone, version, tags, Details::of(instance).service)
     }
     fields(old) == fields(new) && own_attributes(old).eq(own_attributes(new))
 }

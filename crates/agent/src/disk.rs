@@ -29,6 +29,7 @@ pub struct DataDir {
 }
 
 impl DataDir {
+    /// Creates the directory if necessary, and locks it. Fails if another process uses it.
     pub fn open(path: &Path) -> Result<Self> {
         let folder = |name| {
             create_folder(&path.join(name))?;
@@ -41,13 +42,14 @@ impl DataDir {
 
             let lock = File::options().create(true).append(true).open(path.join("LOCK"))?;
             lock.try_lock().map_err(|_| io::Error::other("another process uses it"))?;
+            // A running agent keeps touching this file, in `mark_use`.
             let downtime = lock.metadata()?.modified()?.elapsed().ok();
             io::Result::Ok(Self { views, services, downtime, lock: Arc::new(lock) })
         };
         open().map_err(|error| Error::internal(format!("cannot open --data-dir: {error}; path={path:?}")))
     }
 
-    /// Records that an agent runs, for the `downtime` of the next one.
+    /// Records that an agent runs, for the `downtime` of the next one. A failure only makes that time look longer.
     pub async fn mark_use(&self) {
         let lock = self.lock.clone();
         let _ = tokio::task::spawn_blocking(move || lock.set_modified(SystemTime::now())).await;
@@ -98,6 +100,7 @@ impl Folder {
         }
     }
 
+    /// Replaces a file atomically with the JSON of `content`, or deletes it for `None`, and syncs the folder.
     fn replace(&self, path: &Path, content: Option<impl Serialize>) -> io::Result<()> {
         create_folder(&self.path)?;
 

@@ -47,6 +47,7 @@ impl Batch {
         self.file.write_all(&line)
     }
 
+    /// Writes the records of `fill` and the line with their checksum. Returns the file flushed, but not synced.
     fn write(file: File, fill: impl FnOnce(&mut Self) -> io::Result<()>) -> io::Result<File> {
         let mut batch = Self { file: BufWriter::new(file), checksum: Xxh3::new() };
         fill(&mut batch)?;
@@ -106,6 +107,7 @@ pub fn read(path: &Path, mut visit: impl FnMut(&[u8]) -> io::Result<()>) -> io::
     Ok(extent)
 }
 
+/// Returns the extent of the batches before the first one that is incomplete or damaged.
 fn verify(file: &mut impl BufRead) -> io::Result<Extent> {
     let mut extent = Extent::default();
     let mut checksum = Xxh3::new();
@@ -131,7 +133,7 @@ fn verify(file: &mut impl BufRead) -> io::Result<Extent> {
     Ok(extent)
 }
 
-/// Returns whether there was a whole line.
+/// Reads the next line into `line`. Returns whether it is whole, and not the end of the file or too long.
 fn read_line(file: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
     line.clear();
     file.take(LINE_BYTES_MAX).read_until(b'\n', line)?;

@@ -97,6 +97,7 @@ impl Agent {
             tasks.spawn(namespace.clone().maintain(client.clone(), disk.clone()));
         }
 
+        // Within the session TTL, the checks continue with their saved statuses.
         let is_recent = disk.downtime.is_some_and(|downtime| downtime.as_secs() <= api.config.ttl);
         api.local.restore(is_recent)?;
         tasks.spawn(maintain_disk(disk.clone(), api.local.clone()));

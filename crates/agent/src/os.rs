@@ -68,8 +68,8 @@ pub async fn lookup(host: &str, permit: impl Send + 'static) -> io::Result<Vec<I
         let _permit = permit;
         (host, 0).to_socket_addrs()
     };
-    let found = tokio::task::spawn_blocking(resolve).await??;
-    Ok(found.map(|address| address.ip().to_canonical()).collect())
+    let addresses = tokio::task::spawn_blocking(resolve).await??;
+    Ok(addresses.map(|address| address.ip().to_canonical()).collect())
 }
 
 /// Makes the kernel close a connection whose client has vanished or, on Linux, has stopped reading. On Linux, an unread

@@ -81,6 +81,7 @@ impl Namespace {
                 "damaged or incomplete end of the cache skipped"
             );
         }
+        // Each batch ends with a position, so without one the cache has no valid batch.
         let Some(position) = replay.position else { return };
 
         let mut view = View {
@@ -111,6 +112,7 @@ impl Namespace {
         false
     }
 
+    /// Appends the changes since the last save to the journal, or replaces it. Does nothing until the view is ready.
     fn write_cache(&self, path: &Path) -> io::Result<()> {
         let mut saved = self.saved.lock();
         let view = self.view.borrow();
@@ -125,6 +127,7 @@ impl Namespace {
             names_index: view.names_index,
             absent_index: view.absent_index,
         };
+        // The borrow would block updates of the view during the write.
         drop(view);
 
         // After a failure the content of the file is unknown, so the next attempt replaces it.
@@ -142,6 +145,8 @@ impl Namespace {
     }
 }
 
+/// Returns whether both maps hold the very same services. The view copies what it changes, so their content is then
+/// equal.
 fn are_shared(old: &Services, new: &Services) -> bool {
     old.values().map(Arc::as_ptr).eq(new.values().map(Arc::as_ptr))
 }
@@ -205,6 +210,7 @@ struct ReplayedEntry {
 }
 
 impl Replay {
+    /// Applies one line of the journal. Fails if it is no record, or if the entries outgrow `bytes_max`.
     fn apply(&mut self, line: &[u8]) -> io::Result<()> {
         let record = serde_json::from_slice::<Record<Box<Entry>>>(line);
         match record.map_err(|_| io::Error::other("record has an unknown format"))? {
@@ -232,6 +238,7 @@ impl Replay {
         self.services.entry(name.to_ascii_lowercase()).or_default()
     }
 
+    /// Inserts or replaces an entry. It is built anew, because the journal does not hold its size.
     fn put(&mut self, read: Entry, line_bytes: usize) {
         let key = (read.instance.service.clone(), read.instance.id.clone());
         self.remove(&key);

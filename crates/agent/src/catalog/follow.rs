@@ -53,7 +53,7 @@ impl Namespace {
         instance
     }
 
-    /// Runs for the life of the agent.
+    /// Follows the registry, saves the view, and resolves host names, for the life of the agent.
     pub(crate) async fn maintain(self: Arc<Self>, client: Client, disk: DataDir) {
         tokio::join!(
             self.keep_following(&client),
@@ -63,6 +63,7 @@ impl Namespace {
         );
     }
 
+    /// Follows the registry, and starts over after each failure. A repeated failure is logged once.
     async fn keep_following(&self, client: &Client) {
         let mut last_kind = None;
         loop {
@@ -76,6 +77,8 @@ impl Namespace {
         }
     }
 
+    /// Saves the view after each change, and at least every [`SAVE_AGE_EVERY`]. Pauses in proportion to the time a save
+    /// took.
     async fn keep_saving(self: &Arc<Self>, disk: &DataDir) {
         let mut view = self.view.subscribe();
         loop {
@@ -102,6 +105,7 @@ impl Namespace {
         }
     }
 
+    /// After each change of the view, looks up the hosts of the changed entries that have no address yet.
     async fn resolve_new_entries(&self) {
         let mut view = self.view.subscribe();
         let mut resolved_index = 0;
@@ -113,7 +117,8 @@ impl Namespace {
         }
     }
 
-    /// Uses the keys directly, because a subscription would keep a second copy of each instance.
+    /// Loads the registry into the view, and applies its changes until an error. Uses the keys directly, because a
+    /// subscription would keep a second copy of each instance.
     async fn follow(&self, client: &Client) -> folkmoot_client::Result<Infallible> {
         let mut keys = self.layout.view(&client.with_view_limit(self.bytes_max), None).await?;
         self.start_from(&keys).await;
@@ -137,6 +142,7 @@ impl Namespace {
         drop(removed);
 
         if !self.view.borrow().is_ready {
+            // After the timeout the view is served anyway, and later lookups add the missing addresses.
             let _ = timeout(FIRST_RESOLVE_TIMEOUT, self.resolve(Entry::has_host_name)).await;
         }
         self.view.send_modify(|view| {
@@ -145,6 +151,8 @@ impl Namespace {
         });
     }
 
+    /// Applies the events of `keys` to the view until an error. After a slow change, collects the next ones into a
+    /// batch.
     async fn follow_changes(&self, keys: &mut PrefixView) -> folkmoot_client::Result<Infallible> {
         // A change costs time in proportion to its service, so a large and busy one would make the view fall behind.
         let mut changed = BTreeSet::new();
@@ -162,6 +170,7 @@ impl Namespace {
                 event = keys.next() => event?,
                 () = sleep_until(next_apply.into()), if !changed.is_empty() => continue,
             };
+            // Returning `false` sets the flag without waking the readers of the view.
             self.view.send_if_modified(|view| {
                 view.is_partial = keys.is_partial();
                 false
@@ -185,6 +194,7 @@ impl Namespace {
         }
     }
 
+    /// Parses a record of the registry; `None` if it is invalid.
     fn read(&self, kv: &KeyValue) -> Option<Instance> {
         self.layout.read(kv).map(|instance| self.exported(instance))
     }
@@ -203,7 +213,7 @@ impl Namespace {
         self.view.send_modify(|view| view.apply(keys.revision(), put, &removed));
     }
 
-    /// Returns whether this was a change.
+    /// Marks the view as stale or as current. Returns whether this was a change.
     fn set_stale(&self, is_stale: bool) -> bool {
         self.view.send_if_modified(|view| {
             if view.stale_since.is_some() == is_stale {
@@ -230,6 +240,7 @@ impl Namespace {
         stream::iter(in_time).for_each_concurrent(LOOKUPS_MAX, |host| self.resolve_host(host)).await;
     }
 
+    /// Looks up a host, and sets its address in these services. After a failure, they keep the last one.
     async fn resolve_host(&self, (host, services): Host) {
         static OF_ALL_VIEWS: Semaphore = Semaphore::const_new(ALL_LOOKUPS_MAX);
         let Ok(ips) = crate::os::lookup(&host, OF_ALL_VIEWS.acquire().await).await else { return };

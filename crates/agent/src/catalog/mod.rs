@@ -96,6 +96,7 @@ impl Catalog {
         &self.0
     }
 
+    /// Returns the namespace with this exported name, in any case.
     pub(crate) fn find(&self, name: &str) -> Option<&Arc<Namespace>> {
         self.0.iter().find(|namespace| namespace.name.eq_ignore_ascii_case(name))
     }
@@ -146,7 +147,7 @@ impl Entry {
     }
 
     pub fn has_tag(&self, tag: &str) -> bool {
-        self.instance.tags.iter().any(|own| own.eq_ignore_ascii_case(tag))
+        self.instance.tags.iter().any(|own_tag| own_tag.eq_ignore_ascii_case(tag))
     }
 
     pub fn has_host_name(&self) -> bool {
@@ -173,6 +174,7 @@ pub(crate) struct Service {
 }
 
 impl Service {
+    /// Returns the position of an instance in `entries`, or as an error the position at which to insert it.
     fn position(&self, service: &str, id: &str) -> Result<usize, usize> {
         self.entries
             .binary_search_by(|entry| (&*entry.instance.service, &*entry.instance.id).cmp(&(service, id)))
@@ -189,6 +191,7 @@ impl Service {
         }
     }
 
+    /// Returns whether both list the same instances, apart from their health and their checks.
     fn has_same_registrations(&self, other: &Self) -> bool {
         let is_same = |(old, new): (&Arc<Entry>, &Arc<Entry>)| {
             Arc::ptr_eq(old, new)
@@ -233,6 +236,7 @@ pub struct View {
 }
 
 impl View {
+    /// Returns whether DNS can serve a service of this name.
     pub(crate) fn is_dns_name(&self, service: &str) -> bool {
         service.split(|letter| letter == '.' && self.has_dotted_names).all(crate::dns::is_label)
     }
@@ -242,15 +246,16 @@ impl View {
     }
 
     pub(crate) fn instance(&self, service: &str, id: &str) -> Option<&Instance> {
-        let found = self.service(service)?;
-        let at = found.position(service, id).ok()?;
-        Some(&found.entries[at].instance)
+        let known_service = self.service(service)?;
+        let at = known_service.position(service, id).ok()?;
+        Some(&known_service.entries[at].instance)
     }
 
     pub(crate) fn entries(&self) -> impl Iterator<Item = &Arc<Entry>> {
         self.services.values().flat_map(|service| &service.entries)
     }
 
+    /// Returns for how long the view has been stale; zero while it is current.
     pub(crate) fn age(&self) -> Duration {
         self.stale_since.and_then(|since| since.elapsed().ok()).unwrap_or_default()
     }
@@ -289,6 +294,7 @@ impl View {
         removed: &[(String, String)],
     ) {
         self.revision = revision;
+        // The index must grow even if the store was restored to an older revision.
         let index = revision.unsigned_abs().max(self.index + 1);
 
         let mut drafts = BTreeMap::new();
@@ -359,6 +365,8 @@ impl View {
                 self.bytes -= old.bytes;
                 self.empty_services -= usize::from(old.entries.is_empty());
             }
+            // Beyond the limit, an empty service is forgotten at once. Its readers then get `absent_index`, which must
+            // not be behind.
             if service.entries.is_empty() && self.empty_services == EMPTY_SERVICES_MAX {
                 self.absent_index = self.absent_index.max(service.index);
                 continue;

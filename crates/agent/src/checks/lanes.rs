@@ -57,6 +57,7 @@ impl Lanes {
     /// Creates lanes for this many running probes, but at least two in each.
     pub fn new(probes: usize) -> Self {
         let all = (probes / LANES).max(2);
+        // One service can fill half of a lane, and one owner three quarters.
         let width = Width { subject: all / 2, owner: all * 3 / 4, all };
         Self {
             probes: [width; PACES].map(Turns::new),
@@ -130,7 +131,7 @@ impl Runner<'_> {
     }
 
     /// Runs a probe through its redirects. Each request takes its own turns and is tested against `targets`. All share
-    /// `limit`, and add their time to `spent`.
+    /// `limit`, and add their time to `spent`. Returns `None` if a request was dropped for lack of a turn.
     async fn follow(
         &self,
         probe: &Probe,
@@ -143,9 +144,9 @@ impl Runner<'_> {
         loop {
             let mut ips = Vec::new();
             if let Some(target) = probe.target() {
-                let (found, time) = self.look_up(&target.host, limit.saturating_sub(*spent)).await;
+                let (lookup, time) = self.look_up(&target.host, limit.saturating_sub(*spent)).await;
                 *spent += time;
-                ips = found?;
+                ips = lookup?;
                 // The instance chose this host, even if the operator wrote the check.
                 if Some(target.host) != stated_host {
                     ips.retain(|ip| !is_special(*ip));
@@ -175,19 +176,20 @@ impl Runner<'_> {
 
         let turn = self.lanes.lookups[self.pace as usize].take(self.owner, host).await;
         let start = Instant::now();
-        let found = timeout(limit, os::lookup(host, turn)).await;
-        let found = found.unwrap_or_else(|_| Err(io::Error::other(TIMED_OUT)));
-        (found, start.elapsed())
+        let ips_or_error = timeout(limit, os::lookup(host, turn)).await;
+        let ips_or_error = ips_or_error.unwrap_or_else(|_| Err(io::Error::other(TIMED_OUT)));
+        (ips_or_error, start.elapsed())
     }
 
     /// Returns the result of `work` and the time for which it ran. When its turn ends, it moves to a slower lane. If
-    /// that is full, it is dropped.
+    /// that is full, it is dropped, and the result is `None`.
     async fn in_turn<T>(&self, work: impl Future<Output = T>) -> (Option<T>, Duration) {
         let Lanes { probes, overtime, .. } = self.lanes;
         let mut turn = probes[self.pace as usize].take(self.owner, self.service).await;
         let start = Instant::now();
         let mut work = Box::pin(work);
 
+        // Each move is the length of a turn, and the lane that follows it. A slow check is past the first move.
         let moves = [(PROMPT_TURN, &probes[self.slow_pace as usize]), (SLOW_TURN, overtime)];
         let starts_slow = self.pace == self.slow_pace;
         let first_move = if starts_slow { 1 } else { 0 };
@@ -205,7 +207,8 @@ impl Runner<'_> {
     }
 }
 
-/// Returns what a result says about the instance.
+/// Turns an error into the result `Down`. Returns `None` if it is a shortage of the agent, which says nothing about the
+/// instance.
 fn verdict(result: Attempt<(Health, String)>) -> Option<(Health, String)> {
     match result {
         Ok(verdict) => Some(verdict),

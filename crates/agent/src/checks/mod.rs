@@ -175,6 +175,7 @@ pub(crate) async fn run_in_turns(
         let before = status;
         runner.set_status(before);
         let Some((health, output)) = Box::pin(runner.run(probe, targets, schedule.timeout)).await else {
+            // The agent could not run the probe to its end, so the status stays.
             sleep_until(start + INTERVAL_MIN).await;
             continue;
         };
@@ -229,6 +230,8 @@ impl Damper {
         Self { schedule, status, worse: 0, better: 0, successes_needed: schedule.successes, last_fall: None }
     }
 
+    /// Counts a result, and changes the status after enough worse or better ones in a row. A starting instance takes
+    /// the first result that is no failure.
     fn on_result(&mut self, result: Health, now: Instant) {
         if self.status == Health::Starting {
             self.status = if result == Health::Down { Health::Starting } else { result };

@@ -75,6 +75,7 @@ fn connector(tls: &TlsProbe, protocol: Protocol) -> Attempt<&'static Connector> 
 }
 
 impl Target {
+    /// Parses an `http` or `https` URL. Returns `None` if it has a user, or lacks a valid host or a required port.
     fn parse(url: &str, port_rule: PortRule) -> Option<Self> {
         let uri: Uri = url.parse().ok()?;
         let default_port = match uri.scheme_str()? {
@@ -103,6 +104,7 @@ impl Target {
         Some(Self { host: host.to_owned(), port, uri })
     }
 
+    /// Prepares a socket for hyper, with a TLS handshake if `tls` is given.
     async fn handshake(
         &self,
         socket: TcpStream,
@@ -139,6 +141,7 @@ impl Probe {
         }
     }
 
+    /// Returns the address to connect to; `None` for a command, or for a malformed address.
     pub(crate) fn target(&self) -> Option<Target> {
         match self {
             Self::Http(probe) => Target::parse(&probe.url, PortRule::DefaultOfScheme),
@@ -179,6 +182,7 @@ async fn with_connection<T>(connection: impl Future, exchange: impl Future<Outpu
 }
 
 impl HttpProbe {
+    /// Builds the request. Fails if the method or a header is malformed.
     fn request(&self, target: &Target) -> Attempt<Request<Full<Bytes>>> {
         let query = target.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
         let path = format!("{}{query}", target.uri.path());
@@ -209,6 +213,7 @@ impl HttpProbe {
         Ok(request)
     }
 
+    /// Sends the request, and returns the health for the status of the response, or the redirect to follow.
     async fn run(&self, target: &Target, socket: TcpStream) -> Attempt<Outcome> {
         let tls = (target.uri.scheme_str() == Some("https")).then_some(&self.tls);
         let stream = target.handshake(socket, tls, Protocol::Http1).await?;
@@ -242,8 +247,10 @@ impl HttpProbe {
     }
 }
 
+/// Calls gRPC's health service for the service in the path of the target. Only `SERVING` is up.
 async fn grpc(target: &Target, tls: Option<&TlsProbe>, socket: TcpStream) -> Attempt<Outcome> {
     let message = HealthCheckRequest { service: target.uri.path()[1..].into() }.encode_to_vec();
+    // The flag for no compression, the length, and the message.
     let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
     let uri = http::uri::Builder::from(target.uri.clone())
         .path_and_query("/grpc.health.v1.Health/Check")
@@ -274,6 +281,7 @@ impl Drop for ProcessGroup {
     }
 }
 
+/// Runs a program in a process group of its own: up on exit status 0, degraded on 1, and otherwise down.
 async fn command(words: &[String]) -> Attempt<Outcome> {
     let (program, arguments) = words.split_first().ok_or("empty command")?;
     let mut command = tokio::process::Command::new(program);

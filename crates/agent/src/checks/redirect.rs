@@ -44,6 +44,7 @@ impl HttpProbe {
         let mut next = Self { redirects: self.redirects.checked_sub(1)?, ..self.clone() };
 
         if !keeps_method {
+            // No method means `GET`.
             next.method.take_if(|method| method != "HEAD");
             next.body.clear();
             next.remove_headers(&["content-length"]);

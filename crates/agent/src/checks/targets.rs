@@ -38,6 +38,7 @@ pub(super) fn is_special(ip: IpAddr) -> bool {
 }
 
 impl Targets {
+    /// Returns whether a check may connect to this address.
     fn allows(&self, address: &SocketAddr) -> bool {
         let Self::Restricted { networks, own_ports } = self else { return true };
         let ip = address.ip().to_canonical();

@@ -78,6 +78,7 @@ impl Check {
         let name = fields.name("Name")?.unwrap_or_default();
         let check = Self::read(fields, name.clone(), name, origin, ignored)?;
 
+        // In a file, an id is enough. A request must name the check.
         let required = if origin == Origin::File { &check.id } else { &check.name };
         if required.is_empty() {
             return Err(wrong("Name", "the name of the check"));
@@ -85,6 +86,7 @@ impl Check {
         Ok((instance, check))
     }
 
+    /// Reads a check, and rejects the fields that are not supported. Adds those without an effect to `ignored`.
     pub(super) fn read(
         mut fields: Fields,
         default_id: String,
@@ -127,6 +129,7 @@ impl Check {
     }
 }
 
+/// Reads when a probe runs, and its thresholds. Only a file may omit the interval.
 fn read_schedule(fields: &mut Fields, probe: &Probe, origin: Origin) -> Result<Schedule> {
     let default_interval = (origin == Origin::File).then_some(Schedule::default().interval);
     let interval = fields.duration("Interval", origin)?.or(default_interval);
@@ -148,6 +151,7 @@ fn read_schedule(fields: &mut Fields, probe: &Probe, origin: Origin) -> Result<S
     })
 }
 
+/// Reads the first of the fields `HTTP`, `TCP`, `GRPC` and `Args` that is present. Only a file may run a command.
 fn read_probe(fields: &mut Fields, origin: Origin) -> Result<Probe> {
     let tls =
         TlsProbe { server_name: fields.text("TLSServerName")?, skip_verify: fields.flag("TLSSkipVerify")? };
@@ -179,6 +183,7 @@ fn read_probe(fields: &mut Fields, origin: Origin) -> Result<Probe> {
     }
 }
 
+/// Reads the request of an HTTP check. Only a file may give it a body, or a method other than `GET` and `HEAD`.
 fn read_http(fields: &mut Fields, url: &str, tls: TlsProbe, origin: Origin) -> Result<HttpProbe> {
     let mut probe = HttpProbe {
         url: String::new(),

@@ -20,7 +20,7 @@ pub(crate) type Ignored = BTreeSet<String>;
 /// The fields of a JSON object that have not been read yet. Their names match without case and underscores.
 pub(crate) struct Fields(pub(super) Map<String, Value>);
 
-/// Clients send such values for the fields that they do not use.
+/// Returns whether a value is null, false, zero or empty. Clients send such values for the fields that they do not use.
 fn is_unset(value: &Value) -> bool {
     match value {
         Value::Object(fields) => fields.values().all(is_unset),
@@ -48,7 +48,7 @@ impl Fields {
         self.0.remove_entry(&key)
     }
 
-    /// Takes a field. `null` and the empty string count as missing.
+    /// Takes a field. `null` and the empty string count as missing. `expected` describes a valid value, for the error.
     pub fn take<T: DeserializeOwned>(&mut self, name: &str, expected: &str) -> Result<Option<T>> {
         let Some((_, value)) = self.remove(name) else { return Ok(None) };
         if value.is_null() || value == "" {
@@ -61,6 +61,7 @@ impl Fields {
         self.take(name, "a string")
     }
 
+    /// Takes a field whose value is a name or an id: a short text without control characters.
     pub fn name(&mut self, name: &str) -> Result<Option<String>> {
         match self.text(name)? {
             Some(text) if text.len() > NAME_BYTES_MAX || text.contains(char::is_control) => {
@@ -97,6 +98,7 @@ impl Fields {
         Ok((!duration.is_zero()).then_some(duration))
     }
 
+    /// Takes the field `Status`, in Consul's words.
     pub fn status(&mut self) -> Result<Option<Health>> {
         match self.text("Status")?.as_deref() {
             None => Ok(None),
@@ -184,6 +186,7 @@ pub(super) fn wrong(field: &str, expected: &str) -> Error {
     Error::invalid(format!("invalid field, expected {expected} field={field}"))
 }
 
+/// Converts nanoseconds to a duration; `None` beyond Go's limit. A negative number becomes zero.
 fn from_nanoseconds(nanoseconds: f64) -> Option<Duration> {
     (nanoseconds.abs() <= NANOSECONDS_MAX).then(|| Duration::from_nanos(nanoseconds.round().max(0.0) as u64))
 }

@@ -16,7 +16,7 @@ pub enum Syntax {
 }
 
 impl Syntax {
-    /// Returns `None` for a file that Consul does not read either.
+    /// Returns the syntax for the extension of a file; `None` for a file that Consul does not read either.
     pub(crate) fn of(path: &Path) -> Option<Self> {
         match path.extension()?.to_str()? {
             "json" => Some(Self::Json),

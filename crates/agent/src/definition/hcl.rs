@@ -75,6 +75,7 @@ fn split(mut text: &str) -> Result<Vec<Token>> {
 
         let is_comment = matches!(first, '#' | '/');
         if !first.is_ascii_whitespace() && !is_comment {
+            // In version 2, `${` and `%{` begin a template unless they are escaped.
             tokens.push(Token { text: token.replace("${", "$${").replace("%{", "%%{"), line });
         }
         line += token.matches('\n').count();
@@ -83,6 +84,7 @@ fn split(mut text: &str) -> Result<Vec<Token>> {
     Ok(tokens)
 }
 
+/// Returns the bytes of the string at the start of `text`, with its quotes; `None` if it does not end on its line.
 fn string_length(text: &str) -> Option<usize> {
     let mut bytes = text.bytes().enumerate().skip(1);
     loop {
@@ -95,6 +97,7 @@ fn string_length(text: &str) -> Option<usize> {
     }
 }
 
+/// Returns the bytes of the heredoc at the start of `text`, with its closing marker; `None` if that is missing.
 fn heredoc_length(text: &str) -> Option<usize> {
     let marker = text.lines().next()?.trim_start_matches(['<', '-']);
     let mut length = 0;
@@ -150,6 +153,7 @@ fn respell(tokens: &mut [Token]) -> Result<()> {
     Ok(())
 }
 
+/// Converts a respelled object to JSON, and restores its names. The values of a repeated name become one list.
 fn to_fields(object: &Object) -> Result<Map<String, Value>> {
     let mut fields = Map::new();
     for (key, value) in object.iter() {
@@ -176,6 +180,7 @@ fn into_items(value: Value) -> Vec<Value> {
     }
 }
 
+/// Converts a literal to JSON, and rejects all other expressions. `line` is for the error.
 fn to_value(expression: &Expression, line: &str) -> Result<Value> {
     let value = match expression {
         Expression::Object(object) => return to_fields(object).map(Value::Object),

@@ -64,6 +64,8 @@ impl Definition {
         Self::read(Fields::parse(json)?, Origin::Api, &mut Ignored::new())
     }
 
+    /// Reads a service with its checks, and rejects the fields that are not supported. Adds those without an effect to
+    /// `ignored`.
     fn read(mut fields: Fields, origin: Origin, ignored: &mut Ignored) -> Result<Self> {
         let mut instance = read_instance(&mut fields)?;
         let (weight, warning_weight) = read_weights(&mut fields, origin)?;
@@ -105,6 +107,7 @@ impl Definition {
         self.client.clone().unwrap_or_else(|| Owner::Service(family(&self.instance.service).into()))
     }
 
+    /// Adds a check. Fails if there are too many, or if its id is repeated or reserved.
     pub(crate) fn add(&mut self, check: Check) -> Result<()> {
         if self.checks.len() == CHECKS_MAX {
             return Err(Error::invalid(format!(
@@ -121,6 +124,7 @@ impl Definition {
     }
 }
 
+/// Reads the name, id, address, tags and `Meta` of a service. The entries `zone` and `version` of `Meta` become fields.
 fn read_instance(fields: &mut Fields) -> Result<Instance> {
     let mut instance = Instance::default();
     instance.service = fields.name("Name")?.ok_or_else(|| wrong("Name", "the name of the service"))?;
@@ -196,6 +200,7 @@ fn read_tagged_addresses(fields: &mut Fields) -> Result<BTreeMap<String, TaggedA
     Ok(addresses)
 }
 
+/// Takes the field `Connect`, and returns whether it requests anything.
 fn uses_mesh(fields: &mut Fields) -> Result<bool> {
     let Some(connect) = fields.object("Connect")? else { return Ok(false) };
     // An empty object requests a sidecar or a proxy with all defaults.

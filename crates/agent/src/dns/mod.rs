@@ -36,6 +36,7 @@ pub(crate) fn is_label(name: &str) -> bool {
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
+/// Opens TCP and UDP on the same port.
 pub(crate) fn bind(address: SocketAddr, capacity: Capacity) -> Result<(Listener, UdpSocket)> {
     let tcp = Listener::bind("--dns-listen", address, capacity)?;
     let udp = folkmoot_tls::listen::bind_udp(tcp.address).and_then(|socket| {
@@ -46,6 +47,7 @@ pub(crate) fn bind(address: SocketAddr, capacity: Capacity) -> Result<(Listener,
     Ok((tcp, udp))
 }
 
+/// Spawns the tasks that answer queries from loopback and from `networks`.
 pub(crate) fn serve(zone: Zone, networks: &[IpNet], tcp: Listener, udp: UdpSocket, tasks: &mut JoinSet<()>) {
     let server = Arc::new(Server {
         zone,
@@ -99,7 +101,8 @@ enum Answer {
 }
 
 impl Server {
-    /// Other sources get no reply at all, because it could go to the victim of a forged query.
+    /// Returns whether a client is on loopback or in an allowed network, and counts those that are not. They get no
+    /// reply at all, because it could go to the victim of a forged query.
     fn admits(&self, client: IpAddr) -> bool {
         let is_allowed =
             client.is_loopback() || self.networks.iter().any(|network| network.contains(&client));
@@ -107,19 +110,21 @@ impl Server {
         is_allowed
     }
 
+    /// Answers a query at once, unless it is about a large service, which needs a turn.
     fn answer(&self, query: &[u8], client: IpAddr, transport: Transport) -> Answer {
         DNS_QUERIES.add(1);
-        let mut large = None;
+        let mut large_service = None;
         let response = self.zone.respond_if(query, client, transport, &mut |service| {
-            large = (service.bytes > LIGHT_BYTES).then(|| service.name.clone());
-            large.is_none()
+            large_service = (service.bytes > LIGHT_BYTES).then(|| service.name.clone());
+            large_service.is_none()
         });
-        match large {
+        match large_service {
             Some(service) => Answer::NeedsTurn(Flow { owner: Owner::Address(network_of(client)), service }),
             None => Answer::Ready(response),
         }
     }
 
+    /// Waits for the turn of a flow, and answers its query on another thread.
     async fn answer_in_turn(
         self: &Arc<Self>,
         flow: &Flow,
@@ -156,6 +161,8 @@ impl Server {
         }
     }
 
+    /// Answers a UDP query about a large service in a task of its own. Drops it if its flow has used up its share of
+    /// the queue.
     fn defer(self: &Arc<Self>, flow: Flow, query: Vec<u8>, source: SocketAddr) {
         let client = source.ip().to_canonical();
         let Waiting { count, shares } = &mut *self.waiting.lock();
@@ -178,6 +185,7 @@ impl Server {
         });
     }
 
+    /// Reads one query from a TCP connection, and writes its response. After an error, the connection must end.
     async fn exchange(self: &Arc<Self>, stream: &mut Stream, account: &Account) -> io::Result<()> {
         let length = usize::from(stream.read_u16().await?);
         if length > QUERY_BYTES_MAX {

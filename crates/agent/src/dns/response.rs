@@ -53,7 +53,7 @@ pub fn encode_name(name: &str) -> Vec<u8> {
     bytes
 }
 
-/// Returns `None` if a pointer cannot reach this offset.
+/// Returns the compressed form of the name at this offset; `None` if a pointer cannot reach it.
 fn pointer_to(offset: usize) -> Option<[u8; 2]> {
     if offset > POINTER_OFFSET_MAX {
         return None;
@@ -119,6 +119,7 @@ impl Response {
         }
     }
 
+    /// Writes the part of a record that precedes its data.
     fn write_head(&mut self, name: &[u8], kind: RecordType, class: u16, ttl: u32, length: u16) {
         for part in [
             name,
@@ -131,6 +132,7 @@ impl Response {
         }
     }
 
+    /// Adds the OPT record for EDNS, fills in the header, and returns the message.
     pub fn finish(mut self) -> Vec<u8> {
         if self.has_edns {
             // An OPT record has the payload size as its class, and the high bits of the response code in its TTL.

@@ -127,6 +127,7 @@ impl Zone {
         Some(response.finish())
     }
 
+    /// Adds the records for a query to `response`, and returns the response code. Refuses names outside the domain.
     fn answer(
         &self,
         query: &Query,
@@ -192,6 +193,8 @@ impl Zone {
         }
     }
 
+    /// Adds the records of the instances that `labels` select, and returns the response code. Degraded instances are
+    /// served only if no healthy one has a record.
     fn answer_service(
         &self,
         namespace: &Namespace,
@@ -221,14 +224,16 @@ impl Zone {
             [ref tag @ .., service] => Selector { tag: Some(tag.join(".")), ..Selector::all(service) },
         };
 
-        let found = {
+        let known_service = {
             let view = namespace.view.borrow();
             if !view.is_ready {
                 return ResponseCode::ServFail;
             }
             view.services.get(selector.service).filter(|_| view.is_dns_name(selector.service)).cloned()
         };
-        let Some(service) = found else {
+        let Some(service) = known_service else {
+            // A name that has names below it must not get NXDOMAIN: the end of a dotted name, or the `_TAG` of
+            // `_SERVICE._TAG`.
             let is_below =
                 |name: &String| name.strip_suffix(selector.service).is_some_and(|rest| rest.ends_with('.'));
             let is_parent = has_dotted_names && namespace.view.borrow().services.keys().any(is_below);
@@ -255,6 +260,8 @@ impl Zone {
         ResponseCode::NoError
     }
 
+    /// Adds an SRV record for each target, and their addresses as additional records. Marks the response as truncated
+    /// if a target does not fit.
     fn add_srv(&self, response: &mut Response, mut targets: Vec<Target>, client: IpAddr) {
         // HAProxy uses a truncated answer, and replaces its servers if the next one differs. So each client gets its own
         // fixed order. Of two records with one address, the newer counts.
@@ -292,6 +299,7 @@ impl Zone {
         response.add_additionals(&additionals);
     }
 
+    /// Adds the SOA record of the domain, and returns whether it fits.
     fn add_soa(&self, section: Section, response: &mut Response) -> bool {
         let name = encode_name(&self.domain);
         // Serial, refresh, retry, expiry, and the time to cache a negative answer.
@@ -331,12 +339,13 @@ impl<'a> Selector<'a> {
         targets
     }
 
-    /// Returns `None` if the instance lacks the port that the answer needs.
+    /// Returns the named port of an instance, or else its main one; `None` if it lacks the port that the answer needs.
     fn port(&self, entry: &Entry, kind: RecordType) -> Option<u16> {
         let instance = &entry.instance;
         match self.port_name {
             Some(name) => {
-                let (_, port) = instance.ports.iter().find(|(own, _)| own.eq_ignore_ascii_case(name))?;
+                let (_, port) =
+                    instance.ports.iter().find(|(port_name, _)| port_name.eq_ignore_ascii_case(name))?;
                 Some(*port)
             }
             None if kind == RecordType::SRV && instance.port == 0 => None,
@@ -386,6 +395,7 @@ fn decode(request: &[u8]) -> Option<(Message, &[u8])> {
     Some((message, question))
 }
 
+/// Parses the label of `HEX.addr`: 8 hexadecimal digits for IPv4, or 32 for IPv6.
 fn decode_ip(hex: &str) -> Option<IpAddr> {
     // `from_str_radix` also accepts a plus sign.
     if !is_label(hex) {

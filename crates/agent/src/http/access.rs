@@ -81,6 +81,7 @@ impl Access {
         Ok(access)
     }
 
+    /// Reads the token file, if there is one. After an error, the old tokens stay in use.
     pub fn reload(&self) -> Result<()> {
         let Some(path) = &self.token_file else { return Ok(()) };
         let text = std::fs::read_to_string(path).map_err(|error| {
@@ -112,6 +113,8 @@ impl Access {
         Ok(())
     }
 
+    /// Returns the scopes of the token of a request, and fails for an unknown token. An agent without tokens checks
+    /// only the `Host` header.
     pub fn scopes(&self, headers: &HeaderMap, query_token: Option<&str>) -> Result<Arc<Scopes>> {
         if self.token_file.is_none() {
             // A web page can point its own name at this host.
@@ -130,6 +133,7 @@ impl Access {
         scopes.ok_or_else(|| Error::forbidden("permission denied, send a valid token in X-Consul-Token"))
     }
 
+    /// Returns whether a `Host` header has an IP address, `localhost`, or a name from `--http-host`.
     fn is_own_host(&self, host: &str) -> bool {
         let Ok(authority) = host.parse::<Authority>() else { return false };
         let name = authority.host().trim_matches(['[', ']']);

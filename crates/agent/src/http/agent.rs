@@ -41,7 +41,7 @@ impl Api {
         Ok(respond(StatusCode::OK, JSON, account.send(body)))
     }
 
-    /// Blocks while the parameter `hash` is that of the registration.
+    /// Serves one registration. Blocks while the parameter `hash` is that of the registration.
     async fn read_local_service(&self, id: &str, params: &Params, account: &Account) -> Result<Response> {
         let blocking = Blocking::parse(params)?;
         let read = || {
@@ -107,6 +107,7 @@ impl Api {
     }
 }
 
+/// Returns the row of an instance, as the endpoints below `/v1/agent/` show it.
 fn service(local: &LocalServices, instance: &Instance) -> Value {
     let rows = Rows::of_local(instance);
     let mut service = rows.service();

@@ -57,6 +57,7 @@ impl Bodies {
         (index, slot)
     }
 
+    /// Returns the slot with this key, and creates it if no request holds one.
     fn slot(self: &Arc<Self>, key: String) -> Arc<Slot> {
         let mut slots = self.slots.lock();
         if let Some(slot) = slots.get(&key).and_then(Weak::upgrade) {
@@ -68,7 +69,8 @@ impl Bodies {
         slot
     }
 
-    /// Encodes a result of about `bytes`. `encode` must select the records itself, so that a waiting request holds none.
+    /// Encodes a result of about `bytes`. `encode` must select the records itself, so that a waiting request holds
+    /// none. A large result is encoded on another thread, in the turn of its owner and `subject`.
     pub async fn encode<T: Send + 'static>(
         &self,
         account: &Account,
@@ -108,6 +110,7 @@ impl Slot {
 impl Drop for Slot {
     fn drop(&mut self) {
         let mut slots = self.bodies.slots.lock();
+        // Another request may have put a new slot under this key meanwhile.
         if slots.get(&self.key).is_some_and(|slot| slot.strong_count() == 0) {
             slots.remove(&self.key);
         }

@@ -62,6 +62,7 @@ fn folders(name: &str) -> impl Iterator<Item = &str> {
     name.match_indices('/').take(FOLDER_DEPTH_MAX).map(|(at, _)| &name[..=at])
 }
 
+/// Returns the entries whose names begin with `prefix`.
 fn below<'a, T>(map: &'a BTreeMap<String, T>, prefix: &str) -> impl Iterator<Item = (&'a String, &'a T)> {
     let later = map.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
     later.take_while(move |(name, _)| name.starts_with(prefix))
@@ -87,6 +88,7 @@ impl Keys {
         self.is_ready = true;
     }
 
+    /// Applies one change of the store: the keys that were put, and those that are gone.
     pub fn apply(&mut self, prefix: &str, revision: i64, put: &[KeyValue], gone: &[KeyValue]) {
         if put.is_empty() && gone.is_empty() {
             self.revision = revision;
@@ -123,6 +125,7 @@ impl Keys {
         }
     }
 
+    /// Records the current index for a key and its folders. Forgets the whole history once it is too large.
     fn record_change(&mut self, name: &str) {
         for changed in folders(name).chain([name]) {
             if self.history.insert(changed.into(), self.index).is_none() {
@@ -140,6 +143,7 @@ impl Keys {
         self.history_start = self.index;
     }
 
+    /// Returns the key of this name, or all keys with this prefix, in order.
     pub fn select(&self, key: &str, matching: Match) -> impl Iterator<Item = (&String, &Key)> {
         below(&self.values, key).take_while(move |(name, _)| matching == Match::Prefix || *name == key)
     }
@@ -150,6 +154,7 @@ impl Keys {
         rows.map(|(name, key)| ROW_BYTES + name.len() + key.value.len()).sum()
     }
 
+    /// Returns the index on which a query for these keys blocks. An empty result has the index of all keys.
     pub fn index_of(&self, key: &str, matching: Match) -> u64 {
         let Some((_, first)) = self.select(key, matching).next() else { return self.index };
         match matching {
@@ -158,6 +163,8 @@ impl Keys {
         }
     }
 
+    /// Returns the index of the last change or deletion below a prefix. If that needs a long scan, returns the index of
+    /// the enclosing folder, which is at least as new.
     fn index_of_prefix(&self, prefix: &str) -> u64 {
         let mut indexes = below(&self.history, prefix).map(|(_, index)| *index).fuse();
         let newest = indexes.by_ref().take(SCANNED_NAMES_MAX).max();

@@ -64,22 +64,24 @@ impl KeyRead {
     fn encode(&self, keys: &watch::Receiver<Keys>) -> (Head, Vec<u8>) {
         let keys = keys.borrow();
         let index = keys.index_of(&self.key, self.matching);
-        let found: Vec<_> =
+        let selected: Vec<_> =
             keys.select(&self.key, self.matching).map(|(name, row)| (name.clone(), row.clone())).collect();
         drop(keys);
 
-        let body = match (&found[..], self.output) {
+        let body = match (&selected[..], self.output) {
             ([], Output::Names) if self.key.is_empty() => b"[]".to_vec(),
             ([], _) => return (Head { status: StatusCode::NOT_FOUND, index }, Vec::new()),
             ([(_, key)], Output::Raw) => key.value.to_vec(),
-            (_, Output::Names) => names(&found, self.key.len(), self.separator.as_deref()),
-            _ => render::list(found.iter().map(|(name, key)| row(name, key))),
+            (_, Output::Names) => names(&selected, self.key.len(), self.separator.as_deref()),
+            _ => render::list(selected.iter().map(|(name, key)| row(name, key))),
         };
         (Head { status: StatusCode::OK, index }, body)
     }
 }
 
 impl Api {
+    /// Keeps the copy of the keys current, and starts over after each failure. Without `--kv-prefix`, marks an empty
+    /// copy as ready and returns.
     pub(super) async fn follow_keys(&self) {
         // Fabio needs a missing key to block.
         let Some(prefix) = &self.config.kv_prefix else {
@@ -104,6 +106,7 @@ impl Api {
         PrefixView::open_shared(&client, prefix, VALUE_BYTES_MAX).await
     }
 
+    /// Loads the keys, and applies their changes until an error.
     async fn watch_keys(&self, prefix: &str) -> folkmoot_client::Result<Infallible> {
         let mut view = self.open_keys(prefix).await?;
         SKIPPED_KEYS.add(view.skipped());
@@ -129,6 +132,7 @@ impl Api {
             (response.header.revision, response.kvs)
         };
 
+        // The revision of the copy advances only with an event, so equal content must count too.
         let is_current = |keys: &Keys| {
             let cached = keys.select(key, matching).map(|(name, key)| (name.as_bytes(), &key.value));
             let stored = stored.iter().map(|kv| (&kv.key[prefix.len()..], &kv.value));
@@ -148,6 +152,7 @@ impl Api {
         Err(Error::unavailable(format!("the agent has not read --kv-prefix from the store yet{reason}")))
     }
 
+    /// Serves `GET /v1/kv/KEY`, which may be a blocking or a consistent query.
     pub(super) async fn read_keys(&self, key: &str, params: &Params, account: &Account) -> Result<Response> {
         let blocking = Blocking::parse(params)?;
         let read = KeyRead::parse(key, params)?;
@@ -155,6 +160,7 @@ impl Api {
         let content_type = if read.output == Output::Raw { TEXT } else { JSON };
         self.require_keys()?;
 
+        // Reads below one top-level folder are one subject when they take turns.
         let folder = format!("/kv/{}", key.split('/').next().unwrap_or_default());
         if blocking.is_consistent
             && let Some(prefix) = &self.config.kv_prefix
@@ -190,7 +196,7 @@ fn row(name: &str, key: &Key) -> serde_json::Value {
 }
 
 /// Lists the names, each up to the first separator after `start`.
-fn names<T>(found: &[(String, T)], start: usize, separator: Option<&str>) -> Vec<u8> {
+fn names<T>(selected: &[(String, T)], start: usize, separator: Option<&str>) -> Vec<u8> {
     let end = |name: &str| {
         if let Some(separator) = separator
             && let Some(at) = name[start..].find(separator)
@@ -200,7 +206,7 @@ fn names<T>(found: &[(String, T)], start: usize, separator: Option<&str>) -> Vec
         name.len()
     };
 
-    let mut names: Vec<_> = found.iter().map(|(name, _)| &name[..end(name)]).collect();
+    let mut names: Vec<_> = selected.iter().map(|(name, _)| &name[..end(name)]).collect();
     names.dedup();
     render::list(names.into_iter())
 }

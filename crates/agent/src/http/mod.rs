@@ -82,6 +82,7 @@ fn respond(status: StatusCode, content_type: &'static str, body: impl Into<Bytes
     response
 }
 
+/// Returns a JSON response, whose memory is charged to the connection until it is sent.
 fn document(json: &Value, account: &Account) -> Response {
     respond(StatusCode::OK, JSON, account.charged(json.to_string().into()))
 }
@@ -98,7 +99,8 @@ fn list_methods(method: &Method, allowed: &'static str) -> Response {
     response
 }
 
-/// Redirects a path with repeated slashes, as Consul does. Programs rely on that for keys such as `/app/port`.
+/// Redirects a path with repeated slashes, as Consul does. Programs rely on that for keys such as `/app/port`. Returns
+/// `None` for any other path.
 fn redirect(uri: &Uri) -> Option<Response> {
     if !uri.path().starts_with("/v1/") || !uri.path().contains("//") {
         return None;
@@ -167,6 +169,7 @@ fn indexed(mut response: Response, index: u64, namespace: &Namespace) -> Respons
     response
 }
 
+/// Fails until the view has been filled from the store or from the cache.
 fn require_view(namespace: &Namespace) -> Result<()> {
     if namespace.view.borrow().is_ready {
         return Ok(());
@@ -176,6 +179,7 @@ fn require_view(namespace: &Namespace) -> Result<()> {
     Err(Error::unavailable(text))
 }
 
+/// Returns the error for a path that is not served: 501 within Consul's API, and otherwise 404.
 fn unknown(path: &[&str]) -> Error {
     match path {
         ["v1", ..] => Error::new(
@@ -186,6 +190,7 @@ fn unknown(path: &[&str]) -> Error {
     }
 }
 
+/// Reads the body of a request, and charges its memory. Fails if it is too large, broken or too slow.
 async fn read_body(mut body: Incoming, charge: &mut Charge) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut length = 0;
@@ -230,6 +235,7 @@ impl Api {
         })
     }
 
+    /// Serves the connections of a listener, and follows the keys below `--kv-prefix`, for the life of the agent.
     pub async fn serve(self: Arc<Self>, listener: Listener, acceptor: Acceptor) {
         let api = self.clone();
         let connection = |stream, account: Account| async move {
@@ -245,6 +251,7 @@ impl Api {
         tokio::join!(self.follow_keys(), listener.serve(acceptor, connection));
     }
 
+    /// Answers a request. An error becomes a response in plain text.
     async fn handle(
         self: Arc<Self>,
         request: Request<Incoming>,
@@ -259,6 +266,7 @@ impl Api {
         }))
     }
 
+    /// Authorizes a request, and passes it on by its method and path. `livez` and `readyz` need no token.
     async fn route(self: Arc<Self>, request: Request<Incoming>, account: &Account) -> Result<Response> {
         let (head, body) = request.into_parts();
         let path =
@@ -321,6 +329,7 @@ impl Api {
         }
     }
 
+    /// Serves a `GET` or a `HEAD`. `path` has the decoded parts between the slashes.
     async fn get(&self, path: &[&str], params: &Params, account: &Account) -> Result<Response> {
         // These ignore `dc`, which some clients add to every request.
         match path {
@@ -382,6 +391,7 @@ impl Api {
         Ok(with_consistency(response, params))
     }
 
+    /// Serves a read of the catalog, which may be a blocking or a consistent query. Equal requests share one body.
     async fn read(
         &self,
         namespace: &Namespace,
@@ -405,6 +415,7 @@ impl Api {
             let view = view.borrow();
             let index = read.index(&view);
             let services = read.select(&view);
+            // The borrow would block updates of the view during the encoding.
             drop(view);
             (Head { status: StatusCode::OK, index }, read.encode(&services))
         };
@@ -457,6 +468,7 @@ impl Api {
         change.await.map_err(|_| Error::internal("the change failed"))?
     }
 
+    /// Applies a change of a service or a check, or a heartbeat. `path` is the part after `/v1/agent/`.
     async fn put(
         &self,
         path: &str,

@@ -21,6 +21,7 @@ fn wrong(name: &str, expected: &str) -> Error {
 }
 
 impl Params {
+    /// Parses a query string. Fails if it has too many parameters, or one that is not supported.
     pub fn parse(query: &str) -> Result<Self> {
         let pairs = form_urlencoded::parse(query.as_bytes()).into_owned();
         let params = Self(pairs.take(PARAMETERS_MAX + 1).collect());
@@ -46,12 +47,13 @@ impl Params {
         self.0.iter().filter(|(key, _)| key == "tag").map(|(_, tag)| tag.clone()).collect()
     }
 
-    /// Consul ignores the value of most switches, so `recurse=false` recurses.
+    /// Returns whether a parameter is present, whatever its value. Consul ignores the value of most switches, so
+    /// `recurse=false` recurses.
     pub fn has(&self, name: &str) -> bool {
         self.0.iter().any(|(key, _)| key == name)
     }
 
-    /// A name without a value is true.
+    /// Parses a boolean parameter. A missing one is false. A name without a value is true.
     pub fn flag(&self, name: &'static str) -> Result<bool> {
         match self.get(name).map(str::to_ascii_lowercase).as_deref() {
             None => Ok(self.has(name)),

@@ -41,6 +41,7 @@ pub struct Read {
 }
 
 impl Read {
+    /// Returns the index on which this read blocks.
     pub fn index(&self, view: &View) -> u64 {
         match &self.service {
             Some(name) => view.service(name).map_or(view.absent_index, |service| service.index),
@@ -57,6 +58,7 @@ impl Read {
         }
     }
 
+    /// Returns the services that this read covers, so that they can be encoded without a borrow of the view.
     pub fn select(&self, view: &View) -> Vec<Arc<Service>> {
         match &self.service {
             Some(name) => view.service(name).cloned().into_iter().collect(),
@@ -64,11 +66,13 @@ impl Read {
         }
     }
 
+    /// Returns the JSON for the instances of `services` that have all requested tags.
     pub fn encode(&self, services: &[Arc<Service>]) -> Vec<u8> {
         let all = services.iter().flat_map(|service| &service.entries).map(Arc::as_ref);
         let all = all.filter(|entry| self.tags.iter().all(|tag| entry.has_tag(tag)));
         let listed = all.clone().filter(|entry| entry.is_listed());
 
+        // Only the formats with checks need this set.
         let abridged = std::cell::LazyCell::new(|| abridged(services));
         let check_list = |entry: &Entry| {
             if abridged.contains(&entry.instance.service) { CheckList::Abridged } else { CheckList::Full }
@@ -102,6 +106,7 @@ impl Read {
         }
     }
 
+    /// Returns the row of a service, with Traefik's weight tag if that is enabled.
     fn service_of<'a>(&self, rows: &Rows<'a>) -> rows::Service<'a> {
         let mut service = rows.service();
         if self.with_weight_tag {
@@ -124,7 +129,7 @@ fn abridged(services: &[Arc<Service>]) -> BTreeSet<&String> {
     heaviest.into_iter().map(|at| names[at]).collect()
 }
 
-/// Encodes item by item, so that a large result is never in memory as a tree.
+/// Returns a JSON list. Encodes item by item, so that a large result is never in memory as a tree.
 pub fn list(items: impl Iterator<Item = impl Serialize>) -> Vec<u8> {
     let mut json = Vec::new();
     serde_json::Serializer::new(&mut json).collect_seq(items).expect("all keys are strings");
@@ -159,7 +164,7 @@ fn target(instance: &Instance, port_name: Option<&str>) -> Option<Value> {
     });
     for (name, value) in own_attributes(instance) {
         // Prometheus rejects the whole list for one invalid name.
-        let name = name.replace(|one: char| !one.is_ascii_alphanumeric(), "_");
+        let name = name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
         labels[format!("__meta_folkmoot_attr_{name}")] = json!(value);
     }
     Some(json!({"targets": [address.addr()], "labels": labels}))

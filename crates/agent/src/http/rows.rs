@@ -175,7 +175,8 @@ impl<'a> Rows<'a> {
         Self { indexes, ..Self::of_local(&entry.instance) }
     }
 
-    /// The agent's own endpoints report the indexes as 0.
+    /// Returns the rows of an instance that does not come from the view. The agent's own endpoints report the indexes
+    /// as 0.
     pub fn of_local(instance: &'a Instance) -> Self {
         Self { instance, details: Details::of(instance), indexes: Indexes::default() }
     }
@@ -185,6 +186,8 @@ impl<'a> Rows<'a> {
         self.details.node_address.is_some()
     }
 
+    /// Returns the node of the instance. Its address is that of the agent if the record has it, and otherwise the
+    /// instance's host.
     fn node(&self) -> Node<'a> {
         let name = node_name(self.instance);
         let advertised = self.details.node_address.as_ref().filter(|address| !address.is_empty());
@@ -200,6 +203,7 @@ impl<'a> Rows<'a> {
         }
     }
 
+    /// Returns the instance as Consul's service. Its zone and its version are entries of `Meta`.
     pub fn service(&self) -> Service<'a> {
         let instance = self.instance;
         let mut meta: BTreeMap<_, _> =
@@ -283,6 +287,7 @@ impl<'a> Rows<'a> {
         }
     }
 
+    /// Returns the element of `health/service/S`. Its first check is that of the node.
     pub fn health(&self, service: Service<'a>, list: CheckList) -> HealthRow<'a> {
         let mut checks = vec![node_check(node_name(self.instance))];
         checks.extend(self.checks(list));
@@ -322,7 +327,7 @@ impl<'a> Rows<'a> {
 impl Service<'_> {
     /// Adds the tag from which Traefik reads the weight.
     pub fn add_weight_tag(&mut self) {
-        let name = self.service.replace(|one: char| !one.is_alphanumeric(), "-");
+        let name = self.service.replace(|letter: char| !letter.is_alphanumeric(), "-");
         let tag = format!("traefik.http.services.{name}.loadbalancer.server.weight={}", self.weights.passing);
         self.tags.to_mut().insert(0, tag);
     }
@@ -341,6 +346,7 @@ pub fn node_check(node: &str) -> Check<'_> {
     }
 }
 
+/// Returns the name of the agent that has registered an instance, or else its host.
 pub fn node_name(instance: &Instance) -> &str {
     if is_from_agent(instance) { &instance.node } else { &instance.host }
 }

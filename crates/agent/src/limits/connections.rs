@@ -73,6 +73,7 @@ impl Row {
         self.bytes + parts.sum::<usize>()
     }
 
+    /// Returns whether the connection has ever sent a complete request.
     fn is_used(&self) -> bool {
         self.open_calls > 0 || self.last_call.is_some()
     }
@@ -137,7 +138,7 @@ impl ConnectionTable {
         Some(Admitted { account, must_close, _buffers: buffers, _slot: slot })
     }
 
-    /// Returns whether a slot is about to be free.
+    /// Closes some connections if the table is full. Returns whether a slot is about to be free.
     fn make_room(&self) -> bool {
         let mut state = self.state.lock();
         if state.open.len() < self.capacity.connections {
@@ -148,6 +149,7 @@ impl ConnectionTable {
         // In a fast flood, all connections would be new, and each would need a scan.
         let first_new = state.last_number.saturating_sub(self.capacity.connections as u64 / 2);
         let is_active = |row: &Row| row.is_used() && !row.is_idle(now);
+        // Without a large owner, all active connections count as one owner, `None`.
         let by_owner = state.has_large_owner(self.capacity.connections, |row| is_active(row).into());
         let describe = |number: u64, row: &Row| Connection {
             owner: (by_owner || !is_active(row)).then(|| row.owner.clone()),
@@ -199,7 +201,7 @@ impl ConnectionTable {
         }
     }
 
-    /// Returns the bytes that the connection will free.
+    /// Tells a connection to close, and returns the bytes that it will free. `limit` names the reason in the log.
     fn close(&self, state: &mut State, number: u64, limit: &str) -> usize {
         let Some(row) = state.open.remove(&number) else { return 0 };
         let bytes = row.memory_bytes();
@@ -255,7 +257,7 @@ pub struct Account {
 }
 
 impl Account {
-    /// Returns `None` once the connection is closing.
+    /// Calls `access` with the row of this connection. Returns `None` once the connection is closing.
     fn with_row<T>(&self, access: impl FnOnce(&mut Row) -> T) -> Option<T> {
         self.table.state.lock().open.get_mut(&self.number).map(access)
     }
@@ -327,6 +329,7 @@ pub struct Charge {
 }
 
 impl Charge {
+    /// Changes the charge to `bytes`. An increase can close connections, including this one.
     pub fn set(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if before == bytes {

@@ -70,6 +70,7 @@ pub struct Budget {
 }
 
 impl Budget {
+    /// Gives each part a fixed fraction of the memory, and of the process's limit of open files.
     pub fn new(memory_bytes: usize, namespaces: usize) -> Self {
         let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
         let files = files.unwrap_or(usize::MAX);

@@ -69,6 +69,7 @@ impl Pace<'_> {
         }
     }
 
+    /// Waits for a turn, polls `task` once, and adds the duration of the poll to the debt.
     async fn poll_in_turn<F: Future + Unpin>(&mut self, task: &mut F) -> Poll<F::Output> {
         // The programs of one host can be one owner, so its modest connections overtake its busy ones.
         let lane = if self.is_busy() { "busy" } else { "modest" };
@@ -92,6 +93,7 @@ impl Pace<'_> {
 
 /// Waits for a wake-up that another future of this task has arranged.
 async fn next_wake_up() {
+    // Pending on the first poll and ready on the second. It registers no waker.
     let mut state = Poll::Pending;
     poll_fn(|_| std::mem::replace(&mut state, Poll::Ready(()))).await;
 }

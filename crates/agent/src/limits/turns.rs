@@ -43,6 +43,8 @@ impl Turns {
         Self { width, queues: Mutex::default() }
     }
 
+    /// Waits for a turn: in the queue of the subject, then of the owner, then of all. A flood thus waits in its own
+    /// queue.
     pub async fn take(&self, owner: &Owner, subject: &str) -> Turn {
         let _waiting = WAITING_TASKS.enter();
         let of_subject = self.enter((owner, subject), self.width.subject).await;
@@ -69,6 +71,7 @@ impl Turns {
         queue.acquire_owned().await.expect("the semaphore is never closed")
     }
 
+    /// Returns the semaphore for a key. It exists only while a task holds it or waits for it.
     fn queue(&self, key: impl Hash, width: usize) -> Arc<Semaphore> {
         let mut queues = self.queues.lock();
         let key = queues.hasher().hash_one(key);
@@ -76,6 +79,7 @@ impl Turns {
             return queue;
         }
 
+        // Unused queues are removed only when the map would have to grow.
         if queues.len() == queues.capacity() {
             queues.retain(|_, queue| queue.strong_count() > 0);
         }

@@ -73,6 +73,7 @@ impl ServiceDirectory {
         Ok(services)
     }
 
+    /// Logs the warnings that the previous read did not have.
     fn log_new(&self, warnings: BTreeSet<String>) {
         let mut logged = self.warnings.lock();
         for warning in warnings.difference(&logged) {
@@ -94,7 +95,7 @@ impl ServiceDirectory {
     }
 }
 
-/// Returns `None` for an entry that is no service file.
+/// Returns the syntax of a service file; `None` for any other entry.
 fn syntax_of(path: &Path) -> Option<Syntax> {
     // Editors keep drafts and locks in hidden files.
     let is_hidden = path.file_name()?.as_encoded_bytes().starts_with(b".");
@@ -103,6 +104,7 @@ fn syntax_of(path: &Path) -> Option<Syntax> {
     if is_file && !is_hidden { Syntax::of(path) } else { None }
 }
 
+/// Reads a file. Fails if it exceeds [`FILE_BYTES_MAX`].
 fn read_text(path: &Path) -> io::Result<String> {
     let mut reader = File::open(path)?.take(FILE_BYTES_MAX + 1);
     let text = io::read_to_string(&mut reader);

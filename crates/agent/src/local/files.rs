@@ -25,6 +25,7 @@ impl LocalServices {
         self.queued_writes.lock().entry(id.to_owned()).or_insert_with(|| self.queue_write(id)).clone()
     }
 
+    /// Spawns the write of an instance's file. The id is in `unsaved` until the write starts, and again if it fails.
     fn queue_write(self: &Arc<Self>, id: &str) -> Write {
         let this = self.clone();
         let id = id.to_owned();
@@ -33,6 +34,7 @@ impl LocalServices {
         let task = tokio::spawn(async move {
             let reader = this.clone();
             let name = id.clone();
+            // This runs when the write starts. A later change must then queue a write of its own.
             let content = move || {
                 reader.unsaved.lock().remove(&name);
                 reader.queued_writes.lock().remove(&name);
@@ -116,6 +118,7 @@ impl LocalServices {
             let is_from_api = new.as_ref().is_some_and(|new| new.definition.origin == Origin::Api);
             let is_unchanged = is_from_api && table.get(&id).is_some();
             if !is_unchanged {
+                // The writes go on without their future.
                 drop(self.set(table, &id, new));
             }
         }

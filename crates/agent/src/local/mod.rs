@@ -100,6 +100,7 @@ impl LocalServices {
         }))
     }
 
+    /// Returns the record that the store should have for a local instance.
     pub fn instance(&self, id: &str) -> Option<Instance> {
         self.table.lock().get(id).map(|local| local.instance(&self.node, &self.address))
     }
@@ -151,6 +152,7 @@ impl LocalServices {
         Ok(())
     }
 
+    /// Removes an instance. Fails if it is unknown, or comes from a service file.
     pub async fn deregister(self: &Arc<Self>, id: &str, authorize: Authorize<'_>) -> Result<()> {
         self.change(id, authorize, |old| {
             found(old, id)?.editable()?;
@@ -178,6 +180,7 @@ impl LocalServices {
         .await
     }
 
+    /// Adds a check to the instance `id`, or replaces its check with the same id.
     pub async fn register_check(
         self: &Arc<Self>,
         id: &str,
@@ -203,6 +206,7 @@ impl LocalServices {
         Ok(())
     }
 
+    /// Removes a check. Removing the one that stands for maintenance ends the maintenance.
     pub async fn deregister_check(self: &Arc<Self>, check: &str, authorize: Authorize<'_>) -> Result<()> {
         if let Some(id) = check.strip_prefix(MAINTENANCE_PREFIX) {
             return self.set_maintenance(id, false, "", authorize).await;
@@ -250,6 +254,7 @@ impl LocalServices {
         Ok(())
     }
 
+    /// Fails if the namespace is read-only, or if neither the instance nor the agent has an address.
     fn check_registrable(&self, Definition { instance, .. }: &Definition) -> Result<()> {
         if self.group.is_none() {
             let text = "the agent's first --namespace is read-only, put one for registrations before it";
@@ -268,7 +273,8 @@ impl LocalServices {
         Ok(largest.instance(&self.node, &self.address).check_for_group()?)
     }
 
-    /// Reports a forbidden target early. Each connection checks it again.
+    /// Fails if a check has a forbidden target. A host that is not resolved in time passes, because each connection
+    /// checks its address again.
     async fn check_targets(&self, checks: &[Check], owner: &Owner) -> Result<()> {
         let runner = self.lanes.runner(owner, "");
         // Other registrations wait for the turn of this one.
@@ -287,7 +293,8 @@ impl LocalServices {
         Ok(())
     }
 
-    /// Replaces or removes an instance. Undoes a replacement that the disk or the store refuses.
+    /// Replaces an instance with the result of `edit`, or removes it for `None`. Undoes a replacement that the disk or
+    /// the store refuses.
     async fn change(
         self: &Arc<Self>,
         id: &str,
@@ -328,6 +335,7 @@ impl LocalServices {
         let mut table = self.table.lock();
         let is_newest = table.get(id).is_some_and(|now| Arc::ptr_eq(&now.definition, &refused.definition));
         if is_newest && old.as_ref().is_none_or(|old| table.admit(&old.definition).is_ok()) {
+            // The writes go on without their future.
             drop(self.set(&mut table, id, old));
         }
     }
@@ -382,6 +390,7 @@ impl LocalServices {
 
             let is_stale = this.namespace.view.borrow().stale_since.is_some();
             let patience = if is_stale { STALE_PUBLISH_TIMEOUT } else { PUBLISH_TIMEOUT };
+            // Only a refusal fails the change. After a timeout or another error, the group repeats the write.
             match timeout(patience, visible).await {
                 Ok(Err(error)) if is_refusal(&error) => Err(error.into()),
                 _ => saved.await,
@@ -389,7 +398,8 @@ impl LocalServices {
         }
     }
 
-    /// Records the status of a check. Returns the future of [`Self::set`] if that changed anything.
+    /// Records the status of a check, and deregisters its instance if it has failed for too long. Returns the future of
+    /// [`Self::set`] if that changed anything.
     fn set_status(
         self: &Arc<Self>,
         table: &mut Table,
@@ -430,6 +440,7 @@ impl LocalServices {
         tokio::spawn(run).abort_handle()
     }
 
+    /// Runs the probes of a check, or watches its TTL, and records the results until the check is replaced or removed.
     async fn run_check(
         self: Arc<Self>,
         check: Check,
@@ -486,7 +497,8 @@ impl LocalServices {
     }
 }
 
-/// A task that was just aborted must not report for its successor.
+/// Returns whether the current task is the one that the table has for a check. A task that was just aborted must not
+/// report for its successor.
 fn is_run_by_this_task(table: &mut Table, check: &str) -> bool {
     table.check(check).is_ok_and(|(.., run)| run.task.id() == tokio::task::id())
 }
@@ -499,11 +511,12 @@ fn is_refusal(error: &folkmoot_client::Error) -> bool {
 }
 
 /// Returns the fields that follow from the table. An operator may have changed the health.
-fn content(one: &Instance) -> impl PartialEq {
-    (&one.host, one.port, one.weight, &one.zone, &one.version, &one.tags, &one.attrs, &one.checks)
+fn content(instance: &Instance) -> impl PartialEq {
+    let Instance { host, port, weight, zone, version, tags, attrs, checks, .. } = instance;
+    (host, *port, *weight, zone, version, tags, attrs, checks)
 }
 
-/// Spring registers again after this status.
+/// Returns the instance, or fails with 404. Spring registers again after this status.
 fn found<'a>(local: Option<&'a Local>, id: &str) -> Result<&'a Local> {
     local.ok_or_else(|| Error::not_found(format!("unknown service ID on this agent id={id:?}")))
 }

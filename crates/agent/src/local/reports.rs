@@ -79,6 +79,8 @@ impl LocalServices {
         }
     }
 
+    /// Returns whether the view shows an instance as it is registered. One that was deregistered meanwhile counts as
+    /// published.
     fn is_published(&self, id: &str) -> bool {
         let Some(wanted) = self.instance(id) else { return true };
         let view = self.namespace.view.borrow();

@@ -46,7 +46,8 @@ pub fn local_id(instance: &Instance) -> Cow<'_, str> {
 }
 
 impl Local {
-    /// Keeps the maintenance and the statuses of checks whose id stays.
+    /// Creates the state for a definition. From `old`, it keeps the maintenance, and the statuses of checks whose id
+    /// stays.
     pub fn new(definition: Definition, old: Option<&Self>) -> Self {
         let status =
             |check: &Check| old.and_then(|old| old.status_of(&definition, check)).unwrap_or(check.initial);
@@ -61,14 +62,14 @@ impl Local {
 
     /// Returns the status that a check of another definition inherits. A file inherits none from a client.
     fn status_of(&self, other: &Definition, check: &Check) -> Option<Health> {
-        let at = self.definition.checks.iter().position(|own| own.id == check.id)?;
+        let at = self.definition.checks.iter().position(|own_check| own_check.id == check.id)?;
         let has_same_origin = self.definition.origin == other.origin;
         if has_same_origin { self.statuses.get(at).copied() } else { None }
     }
 
     /// Returns whether the task of a check of another definition can go on for this instance.
     fn continues(&self, other: &Definition, check: &Check) -> bool {
-        let is_same = |own: &Check| own.id == check.id && own.kind == check.kind;
+        let is_same = |own_check: &Check| own_check.id == check.id && own_check.kind == check.kind;
         self.definition.origin == other.origin && self.definition.checks.iter().any(is_same)
     }
 
@@ -189,14 +190,15 @@ impl Table {
 
     /// Returns the instance of a check, the position among its checks, and the run.
     pub fn check(&mut self, id: &str) -> Result<(&Local, usize, &mut Run)> {
-        let found = self.runs.get_mut(id).and_then(|run| {
+        let running = self.runs.get_mut(id).and_then(|run| {
             let (local, _) = self.instances.get(&run.instance_id)?;
             let at = local.definition.checks.iter().position(|check| check.id == id)?;
             Some((local, at, run))
         });
-        found.ok_or_else(|| Error::not_found(format!("unknown check ID on this agent id={id:?}")))
+        running.ok_or_else(|| Error::not_found(format!("unknown check ID on this agent id={id:?}")))
     }
 
+    /// Restarts the time after which the failing checks of an instance deregister it.
     pub fn forget_failures(&mut self, id: &str) {
         let Some((local, _)) = self.instances.get(id) else { return };
         for check in &local.definition.checks {
@@ -213,7 +215,8 @@ impl Table {
         }
     }
 
-    /// Checks that a definition fits beside the others.
+    /// Fails if a check id of a definition belongs to another instance, or if its growth exceeds the share of its
+    /// owner.
     pub fn admit(&self, new: &Definition) -> Result<()> {
         let is_taken =
             |check: &&Check| self.runs.get(&check.id).is_some_and(|run| run.instance_id != new.instance.id);
@@ -234,7 +237,7 @@ impl Table {
         Ok(())
     }
 
-    /// Charges the growth of an instance to its owner, or returns the bytes that it frees.
+    /// Charges the growth of an instance to its owner, or releases the bytes that it frees.
     fn account_for(&mut self, id: &str, new: Option<&Local>) {
         let old = self.get(id);
         let Some(owner) = new.or(old).map(|local| local.definition.owner()) else { return };

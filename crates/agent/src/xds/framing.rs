@@ -28,7 +28,7 @@ impl Requests {
         Self { body, unread: Bytes::new(), message: Vec::new(), charge }
     }
 
-    /// Returns `None` at the end of the stream. The future may be dropped; nothing is lost.
+    /// Returns the next request; `None` at the end of the stream. The future may be dropped; nothing is lost.
     pub async fn next(&mut self) -> Result<Option<DiscoveryRequest>, Status> {
         while let missing @ 1.. = self.missing_bytes()? {
             if self.unread.is_empty() {
@@ -73,6 +73,7 @@ impl Requests {
 pub fn encode(response: &DiscoveryResponse) -> Vec<u8> {
     let length = response.encoded_len();
     let mut message = Vec::with_capacity(PREFIX_BYTES + length);
+    // The message is not compressed.
     message.push(0);
     message.extend((length as u32).to_be_bytes());
     response.encode(&mut message).expect("a vector has room");

@@ -63,6 +63,7 @@ pub async fn serve(catalog: Catalog, listener: Listener, acceptor: Acceptor) {
 }
 
 impl Server {
+    /// Starts the task of a stream, and returns the response whose body that task fills.
     fn call(self: Arc<Self>, request: Request<Incoming>, account: Account) -> Response<Body> {
         if request.uri().path() != METHOD {
             let text = "only StreamAggregatedResources is served, use ADS with api_type GRPC";
@@ -94,7 +95,7 @@ impl Server {
         response
     }
 
-    /// Runs until the client ends its requests.
+    /// Sends responses for the requests of a stream, and for changes of the views, until the client ends its requests.
     async fn exchange(
         &self,
         mut requests: Requests,
@@ -105,7 +106,8 @@ impl Server {
         let mut views: Vec<_> =
             self.catalog.namespaces().iter().map(|namespace| namespace.view.subscribe()).collect();
         let mut subscriptions = Subscriptions::new(self.catalog.clone());
-        let mut names = account.charge(0);
+        let mut names_charge = account.charge(0);
+        // From its first request on, the stream is an open call, so its connection is never idle.
         let mut call = None;
 
         loop {
@@ -115,7 +117,7 @@ impl Server {
                     let Ok(room) = room else { return Ok(()) };
                     if let Some(response) = self.respond(&mut subscriptions, account).await {
                         room.send(Frame::data(response));
-                        names.set(subscriptions.memory_bytes());
+                        names_charge.set(subscriptions.memory_bytes());
                     }
                 }
                 request = requests.next() => {
@@ -123,7 +125,7 @@ impl Server {
                     call.get_or_insert_with(|| account.call());
                     check_names(&request.resource_names)?;
                     subscriptions.on_request(request);
-                    names.set(subscriptions.memory_bytes());
+                    names_charge.set(subscriptions.memory_bytes());
                     // A client that sends many requests at once must not delay the others.
                     tokio::task::yield_now().await;
                 }
@@ -132,6 +134,7 @@ impl Server {
         }
     }
 
+    /// Returns the next encoded response; `None` if none is due. A stream with many names first waits for a turn.
     async fn respond(&self, subscriptions: &mut Subscriptions, account: &Account) -> Option<Bytes> {
         let _turn = if subscriptions.is_large() {
             let turn = self.turns.take(&account.owner(), &account.number.to_string()).await;
@@ -147,6 +150,7 @@ impl Server {
     }
 }
 
+/// Fails if a request has too many names, or too many that differ only in case.
 fn check_names(names: &[String]) -> Result<(), Status> {
     // Each spelling of a service gets its own copy of the endpoints.
     let distinct = || names.iter().map(|name| name.to_ascii_lowercase()).collect::<HashSet<_>>().len();

@@ -36,6 +36,7 @@ pub fn is_grpc(service: &Service) -> bool {
         .any(|entry| entry.instance.attrs.get("protocol").is_some_and(|name| name == "grpc"))
 }
 
+/// Returns a cluster whose endpoints come over the same stream. With `is_grpc`, Envoy uses HTTP/2 for them.
 pub fn cluster(name: &str, is_grpc: bool) -> Any {
     let http2 = is_grpc.then(|| MapEntry {
         key: PROTOCOL_OPTIONS.into(),
@@ -134,6 +135,7 @@ fn localities(service: &Service) -> Vec<LocalityLbEndpoints> {
         });
     }
 
+    // A locality without a healthy endpoint still needs a weight of at least 1.
     for locality in localities.values_mut().filter(|locality| locality.load_balancing_weight.value == 0) {
         locality.load_balancing_weight.value = 1;
     }

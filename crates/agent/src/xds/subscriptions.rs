@@ -113,6 +113,8 @@ impl Subscriptions {
         Self { catalog, by_type: Default::default() }
     }
 
+    /// Records the names that a request subscribes to. If it has the newest nonce, its type may get the next response.
+    /// Unknown types are ignored.
     pub fn on_request(&mut self, request: DiscoveryRequest) {
         let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.type_url() == request.type_url) else {
             return;
@@ -141,6 +143,7 @@ impl Subscriptions {
         subscription.is_wildcard = is_wildcard;
     }
 
+    /// Records that a view has changed, so that all types are compared again.
     pub fn on_change(&mut self) {
         for subscription in &mut self.by_type {
             subscription.may_differ = true;
@@ -152,6 +155,7 @@ impl Subscriptions {
         self.by_type.iter().any(|subscription| subscription.is_waiting && subscription.may_differ)
     }
 
+    /// Returns whether the stream has a wildcard or many names, so that a comparison needs a turn.
     pub fn is_large(&self) -> bool {
         self.by_type
             .iter()
@@ -167,10 +171,12 @@ impl Subscriptions {
         names.map(|name| STRING_BYTES + name.len()).sum()
     }
 
+    /// Returns the response of the first type that is due; `None` if the client is up to date or has not acknowledged.
     pub fn next_response(&mut self) -> Option<DiscoveryResponse> {
         Kind::ALL.into_iter().find_map(|kind| self.respond(kind))
     }
 
+    /// Returns the response for one type, if the client waits for one and its resources have changed.
     fn respond(&mut self, kind: Kind) -> Option<DiscoveryResponse> {
         let subscription = &mut self.by_type[kind as usize];
         if !subscription.is_waiting || !subscription.may_differ {
@@ -199,7 +205,8 @@ impl Subscriptions {
         })
     }
 
-    /// Envoy does not use a changed cluster before it has received the assignment again.
+    /// Marks the assignments of these clusters as not sent. Envoy does not use a changed cluster before it has received
+    /// the assignment again.
     fn resend_assignments(&mut self, clusters: &[&String]) {
         let assignments = &mut self.by_type[Kind::Assignment as usize];
         for &name in clusters {
