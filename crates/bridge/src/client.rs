@@ -82,6 +82,7 @@ impl std::fmt::Debug for ConnectOptions {
     }
 }
 
+/// Converts the options for the SDK, and rejects those that contradict each other.
 fn tls(options: TlsOptions) -> Result<sdk::Tls> {
     let TlsOptions { ca_file, ca_pem, cert_file, cert_pem, key_file, key_pem, server_name, skip_verify } =
         options;
@@ -211,6 +212,7 @@ impl Client {
         Self(Arc::new(Inner { life, prefix, client: ManuallyDrop::new(client) }))
     }
 
+    /// Returns the SDK's client. Fails with `CLOSED` after [`Self::stop`].
     pub(crate) fn sdk(&self) -> Result<&sdk::Client> {
         if self.0.life.stopped.load(Ordering::Acquire) {
             return Err(BridgeError::closed("the client"));

@@ -83,10 +83,12 @@ impl<T> OwnedByProcess<T> {
         Self { pid: std::process::id(), value: ManuallyDrop::new(value) }
     }
 
+    /// Returns whether this process is a forked child of the one that created the value.
     pub fn is_foreign(&self) -> bool {
         self.pid != std::process::id()
     }
 
+    /// Returns the value. Fails with `FORKED` in a forked child.
     pub fn get(&self) -> Result<&T> {
         if self.is_foreign() { Err(BridgeError::forked()) } else { Ok(&self.value) }
     }

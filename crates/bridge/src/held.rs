@@ -25,11 +25,11 @@ pub(crate) enum Resource {
 
 /// Evaluates the same expression for each kind of resource.
 macro_rules! each {
-    ($resource:expr, $one:ident => $body:expr) => {
+    ($resource:expr, $inner:ident => $body:expr) => {
         match $resource {
-            Resource::Lock($one) => $body,
-            Resource::Leadership($one) => $body,
-            Resource::Claim($one) => $body,
+            Resource::Lock($inner) => $body,
+            Resource::Leadership($inner) => $body,
+            Resource::Claim($inner) => $body,
         }
     };
 }
@@ -44,7 +44,7 @@ impl Resource {
     }
 
     fn check(&self) -> sdk::Result<()> {
-        each!(self, one => one.check())
+        each!(self, inner => inner.check())
     }
 
     /// Returns whether the resource was still held.
@@ -137,6 +137,8 @@ impl Holders {
         Ok(held)
     }
 
+    /// Returns whether `caller` holds this lock in a mode that would make it wait for itself. Also forgets the holders
+    /// that have released or lost their lock.
     fn would_deadlock(&self, name: &[u8], mode: sdk::LockMode, caller: i64) -> bool {
         let mut holders = self.0.lock();
         holders.retain(|holder| matches!(*holder.status.borrow(), Status::Held));
@@ -197,6 +199,7 @@ struct State {
 }
 
 impl State {
+    /// Returns the error "lock was `fact`", or its equivalent for this kind of resource.
     fn error(&self, fact: &str) -> BridgeError {
         let Self { kind, token, .. } = self;
         let noun = kind.noun();
@@ -208,7 +211,7 @@ impl State {
     fn keep(&self, resource: Resource) {
         let status = self.status.clone();
         tokio::spawn(async move {
-            let why = each!(&resource, one => one.lost().await);
+            let why = each!(&resource, inner => inner.lost().await);
             lose(&status, why);
         });
     }
@@ -216,6 +219,8 @@ impl State {
 
 impl Drop for State {
     fn drop(&mut self) {
+        // After the hand-over, the garbage collector must not end a lock under running work. In any other case,
+        // dropping the resource releases it.
         match self.resource.get_mut().take() {
             Some(resource) if *self.is_handed_over.get_mut() && resource.check().is_ok() => {
                 let fact = "garbage-collected while held, and stays held until its session ends; keep a reference \
@@ -250,7 +255,7 @@ impl Held {
         };
 
         Self(Arc::new(OwnedByProcess::new(State {
-            token: each!(&resource, one => one.token()),
+            token: each!(&resource, inner => inner.token()),
             info: claim.map(|claim| claim.info().clone()),
             working: Lock::new(claim.and_then(|claim| claim.working())),
             leader_run,
@@ -302,7 +307,7 @@ impl Held {
         let fenced = match self.0.get()?.resource.try_read().as_deref() {
             // The work of a partition that must move may still save its progress. The store decides.
             Ok(Some(Resource::Claim(claim))) => claim.txn(),
-            _ => self.with(|resource| each!(resource, one => one.txn()))?,
+            _ => self.with(|resource| each!(resource, inner => inner.txn()))?,
         };
         let txn = fenced.with(txn);
         ffi_future(async { Ok(txn.commit().await?) }).await
@@ -330,7 +335,7 @@ impl Held {
     /// The future may be dropped and the method called again; nothing is lost.
     pub fn lost(&self) -> impl Future<Output = Result<Option<BridgeError>, BridgeError>> + Send + use<> {
         let status = self.0.get().map(|state| state.status.clone());
-        let lost = self.with(|resource| each!(resource, one => one.watch_lost().boxed())).ok();
+        let lost = self.with(|resource| each!(resource, inner => inner.watch_lost().boxed())).ok();
         ffi_future(async move { Ok(until_lost(&status?, lost).await) })
     }
 
@@ -402,18 +407,20 @@ impl Held {
         })
     }
 
+    /// Starts the release in a task of its own. The future returns the state in which the release found the resource.
     fn start_release(&self) -> impl Future<Output = Result<Found>> + Send + use<> {
         // The status changes at once, so that the caller's next `lock` does not find itself as the holder.
-        let before = self.0.get().map(|state| {
-            let before = state.status.send_replace(Status::Released);
-            let is_lost = matches!(&before, Status::Lost(why) if why.code != ErrorKind::Closed.code());
+        let previous_status = self.0.get().map(|state| {
+            let previous_status = state.status.send_replace(Status::Released);
+            let is_lost =
+                matches!(&previous_status, Status::Lost(why) if why.code != ErrorKind::Closed.code());
             state.was_lost.fetch_or(is_lost, Ordering::Relaxed);
-            before
+            previous_status
         });
 
         let state = self.0.clone();
         detached(async move {
-            if matches!(before?, Status::Released) {
+            if matches!(previous_status?, Status::Released) {
                 return Ok(Found::AlreadyReleased);
             }
             let resource = state.get()?.resource.write().await.take();
@@ -444,6 +451,7 @@ impl Held {
         }
 
         let state = self.0.clone();
+        // The task goes on without its future.
         drop(detached(async move {
             let state = state.get()?;
             if let Some(resource) = state.resource.write().await.take() {

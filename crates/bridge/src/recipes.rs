@@ -235,6 +235,7 @@ impl View {
 pub struct Stm(Arc<OwnedByProcess<parking_lot::Mutex<Option<sdk::Stm>>>>);
 
 impl Stm {
+    /// Returns the current attempt of the transaction. Fails with `CLOSED` during and after the commit.
     fn run(&self) -> Result<sdk::Stm> {
         self.0.get()?.lock().clone().ok_or_else(|| BridgeError::closed("the transaction"))
     }

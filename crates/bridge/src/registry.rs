@@ -236,6 +236,7 @@ impl Drop for Entry {
                 id = self.id,
                 "registration was garbage-collected, and stays until its client closes"
             );
+            // The task keeps the registration, which would be deregistered if it were dropped.
             tokio::spawn(async move { registration.ended().await });
         }
     }

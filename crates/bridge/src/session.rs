@@ -47,6 +47,7 @@ impl Drop for State {
                 lease,
                 "session was garbage-collected while open, and stays open until its client closes"
             );
+            // The task keeps a clone, because dropping the last one would revoke the lease.
             tokio::spawn(async move { session.lost().await });
         }
     }

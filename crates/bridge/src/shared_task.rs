@@ -40,28 +40,30 @@ fn current() -> Result<&'static PerProcess> {
 
     let runtime = runtime()?;
     let (arrivals, arriving) = unbounded_channel();
-    let made = Box::into_raw(Box::new(PerProcess { pid, arrivals }));
-    match CURRENT.compare_exchange(seen, made, Ordering::AcqRel, Ordering::Acquire) {
+    let created = Box::into_raw(Box::new(PerProcess { pid, arrivals }));
+    match CURRENT.compare_exchange(seen, created, Ordering::AcqRel, Ordering::Acquire) {
         Ok(_) => {
             runtime.spawn(run(arriving));
             // SAFETY: the value was just created and is never freed.
-            Ok(unsafe { &*made })
+            Ok(unsafe { &*created })
         }
+        // Another thread has stored its task first.
         Err(_) => {
             // SAFETY: the pointer was not stored, so no other thread has it.
-            drop(unsafe { Box::from_raw(made) });
+            drop(unsafe { Box::from_raw(created) });
             current()
         }
     }
 }
 
+/// Polls all calls that arrive, each until it ends. Never returns.
 async fn run(mut arriving: UnboundedReceiver<ShortCall>) {
-    let mut open = FuturesUnordered::new();
+    let mut running = FuturesUnordered::new();
     std::future::poll_fn(|cx| {
         while let Poll::Ready(Some(call)) = arriving.poll_recv(cx) {
-            open.push(call);
+            running.push(call);
         }
-        while let Poll::Ready(Some(_)) = open.poll_next_unpin(cx) {}
+        while let Poll::Ready(Some(_)) = running.poll_next_unpin(cx) {}
         Poll::<()>::Pending
     })
     .await;

@@ -52,6 +52,7 @@ impl<S: Source> Clone for Cell<S> {
 }
 
 impl<S: Source> State<S> {
+    /// Stores the result of [`Source::pull`], and drops the source if that was the end or an error.
     fn put(&mut self, item: Option<Result<S::Item>>) {
         let ends_stream = matches!(item, None | Some(Err(_)));
         if ends_stream {
@@ -81,6 +82,7 @@ impl<S: Source> Cell<S> {
         })))
     }
 
+    /// Waits until there is an item, or the stream has ended or is stopped. The item stays for [`Self::take`].
     pub async fn ready(&self) -> Result<()> {
         let shared = self.0.get()?;
         ffi_future(async {
@@ -111,6 +113,7 @@ impl<S: Source> Cell<S> {
         .await
     }
 
+    /// Returns the next item without waiting; `None` if there is none yet, or after the end.
     pub fn take(&self) -> Result<Option<S::Item>> {
         let shared = self.0.get()?;
         ffi_call(|| {
@@ -131,6 +134,7 @@ impl<S: Source> Cell<S> {
         })
     }
 
+    /// Returns whether the stream was stopped, or has ended and its last item was taken.
     pub fn done(&self) -> Result<bool> {
         let shared = self.0.get()?;
         if shared.stopped.load(Ordering::Acquire) {
@@ -139,6 +143,7 @@ impl<S: Source> Cell<S> {
         Ok(shared.state.try_lock().is_ok_and(|state| state.slot.is_none() && state.source.is_none()))
     }
 
+    /// Ends the stream, and wakes the callers of [`Self::ready`]. Does nothing in a forked child.
     pub fn stop(&self) {
         let Ok(shared) = self.0.get() else { return };
         shared.stopped.store(true, Ordering::Release);

@@ -46,6 +46,7 @@ impl Applier {
         self.last_call.store(Some(Arc::new(Call { document, has_succeeded })));
     }
 
+    /// Calls the callback for a change, and confirms the change with the outcome.
     async fn apply(
         &self,
         watch: &ConfigWatch<Document>,
@@ -60,6 +61,8 @@ impl Applier {
         outcome.map_err(|reason| Failure { reason, has_replacement })
     }
 
+    /// Runs the callback on a blocking thread, unless its last call has succeeded with the same values. Returns the
+    /// reason of a failure.
     async fn call(&self, new: Arc<Document>) -> Result<(), String> {
         let last_call = self.last_call.load_full();
         // The same values arrive again after a fork, and when the store takes over from the cache.
@@ -81,6 +84,7 @@ impl Applier {
         outcome.map_err(|reason| format!("configuration could not be applied: {reason}"))
     }
 
+    /// Applies each change until the watch fails or ends.
     async fn follow(self: Arc<Self>, mut watch: ConfigWatch<Document>) {
         while let Ok(change) = next_change(&mut watch).await {
             // A failure is logged and reported, and the next release may mend it.
@@ -116,6 +120,7 @@ fn run(callback: &dyn ConfigCheck, old: Option<&Document>, new: &Document) -> Re
     }
 }
 
+/// Waits for `call`, and logs a warning every [`WARNING_INTERVAL`] until it ends.
 async fn warn_while_pending<F: Future + Unpin>(mut call: F) -> F::Output {
     let start = Instant::now();
     loop {
@@ -180,6 +185,7 @@ impl Listener {
         // A child repeats a call that the fork has interrupted. If that call has forked, it would do so without end.
         let current = watch.current();
         if APPLYING.get() == Some(current.id) {
+            // Recorded as a success, the call is not repeated.
             self.applier.record(current, true);
         }
         own_task.get()?.lock().spawn_on(self.applier.clone().follow(watch.clone()), &runtime);

@@ -419,6 +419,8 @@ impl Config {
 pub struct ConfigReader(Arc<ArcSwapOption<Configs>>);
 
 impl ConfigReader {
+    /// Returns a new handle of the watch, whose first event is the current configuration. In a forked child, also
+    /// starts the listener again. Fails after [`Self::stop`].
     fn copy(&self) -> Result<Configs> {
         let copy = self.0.load().as_deref().cloned();
         let Some(copy) = copy else { return Err(BridgeError::closed("the configuration")) };
