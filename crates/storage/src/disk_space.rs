@@ -78,6 +78,7 @@ impl DiskSpace {
     /// Returns how many bytes must remain free after writing a copy of the store, so that the copy alone never triggers
     /// the `NOSPACE` alarm.
     pub fn left_by_copies_bytes(self) -> u64 {
+        // The reserve, and a quarter of it as a margin.
         self.reserved_bytes() / 4 * 5
     }
 }
@@ -144,6 +145,7 @@ impl BallastFile {
         Ok(false)
     }
 
+    /// Creates the file, and allocates `bytes` for it. Removes it again if that fails.
     fn create(&mut self, bytes: u64) -> io::Result<()> {
         let file = File::create(&self.path)?;
         match crate::os::allocate(&file, bytes) {

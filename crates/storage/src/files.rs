@@ -79,11 +79,11 @@ pub(crate) fn remove(path: &Path) -> Result<(), StorageError> {
 /// If this process runs as root, gives root's entries in the tree `path` to the owner of `dir`. Does not follow links.
 pub(crate) fn give_to_owner_of(dir: &Path, path: &Path) -> Result<(), StorageError> {
     fn give(path: &Path, owner: &fs::Metadata) -> std::io::Result<()> {
-        let found = fs::symlink_metadata(path)?;
-        if found.is_dir() {
+        let entry_metadata = fs::symlink_metadata(path)?;
+        if entry_metadata.is_dir() {
             fs::read_dir(path)?.try_for_each(|entry| give(&entry?.path(), owner))?;
         }
-        if found.uid() == 0 { lchown(path, Some(owner.uid()), Some(owner.gid())) } else { Ok(()) }
+        if entry_metadata.uid() == 0 { lchown(path, Some(owner.uid()), Some(owner.gid())) } else { Ok(()) }
     }
 
     let owner = fs::metadata(dir).context("look at a file", dir)?;

@@ -183,6 +183,7 @@ impl CheckedStore {
 pub fn salvage(dir: &DataDir) -> Result<(Arc<dyn Database>, Replayed), StorageError> {
     let (engine, applied) = read_database(dir, StoreOptions::default())?;
     let options = WalOptions { discard_through: applied.index, ..WalOptions::default() };
+    // An unusable log is replaced by an empty one that starts at the database's position.
     let log = match ReadLog::in_dir(&dir.wal_dir(), dir.identity().into(), options) {
         Ok(log) if check_log(&*engine, &applied, &log.recovered).is_ok() => log.recovered,
         _ => {
@@ -194,6 +195,8 @@ pub fn salvage(dir: &DataDir) -> Result<(Arc<dyn Database>, Replayed), StorageEr
     Ok((engine, state))
 }
 
+/// Opens the database read-only, and returns it with its applied position. Fails if it belongs to another directory, or
+/// has a format that this version does not read.
 fn read_database(dir: &DataDir, options: StoreOptions) -> Result<(Arc<dyn Database>, Applied), StorageError> {
     let path = dir.db_dir();
     let invalid = |source| inconsistent(dir, source);

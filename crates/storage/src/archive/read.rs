@@ -84,6 +84,7 @@ impl Block {
     }
 }
 
+/// Returns the key and the value of the first row, and the bytes after it; `None` if the row is incomplete.
 fn split_row(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     let (key_bytes, rest) = bytes.split_first_chunk::<4>()?;
     let (value_bytes, rest) = rest.split_first_chunk::<4>()?;
@@ -161,6 +162,7 @@ impl<R: Read> ArchiveReader<R> {
         self.read_exact(&mut header[MAGIC_BYTES..])?;
         let (checked, crc) = split_crc(&header);
         let mut fields = &checked[MAGIC_BYTES..];
+        // The family is one byte, followed by three zeros.
         let [family, ..] = fields.get_u32_le().to_le_bytes();
         let number = fields.get_u64_le();
         let rows = fields.get_u32_le();
@@ -239,6 +241,7 @@ impl<R: Read> ArchiveReader<R> {
 
         let bytes = self.offset;
         let sha256: [u8; DIGEST_BYTES] = self.digest.clone().finalize().into();
+        // One byte more than a digest is read, so that trailing data is detected.
         let mut rest = Vec::new();
         (&mut self.reader)
             .take(DIGEST_BYTES as u64 + 1)
@@ -253,6 +256,7 @@ impl<R: Read> ArchiveReader<R> {
         Ok(ArchiveSummary { header: self.header, bytes, family_rows: self.family_rows, sha256, has_digest })
     }
 
+    /// Fills `bytes`, and adds them to the digest and the offset.
     fn read_exact(&mut self, bytes: &mut [u8]) -> Result<(), StorageError> {
         self.reader.read_exact(bytes).map_err(|error| self.read_error(error))?;
         self.digest.update(&*bytes);
@@ -274,6 +278,7 @@ impl<R: Read> ArchiveReader<R> {
         Ok(payload)
     }
 
+    /// Converts an error of the reader: to damage of the archive if the data is short or invalid.
     fn read_error(&self, error: io::Error) -> StorageError {
         match error.kind() {
             io::ErrorKind::UnexpectedEof => damaged("file ends early", self.offset),

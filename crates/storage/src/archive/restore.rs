@@ -91,6 +91,7 @@ pub(crate) fn load_file(path: &Path, engine: &dyn Database) -> Result<(), Storag
     load(file, engine, keep).map(drop)
 }
 
+/// Checks an archive and writes its rows to `engine` in batches, without a flush.
 fn load(
     archive: BufReader<File>,
     engine: &dyn Database,
@@ -120,6 +121,7 @@ fn load(
     Ok(summary)
 }
 
+/// Adds the rows of a checked block to `batch`. Those of `Sys` and `Meta` go through `rewrite`.
 fn take_rows(block: &Block, batch: &mut WriteBatch, rewrite: &mut Rewrite<'_>) -> Result<(), StorageError> {
     let family = block.family;
     for (key, value) in block.rows().flatten() {

@@ -116,6 +116,7 @@ impl<W: Write> Writer<'_, W> {
         Ok(count)
     }
 
+    /// Adds a row to the current block, and writes the block once it is full.
     fn push(&mut self, family: Family, key: &[u8], value: &[u8]) -> io::Result<()> {
         let length = |bytes: &[u8]| match u32::try_from(bytes.len()) {
             Ok(length) if length < ROW_PART_BYTES_LIMIT => Ok(length),
@@ -133,6 +134,7 @@ impl<W: Write> Writer<'_, W> {
         if self.block.len() >= BLOCK_BYTES_TARGET { self.close_block(family) } else { Ok(()) }
     }
 
+    /// Writes the current block with its header, unless it is empty.
     fn close_block(&mut self, family: Family) -> io::Result<()> {
         if self.block.is_empty() {
             return Ok(());
@@ -152,6 +154,7 @@ impl<W: Write> Writer<'_, W> {
         self.write(&header)?;
         self.write(&payload)?;
 
+        // The next block reuses the allocation.
         self.block = payload;
         self.block.clear();
         self.block_rows = 0;
@@ -159,6 +162,7 @@ impl<W: Write> Writer<'_, W> {
         Ok(())
     }
 
+    /// Writes the trailer and the padding, and flushes.
     fn finish(&mut self, family_rows: &[u64]) -> io::Result<()> {
         let mut trailer = TRAILER_MAGIC.to_vec();
         trailer.put_bytes(0, RESERVED_BYTES);

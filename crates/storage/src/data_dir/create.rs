@@ -82,6 +82,7 @@ impl DataDir {
         }
     }
 
+    /// Does the work of [`Self::create`] in an existing `root`: locks it, builds the member, and completes `meta` last.
     fn create_in(
         root: &Path,
         options: CreateOptions,
@@ -124,6 +125,8 @@ impl DataDir {
         Ok(dir)
     }
 
+    /// Discards an earlier attempt, marks the member as incomplete, and creates its folders for `fill`. `log` is the
+    /// folder of a log on another volume.
     fn build(
         &mut self,
         log: Option<&Path>,

@@ -33,6 +33,7 @@ pub(super) fn find(root: &Path) -> Result<Option<(PathBuf, Meta)>, StorageError>
             return Ok(Some((folder, meta::decode(&path, &bytes)?)));
         }
     } else if has(&folder, LOG_MARK)? || !(has_etcd_files || is_unused(&folder)?) {
+        // The folder has a member's data, but no `meta`.
         return Err(lost(&folder));
     }
 
@@ -51,10 +52,12 @@ fn has(dir: &Path, wanted: &str) -> Result<bool, StorageError> {
     Ok(list(dir)?.iter().any(|name| name == wanted))
 }
 
+/// Returns whether `dir` has a log segment. A directory that cannot be listed has none.
 fn has_log(dir: &Path) -> bool {
     list(dir).is_ok_and(|names| names.iter().any(|name| name.ends_with(".wal")))
 }
 
+/// Returns whether `dir` has an engine's directory with a database in it.
 fn has_database(dir: &Path) -> Result<bool, StorageError> {
     let is_database = |name: &String| {
         EngineNumber::from_name(name).is_some() && EngineKind::of_dir(&dir.join(name)).is_some()

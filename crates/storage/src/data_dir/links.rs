@@ -26,7 +26,7 @@ pub(super) fn claim(link: &Path) -> Result<(), StorageError> {
         return Ok(());
     }
 
-    let inode = |path: &Path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
+    let inode = |path: &Path| fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
     // Two mounts can show the same directory under different paths.
     if inode(recorded) == inode(link) && inode(files::parent(recorded)) != inode(&dir) {
         return Err(StorageError::SharedFolder { link: own_link, other: recorded.to_owned() });

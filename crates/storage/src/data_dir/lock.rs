@@ -102,6 +102,7 @@ impl Drop for Lock {
     }
 }
 
+/// Opens or creates the lock file, and keeps its content.
 fn open(path: &Path) -> std::io::Result<File> {
     let mut options = File::options();
     options.read(true).write(true).create(true).truncate(false).mode(files::FILE_MODE);
@@ -112,11 +113,13 @@ fn open(path: &Path) -> std::io::Result<File> {
     })
 }
 
+/// Returns the start of the lock file's text; empty if it cannot be read.
 fn owner(path: &Path) -> String {
     let bytes = text::read(path).unwrap_or_default();
     String::from_utf8_lossy(&bytes).trim().chars().take(OWNER_CHARS_MAX).collect()
 }
 
+/// Takes an exclusive lock. Fails with `WOULDBLOCK` if it is still held after [`TIMEOUT`].
 fn flock(file: &File) -> Result<(), Errno> {
     let deadline = Instant::now() + TIMEOUT;
     loop {

@@ -173,6 +173,7 @@ impl DataDir {
         }
     }
 
+    /// Removes the member's own entries of `tmp`, and warns about all others, which may be an operator's.
     fn remove_scratch(&self) -> Result<(), StorageError> {
         let tmp = self.path.join(TMP);
         for name in layout::list(&tmp)? {

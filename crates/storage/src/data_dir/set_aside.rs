@@ -27,6 +27,7 @@ impl DataDir {
         rows: &dyn RowSource,
         wrap: impl FnOnce(File) -> io::Result<W>,
     ) -> Result<PathBuf, StorageError> {
+        // Once all files exist, the last one is overwritten, so that the oldest states stay.
         let free = (1..FILES_MAX).find(|number| !self.set_aside_path(*number).exists());
         let path = self.set_aside_path(free.unwrap_or(FILES_MAX));
         let temp = self.temp_path("set-aside");
@@ -52,6 +53,7 @@ impl DataDir {
         self.path.join(format!("set-aside-{number}.db"))
     }
 
+    /// Writes an archive of `rows`, followed by its digest, to the new file `path`, and syncs it.
     fn save_rows<W: Write>(
         &self,
         rows: &dyn RowSource,

@@ -134,6 +134,7 @@ fn commit(
         }
     }
 
+    // The tables borrow the transaction, which the commit consumes.
     drop(tables);
     txn.commit().map_err(failed)?;
     Ok(growth)
@@ -154,18 +155,20 @@ fn create(
 }
 
 impl Commit {
+    /// Opens all tables as of the newest commit.
     fn last(db: Arc<redb::Database>) -> Result<Arc<Self>, EngineError> {
         let txn = db.begin_read().map_err(failed)?;
         let tables = Family::ALL.into_iter().map(|family| txn.open_table(table(family)));
         Ok(Arc::new(Self { tables: tables.collect::<Result<_, _>>().map_err(failed)?, db }))
     }
 
+    /// Returns the size of the keys and values of each family.
     fn live_bytes(&self) -> Result<PerFamily<AtomicU64>, EngineError> {
-        let mut all = PerFamily::<AtomicU64>::default();
-        for (bytes, table) in all.iter_mut().zip(&self.tables) {
+        let mut family_bytes = PerFamily::<AtomicU64>::default();
+        for (bytes, table) in family_bytes.iter_mut().zip(&self.tables) {
             *bytes = table.stats().map_err(failed)?.stored_bytes().into();
         }
-        Ok(all)
+        Ok(family_bytes)
     }
 
     fn scan(
@@ -221,6 +224,7 @@ impl BtreeEngine {
         Self::open_with(path, options.block_cache_bytes, |builder| builder.create_with_backend(overlay))
     }
 
+    /// Opens the file through `open`, with a check of its integrity.
     fn open_with(
         path: &Path,
         cache_bytes: usize,
@@ -255,8 +259,10 @@ impl BtreeEngine {
         DiskSpace::of(&self.path).map_err(|error| EngineError(error.to_string()))
     }
 
+    /// Commits a batch, updates the sizes, and makes the commit visible to readers.
     fn commit(&self, batch: &WriteBatch, durability: Durability) -> Result<(), EngineError> {
         let writing = self.writing.lock();
+        // The lock holds the error of an earlier failure that has made further writes unsafe.
         writing.clone()?;
         let db = Arc::clone(&self.current.load_full().ok_or_else(closed)?.db);
 
@@ -342,6 +348,7 @@ impl BtreeEngine {
     }
 }
 
+/// Returns the error for a database that a failed defragmentation in place has left unreadable.
 fn closed() -> EngineError {
     EngineError("defragmentation failed: free some space, then start the member again".into())
 }
@@ -355,6 +362,7 @@ impl Engine for BtreeEngine {
             let value = verified(key, stored.value())?;
             Ok(Some(Bytes::copy_from_slice(value)))
         };
+        // There is no current commit during a defragmentation in place. `last_commit` waits for its end.
         match &*self.current.load() {
             Some(commit) => get(commit),
             None => get(&*self.last_commit()?),
@@ -379,6 +387,7 @@ impl Engine for BtreeEngine {
             space = self.disk_space()?;
         }
 
+        // The write is refused in advance, because redb must be reopened after it has run out of space.
         if space.free_bytes < self.flush_bytes() + bytes {
             return Err(no_space());
         }

@@ -61,6 +61,7 @@ impl MapEngine {
         }
     }
 
+    /// Replaces the archive atomically and durably with the current rows.
     fn save(&self) -> Result<(), StorageError> {
         let _saving = self.saving.lock();
         let path = self.path.join(EngineKind::Memory.file_name());

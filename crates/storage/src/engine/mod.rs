@@ -155,10 +155,12 @@ pub(crate) fn make_writable(
         return Ok(engine);
     }
 
+    // The read-only instance is closed before the same files are opened for writing.
     drop(engine);
     open(&path, Some(kind), options)
 }
 
+/// Fails if this build lacks the engine `found`, or if another one is expected.
 fn check_kind(path: &Path, found: EngineKind, expected: Option<EngineKind>) -> Result<(), StorageError> {
     found.check_built()?;
     match expected.filter(|kind| *kind != found) {
@@ -218,6 +220,7 @@ struct ViewCount(Arc<()>);
 
 impl ViewCount {
     fn get(&self) -> u64 {
+        // One reference is the engine's own.
         Arc::strong_count(&self.0) as u64 - 1
     }
 }

@@ -52,6 +52,7 @@ impl StorageBackend for Overlay {
         self.file.read_exact_at(stored, offset)?;
         zeros.fill(0);
 
+        // Each write replaces the part of `out` that it overlaps, the oldest first.
         for (at, bytes) in &changes.writes {
             let from = bytes.get(distance(*at, offset)..).unwrap_or_default();
             let to = out.get_mut(distance(offset, *at)..).unwrap_or_default();

@@ -92,7 +92,8 @@ fn read_at(file: &mut (impl Read + Seek), offset: u64, buffer: &mut [u8]) -> io:
     file.read_exact(buffer)
 }
 
-/// The page size is that of the writing system, and the first meta page may be damaged. So this tries all sizes.
+/// Returns the offset and the fields of each page that may be a meta page. The page size is that of the writing system,
+/// and the first meta page may be damaged. So this tries all sizes.
 fn meta_candidates(file: &mut (impl Read + Seek)) -> impl Iterator<Item = (u64, [u8; META_BYTES])> {
     let page_sizes = (PAGE_BYTES_MIN.ilog2()..=PAGE_BYTES_MAX.ilog2()).map(|power| 1 << power);
     let offsets = std::iter::once(0).chain(page_sizes);
@@ -108,6 +109,7 @@ pub fn is_database(mut file: impl Read + Seek) -> bool {
     meta_candidates(&mut file).next().is_some()
 }
 
+/// Decodes a candidate; `None` if its version, its checksum, or its offset for its page size is wrong.
 fn decode_meta((offset, bytes): (u64, [u8; META_BYTES])) -> Option<Meta> {
     let (checked, mut checksum) = bytes.split_at(META_BYTES - size_of::<u64>());
     let mut fields = checked;
@@ -139,6 +141,7 @@ pub struct Reader<R> {
 }
 
 impl<R: Read + Seek> Reader<R> {
+    /// Selects the valid meta page with the newest transaction, and checks that the file has all of its pages.
     pub fn open(mut file: R) -> Result<Self, StorageError> {
         let mut metas = Vec::from_iter(meta_candidates(&mut file).filter_map(decode_meta));
         // A value can look like the meta page of a larger page size.
@@ -149,9 +152,9 @@ impl<R: Read + Seek> Reader<R> {
         let meta = metas.into_iter().rev().max_by_key(|meta| meta.transaction);
         let meta = meta.ok_or_else(|| damaged("both meta pages are damaged", 0))?;
 
-        let present = file.seek(SeekFrom::End(0)).map_err(refused)? / meta.page_bytes;
-        if meta.page_count > present {
-            return Err(damaged("file is cut short", present));
+        let pages_in_file = file.seek(SeekFrom::End(0)).map_err(refused)? / meta.page_bytes;
+        if meta.page_count > pages_in_file {
+            return Err(damaged("file is cut short", pages_in_file));
         }
         Ok(Self { file, is_visited: vec![false; meta.page_count as usize], meta, has_one_meta })
     }
@@ -166,6 +169,7 @@ impl<R: Read + Seek> Reader<R> {
         let (mut header, inline) =
             bucket.split_at_checked(UNIT).ok_or_else(|| damaged("bucket is invalid", self.meta.root))?;
         let root = header.get_u64_le();
+        // A small bucket has its only leaf inside its value.
         if root == 0 {
             return self.walk(self.meta.root, inline, 0, &mut Vec::new(), visit);
         }
@@ -292,6 +296,7 @@ impl<W: Write> Writer<W> {
         self.push(0, key, value)
     }
 
+    /// Adds an entry to the level at `height`, where 0 is the leaves. Writes a node of that level once it is full.
     fn push(&mut self, height: usize, key: &[u8], value: &[u8]) -> io::Result<()> {
         if self.levels.len() <= height {
             self.levels.resize_with(height + 1, Level::default);

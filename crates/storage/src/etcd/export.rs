@@ -30,7 +30,7 @@ pub fn export(rows: &dyn RowSource, out: impl Write) -> io::Result<Vec<u8>> {
     writer.finish()
 }
 
-/// Returns the revision of the last row.
+/// Writes the bucket `key`, and returns the revision of its last row.
 fn write_keys(writer: &mut Writer<impl Write>, rows: &dyn RowSource, applied: &Applied) -> io::Result<i64> {
     let mut buffer = Vec::new();
     let mut last_revision = 0;
@@ -56,6 +56,7 @@ fn write_leases(writer: &mut Writer<impl Write>, rows: &dyn RowSource) -> io::Re
     writer.end_bucket("lease")
 }
 
+/// Writes the bucket `meta`, with the compacted revision. `last_revision` is that of the last row of `key`.
 fn write_meta(writer: &mut Writer<impl Write>, applied: &Applied, last_revision: i64) -> io::Result<()> {
     writer.put(b"consistent_index", &1_u64.to_be_bytes())?;
     if applied.compact_revision > 0 {
@@ -86,6 +87,7 @@ fn write_auth(writer: &mut Writer<impl Write>, auth: &EtcdAuth) -> io::Result<()
     writer.end_bucket("authRoles")
 }
 
+/// Returns the users and roles, through a copy of the family `sys` in memory.
 fn read_auth(rows: &dyn RowSource) -> io::Result<EtcdAuth> {
     let engine = MemoryEngine::new();
     let mut batch = WriteBatch::new();
@@ -99,6 +101,7 @@ fn read_auth(rows: &dyn RowSource) -> io::Result<EtcdAuth> {
     Ok(EtcdAuth::from(&auth))
 }
 
+/// Visits all rows of a family, and stops at the first error.
 fn for_each(
     rows: &dyn RowSource,
     family: Family,

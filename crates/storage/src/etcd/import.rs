@@ -99,6 +99,7 @@ impl<'a> Import<'a> {
         Ok(import)
     }
 
+    /// Adds a row of any bucket to the import, and to the hash of the file.
     fn read_row(&mut self, bucket: &str, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
         self.file_hash = crc32c::crc32c_append(self.file_hash, key);
         self.file_hash = crc32c::crc32c_append(self.file_hash, value);
@@ -166,6 +167,7 @@ impl<'a> Import<'a> {
         if self.batch.size_bytes() >= BATCH_BYTES { self.write() } else { Ok(()) }
     }
 
+    /// Writes the batch to the engine, if there is one, and empties it.
     fn write(&mut self) -> Result<(), StorageError> {
         let written = self.engine.map_or(Ok(()), |engine| engine.write(&self.batch));
         self.batch.clear();
@@ -247,6 +249,7 @@ impl<'a> Import<'a> {
         leases
     }
 
+    /// Returns the applied position of the imported store: its revisions, before any log entry.
     fn applied(&self, leases_and_users: &WriteBatch) -> Applied {
         let revision = self.revision();
         let compact_revision = self.compact_revision;
@@ -298,6 +301,7 @@ fn is_too_new(version: &str) -> bool {
     major_and_minor.map(|number| number.parse().unwrap_or(u32::MAX)).gt(NEWEST_VERSION)
 }
 
+/// Returns the start of some bytes as escaped text, for a message.
 fn shown(bytes: &[u8]) -> String {
     bytes[..bytes.len().min(SHOWN_BYTES_MAX)].escape_ascii().to_string()
 }

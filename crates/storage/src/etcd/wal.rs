@@ -135,6 +135,8 @@ impl LogTail {
         (crc32c::crc32c_append(before, &record.data) == record.crc).then_some(())
     }
 
+    /// Records the cluster id, or the index of a snapshot or write after `applied`. Returns `None` if the record cannot
+    /// be decoded.
     fn add_record(&mut self, record: Record, applied: u64) -> Option<()> {
         match record.kind {
             METADATA => self.cluster_id = Metadata::decode(record.data).ok()?.cluster_id,
@@ -161,7 +163,8 @@ impl LogTail {
     }
 }
 
-/// Checks the field numbers of an `InternalRaftRequest`. Other entries lack its header.
+/// Returns whether an entry is an `InternalRaftRequest` that can change keys, leases or users. Only the field numbers
+/// are read; other entries lack its header.
 fn is_write(mut request: &[u8]) -> bool {
     let mut has_header = false;
     let mut has_write = false;

@@ -168,6 +168,7 @@ fn damaged(dir: &Path, reason: String) -> StorageError {
     StorageError::SnapshotDamaged { dir: dir.to_owned(), reason }
 }
 
+/// Reports an error of the engine or of the archive as a damaged snapshot. Other errors stay as they are.
 fn as_damage(dir: &Path, error: StorageError) -> StorageError {
     match error {
         StorageError::Engine { reason, .. }

@@ -193,6 +193,7 @@ impl<D: Disk> Wal<D> {
         Self::from_read(ReadLog::on(disk, identity, options)?)
     }
 
+    /// Makes a log that was read ready for appends: continues its newest segment, or creates the first one.
     fn from_read(log: ReadLog<D>) -> Result<(Self, Recovered), StorageError> {
         let ReadLog {
             recovered,
@@ -269,6 +270,7 @@ impl<D: Disk> Wal<D> {
         self.guarded(Self::advance_mark)
     }
 
+    /// Syncs the log, and writes its end to the log mark, if it keeps one.
     fn advance_mark(&mut self) -> Result<(), StorageError> {
         self.sync()?;
         let Some((file, path)) = &self.mark else { return Ok(()) };
@@ -312,6 +314,7 @@ impl<D: Disk> Wal<D> {
         step(self).inspect_err(|error| self.failed = Some(error.clone()))
     }
 
+    /// Merges the batches into frames of up to about [`FRAME_BYTES_TARGET`], writes them, and syncs if requested.
     fn append_all(
         &mut self,
         batches: &mut dyn Iterator<Item = &WalBatch>,
@@ -339,6 +342,7 @@ impl<D: Disk> Wal<D> {
         if sync { self.sync() } else { Ok(()) }
     }
 
+    /// Writes `parts` as one frame, without a sync. Starts a new segment first if the frame does not fit.
     fn write_frame(&mut self, parts: &[&[u8]], payload_bytes: usize) -> Result<(), StorageError> {
         let frame = frame_bytes(payload_bytes) as u64;
         if self.current.offset + frame > self.current.bytes {
@@ -346,6 +350,7 @@ impl<D: Disk> Wal<D> {
         }
         self.observe_records(parts)?;
 
+        // Direct I/O needs whole pages. So the write repeats the start of the last page, and is padded with zeros.
         let current = &mut self.current;
         let start = current.offset - current.partial_page.len() as u64;
         let end = current.offset + frame;
@@ -396,8 +401,10 @@ impl<D: Disk> Wal<D> {
         }
     }
 
+    /// Makes all written frames durable. Does nothing if they already are.
     fn sync(&mut self) -> Result<(), StorageError> {
-        if self.synced + 1 < self.next_frame {
+        let has_unsynced_frames = self.synced + 1 < self.next_frame;
+        if has_unsynced_frames {
             self.current.file.sync_data().context("sync the log", &self.current.path)?;
             self.synced = self.next_frame - 1;
         }

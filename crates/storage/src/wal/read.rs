@@ -37,6 +37,7 @@ impl ReadLog {
 }
 
 impl<D: Disk> ReadLog<D> {
+    /// Reads and checks all segments from the start of the log on. Keeps only the content of the newest.
     pub(super) fn on(disk: D, identity: Identity, options: WalOptions) -> Result<Self, StorageError> {
         let dir = disk.path("");
         let files = disk.list().context("list the log's directory", &dir)?;

@@ -169,6 +169,7 @@ impl<D: Disk> SparePool<D> {
         Ok(Some(Spare { name, bytes }))
     }
 
+    /// Writes `bytes` zeros, with a sync after each piece. Stops early if the log is being closed.
     fn fill(&self, file: &D::File, bytes: u64) -> std::io::Result<Fill> {
         let zeros = Pages::zeroed(FILL_BYTES_MAX.min(usize::try_from(bytes).unwrap_or(FILL_BYTES_MAX)));
         let zeros = zeros.as_slice();
@@ -202,6 +203,7 @@ impl<D: Disk> SparePool<D> {
 
         let reserved = file.reserve(bytes).and_then(|()| file.sync_data());
         if let Err(error) = reserved {
+            // The caller needs the first error, not that of the removal.
             let _ = self.disk.remove(&name);
             return Err(StorageError::io("reserve space for a log segment", &path, error));
         }
@@ -251,6 +253,7 @@ impl SpareThread {
 impl Drop for SpareThread {
     fn drop(&mut self) {
         (self.close)();
+        // Dropping the sender ends the loop of the thread.
         self.wanted = None;
         if let Some(thread) = self.thread.take() {
             // If the thread panicked, the panic has already been reported.

@@ -88,6 +88,7 @@ impl RocksEngine {
         Ok(engine)
     }
 
+    /// Prepares the options of the database and of each family, and passes them to `open`.
     fn open_with(
         path: &Path,
         options: EngineOptions,
@@ -117,6 +118,7 @@ impl RocksEngine {
         })
     }
 
+    /// Fails with `NoSpace` unless a checkpoint fits at `path`.
     fn check_space_for_checkpoint(&self, path: &Path) -> Result<(), StorageError> {
         // SST files are hard-linked, so only the write buffers and the MANIFEST need new space.
         let mut wanted = self.flush_bytes();
@@ -154,6 +156,7 @@ impl RocksEngine {
             return;
         }
 
+        // The `rev` family gets three quarters of the enlarged buffers.
         let rev_bytes = (large / 4 * 3).to_string();
         // If this fails, the next flush tries again.
         if self.db.set_options_cf(self.family(Family::Rev), &[("write_buffer_size", &rev_bytes)]).is_ok() {
@@ -207,8 +210,8 @@ fn visit_rows(
 impl Engine for RocksEngine {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let read = || {
-            let found = self.db.get_pinned_cf_opt(self.family(family), key, &self.get_options);
-            Ok(found.map_err(read_error)?.map(|value| Bytes::copy_from_slice(&value)))
+            let pinned = self.db.get_pinned_cf_opt(self.family(family), key, &self.get_options);
+            Ok(pinned.map_err(read_error)?.map(|value| Bytes::copy_from_slice(&value)))
         };
         if family == Family::Rev { self.row_cache.get_or_read(key, read) } else { read() }
     }
@@ -249,6 +252,7 @@ impl Engine for RocksEngine {
         options.disable_wal(true);
         let written = self.db.write_opt(rows, &options);
 
+        // The cache is invalidated after the write. Otherwise a concurrent lookup could add the old row again.
         for change in batch.iter() {
             if let RowChange::Put(Family::Rev, key, _) | RowChange::Delete(Family::Rev, key) = change {
                 self.row_cache.invalidate(key);

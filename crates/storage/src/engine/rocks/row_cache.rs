@@ -64,6 +64,7 @@ impl RowCache {
         }
     }
 
+    /// Returns the cached row, or else reads it and adds it. If another thread is adding it, only reads it.
     fn get_or_add<E>(
         &self,
         key: &[u8],
