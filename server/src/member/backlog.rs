@@ -16,6 +16,7 @@ pub struct Backlog {
 }
 
 impl Backlog {
+    /// Counts queued rows, and wakes [`Self::grown`] each time the total passes a multiple of [`NOTIFY_EVERY_BYTES`].
     pub(super) fn add(&self, bytes: usize) {
         let before = self.added_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         let unnotified_bytes = before % NOTIFY_EVERY_BYTES + bytes as u64;

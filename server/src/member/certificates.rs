@@ -55,7 +55,8 @@ impl Certificates {
         client.into_iter().chain(peer).collect()
     }
 
-    /// Creates the missing acceptors. If `folder` is `None`, skips those that need a self-signed certificate.
+    /// Creates the missing acceptors. Self-signed certificates are kept in `folder`; if it is `None`, skips the
+    /// acceptors that need one.
     fn add_acceptors(&mut self, settings: &Settings, folder: Option<&Path>) -> Result<(), StartError> {
         let config = &settings.config;
         let protocol = &settings.config.tls_protocol;

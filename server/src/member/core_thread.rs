@@ -85,6 +85,7 @@ impl CoreThread {
                 return;
             }
 
+            // Runs at least once, because a tick may be due without any input.
             let mut rest = inputs.drain(..).peekable();
             loop {
                 let now = clock::now();
@@ -117,6 +118,7 @@ impl CoreThread {
         }
     }
 
+    /// Executes and drains the node's outputs. `replies` is a reused buffer, with one list for each runtime.
     fn carry_out(&mut self, outputs: &mut Vec<Output>, replies: &mut [Replies]) -> Result<(), Fatal> {
         let mut compacted = None;
         let mut auth_changed = false;
@@ -185,6 +187,7 @@ impl CoreThread {
         Ok(())
     }
 
+    /// Logs the peer message that the node has dropped as invalid, at most once in [`REFUSED_LOG_PAUSE`].
     fn log_refused(&mut self) {
         let Some((from, error)) = self.node.take_refused() else { return };
         if self.refused_logged.is_none_or(|at| at.elapsed() >= REFUSED_LOG_PAUSE) {
@@ -202,6 +205,8 @@ impl CoreThread {
         self.published.set_unhealthy_reason(reason);
     }
 
+    /// Publishes a new status. Also passes changed members to the transport, and ends all watch streams if the state
+    /// has become corrupt.
     fn follow_status(&mut self, status: &Status) {
         let known = self.known_members.replace(Arc::clone(&status.members));
         let members_changed = known.is_none_or(|known| !Arc::ptr_eq(&known, &status.members));

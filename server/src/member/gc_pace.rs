@@ -40,6 +40,7 @@ impl GcPace {
     pub fn observe(&mut self, longest_sync: Option<Duration>) {
         let mut is_delayed = false;
         if let Some(sync) = longest_sync {
+            // The estimate falls to a shorter sync at once.
             let mut usual = self.usual.map_or(sync, |usual| usual.min(sync));
             // A delay that lasts at the lowest pace has another cause. At any other pace, a rising estimate would
             // accept the scan's own delays.

@@ -286,12 +286,14 @@ impl NodeHandle {
     /// The command's own error; `TooManyRequests` if too much work is pending; `Stopped`. After `Timeout` or
     /// `DeadlineExceeded` the command may still take effect.
     pub async fn propose(&self, caller: &Caller, command: Command) -> Result<Reply, CallError> {
+        // These commands have no key, so a placeholder selects their share of the write queue.
         let is_lease = matches!(command.kind, Kind::LeaseGrant | Kind::LeaseRevoke);
         let key = if is_lease { KEY_OF_LEASE_COMMANDS } else { KEY_OF_OTHER_COMMANDS };
         let is_revoke = command.kind == Kind::LeaseRevoke;
 
         let reply = self.propose_for_key(caller, key, Work::default(), command).await?;
 
+        // Return the share of `--max-leases` that a grant takes in `check_count`.
         if is_revoke {
             self.shared.budgets.leases.lock().release(&Owner::current());
         }
@@ -309,6 +311,7 @@ impl NodeHandle {
     ) -> Result<Reply, CallError> {
         let arrived = Instant::now();
         loop {
+            // A command that exceeds its allowance of work has no effect, and is proposed again with a larger one.
             let retry = work.raised().map(|work| (work, command.clone()));
             let result = self.propose_once(caller, key, work, command, arrived).await;
             match retry {
@@ -321,6 +324,7 @@ impl NodeHandle {
         }
     }
 
+    /// Makes one attempt at a command: admits it, replicates it, and audits the result unless another attempt follows.
     async fn propose_once(
         &self,
         caller: &Caller,
@@ -381,7 +385,8 @@ impl NodeHandle {
         result
     }
 
-    /// Checks a command against the limits of this member. Returns the turn to hold until it is applied.
+    /// Checks a command against the limits of this member, and waits for its turn in the write queue. Returns the turn
+    /// to hold until it is applied; `None` for the member's own commands, which no limit applies to.
     async fn admit(
         &self,
         caller: &Caller,
@@ -411,6 +416,7 @@ impl NodeHandle {
             // The space is checked last, because the writes ahead in the queue use it up.
             let mut turn = self.wait_for_turn(key, cost_bytes, latest).await?;
             if cost_bytes > SMALL_WRITE_BYTES && self.engine_is_behind() {
+                // Leave the write window to small writes while this one waits.
                 drop(turn);
                 turn = Box::pin(self.wait_for_engine(key, cost_bytes, latest)).await?;
             }
@@ -422,6 +428,7 @@ impl NodeHandle {
                 break turn;
             }
 
+            // Wait outside the write window, and then queue again.
             drop(turn);
             Box::pin(space.wait(self, delay, cost_bytes, latest)).await?;
             was_paced |= delay == Delay::Pace;
@@ -445,6 +452,7 @@ impl NodeHandle {
         }
 
         let key_bytes_max = self.limits().key_bytes();
+        // The first test saves decoding a command that is too short to hold such a key.
         if command.body.len() > key_bytes_max && puts_any(command, &|key| key.len() > key_bytes_max) {
             limited(Limit::KeyBytes);
             return Err(CallError::KeyTooLong(key_bytes_max));
@@ -466,7 +474,8 @@ impl NodeHandle {
         Ok(())
     }
 
-    /// Waits in the write queue, until `latest` at most.
+    /// Waits for a turn in the write queue, and then while the watch hub is behind. Returns `TooManyRequests` if the
+    /// owner's share of the queue is used up, or at `latest`.
     async fn wait_for_turn(&self, key: &[u8], cost_bytes: usize, latest: Instant) -> Result<Turn, Error> {
         let Some(mut turn) = self.shared.budgets.writes.enter(key, cost_bytes) else {
             limited(Limit::PendingRequests);
@@ -489,7 +498,8 @@ impl NodeHandle {
         Ok(turn)
     }
 
-    /// Returns whether the rest of the engine's backlog must be left to small writes. A full one stops all commands.
+    /// Returns whether the engine's backlog is more than half full. The rest is left to small writes, because a full
+    /// backlog stops all commands.
     fn engine_is_behind(&self) -> bool {
         self.storage().backlog().size_bytes() > self.shared.backlog_bytes_max as u64 / 2
     }
@@ -497,8 +507,9 @@ impl NodeHandle {
     /// Like [`Self::wait_for_turn`], but first waits for the engine, outside the write window.
     async fn wait_for_engine(&self, key: &[u8], cost_bytes: usize, latest: Instant) -> Result<Turn, Error> {
         let caught_up = async {
-            let mut first = self.shared.budgets.large_writes.enter(key, cost_bytes)?;
-            first.started().await;
+            // Large writes wait for the engine in a fair queue of their own.
+            let mut large_write_turn = self.shared.budgets.large_writes.enter(key, cost_bytes)?;
+            large_write_turn.started().await;
 
             loop {
                 while self.engine_is_behind() {
@@ -523,6 +534,8 @@ impl NodeHandle {
         !self.settings().config.prefix_quotas.is_empty()
     }
 
+    /// Reserves room in the prefix quotas, passes an admitted command to the core, and waits until it is applied. The
+    /// request timeout counts from `arrived`.
     async fn replicate(
         &self,
         caller: &Caller,
@@ -685,15 +698,19 @@ impl NodeHandle {
         })
     }
 
+    /// Sends a request to the core and waits for the reply. The request timeout counts from `since`. The task
+    /// `core-wakes` wakes the core thread, once for many requests.
     async fn submit(&self, since: Instant, input: impl FnOnce(Slot) -> Input) -> Result<Reply, WaitEnd> {
         submit(&self.reply_queue, &self.shared.inbox, since, || self.requested.notify_one(), input).await
     }
 }
 
+/// Returns whether a command needed more [`Work`] than it was allowed, which the core reports as `ResponseTooLarge`.
 fn exceeded_allowance(result: &Result<Reply, CallError>) -> bool {
     matches!(result, Err(CallError::Request(Error::ResponseTooLarge)))
 }
 
+/// Converts the end of a wait into the result of a call. An expired wait becomes `Timeout`.
 fn in_time(result: Result<Reply, WaitEnd>) -> Result<Reply, CallError> {
     result.map_err(|end| match end {
         WaitEnd::Failed(error) => CallError::Request(error),

@@ -13,7 +13,7 @@ use super::NodeHandle;
 use crate::limits::{Limit, limited};
 use crate::wire::CallError;
 
-/// Reserves room for the puts of a command, or rejects it.
+/// Reserves room for the puts of a command, or rejects it. Returns `None` unless it is a put or a transaction.
 pub(super) async fn reserve(
     node: &NodeHandle,
     caller: &Caller,
@@ -38,6 +38,7 @@ pub(super) async fn reserve(
     result
 }
 
+/// Like [`reserve`], but decides by this member's current state, which may lag.
 fn try_reserve(
     node: &NodeHandle,
     caller: &Caller,

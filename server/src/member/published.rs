@@ -116,6 +116,7 @@ impl Published {
         let lists_changed = !Arc::ptr_eq(&lists.members, &status.members)
             || !Arc::ptr_eq(&lists.alarms, &status.alarms)
             || !Arc::ptr_eq(&lists.cluster_version, &status.cluster_version);
+        // Unlock before the write below, which would otherwise deadlock.
         drop(lists);
         if lists_changed {
             let before = self.lists.read().clone();

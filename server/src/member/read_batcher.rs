@@ -43,6 +43,7 @@ impl ReadBatcher {
         wait.await
     }
 
+    /// Adds a read to the next batch. The first read of a batch wakes [`Self::work`].
     fn push(&self, slot: Slot) {
         let mut waiting = self.waiting.lock();
         waiting.push(slot);
@@ -61,6 +62,7 @@ impl ReadBatcher {
             let batcher = Arc::clone(&self);
             let mut request = Box::pin(batcher.request_read_index(slots));
             if tokio::time::timeout(PENDING_MAX, &mut request).await.is_err() {
+                // Let the slow request finish in its own task, so that the next batch need not wait for it.
                 tokio::spawn(request);
             }
         }

@@ -90,6 +90,7 @@ impl ReplyQueue {
         self.wait_since(Instant::now())
     }
 
+    /// Like [`Self::wait`], for a request whose timeout counts from `since`.
     fn wait_since(&self, since: Instant) -> Wait<'_> {
         let mut waiters = self.waiters.lock();
         let stopped = waiters.stopped;
@@ -181,6 +182,7 @@ impl Waiters {
         u32::try_from(self.entries.len() - 1).expect("requests of one process are fewer than 2^32")
     }
 
+    /// Ends the request in `slot`. Ignores a late result, whose slot has a newer generation by now.
     fn end(&mut self, slot: Slot, result: Result<Reply, WaitEnd>) {
         let (generation, index) = generation_and_index(slot);
         if let Some(entry) = self.entries.get_mut(index)
@@ -190,6 +192,7 @@ impl Waiters {
         }
     }
 
+    /// Frees an entry. Its new generation keeps a late reply from reaching the next request.
     fn release(&mut self, index: usize) {
         let entry = &mut self.entries[index];
         entry.state = State::Free;
@@ -215,6 +218,7 @@ impl Entry {
 pub struct Wait<'a> {
     queue: &'a ReplyQueue,
     slot: Slot,
+    /// Whether `poll` has returned the result, and so has freed the slot.
     taken: bool,
 }
 

@@ -33,6 +33,7 @@ impl Drop for ArchiveThread {
     fn drop(&mut self) {
         if let Some(Running { cancel_on_drop, thread }) = self.0.take() {
             drop(cancel_on_drop);
+            // The thread may be pausing after a failure.
             thread.thread().unpark();
             // A panic has already been reported.
             let _ = thread.join();
@@ -68,6 +69,7 @@ pub fn make_snapshot(
             stop_if_damaged(error, &own_context.fatal_handler);
             // Try a checkpoint next time, so that members that use RocksDB can still catch up.
             own_context.snapshots.use_archives(false);
+            // Unless cancelled, delay the report, because the core then requests the next snapshot.
             if cancel_token.strong_count() > 0 {
                 std::thread::park_timeout(RETRY_PAUSE);
             }
@@ -85,6 +87,7 @@ pub fn make_snapshot(
     }
 }
 
+/// Reports the outcome to the core. A snapshot that was made is first registered under `id`.
 fn report(id: SnapshotId, dir: PathBuf, made: Result<Applied, StorageError>, context: &StorageContext) {
     match made {
         Ok(position) => {

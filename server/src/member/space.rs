@@ -115,10 +115,11 @@ impl Space {
         }
         accounts.expire(now);
 
+        // Forget the owners without a paced write, whose token only the map holds.
         self.paced.lock().retain(|_, token| Arc::strong_count(token) > 1);
     }
 
-    /// Returns why a put of the current call must wait. Each write is paced only once.
+    /// Returns why a put of the current call must wait; `None` if it may start. Each write is paced only once.
     pub(super) fn delay(&self, node: &NodeHandle, cost_bytes: usize, was_paced: bool) -> Option<Delay> {
         if !self.is_near_quota(node) {
             return None;
@@ -157,6 +158,8 @@ impl Space {
         }
     }
 
+    /// Sleeps for the time that a write takes at its owner's permitted rate. Returns `TooManyRequests` if that would
+    /// pass `deadline`.
     async fn pace(&self, cost_bytes: usize, deadline: Instant) -> Result<(), Error> {
         limited(Limit::History);
         // The concurrent writes of an owner share its rate equally, so its small writes overtake its large ones.
@@ -177,6 +180,7 @@ impl Space {
         Ok(())
     }
 
+    /// Waits until [`Self::wake_writes`] reports room or a full store. Errors are as for [`Self::wait`].
     async fn wait_for_room(&self, node: &NodeHandle, deadline: Instant) -> Result<(), Error> {
         limited(Limit::Space);
         if timeout_at(deadline.into(), self.room.notified()).await.is_err() {
@@ -190,6 +194,8 @@ impl Space {
         node.database_bytes() >= pacing_from_bytes
     }
 
+    /// Returns whether the database is below its quota, or one write must pass so that more can be reclaimed: the
+    /// tombstones of the newest revision can be compacted only after the next write.
     fn has_room(&self, node: &NodeHandle) -> bool {
         if node.database_bytes() < self.quota_bytes {
             return true;

@@ -226,7 +226,7 @@ impl StorageHandle {
     }
 }
 
-/// Creates the handle and the thread's state.
+/// Creates the handle and the thread's state. A setting of 0 in `config` selects its default.
 pub fn storage_thread(
     engine: Arc<EngineSlot>,
     compact_revision: i64,
@@ -355,6 +355,7 @@ impl StorageThread {
         }
     }
 
+    /// Runs jobs until the thread is stopped. After each job or timeout, takes one step of garbage collection.
     fn work(&mut self, context: &StorageContext) -> Result<(), Fatal> {
         self.plan_garbage()?;
         self.publish_usage(&context.published);
@@ -372,6 +373,7 @@ impl StorageThread {
             match job {
                 None if self.flush_due() => self.flush_and_report(context)?,
                 None if self.shrink_at.is_some_and(|at| at <= Instant::now()) => self.shrink()?,
+                // `write` has taken the batches, and never returns one.
                 None | Some(Job::Store(_)) => {}
                 Some(Job::FlushAndReport) => self.flush_and_report(context)?,
                 Some(Job::HoldGarbage(revision)) => {
@@ -388,6 +390,7 @@ impl StorageThread {
                 }
                 Some(Job::InstallSnapshot(staged, index)) => self.install_snapshot(staged, index, context)?,
                 Some(Job::Measure(done)) => {
+                    // Without the time of the last measurement, `publish_usage` skips nothing.
                     self.usage_at = None;
                     self.publish_usage(&context.published);
                     // Sending fails only if the caller has stopped waiting.
@@ -436,10 +439,11 @@ impl StorageThread {
         None
     }
 
-    /// Writes a batch together with those that arrive within [`GATHER_TIME`]. Returns the next job if
-    /// it is not a batch.
+    /// Writes a batch together with those that arrive within [`GATHER_TIME`], and reports them to the core and the hub.
+    /// Returns the next job if it is not a batch, or `Stop` if the server stops while the disk is full.
     fn write(&mut self, mut write: StoreWrite, context: &StorageContext) -> Result<Option<Job>, Fatal> {
         let engine = self.engine.current();
+        // While it is being copied, a B-tree reuses no pages, and every write grows its file.
         let retains_pages = engine.kind() == EngineKind::Btree && engine.view_count() > 0;
         let gather_time = if retains_pages { GATHER_TIME_DURING_COPY } else { GATHER_TIME };
         let next = self.gather(&mut write, gather_time);
@@ -451,6 +455,7 @@ impl StorageThread {
             return Ok(Some(Job::Stop));
         }
 
+        // The pages of a B-tree count towards the quota only once they are flushed.
         self.bytes_since_flush += batch.size_bytes();
         if engine.kind() == EngineKind::Btree && self.bytes_since_flush >= self.flush_every_bytes {
             self.bytes_since_flush = 0;
@@ -530,6 +535,7 @@ impl StorageThread {
         }
 
         self.flags.flush_due.store(false, Ordering::Release);
+        // The index is 0 until this thread has written rows.
         if self.stored_index > LogIndex(0) {
             context.inbox.complete(Input::Flushed { index: self.stored_index });
         }
@@ -619,6 +625,8 @@ impl StorageThread {
         Ok(())
     }
 
+    /// Plans the next scan if none is running and a compaction is not collected yet, and publishes whether one is due.
+    /// A new scan waits until the engine has all rows up to the compacted revision, and until `gc_limit` allows it.
     fn plan_garbage(&mut self) -> Result<(), Fatal> {
         if self.gc_state.is_none() && self.compact_revision > self.garbage.borrow().finished {
             let state = gc::load(self.engine.as_ref())?;
@@ -664,6 +672,7 @@ impl StorageThread {
         }
     }
 
+    /// Runs one step of the planned scan, if any. After its last step, publishes the result and plans the next scan.
     fn step_garbage(&mut self, metrics: &Metrics) -> Result<(), Fatal> {
         let written_bytes = std::mem::take(&mut self.written_bytes);
         let Some(state) = self.gc_state else { return Ok(()) };
@@ -680,6 +689,7 @@ impl StorageThread {
             }
         };
         if !self.write_rows(&step.batch)? {
+            // The server stops while the disk is full.
             return Ok(());
         }
 
@@ -698,11 +708,13 @@ impl StorageThread {
         Ok(())
     }
 
+    /// Publishes that the garbage up to `compact_revision` is collected, and whether a later compaction is due.
     fn garbage_finished(&self, compact_revision: i64) {
         let running = self.compact_revision > compact_revision;
         self.garbage.send_replace(GcProgress { finished: compact_revision, running });
     }
 
+    /// Publishes the engine's size, unless that was done recently and few rows were written since.
     fn publish_usage(&mut self, published: &Published) {
         let is_recent = self.usage_at.is_some_and(|at| at.elapsed() < USAGE_PERIOD);
         if is_recent && self.bytes_since_usage < USAGE_EVERY_BYTES {

@@ -346,6 +346,7 @@ fn node_config(
     }
 }
 
+/// Creates the watch hub at the store's current revision.
 fn new_hub(settings: &Settings, client_limits: &ClientLimits, reader: &Reader) -> Hub {
     let config = &settings.config;
     let hub_config = HubConfig {

@@ -28,6 +28,7 @@ impl TimedOutWrite {
         members: &[Member],
         connected: impl Fn(MemberId) -> Option<Instant>,
     ) -> Error {
+        // A leader change early in the wait is the likely cause.
         let until_leader_change = self.leader_since.checked_duration_since(self.since);
         if until_leader_change.is_some_and(|time| time <= 2 * self.election) {
             return Error::TimeoutDueToLeaderFail;
@@ -35,7 +36,7 @@ impl TimedOutWrite {
 
         // If a connection dropped during the wait, the write may have been lost with it.
         let in_touch = |id: MemberId| id == me || connected(id).is_some_and(|at| at <= self.since);
-        let reached = match self.leader {
+        let stayed_connected = match self.leader {
             Some(leader) if leader == me => {
                 let voters: Vec<_> = members.iter().filter(|member| !member.learner).collect();
                 let voters_in_touch = voters.iter().filter(|voter| in_touch(voter.id)).count();
@@ -44,7 +45,7 @@ impl TimedOutWrite {
             Some(leader) => in_touch(leader),
             None => false,
         };
-        if reached { Error::Timeout } else { Error::TimeoutDueToConnectionLost }
+        if stayed_connected { Error::Timeout } else { Error::TimeoutDueToConnectionLost }
     }
 }
 

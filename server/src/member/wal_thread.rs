@@ -42,6 +42,7 @@ pub fn run(
 
     let mut batches = Vec::new();
     while let Ok(first) = jobs.recv() {
+        // Merge all queued jobs. Only the number of the last write is reported, and only the last purge runs.
         let mut sync = false;
         let mut number = None;
         let mut purge = None;
@@ -85,6 +86,7 @@ pub fn run(
 fn append(wal: &mut Wal, batches: &[WalBatch], sync: bool, metrics: &LogMetrics) -> Result<(), StorageError> {
     let start = Instant::now();
     metrics.writing.start(start);
+    // Write without a sync, so that the write has a time of its own in the metrics.
     wal.append(batches, false)?;
     let written = Instant::now();
     metrics.writing.stop(written);
@@ -95,6 +97,7 @@ fn append(wal: &mut Wal, batches: &[WalBatch], sync: bool, metrics: &LogMetrics)
 
     if sync {
         metrics.syncing.start(written);
+        // An append of nothing only syncs.
         wal.append([], true)?;
         let synced = Instant::now();
         metrics.syncing.stop(synced);

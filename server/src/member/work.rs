@@ -21,6 +21,7 @@ pub struct Work {
 }
 
 impl Work {
+    /// Returns the work that the command may do: twice its estimate plus a margin. `None` if it needs no allowance.
     pub(super) fn allowance_bytes(self) -> Option<usize> {
         self.needs_allowance.then(|| (2 * self.estimated_bytes + MARGIN_BYTES).min(WORK_BYTES_MAX))
     }

@@ -39,6 +39,7 @@ impl KnownDisks {
             let commands = Entry::decode(entry.data.clone())?.commands.into_iter();
             for (_, command) in commands.filter(|(_, command)| command.kind == Kind::MemberDisk) {
                 let (id, disk_id) = decode_member_disk(command.body)?;
+                // A disk id of 0 is unknown. The first recorded one stays.
                 if let Some(member) = known.0.get_mut(&id).filter(|member| member.disk_id == 0) {
                     member.disk_id = disk_id;
                 }
@@ -47,15 +48,18 @@ impl KnownDisks {
         Ok(known)
     }
 
+    /// Returns whether the disk ids of all members are known, that is, not 0.
     fn is_complete(&self) -> bool {
         self.0.values().all(|member| member.disk_id != 0)
     }
 
+    /// Returns the disk id of a member; `None` if it is unknown, which the table stores as 0.
     fn get(&self, id: MemberId) -> Option<u64> {
         self.0.get(&id).map(|member| member.disk_id).filter(|disk_id| *disk_id != 0)
     }
 
-    /// Returns the disk id of a member of the current table.
+    /// Returns the disk id of a member of the current table. If the table has none (0), returns the one read at the
+    /// start.
     pub(super) fn of(&self, member: &Member) -> Option<u64> {
         if member.disk_id == 0 { self.get(member.id) } else { Some(member.disk_id) }
     }
@@ -69,6 +73,7 @@ impl KnownDisks {
         let unknown =
             self.0.values().filter(|member| member.disk_id == 0 && member.id != own_identity.member_id);
         let urls: Vec<String> = unknown.flat_map(|member| member.peer_urls.clone()).collect();
+        // Without any stored disk id, no response could contradict this member.
         if urls.is_empty() || self.0.values().all(|member| member.disk_id == 0) {
             return Ok(());
         }

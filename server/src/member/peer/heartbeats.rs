@@ -33,7 +33,8 @@ impl Heartbeats {
     }
 }
 
-/// Runs until the transport stops.
+/// While `member` leads, resends each heartbeat that the core has not renewed for one check interval. Gives a heartbeat
+/// up after [`BUSY_TIMEOUTS_MAX`] election timeouts. Runs until the transport stops.
 pub(super) async fn repeat(
     peers: Peers,
     member: MemberId,

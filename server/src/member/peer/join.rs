@@ -286,6 +286,8 @@ fn same_urls(left: &[String], right: &[String]) -> bool {
     BTreeSet::from_iter(left) == BTreeSet::from_iter(right)
 }
 
+/// Returns the first response that matches `--initial-cluster`, and this member's id in it. If none matches, the error
+/// is a mismatch, or else lists the URLs that did not respond.
 fn find_own_id(
     responses: Vec<Result<ClusterInfo, FetchError>>,
     cluster: &InitialCluster,
@@ -307,6 +309,8 @@ fn find_own_id(
     Err(mismatch.unwrap_or(JoinError::Fetch(FetchError { tried })))
 }
 
+/// Matches the members of a response with those of `--initial-cluster` by their peer URLs, and returns the id of the
+/// one that is listed as `own_name`.
 fn own_id(info: &ClusterInfo, cluster: &InitialCluster, own_name: &str) -> Result<MemberId, JoinError> {
     let given = || cluster.to_string();
     if info.members.len() != cluster.members.len() {
@@ -315,9 +319,9 @@ fn own_id(info: &ClusterInfo, cluster: &InitialCluster, own_name: &str) -> Resul
 
     let mut own_id = None;
     for member in &info.members {
-        let found = cluster.members.iter().find(|initial| same_urls(&initial.peer_urls, &member.peer_urls));
-        match found {
-            Some(found) if found.name == own_name => own_id = Some(member.id),
+        let listed = cluster.members.iter().find(|initial| same_urls(&initial.peer_urls, &member.peer_urls));
+        match listed {
+            Some(listed) if listed.name == own_name => own_id = Some(member.id),
             Some(_) => {}
             None => {
                 return Err(JoinError::NoMatch {
@@ -336,6 +340,7 @@ pub fn has_data(info: &ClusterInfo) -> bool {
     info.standing == Standing::Used && !info.members.is_empty()
 }
 
+/// Checks that all responding members with data belong to the same cluster.
 fn check_one_cluster(known: &[ClusterInfo]) -> Result<(), JoinError> {
     let mut ids = known.iter().filter(|info| has_data(info)).map(|info| info.cluster_id);
     let Some(first) = ids.next() else { return Ok(()) };
@@ -367,6 +372,7 @@ pub fn admission(
     identity: DirIdentity,
     token: Option<&str>,
 ) -> Result<Admission, JoinError> {
+    // `used` are the responses of members with data. `blank` are those with only the first rows of a new cluster.
     let (used, mut blank): (Vec<_>, Vec<_>) =
         known.iter().filter(|info| !info.members.is_empty()).cloned().partition(has_data);
     if used.is_empty() {
@@ -379,6 +385,7 @@ pub fn admission(
     let cluster_id = used[0].cluster_id;
     let member_id = match check_new(&used, cluster, own_name, identity) {
         Ok(()) => identity.member_id,
+        // The cluster has an unused place for this member, under other ids than the flags give.
         Err(JoinError::Awaited { id, .. }) => id,
         Err(error) => return Err(error),
     };
@@ -442,6 +449,9 @@ fn is_earlier(info: &ClusterInfo, given: Option<&str>) -> bool {
     given.is_some_and(|token| !info.token.is_empty() && info.token != token)
 }
 
+/// Checks that no response contradicts a first start of this member with `identity`. Fails with `Bootstrapped` if it
+/// has already run, `FormerMember` if it was removed, and `Awaited` if it is listed under other ids.
+///
 /// Looks this member up by its peer URLs. If no member has these URLs, they may have been changed, so the lookup falls
 /// back to the id. Ids are the second choice for two reasons: the computed cluster id depends on `--initial-cluster`,
 /// which may have been edited since bootstrap, and the id of a member added later cannot be computed at all.
@@ -466,6 +476,7 @@ fn check_new(
             Some(own_member)
                 if (info.cluster_id, own_member.id) != (identity.cluster_id, identity.member_id) =>
             {
+                // Keep looking: a later response may show that this member has already run.
                 awaited = Some(JoinError::Awaited { cluster: info.cluster_id, id: own_member.id });
             }
             None if info.removed.contains(&identity.member_id) => {

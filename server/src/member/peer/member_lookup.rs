@@ -82,6 +82,8 @@ impl AddressBook {
 }
 
 impl Addresses {
+    /// Passes all addresses to the transport. First drops the contacts that are in the table or removed, and the
+    /// further URLs that their member has by now.
     fn publish(&mut self, handle: &PeerHandle) {
         let Self { rows, removed, others, more_urls } = self;
         others.retain(|other| rows.iter().all(|row| row.id != other.id) && !removed.contains(&other.id));
@@ -94,6 +96,7 @@ impl Addresses {
         handle.set_members(self.all(), &self.removed);
     }
 
+    /// Returns the members of the table and then the contacts, each with its further URLs appended.
     fn all(&self) -> Vec<PeerMember> {
         let mut all: Vec<_> = self.rows.iter().chain(&self.others).cloned().collect();
         for member in &mut all {
@@ -129,8 +132,8 @@ pub(super) async fn exchange_urls(peers: Peers, me: MemberId, mut events: mpsc::
     while let Some(event) = events.recv().await {
         match event {
             UrlEvent::Connected(peer) => {
-                if let Some(own) = peers.address_book.all().iter().find(|member| member.id == me) {
-                    let text = own.urls.join("\n");
+                if let Some(own_member) = peers.address_book.all().iter().find(|member| member.id == me) {
+                    let text = own_member.urls.join("\n");
                     let message = [&[URLS_KIND], text.as_bytes()].concat();
                     peers.send(peer, message.into());
                 }
@@ -154,6 +157,7 @@ pub(super) async fn run(
     }
 }
 
+/// Queries the known members in turn until one lists `unknown_member`, and adds all members of its list as contacts.
 async fn look_up_member(peers: &Peers, cluster_id: ClusterId, tls: &PeerTls, unknown_member: MemberId) {
     for member in peers.address_book.all() {
         let Ok(info) = fetch_cluster(tls, &member.urls, WITHIN).await else { continue };

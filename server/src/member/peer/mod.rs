@@ -206,6 +206,7 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
     Ok((peers, PeersThread { handle, runtime: runtime_handle, stop, thread: Some(thread) }))
 }
 
+/// Starts listening on the bound sockets. Those with a TLS URL use the `tls` acceptor.
 fn listen(
     sockets: Vec<PeerSocket>,
     tls: Option<&Acceptor>,
@@ -280,6 +281,7 @@ struct Events {
 }
 
 impl Events {
+    /// Handles one event. Returns whether the transport continues, pauses its reading, or refuses a snapshot.
     fn take(&self, event: Event) -> Flow {
         match event {
             Event::Message { from, bytes } => return self.route_message(from, bytes),
@@ -288,6 +290,7 @@ impl Events {
                 self.inbox.complete(Input::PeerUnreachable { peer });
             }
             Event::Connected { peer, generation, .. } => {
+                // A full queue drops the event. The next connection repeats it.
                 let _ = self.url_events.try_send(UrlEvent::Connected(peer));
                 tracing::info!("remote-peer-id" = %peer, boot = generation, "established TCP streaming connection with remote peer");
                 // The peer may have just started, and wait for a state hash in its initial corruption check.
@@ -350,6 +353,7 @@ impl Events {
             return Flow::Continue;
         }
         if let Some(event) = UrlEvent::decode(from, &bytes) {
+            // A full queue drops the report. The peer repeats it on its next connection.
             let _ = self.url_events.try_send(event);
             return Flow::Continue;
         }
@@ -370,12 +374,14 @@ impl Events {
             Ok(()) => self.snapshots.use_archives(false),
             Err(SnapshotError::Refused(Refusal::BadSnapshot(reason))) => {
                 if *reason == StorageError::ArchiveNeeded.to_string() {
+                    // The receiver cannot read a checkpoint of this engine, so the next snapshot is an archive.
                     self.snapshots.use_archives(true);
                     self.inbox.complete(Input::SnapshotUnusable { id });
                 } else {
                     self.snapshots.suspect(id, &self.fatal_handler);
                 }
             }
+            // Any other failure is no evidence about the copy itself.
             Err(_) => {}
         }
 

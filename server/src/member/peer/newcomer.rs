@@ -68,7 +68,7 @@ fn duplicate(PeerSocket { urls, socket }: &PeerSocket) -> io::Result<PeerSocket>
 /// A member, and the result of a query at its peer URLs.
 pub type Response<'a> = (&'a Member, Result<ClusterInfo, FetchError>);
 
-/// Queries all `members` but `own` in parallel.
+/// Queries all `members` but the one with `own_id`, in parallel.
 pub async fn query_others<'a>(members: &'a [Member], own_id: MemberId, tls: &PeerTls) -> Vec<Response<'a>> {
     let others = Vec::from_iter(members.iter().filter(|member| member.id != own_id));
     let queries = Vec::from_iter(others.iter().map(|member| fetch_cluster(tls, &member.peer_urls, WITHIN)));

@@ -93,6 +93,7 @@ impl SnapshotTable {
         self.release(id, |copy| copy.dropped = true);
     }
 
+    /// Applies `change` to a copy, and deletes the copy if the core has released it and no transfer is running.
     fn release(&self, id: SnapshotId, change: impl FnOnce(&mut StoredSnapshot)) {
         let mut copies = self.copies.lock();
         let Some(copy) = copies.get_mut(&id) else { return };

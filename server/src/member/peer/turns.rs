@@ -48,6 +48,7 @@ impl Turns {
         let valid_for = VALID_HEARTBEATS * heartbeat;
 
         let ticket = self.draw();
+        // Wait a little even if this ticket seems the lowest: that of another member may be on its way.
         let mut heartbeats_left = if node.status().members().len() > 1 { LISTEN_HEARTBEATS } else { 0 };
         while heartbeats_left > 0 || !self.is_first(ticket, node.member_id(), valid_for) {
             announce(node, ticket);
@@ -55,6 +56,7 @@ impl Turns {
             heartbeats_left = heartbeats_left.saturating_sub(1);
         }
 
+        // Announcements expire, so repeat this one for as long as the work runs.
         let mut work = pin!(work);
         loop {
             announce(node, WORKING);
@@ -65,11 +67,14 @@ impl Turns {
         }
     }
 
+    /// Returns a ticket above all that the other members have announced.
     fn draw(&self) -> u64 {
         let highest = self.0.lock().values().map(|(ticket, _)| *ticket).max();
         highest.unwrap_or(WORKING) + 1
     }
 
+    /// Returns whether `ticket` is lower than all announced within `valid_for`, and forgets the older ones. Of two
+    /// equal tickets, that of the lower member id goes first.
     fn is_first(&self, ticket: u64, member: MemberId, valid_for: Duration) -> bool {
         let mut others = self.0.lock();
         others.retain(|_, (_, announced)| announced.elapsed() < valid_for);

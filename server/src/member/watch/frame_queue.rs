@@ -153,6 +153,7 @@ impl WakeQueue {
         self.pending_events.load(Ordering::Relaxed)
     }
 
+    /// Queues a stream for [`Self::deliver`] to wake. Only the first stream of a batch notifies that task.
     fn wake(&self, frame_queue: &Arc<FrameQueue>) {
         let mut frame_queues = self.frame_queues.lock();
         frame_queues.push(Arc::clone(frame_queue));

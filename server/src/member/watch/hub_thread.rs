@@ -201,7 +201,8 @@ impl HubHandle {
         }
     }
 
-    /// Waits for urgent input or the deadline `until`, then takes all queued inputs. Returns `false` once stopped.
+    /// Waits for urgent input or the deadline `until`, then takes all queued inputs. Sets `stored` to the last revision
+    /// in the engine. Returns `false` once stopped.
     fn take(&self, until: Instant, inputs: &mut Vec<Input>, stored: &mut i64) -> bool {
         let mut queue = self.shared.queue.lock();
         while !queue.closed && !queue.urgent {
@@ -256,6 +257,7 @@ impl HubThread {
         }
     }
 
+    /// Feeds inputs to the hub and delivers its frames, until the thread is stopped.
     fn work(
         &self,
         hub: &mut Hub,
@@ -288,6 +290,7 @@ impl HubThread {
             close_stalled(hub, frame_queues, now);
             deliver(hub, frame_queues);
 
+            // Read events for lagging watchers, until they need no more or an urgent input arrives.
             while hub.work(WORK_BYTES)? {
                 deliver(hub, frame_queues);
                 if self.handle.has_urgent() {
@@ -315,6 +318,7 @@ fn next_wakeup(hub: &Hub) -> Instant {
     }
 }
 
+/// Passes one input to the hub. A client's request is also acknowledged to its stream, which limits the unseen ones.
 fn follow(
     hub: &mut Hub,
     frame_queues: &mut HashMap<StreamId, Arc<FrameQueue>>,

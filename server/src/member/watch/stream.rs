@@ -64,6 +64,7 @@ impl WatchStream {
         let Polled::Frame(frame) = polled else { return Poll::Ready(None) };
 
         self.unreported_bytes += frame.size_bytes();
+        // The queue is empty, so no further frame may complete this batch: report it now.
         if is_last && self.unreported_bytes < REPORT_BYTES {
             self.hub.sent(self.id, std::mem::take(&mut self.unreported_bytes), Wake::IfLagging);
         }
