@@ -72,6 +72,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AnyAuthority<S> {
                 return Poll::Ready(Ok(()));
             }
 
+            // An empty read is the end of the stream.
             let new = &buf.filled()[before..];
             if new.is_empty() {
                 incoming.end();
@@ -79,6 +80,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AnyAuthority<S> {
                 return Poll::Ready(Ok(()));
             }
 
+            // Take the new bytes back from the reader. The next iteration returns those that are ready.
             incoming.take(new);
             buf.set_filled(before);
         }
@@ -190,13 +192,15 @@ impl Incoming {
         while !bytes.is_empty() {
             let pass_count = match self.position {
                 Position::Preface(seen) => {
-                    let same = PREFACE[seen..].iter().zip(bytes).take_while(|(a, b)| a == b).count();
-                    self.position = match seen + same {
+                    let matching_bytes =
+                        PREFACE[seen..].iter().zip(bytes).take_while(|(a, b)| a == b).count();
+                    self.position = match seen + matching_bytes {
                         count if count == PREFACE.len() => Position::Frame,
-                        count if same == bytes.len() => Position::Preface(count),
+                        count if matching_bytes == bytes.len() => Position::Preface(count),
+                        // The connection is not HTTP/2.
                         _ => Position::Passing,
                     };
-                    same
+                    matching_bytes
                 }
                 Position::Frame => {
                     bytes = self.take_frame(bytes);
@@ -244,6 +248,7 @@ impl Incoming {
                 self.held = repaired;
                 self.has_repaired = true;
             }
+            // A client that has sent an invalid value may send it again. For any other, parsing ends here.
             self.position = if self.has_repaired { Position::Frame } else { Position::Passing };
         }
 
@@ -273,6 +278,7 @@ fn repaired(frame: &[u8]) -> Option<Vec<u8>> {
     if length > FRAME_PAYLOAD_BYTES_MAX {
         return None;
     }
+    // The frame header begins with the length of the payload, in 24 bits.
     repaired[..3].copy_from_slice(&[(length >> 16) as u8, (length >> 8) as u8, length as u8]);
     Some(repaired)
 }

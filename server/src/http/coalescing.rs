@@ -54,7 +54,8 @@ impl Load {
     }
 }
 
-/// Records a call on this runtime. `connection` differs among the open connections.
+/// Records a call on this runtime, and switches the thread's scheduling policy when coalescing begins or ends.
+/// `connection` differs among the open connections.
 pub fn count_call(connection: usize) {
     if let Some(coalesces) = LOAD.with_borrow_mut(|load| load.add(connection, Instant::now())) {
         os::set_batch_policy(coalesces);

@@ -57,6 +57,8 @@ pub async fn respond(
     response.await.map(ResponseBody::Tonic)
 }
 
+/// Reads a whole body, and charges its memory to the connection. Returns the status and text of the response if the
+/// body is incomplete, too slow or too large.
 async fn receive(
     mut body: Incoming,
     bytes_max: usize,

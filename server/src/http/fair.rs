@@ -117,6 +117,7 @@ impl PollBudget {
         tokio::pin!(task);
         let mut has_turn = false;
         loop {
+            // Resolves to the task's output, or to `None` once the connection needs a turn.
             let until_expensive = poll_fn(|cx| {
                 // A turn is good for one poll.
                 let uses_turn = std::mem::take(&mut has_turn);
@@ -163,6 +164,7 @@ pub fn when_woken<F: Future>(future: F) -> impl Future<Output = F::Output> + Unp
     let mut future = Box::pin(future);
     let mut last = None::<Arc<WakeForwarder>>;
     poll_fn(move |cx| {
+        // A new forwarder starts as woken, so that the future is polled and stores the new waker.
         let forwarder = match &last {
             Some(forwarder) if forwarder.task.will_wake(cx.waker()) => forwarder,
             _ => last.insert(Arc::new(WakeForwarder { is_woken: true.into(), task: cx.waker().clone() })),

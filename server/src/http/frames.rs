@@ -107,6 +107,7 @@ impl<S> FrameLimits<S> {
         Self { stream, frames, budget }
     }
 
+    /// Counts the bytes of a write, or records its failure as the connection's ending. Returns `written` unchanged.
     fn count_sent(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         match written {
             Poll::Ready(Ok(bytes)) => {
@@ -120,6 +121,7 @@ impl<S> FrameLimits<S> {
 }
 
 impl Frames {
+    /// Records how an HTTP/2 connection has ended. Only the first ending counts.
     fn end(&self, ending: Ending) {
         // HTTP/1 has no goodbye.
         if self.preface.is_some() {
@@ -127,7 +129,7 @@ impl Frames {
         }
     }
 
-    /// Inspects the next bytes from the client.
+    /// Inspects the next bytes from the client. Returns the limit that they exceed, if any.
     fn read(&mut self, mut bytes: &[u8]) -> Result<(), Limit> {
         self.usage.received_bytes.fetch_add(bytes.len() as u64, Relaxed);
 
@@ -135,6 +137,7 @@ impl Frames {
             && !expected.is_empty()
         {
             let (start, rest) = bytes.split_at(expected.len().min(bytes.len()));
+            // Becomes `None` if the bytes differ: the connection is not HTTP/2, and has no frames.
             self.preface = expected.strip_prefix(start);
             bytes = rest;
         }
@@ -174,6 +177,7 @@ impl Frames {
         u32::from_be_bytes([a, b, c, d]) & STREAM_ID_MASK
     }
 
+    /// Handles a complete frame header: charges the frame's memory, or counts it against a flood limit.
     fn frame_begins(&mut self) -> Result<(), Limit> {
         self.payload_bytes = payload_length(&self.header);
         match self.frame_type() {
@@ -210,6 +214,7 @@ impl Frames {
         self.last_stream = stream.max(self.last_stream);
     }
 
+    /// Prepares for the next frame. If this one completes the headers of a request, cancels their deadline.
     fn frame_ends(&mut self) {
         self.header_bytes = 0;
         if matches!(self.frame_type(), HEADERS | CONTINUATION) && self.has_flag(FLAG_END_HEADERS) {
@@ -223,11 +228,12 @@ impl Frames {
     fn count_ping(&mut self) -> Result<(), Limit> {
         let now = Instant::now();
         let sent = self.usage.sent_bytes.load(Relaxed);
-        let Streak { count, since, counter } = self.pings;
-        let is_early = now - since < self.limits.ping_interval && sent - counter <= count * PING_REPLY_BYTES;
+        let Streak { count, since, counter: sent_before } = self.pings;
+        let is_early =
+            now - since < self.limits.ping_interval && sent - sent_before <= count * PING_REPLY_BYTES;
 
         self.pings = match is_early {
-            true => Streak { count: count + 1, since: now, counter },
+            true => Streak { count: count + 1, since: now, counter: sent_before },
             false => Streak { count: 1, since: now, counter: sent },
         };
         if self.pings.count > EARLY_PINGS_MAX { Err(Limit::Pings) } else { Ok(()) }
@@ -252,6 +258,7 @@ impl Frames {
 impl<S: AsyncRead + Unpin> AsyncRead for FrameLimits<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let Self { stream, frames, budget } = self.get_mut();
+        // Yield to the other connections, and continue in the next poll.
         if budget.is_spent() {
             cx.waker().wake_by_ref();
             return Poll::Pending;
@@ -260,6 +267,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for FrameLimits<S> {
         let before = buf.filled().len();
         let polled = Pin::new(stream).poll_read(cx, buf);
         match &polled {
+            // A read of nothing into a buffer with room is the end of the stream.
             Poll::Ready(Ok(())) if buf.filled().len() == before && buf.remaining() > 0 => {
                 frames.end(Ending::Vanished)
             }
@@ -273,6 +281,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for FrameLimits<S> {
 
         let checked = match polled? {
             Poll::Ready(()) => frames.read(&buf.filled()[before..]),
+            // The client has paused within the headers of a request: fail once their deadline has passed.
             Poll::Pending if frames.in_headers => {
                 let timer = || Box::pin(tokio::time::sleep(frames.limits.header_timeout));
                 ready!(frames.headers_due.get_or_insert_with(timer).as_mut().poll(cx));

@@ -40,6 +40,7 @@ pub(super) fn find_authority(block: &[u8]) -> Option<(Range<usize>, Vec<u8>)> {
         }
 
         let is_authority = match index {
+            // Index 0 means that the name follows as a string.
             0 => reader.string()?.decoded()? == b":authority",
             _ => index == AUTHORITY_INDEX,
         };
@@ -191,8 +192,9 @@ fn next_32_bits(coded: &[u8], at: usize) -> u32 {
     (all_40_bits >> (8 - bits_before)) as u32
 }
 
-/// Decodes the symbol at the start of `bits`. Returns its code length and the decoded byte.
+/// Decodes the symbol at the start of `bits`. Returns its code length and the decoded byte; `None` for EOS.
 fn huffman_symbol(bits: u32) -> Option<(usize, u8)> {
+    // The codes of one length are consecutive numbers, from `first_code` on.
     let mut first_code = 0;
     let mut previous_length = 0;
     for (length, symbols) in HUFFMAN {

@@ -78,6 +78,7 @@ pub fn by_address(urls: &[ServiceUrl]) -> Vec<Vec<&ServiceUrl>> {
 }
 
 impl Listener {
+    /// Binds the address that all `urls` share. There must be at least one.
     fn bind(urls: Vec<&ServiceUrl>, serves: Serves) -> io::Result<Self> {
         let mut urls: Vec<ServiceUrl> = urls.into_iter().cloned().collect();
         let socket = match urls[0].bind_ip() {
@@ -136,7 +137,7 @@ impl Listener {
 /// Removes a leftover Unix socket file, unless a server is still listening on it.
 fn remove_stale(path: &Path) -> io::Result<()> {
     match std::fs::metadata(path) {
-        Ok(found) if !found.file_type().is_socket() => {
+        Ok(metadata) if !metadata.file_type().is_socket() => {
             Err(io::Error::new(io::ErrorKind::AlreadyExists, "path exists and is not a socket"))
         }
         Ok(_) if unix::UnixStream::connect(path).is_ok() => Err(io::ErrorKind::AddrInUse.into()),

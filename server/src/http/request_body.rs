@@ -250,7 +250,7 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin> Body for CountedReque
             && let Some(method) = self.method
             && let Some(data) = frame.data_ref()
         {
-            let completed = self.messages.completed_by(data.len());
+            let completed_bytes = self.messages.completed_by(data.len());
             let (count, bytes) = self.messages.read(data);
 
             self.read_frames += 1;
@@ -258,9 +258,10 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin> Body for CountedReque
             self.metrics.calls.methods[method as usize].received.add(count);
             self.metrics.calls.received_bytes.add(bytes);
 
-            if completed >= HEAVY_BYTES {
+            // Hold back the end of a large message, because the service parses the message as soon as it is whole.
+            if completed_bytes >= HEAVY_BYTES {
                 let data = data.clone();
-                self.decoding.start(completed, || Ok(data));
+                self.decoding.start(completed_bytes, || Ok(data));
                 return self.poll_frame(cx);
             }
         }
@@ -286,7 +287,8 @@ impl<B> Unpacked<B> {
         Self { body, limit, buffer: BytesMut::new(), decoding: Decoding::new(Client::current()) }
     }
 
-    /// Returns the next message if all of it has arrived, unless it must wait for its turn.
+    /// Returns the next message, decompressed. Returns `None` if it is incomplete, or so expensive that it was queued
+    /// in `decoding`.
     fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
         let [flag, a, b, c, d, ..] = self.buffer[..] else { return Ok(None) };
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
@@ -353,6 +355,7 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin> Body for Unpacked<B> 
 /// Decompresses a message and adds its gRPC prefix. Fails if it is larger than `declared` or `limit` bytes.
 fn unpack(compressed: &[u8], declared: usize, limit: usize) -> Result<Bytes, Status> {
     let mut message = vec![0; PREFIX_BYTES];
+    // One byte more than declared is enough to detect a wrong size.
     let mut rest = GzDecoder::new(compressed).take(declared as u64 + 1);
     let length = rest.read_to_end(&mut message).map_err(|error| {
         Status::internal(format!("grpc: failed to decompress the received message: {error}"))
@@ -399,6 +402,7 @@ pub async fn receive_bytes(body: &mut RequestBody, limit: usize) -> Result<Bytes
         first = gathered.freeze();
     }
 
+    // The prefix consists of the compression flag (1 byte) and the length of the message (4 bytes).
     let length = u32::from_be_bytes([first[1], first[2], first[3], first[4]]) as usize;
     match first[0] {
         UNCOMPRESSED => {}

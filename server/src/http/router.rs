@@ -177,6 +177,7 @@ impl hyper::service::Service<Request<Incoming>> for Router {
         }
         let header_bytes = header_memory_bytes(&request);
         call.headers_charge = (header_bytes >= SMALL_BYTES).then(|| self.usage().charge(header_bytes));
+        // Only count and log the limit here. h2 enforces it.
         if self.usage().open_calls() >= services.node.settings().config.max_concurrent_streams as usize {
             limited_for(Limit::Streams, self.client.peer());
         }
@@ -218,7 +219,8 @@ impl hyper::service::Service<Request<Incoming>> for Router {
             let router = self.clone();
             return boxed_call(call, move || async move {
                 let response = console::respond(&*handler, &router, unbox(request)).await;
-                Ok(SentBody::wrap(response, RequestContext::take(), false))
+                let has_grpc_path = false;
+                Ok(SentBody::wrap(response, RequestContext::take(), has_grpc_path))
             });
         }
 
@@ -336,6 +338,7 @@ impl Services {
         response
     }
 
+    /// Checks a gRPC call, identifies its caller, and passes it to its service: directly, or through tonic.
     async fn dispatch(
         &self,
         method: Option<Method>,
@@ -440,6 +443,7 @@ impl Services {
         }
     }
 
+    /// Answers a call through tonic. If the client requires a leader, the response ends once the leader is lost.
     async fn by_tonic(
         &self,
         service: ServiceName,
@@ -525,6 +529,7 @@ fn bypasses_tonic(method: Method) -> bool {
     )
 }
 
+/// Decodes a request, passes it to `call`, and encodes the response.
 async fn unary<Q: Message + Default, A: Message + 'static, F: Future<Output = Result<A, Status>>>(
     encoded: Bytes,
     call: impl FnOnce(Received<Q>) -> F,
@@ -534,6 +539,7 @@ async fn unary<Q: Message + Default, A: Message + 'static, F: Future<Output = Re
     Ok(frame(response).await)
 }
 
+/// Encodes a response with its gRPC prefix. A large one is encoded on a blocking thread.
 async fn frame<A: Message + 'static>(response: A) -> ResponseBody {
     let bytes = response.encoded_len();
     if bytes < LARGE_RESPONSE_BYTES {

@@ -80,6 +80,7 @@ fn start(number: usize, node: NodeHandle) -> std::io::Result<RuntimeThread> {
     Ok(RuntimeThread { lane, handle, thread })
 }
 
+/// Serves the connections that this runtime receives until the server stops, then gives open calls [`GRACE`] to end.
 async fn serve(
     node: NodeHandle,
     mut connections: mpsc::UnboundedReceiver<Incoming>,
@@ -97,6 +98,7 @@ async fn serve(
         };
         let Some(Incoming { accepted, admitted, service }) = incoming else { break };
 
+        // Both guards count the connection until its task ends. `deal` has already raised `open_count`.
         let open = (OpenConnection(Arc::clone(&open_count)), node.metrics().connection());
         match accepted.register() {
             Ok(socket) => spawn_connection(socket, admitted, service, router.clone(), open),
@@ -164,6 +166,8 @@ impl Runtimes {
     }
 }
 
+/// Accepts connections until the server stops, at most `--max-connection-rate` a second (0 for no limit). Passes those
+/// that the connection table admits to a runtime, and closes the others.
 async fn accept_all(
     listener: &RegisteredListener,
     service: &Arc<Service>,

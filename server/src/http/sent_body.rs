@@ -41,6 +41,7 @@ impl SentBody {
         has_grpc_path: bool,
     ) -> Response<Self> {
         call.usage().answered.fetch_add(1, Relaxed);
+        // A gRPC response without a body has its status in the headers.
         if has_grpc_path && response.body().is_end_stream() {
             call.end(final_code(response.headers()));
         }
@@ -81,6 +82,8 @@ impl SentBody {
             bytes,
         });
 
+        // Hold the last byte back. hyper would otherwise poll the stream again at once, and the watch hub would count
+        // an unread response as sent.
         if purpose == Purpose::Stream && bytes.len() > PIECE_BYTES {
             self.tail = Some(bytes.split_off(bytes.len() - 1));
         }
@@ -127,6 +130,7 @@ impl Body for SentBody {
                 }
                 // The stream is reset, which clients report as `UNAVAILABLE`.
                 Some(Err(_)) => this.call.end(Code::Unavailable),
+                // This status counts only if the body has ended without trailers.
                 None => this.call.end(Code::Unknown),
             }
         }

@@ -47,10 +47,12 @@ pub fn spawn_connection(
             () = when_woken(admitted.usage.must_close()) => {}
             () = served => {}
         }
+        // Naming both moves them into the task, so that they live as long as the connection.
         drop((guard, admitted));
     });
 }
 
+/// Performs the handshake, waits for a turn among the runtime's new and expensive connections, and serves this one.
 async fn handshake_and_serve(socket: Socket, usage: Arc<Usage>, service: Arc<Service>, router: Router) {
     let mut stopping = router.node().stopping();
     let handshake = tokio::select! {
@@ -154,6 +156,7 @@ enum Interruption {
     Stop,
 }
 
+/// Waits until the server stops, or until the client has missed `timeout` for its first bytes.
 async fn interruption(
     usage: &Usage,
     timeout: Duration,

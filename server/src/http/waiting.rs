@@ -43,6 +43,7 @@ pub fn serve(
     Ok(())
 }
 
+/// Answers each connection in a task of its own, [`CONNECTIONS_MAX`] at a time; never returns.
 async fn accept(listener: TcpListener, acceptor: Acceptor, reason: watch::Receiver<String>) {
     let mut connections = JoinSet::new();
     loop {
@@ -59,6 +60,7 @@ async fn accept(listener: TcpListener, acceptor: Acceptor, reason: watch::Receiv
     }
 }
 
+/// Answers the requests of one connection with 503 and `reason`. Drops a connection whose handshake fails.
 async fn respond(tcp: TcpStream, acceptor: Acceptor, reason: String) {
     let Ok(stream) = acceptor.accept(tcp).await else { return };
     let service = service_fn(move |request: Request<Incoming>| {
