@@ -118,6 +118,7 @@ impl<T: Send + 'static> Drop for DropInBackground<T> {
 struct Task<T>(JoinHandle<T>);
 
 impl<T> Task<T> {
+    /// Waits for the task's result. If the task has panicked, the panic continues in the caller.
     async fn result(mut self) -> T {
         match (&mut self.0).await {
             Ok(result) => result,
@@ -142,6 +143,7 @@ struct CancellableEngine {
 }
 
 impl CancellableEngine {
+    /// Fails once the caller of the read has been dropped.
     fn check(&self) -> Result<(), EngineError> {
         if self.cancel_token.strong_count() == 0 { Err(EngineError("call has ended".into())) } else { Ok(()) }
     }

@@ -102,10 +102,12 @@ impl Client {
     /// Lets other connections run before an expensive step. Only one of this connection's calls proceeds per scheduler
     /// round.
     pub async fn yield_to_others(&self) {
-        let _one = self.yielding.lock().await;
+        let _exclusive = self.yielding.lock().await;
         tokio::task::yield_now().await;
     }
 
+    /// Waits for one of the connection's permits for long-running calls. Long work is also charged its estimated
+    /// memory.
     async fn permit(&self, length: WorkLength) -> CallPermit {
         let permit = match Arc::clone(&self.permits).try_acquire_owned() {
             Ok(permit) => permit,

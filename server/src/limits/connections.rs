@@ -97,7 +97,8 @@ pub struct Traffic {
 }
 
 impl ConnectionTable {
-    /// Creates an empty table. Limits that depend on the machine are determined now.
+    /// Creates an empty table. A memory or connection limit of 0 gets its default for this machine. Each kind of buffer
+    /// is limited to a 16th of the memory, and the connections to the available file descriptors.
     pub fn new(mut limits: ClientLimits) -> Arc<Self> {
         if limits.memory_bytes == 0 {
             let machine_bytes = machine::memory_bytes().unwrap_or(u64::MAX);
@@ -135,7 +136,8 @@ impl ConnectionTable {
         Arc::new(table)
     }
 
-    /// Like [`Self::admit`], but closes other connections if the table is full.
+    /// Like [`Self::admit`], but closes other connections if the table is full, and waits for a free slot. Returns
+    /// `None` if the connection must be rejected. With `login_required`, a connection without a user counts as unused.
     pub async fn admit_or_evict(
         self: &Arc<Self>,
         peer: Option<SocketAddr>,
@@ -282,6 +284,7 @@ fn connections_by_memory(memory_bytes: u64) -> usize {
     usize::try_from(memory_bytes / MEMORY_BYTES_PER_CONNECTION).unwrap_or(usize::MAX)
 }
 
+/// Adds the calls and bytes of a connection to the totals of its client, and returns those totals.
 fn add_traffic<'a>(clients: &'a mut HashMap<ClientName, Traffic>, usage: &Usage) -> &'a mut Traffic {
     let address = usage.peer.map(|peer| peer.ip());
     let user = usage.user.get().cloned();
@@ -293,6 +296,7 @@ fn add_traffic<'a>(clients: &'a mut HashMap<ClientName, Traffic>, usage: &Usage)
     traffic
 }
 
+/// Returns the `count` clients with the most calls, the busiest first.
 fn most_calls(clients: HashMap<ClientName, Traffic>, count: usize) -> Vec<(ClientName, Traffic)> {
     let mut clients: Vec<_> = clients.into_iter().collect();
     clients.sort_unstable_by_key(|(_, traffic)| Reverse(traffic.calls));

@@ -93,6 +93,7 @@ impl RequestContext {
         CURRENT.scope(RefCell::new(Some(self)), work)
     }
 
+    /// Like [`Self::run`], for synchronous work.
     pub(super) fn step<T>(self, work: impl FnOnce() -> T) -> T {
         CURRENT.sync_scope(RefCell::new(Some(self)), work)
     }
@@ -189,7 +190,9 @@ impl RequestContext {
         }
     }
 
-    /// Returns `None` if neither the log nor a trace needs the report.
+    /// Returns the report on the handler, which writes its log line when dropped. Returns `None` if no handler is
+    /// running, or if neither the log nor a trace needs it. `may_become_slow` is set if sending the response is timed,
+    /// too.
     fn report(&mut self, may_become_slow: bool) -> Option<RequestReport> {
         let (started, slow) = self.handling.take()?;
         let answered = Instant::now();
@@ -218,8 +221,11 @@ impl RequestContext {
 
 impl Drop for RequestContext {
     fn drop(&mut self) {
+        // The context of a part of a response has no metrics, and is not a call of its own.
         if self.metrics.is_some() {
-            drop(self.report(false));
+            // A handler that is still running was cancelled. Dropping its report logs that.
+            let may_become_slow = false;
+            drop(self.report(may_become_slow));
             self.end(Code::Cancelled);
             self.usage().end_call();
         }
@@ -265,6 +271,8 @@ impl<'a> CommitTimer<'a> {
         Self { clocks, readings: clocks.map(|clock| clock.nanos(start)), start }
     }
 
+    /// Divides the wait until `now` among the stages: each gets the time that its clock was busy, and `quorum` the
+    /// rest.
     fn add_to(&self, stages: &mut Stages, now: Instant) {
         // The threads work in parallel, so their busy times may add up to more than the wait. Cap the total at the
         // length of the wait.

@@ -76,6 +76,7 @@ impl Copies {
         copy
     }
 
+    /// Closes the copies that have not been read for `idle_max`, which frees their permits.
     fn close_idle(&self, now: Instant) {
         let open: Vec<_> = self.open.lock().iter().filter_map(Weak::upgrade).collect();
         for copy in open {

@@ -27,6 +27,7 @@ impl<F: Borrow<File>> CopyWriter<F> {
         Ok(writer)
     }
 
+    /// Fails if the copy was cancelled, or if another `next_bytes` would leave the member too little disk space.
     fn check_space(&self, next_bytes: u64) -> io::Result<()> {
         if self.cancel_token.strong_count() == 0 {
             return Err(io::Error::other("call has ended"));

@@ -149,6 +149,8 @@ impl FairQueue {
         self.enter_as(Owner::of(usage), std::ptr::from_ref(usage).addr() as u64, &[], 0)
     }
 
+    /// Registers a write, which starts at once if the window has room, and queues otherwise. `connection` differs among
+    /// the open connections. Returns `None` if the share of `owner` is used up.
     fn enter_as(self: &Arc<Self>, owner: Owner, connection: u64, key: &[u8], bytes: usize) -> Option<Turn> {
         let matching =
             self.prefixes.iter().enumerate().filter(|(_, prefix)| key.starts_with(prefix.as_bytes()));
@@ -206,6 +208,7 @@ impl State {
         self.counts[write.counts_at].queued += 1;
 
         let flows = self.owners.entry(owner.clone()).or_default();
+        // An owner with queued writes is in the schedule already.
         if flows.flows.is_empty() {
             flows.position = (self.clock + write.bytes as u128, self.arrivals);
             self.schedule.insert(flows.position, owner.clone());
@@ -214,7 +217,8 @@ impl State {
         self.arrivals
     }
 
-    /// Removes the write whose turn it is.
+    /// Removes the write whose turn it is: the oldest one of the first flow of the first owner. Advances the virtual
+    /// clocks of both levels. Returns `None` if the queue is empty.
     fn pop(&mut self) -> Option<Queued> {
         let ((finish, _), owner) = self.schedule.pop_first()?;
         let flows = self.owners.get_mut(&owner)?;
@@ -225,6 +229,7 @@ impl State {
         let number = *flows.flows[&id].writes.keys().next()?;
         let write = self.remove(&owner, id, number)?;
 
+        // If the owner has more writes, its next turn is later by the size of this one.
         if let Some(flows) = self.owners.get_mut(&owner) {
             flows.schedule(id);
             flows.position = (finish + write.bytes as u128, number);
@@ -249,6 +254,7 @@ impl State {
 }
 
 impl Flows {
+    /// Appends a write to its flow. A new flow is counted and scheduled.
     fn push(&mut self, id: FlowId, number: u64, write: Queued) {
         let flow = self.flows.entry(id).or_default();
         flow.writes.insert(number, write);
@@ -263,6 +269,7 @@ impl Flows {
     fn schedule(&mut self, id: FlowId) {
         let Some(flow) = self.flows.get_mut(&id) else { return };
         let (number, first) = flow.writes.first_key_value().expect("no flow is empty");
+        // Flows that share a connection or a prefix also share its rate.
         let sharing = self.flows_of_connection[&id.connection].max(self.flows_of_prefix[&id.prefix_hash]);
         let cost = first.bytes as u128 * sharing as u128;
 
@@ -318,6 +325,7 @@ impl Drop for Turn {
         state.pending_count -= 1;
         state.shares.release(&self.owner);
 
+        // A write that has left the queue counts as in flight, even if its caller has not seen it start.
         let was_in_queue = match &self.queued {
             Some(ticket) => state.remove(&self.owner, ticket.flow, ticket.number).is_some(),
             None => false,

@@ -77,6 +77,7 @@ impl HistoryAccounts {
     }
 }
 
+/// Adds `time` to the bucket that is empty at `empty_at`, up to [`DEBT_MAX`] from `now`.
 fn fill(empty_at: &mut Instant, now: Instant, time: Duration) {
     let debt = empty_at.saturating_duration_since(now) + time;
     *empty_at = now + debt.min(DEBT_MAX);

@@ -83,7 +83,8 @@ impl MemoryMonitor {
         last.next
     }
 
-    /// Closes connections. Returns whether any connection is closing.
+    /// Closes connections, because the process is `excess` bytes above its limit. Returns whether any connection is
+    /// closing.
     fn reclaim(&self, excess: u64, is_growing: bool) -> bool {
         let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         let limit = self.table.limits.memory_bytes;

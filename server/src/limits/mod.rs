@@ -96,6 +96,7 @@ impl Budgets {
     /// not stop that work at once, so only a few such responses are built at a time. The turn ends with the handler,
     /// which must not wait for a client meanwhile.
     pub async fn large_response(&self, bytes: usize) {
+        // Release an earlier turn of this call, which could otherwise block the new one.
         RequestContext::with(|call| call.turn = None);
 
         // With the turn first, a call could hold it while unread responses keep all permits of its connection.

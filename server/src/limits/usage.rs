@@ -111,6 +111,7 @@ impl Usage {
         self.open_calls.fetch_add(1, Relaxed);
     }
 
+    /// Records the end of a call.
     pub(crate) fn end_call(&self) {
         let was_last = self.open_calls.fetch_sub(1, Relaxed) == 1;
         if was_last {
