@@ -94,6 +94,7 @@ fn write_and_rename(file: &File, temporary: &Path, path: &Path, folder: &Path) -
     if cfg!(unix) { fs::File::open(folder)?.sync_all() } else { Ok(()) }
 }
 
+/// Returns the SHA-256 hash in hexadecimal digits.
 pub(super) fn digest(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -197,6 +198,7 @@ impl Cache {
         Some(Found { cached, modified, lists_own_endpoint })
     }
 
+    /// Returns whether a file has this client's key prefix, and all of its namespaces.
     fn is_ours(&self, content: &Content) -> bool {
         content.prefix == STANDARD.encode(&self.prefix)
             && self.namespaces.iter().all(|name| content.layers.contains_key(name))

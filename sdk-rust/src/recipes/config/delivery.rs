@@ -127,6 +127,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         Ok((Follower { pid: runtime::pid(), states, task, progress, call }, reported))
     }
 
+    /// Handles the store's updates, the program's calls, and the reporter's grants and stops, until the client or the
+    /// reader is closed.
     async fn run(
         mut self,
         feed: Feed,
@@ -168,9 +170,11 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         }
     }
 
+    /// Makes the store's new content the target, announces it if it is invalid, and delivers it if it is due.
     async fn receive(&mut self, received: Received) {
         let has_same_items = self.newest.as_ref().is_some_and(|newest| newest.layers == received.layers);
         let has_same_version = self.newest.as_ref().is_some_and(|newest| newest.version == received.version);
+        // A new release ends the rejection of the previous one, and needs a new turn.
         if !(has_same_items && has_same_version) {
             // A process that has started during an outage receives the rejected release only now.
             let remembered = self.task.remembered(&received).filter(|_| self.newest.is_none());
@@ -184,6 +188,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         let target = self.validate(&received).await;
         let was_too_large = std::mem::take(&mut self.is_too_large);
 
+        // The same invalid items are announced only once.
         let is_announced = has_same_items && !was_too_large && matches!(self.target, Some(Err(_)));
         match &target {
             Ok(_) => _ = self.state.send_if_modified(|state| state.rejected.take().is_some()),
@@ -198,6 +203,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         self.announce_stale(is_stale);
     }
 
+    /// Builds the configuration from `received`. The validator receives the last good one as the previous one.
     async fn validate(&self, received: &Received) -> Result<Candidate<T>> {
         let last_good = self.accepted.as_ref().unwrap_or(&self.delivered);
         // A release for other readers, or the return to the running one, needs no validation.
@@ -214,6 +220,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         self.target.as_ref()?.as_ref().ok().filter(|_| self.rejection.is_none())
     }
 
+    /// Returns whether there is a usable target, and `candidate` has the same values.
     fn has_target_values(&self, candidate: &Candidate<T>) -> bool {
         self.usable_target().is_some_and(|target| target.loaded.has_same_values(&candidate.loaded))
     }
@@ -222,6 +229,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         matches!(self.condition, Condition::OnTrial { .. })
     }
 
+    /// Returns whether the program's last delivery is the accepted configuration itself, not only an equal one.
     fn is_delivered_accepted(&self) -> bool {
         self.accepted.as_ref().is_some_and(|accepted| Arc::ptr_eq(&accepted.loaded, &self.delivered.loaded))
     }
@@ -230,6 +238,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     fn advance(&mut self, turn: Turn) {
         let Some(target) = self.usable_target().cloned() else { return };
         let is_unchanged = self.has_target_values(&self.delivered);
+        // The program already has these values from the store, so only the numbers of the releases can be new.
         if is_unchanged && self.delivered.loaded.source == Source::Live {
             let is_renumbered = self.delivered.releases != target.releases;
             self.delivered.releases = target.releases;
@@ -244,6 +253,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             // Only a rollback interrupts a trial. Readers that start together are all on trial, without a turn.
             !is_unchanged && self.accepted.as_ref().is_some_and(|accepted| self.has_target_values(accepted))
         } else {
+            // Equal values need no turn: they only replace those from the cache or a fallback.
             is_unchanged || turn == Turn::Granted || self.task.turns.is_none()
         };
         if is_due {
@@ -251,6 +261,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         }
     }
 
+    /// Passes a configuration to the program. It is on trial if the program confirms manually, and else accepted at
+    /// once.
     fn deliver(&mut self, candidate: Candidate<T>) {
         self.delivered = candidate;
         self.turn += 1;
@@ -269,11 +281,14 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         });
     }
 
+    /// Handles a call of the program. Returns whether another configuration has replaced a failed one.
     async fn serve(&mut self, request: Request<T>) -> bool {
         let mut is_replaced = false;
         match request {
             Request::Retry => self.set_rejection(None),
+            // Without manual confirmation, the delivery has already accepted it.
             Request::Confirm(..) if !self.task.confirms_manually => {}
+            // The outcome is about an earlier delivery, which has already been replaced.
             Request::Confirm(value, outcome) if !Arc::ptr_eq(&value, &self.delivered.loaded.value) => {
                 is_replaced = outcome.is_err();
             }
@@ -287,6 +302,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         is_replaced
     }
 
+    /// Accepts the delivered configuration, and caches it if it is new.
     fn accept(&mut self) {
         // The program has failed with the fallback too, so the cause was not the release, and has now passed.
         if self.accepted.is_none() && matches!(self.condition, Condition::Failing(_)) {
@@ -310,14 +326,16 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             Condition::Working => is_target,
             // The last search for a fallback has found none, perhaps because of an outage.
             Condition::Failing(_) if self.accepted.is_none() && self.may_fall_back => {
-                if self.replace(&reason, false).await {
+                let blames_release = false;
+                if self.replace(&reason, blames_release).await {
                     return true;
                 }
                 false
             }
             Condition::Failing(failure) => failure.blames_release,
             &Condition::OnTrial { was_failing } => {
-                if self.replace(&reason, !was_failing).await {
+                let blames_release = !was_failing;
+                if self.replace(&reason, blames_release).await {
                     return true;
                 }
                 // The earlier values fail too, so the next process has no reason to prefer them.
@@ -340,7 +358,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         true
     }
 
-    /// Returns the configuration to try after a failed trial.
+    /// Returns the configuration to try after a failed trial: the accepted one, if there is any. A program that has
+    /// never worked gets a newer target, or else the cached configuration, or else that of another reader.
     async fn replacement(&mut self) -> Option<Candidate<T>> {
         if let Some(accepted) = &self.accepted {
             return (!accepted.loaded.has_same_values(&self.delivered.loaded)).then(|| accepted.clone());
@@ -356,6 +375,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             return Some(target.clone());
         }
 
+        // The cache and other readers are tried once. Only a search that finds nothing may be repeated.
         if !std::mem::take(&mut self.may_fall_back) || self.task.is_once {
             return None;
         }
@@ -374,6 +394,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         }
     }
 
+    /// Sets the program's rejection of the target, and records a change in the cache for the next process.
     fn set_rejection(&mut self, rejection: Option<Failure>) {
         if self.rejection != rejection {
             self.rejection = rejection;
@@ -381,6 +402,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         }
     }
 
+    /// Returns the rejection as the cache stores it; `None` unless the newest release is blamed for a failure.
     fn rejected_release(&self) -> Option<RejectedRelease> {
         let failure = self.rejection.as_ref().filter(|failure| failure.blames_release)?;
         Some(RejectedRelease {
@@ -397,6 +419,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             stops_release: blames_release && self.accepted.is_some(),
         };
         if let Some(Err(reason)) = &self.target {
+            // An invalid configuration is always the fault of its release.
             return rejected(reason, true);
         }
         if let Some(failure) = &self.rejection {
@@ -427,6 +450,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         releases.collect()
     }
 
+    /// Passes the reader's state to the reporter, if it has changed. There is none before the store has responded.
     fn report(&self) {
         let Some(newest) = &self.newest else { return };
         let response = self.response();
@@ -455,6 +479,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         });
     }
 
+    /// Logs and publishes whether the store is unreachable, if that has changed.
     fn announce_stale(&self, is_stale: bool) {
         self.state.send_if_modified(|state| {
             let has_changed = state.is_stale != is_stale;
@@ -468,6 +493,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         });
     }
 
+    /// Announces a configuration that is too large to read, once until a readable one arrives.
     fn announce_too_large(&mut self, error: Error) {
         if !self.is_too_large {
             self.is_too_large = true;

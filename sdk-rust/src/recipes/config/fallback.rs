@@ -47,6 +47,7 @@ pub(super) async fn find(
 async fn running_releases(client: &Client, namespaces: &[String]) -> Result<(BTreeSet<Vec<i64>>, Snapshots)> {
     let mut snapshots = Snapshots::new();
     let mut by_reader = BTreeMap::new();
+    // The reader's own namespace is the last one with releases, so it is visited first.
     for (index, namespace) in namespaces.iter().enumerate().rev() {
         if is_plain(namespace) {
             continue;
@@ -110,6 +111,7 @@ async fn load(
         revision = revision.max(snapshot.ledger.0[&release].revision);
     }
 
+    // An unpublished namespace has no items, and the release 0.
     for (index, release) in releases.iter_mut().enumerate() {
         if *release != UNPUBLISHED {
             continue;

@@ -71,6 +71,7 @@ impl Feed {
         }
     }
 
+    /// Starts to follow all namespaces, and returns their content. One that is too large is an `InvalidConfig` error.
     pub async fn connect(&mut self) -> Result<Received> {
         let mut views = Vec::new();
         for namespace in &self.namespaces {
@@ -85,6 +86,7 @@ impl Feed {
         Ok(self.received())
     }
 
+    /// Returns the current content of the views, as this reader receives it.
     fn received(&self) -> Received {
         let mut received = Received::default();
         let mut writes = Vec::new();
@@ -137,13 +139,14 @@ impl Feed {
         }
     }
 
+    /// Waits for the next event of any view. There must be at least one view.
     async fn event(&mut self) -> Result<ViewEvent> {
         let events: Vec<_> = self.views.iter_mut().map(|view| Box::pin(view.next())).collect();
         let (event, ..) = select_all(events).await;
         event
     }
 
-    /// Waits until no change has arrived for one debounce period.
+    /// Waits until no change has arrived for one debounce period, but for about [`DEBOUNCES_MAX`] periods at most.
     async fn settle(&mut self) {
         let until = Instant::now() + self.debounce * DEBOUNCES_MAX;
         while Instant::now() < until {

@@ -189,6 +189,8 @@ fn json_numbers(text: &str) -> Vec<Range<usize>> {
     numbers
 }
 
+/// Parses JSON. Rejects duplicate keys and integers above 64 bits. Except in the default and alternative readings, a
+/// number that would print differently becomes its written text.
 fn json(text: &str, reading: Reading) -> Result<Value, String> {
     let parse =
         |text: &str| serde_json::from_str(text).map(|Strict(value)| value).map_err(|error| error.to_string());
@@ -223,6 +225,7 @@ fn toml(text: &str, reading: Reading) -> Result<Value, String> {
     toml_table(table.get_ref(), text, reading)
 }
 
+/// Converts a table, with its keys in the order in which they stand in `text`, the whole document.
 fn toml_table(table: &DeTable<'_>, text: &str, reading: Reading) -> Result<Value, String> {
     let mut entries = Vec::from_iter(table);
     entries.sort_by_key(|(key, _)| key.span().start);
@@ -232,6 +235,7 @@ fn toml_table(table: &DeTable<'_>, text: &str, reading: Reading) -> Result<Value
         .collect()
 }
 
+/// Converts a value of the document `text`. A date becomes its written text.
 fn toml_value(value: &Spanned<DeValue<'_>>, text: &str, reading: Reading) -> Result<Value, String> {
     let written = text.get(value.span()).unwrap_or_default();
     let number = match value.get_ref() {
@@ -247,7 +251,7 @@ fn toml_value(value: &Spanned<DeValue<'_>>, text: &str, reading: Reading) -> Res
     Ok(if reading == Reading::Written { scalars::as_written(number, written) } else { number })
 }
 
-/// Parses one item.
+/// Parses one item, in the format that the suffix of its path names. With an unknown suffix it is one plain value.
 pub(super) fn parse(path: &str, bytes: &[u8], reading: Reading) -> Result<Item> {
     let refuse = |why: String| Error::new(ErrorKind::InvalidConfig, format!("{why} path={path:?}"));
     if path.split('/').count() > DEPTH_MAX {
@@ -263,6 +267,7 @@ pub(super) fn parse(path: &str, bytes: &[u8], reading: Reading) -> Result<Item> 
     let (mut place, suffix) = path.rsplit_once('.').unwrap_or((path, ""));
     let suffix = suffix.to_ascii_lowercase();
     let single = |value| vec![Content { value, settings: Map::new().into() }];
+    // `check_document` counts the characters that can open an object or a list in each format.
     let contents = match &*suffix {
         "json" => check_document(text, "{[").and_then(|()| json(text, reading)).map(single),
         "toml" => check_document(text, "{[.").and_then(|()| toml(text, reading)).map(single),
@@ -295,6 +300,7 @@ pub(super) fn parse(path: &str, bytes: &[u8], reading: Reading) -> Result<Item> 
         }
 
         let settings = Settings::of(&settings).map_err(|why| refuse(format!("{why} document={number}")))?;
+        // An object or a list with elements is flattened into Spring's properties.
         let has_properties = value.is_object() || value.get(0).is_some();
         if reading == Reading::Spring && has_properties {
             let mut properties = Map::new();
@@ -316,6 +322,7 @@ pub fn parse_as_written(suffix: &str, text: &str) -> Result<Value> {
     Ok(tree)
 }
 
+/// Parses a text that has at most one document. Returns null if it has none.
 fn parse_single(suffix: &str, text: &str, reading: Reading) -> Result<Value> {
     let mut documents = parse(&format!("_.{suffix}"), text.as_bytes(), reading)?.documents;
     if documents.len() > 1 {

@@ -139,10 +139,12 @@ impl Snapshot {
         ledger::changed(self.items.clone(), &self.staged)
     }
 
+    /// Returns the secrets of the stored schema, of `new_schema`, and of the kept releases.
     pub fn secrets(&self, new_schema: Option<&Bytes>) -> Secrets {
         Secrets::new(self.schema.iter().chain(new_schema), self.secret_places().collect())
     }
 
+    /// Returns the JSON pointers that the kept releases have recorded as secrets.
     fn secret_places(&self) -> impl Iterator<Item = String> {
         self.ledger.0.range(self.head.oldest..).flat_map(|(_, record)| record.secrets.iter().cloned())
     }
@@ -160,6 +162,7 @@ impl Snapshot {
     }
 }
 
+/// Returns the items that differ, with their `secrets` hidden.
 fn item_changes(old: &Items, new: &Items, secrets: &Secrets) -> Vec<ItemChange> {
     let mut changes = Vec::new();
     for path in ledger::difference(old, new).into_keys() {
@@ -244,8 +247,8 @@ impl Config {
             return false;
         }
         let changes: Changes = release.paths.iter().map(|path| (path.clone(), None)).collect();
-        let found = self.outside_record(&changes, release.revision).await;
-        found.author == release.author && found.time_ms == release.time_ms
+        let rebuilt_record = self.outside_record(&changes, release.revision).await;
+        rebuilt_record.author == release.author && rebuilt_record.time_ms == release.time_ms
     }
 
     /// Returns the items that differ between two releases. By default, `after` is the newest release, and `before` the
@@ -268,6 +271,7 @@ impl Config {
 
         let previous = (after - 1).max(0);
         let is_abort = snapshot.ledger.has_kind(after, ReleaseKind::Abort);
+        // By default, compare with the items of all readers, not those of a rollout. Only an abort replaces the latter.
         let old = match before {
             None if !is_abort && previous >= snapshot.head.oldest => snapshot.ledger.stable(previous),
             before => snapshot.manifest(before.unwrap_or(previous))?,
@@ -307,15 +311,18 @@ impl Config {
         Ok(item_changes(&old.items, &new.items, &secrets))
     }
 
+    /// Like [`Self::snapshot`], but fails with `NotFound` if the namespace has neither releases nor items.
     async fn existing_snapshot(&self) -> Result<Snapshot> {
         let snapshot = self.snapshot().await?;
         if snapshot.ledger.0.is_empty() { Err(self.not_found()) } else { Ok(snapshot) }
     }
 
+    /// Returns the key of a release in `folder`. The number is padded, so that the keys sort by it.
     pub(super) fn numbered_key(&self, folder: &str, number: i64) -> Result<String> {
         self.own_key(&format!("{folder}{number:010}"))
     }
 
+    /// Reads the namespace at one revision. Changes from outside that no record has yet appear as one more release.
     pub(super) async fn snapshot(&self) -> Result<Snapshot> {
         let records = self.own_key(RECORDS)?;
         let reads = Txn::new()
@@ -374,6 +381,7 @@ impl Config {
         })
     }
 
+    /// Builds the record of changes from outside. Its time and authors come from the history of the first few items.
     async fn outside_record(&self, changes: &Changes, revision: i64) -> Record {
         let mut authors = BTreeSet::new();
         let mut time_ms = None;
@@ -401,7 +409,7 @@ impl Config {
         }
     }
 
-    /// Reads the values of a release, as far as they differ from the current ones.
+    /// Returns the items of a manifest. Only values that differ from the current ones are read from the store.
     pub(super) async fn values(&self, snapshot: &Snapshot, manifest: Manifest<'_>) -> Result<Items> {
         let mut items = Items::new();
         // The values of the release `stored_in`.

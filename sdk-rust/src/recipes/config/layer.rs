@@ -13,6 +13,7 @@ use crate::view::PrefixView;
 pub(super) async fn open(client: &Client, namespace: &str) -> Result<PrefixView> {
     if !is_plain(namespace) {
         match PrefixView::of_keys(client, live_keys(namespace)).await {
+            // Follow only the items, below.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
             view => return view,
         }

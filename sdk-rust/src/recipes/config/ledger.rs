@@ -100,6 +100,7 @@ pub(super) struct Record {
 pub(super) struct Ledger(pub BTreeMap<i64, Record>);
 
 impl Ledger {
+    /// Returns the number of the newest release; 0 if there is none.
     pub fn last(&self) -> i64 {
         self.0.keys().next_back().copied().unwrap_or(0)
     }
@@ -165,9 +166,9 @@ impl Ledger {
         let mut removed_later = BTreeSet::new();
         let mut expired = Vec::new();
         for (number, record) in self.0.range(..oldest) {
-            let removes =
+            let removes_kept_item =
                 record.changes.iter().any(|(path, digest)| digest.is_none() && removed_later.contains(path));
-            let is_needed = removes || needed.contains(number);
+            let is_needed = removes_kept_item || needed.contains(number);
             if record.kind == ReleaseKind::Rollout || !is_needed {
                 expired.push(*number);
                 continue;
@@ -187,6 +188,7 @@ impl Ledger {
     }
 }
 
+/// Applies the changes of `records` in order, and returns the items that remain.
 fn fold<'a>(records: impl Iterator<Item = (&'a i64, &'a Record)>) -> Manifest<'a> {
     let mut manifest = Manifest::new();
     for (number, record) in records {
@@ -200,6 +202,7 @@ fn fold<'a>(records: impl Iterator<Item = (&'a i64, &'a Record)>) -> Manifest<'a
     manifest
 }
 
+/// Returns the shortened SHA-256 hash by which a record names a value.
 pub(super) fn digest(value: &[u8]) -> String {
     super::cache::digest(value)[..DIGEST_CHARS].to_owned()
 }

@@ -96,6 +96,7 @@ fn items_prefix(namespace: &str) -> String {
 /// Returns the keys that a reader follows: the head, the staged values and the items. They are adjacent, so one watch
 /// receives a whole release.
 fn live_keys(namespace: &str) -> Keys {
+    // `0` follows `/`, so the range ends right after the keys below `items/`.
     Keys::range(key_of(namespace, ledger::HEAD)..key_of(namespace, "items0"))
 }
 
@@ -151,6 +152,7 @@ impl Config {
         self.refusal("configuration namespace does not exist").with_kind(ErrorKind::NotFound)
     }
 
+    /// Returns the key of an item. Fails if the namespace or the path is invalid.
     fn key(&self, path: &str) -> Result<String> {
         check_namespace(&self.namespace)?;
         if path.is_empty() || path.starts_with('/') {
@@ -159,7 +161,7 @@ impl Config {
         Ok(format!("{}{path}", items_prefix(&self.namespace)))
     }
 
-    /// Returns a key beside the items.
+    /// Returns a key beside the items, such as the head. Fails for a prefix of plain keys, which has none.
     fn own_key(&self, name: &str) -> Result<String> {
         check_namespace(&self.namespace)?;
         if is_plain(&self.namespace) {

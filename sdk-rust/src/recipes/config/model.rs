@@ -82,10 +82,12 @@ pub(super) async fn accept<T: DeserializeOwned>(
     }
 }
 
+/// Splits a line of the form `fault path="a/b"` into the fault and the path; `None` if it names no path.
 fn split_path(line: &str) -> Option<(&str, &str)> {
     line.strip_suffix('"')?.rsplit_once(PATH_MARK)
 }
 
+/// Converts `tree` to its type once, and runs the validator. Warns of values for which the type has no field.
 async fn attempt<T: DeserializeOwned>(
     tree: &Value,
     old: Option<Arc<T>>,

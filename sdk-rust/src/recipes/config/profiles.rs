@@ -26,7 +26,7 @@ pub(super) fn is_name(name: &str) -> bool {
     !name.is_empty() && name.trim() == name && !name.contains(OPERATORS) && !name.contains(',')
 }
 
-/// Spring expands `${…}`, and Maven `@…@`.
+/// Returns whether a text has a placeholder. Spring expands `${…}`, and Maven `@…@`.
 fn has_placeholder(text: &str) -> bool {
     text.contains("${") || text.starts_with('@')
 }
@@ -64,6 +64,8 @@ impl Expression {
         Some((expression, rest))
     }
 
+    /// Parses a name, a negation or an expression in parentheses, and returns the text after it; `None` if it is
+    /// malformed.
     fn parse_operand(text: &str) -> Option<(Self, &str)> {
         let text = text.trim_start();
         if let Some(negated) = text.strip_prefix('!') {
@@ -109,6 +111,7 @@ impl Expression {
             ));
         }
 
+        // Each bit selects one of the names.
         let subset = |bits: usize| -> Profiles {
             let chosen = names.iter().enumerate().filter(|(index, _)| bits & (1 << index) != 0);
             chosen.map(|(_, name)| name.clone()).collect()
@@ -164,6 +167,7 @@ impl Settings {
                 },
             };
 
+            // A single property may list several names with commas. An element of a list is one name.
             let elements = text.split(|next| next == ',' && !is_element).map(str::trim);
             let names = elements.filter(|element| !element.is_empty());
             list.extend(names.take(CHOICES_MAX + 1).map(str::to_owned));
@@ -189,6 +193,7 @@ impl Settings {
         !self.conditions.is_empty()
     }
 
+    /// Returns whether the document applies to these profiles: it has no condition, or one that matches.
     pub fn applies(&self, active: &Profiles) -> bool {
         !self.is_conditional() || self.conditions.iter().any(|condition| condition.matches(active))
     }

@@ -54,6 +54,7 @@ fn split_documents(text: &str) -> Result<Vec<Vec<Property>>, String> {
             }
 
             if current.is_empty() {
+                // A comment before the first property undoes the separator: the previous document continues.
                 current = documents.pop().unwrap_or_default();
             }
             comment_mark = Some(first);
@@ -83,6 +84,7 @@ fn invalid_escape(line: usize) -> String {
 }
 
 impl Property {
+    /// Splits a logical line into its key and its value.
     fn new(text: &str, line: usize) -> Result<Self, String> {
         let key_end = find_unescaped(text, "=: \t\x0c").unwrap_or(text.len());
         let (key, rest) = text.split_at(key_end);
@@ -116,6 +118,7 @@ impl Property {
     }
 }
 
+/// Builds one document: flat for Spring's reading, and otherwise a tree.
 fn read_document(properties: &[Property], reading: Reading) -> Result<Content, String> {
     let mut settings = Map::new();
     let mut flat = Map::new();
@@ -131,6 +134,7 @@ fn read_document(properties: &[Property], reading: Reading) -> Result<Content, S
         root.insert(name, value, property.line)?;
     }
 
+    // Built in every reading, so that all of them reject the same documents.
     let tree = root.into_object()?;
     let value = if reading == Reading::Spring { flat } else { tree };
     Ok(Content { value: value.into(), settings: settings.into() })
@@ -149,6 +153,7 @@ struct Branch<'a> {
 }
 
 impl<'a> Branch<'a> {
+    /// Sets the property `name` below this branch. Fails if it is too deep or already has a value.
     fn insert(&mut self, name: &'a str, value: Value, line: usize) -> Result<(), String> {
         if spring::segments(name).count() > DEPTH_MAX {
             return Err(format!(
@@ -179,6 +184,7 @@ impl<'a> Branch<'a> {
             return Ok(value);
         }
 
+        // The children form a list if their indexes are 0, 1, 2 and so on. Otherwise they form an object.
         let length = self.children.len();
         let is_element = |child: &Self| child.index.is_some_and(|index| index < length) && !child.is_mixed();
         if !self.children.values().all(|child| is_element(child)) {
@@ -190,6 +196,7 @@ impl<'a> Branch<'a> {
         elements.into_iter().map(|element| element.into_value()).collect()
     }
 
+    /// Returns whether this name has both a value and properties below it.
     fn is_mixed(&self) -> bool {
         self.value.is_some() && !self.children.is_empty()
     }
@@ -230,6 +237,7 @@ fn find_unescaped(text: &str, wanted: &str) -> Option<usize> {
     })
 }
 
+/// Resolves Java's backslash escapes; `None` if a `\u` escape is invalid. Those are UTF-16 units, and may form pairs.
 fn unescape(text: &str) -> Option<String> {
     let mut units = Vec::new();
     let mut rest = text.chars();
@@ -277,7 +285,7 @@ pub(super) fn dotenv(text: &str, reading: Reading) -> Result<Value, String> {
     Ok(variables.into())
 }
 
-/// Returns the name and the value of the first variable, and the text after them.
+/// Returns the name and the value of the first variable, and the text after them; `None` if it is malformed.
 fn variable(text: &str, reading: Reading) -> Option<(&str, Value, &str)> {
     let (name, rest) = text.strip_prefix("export ").unwrap_or(text).split_once('=')?;
     let name = name.trim_matches(BLANKS);

@@ -131,6 +131,7 @@ impl Config {
         Publish { action: Action::Rollback(to), ..self.publish() }.preview(show_secrets).await
     }
 
+    /// Takes back the release that was written at `revision`. Fails with `Conflict` unless it is still the newest.
     pub(super) async fn revert(&self, revision: i64) -> Result<Release> {
         // The release may have brought a schema that the old items violate.
         let before = self.client.get(Get::new(self.own_key(SCHEMA)?).at_revision(revision - 1)).await;
@@ -399,11 +400,14 @@ impl Publish {
         Ok(snapshot.describe(&old, &plan.items, self.schema_after(&snapshot), show_secrets))
     }
 
+    /// Publishes an action other than a change of items, and returns its release.
     async fn perform(self, action: Action) -> Result<Release> {
         let release = Self { action, ..self }.release().await?;
         release.ok_or_else(|| Error::internal("only a change can be without a release"))
     }
 
+    /// Plans, checks and writes the release, again if another writer has interfered. Returns a revision that has the
+    /// changes, and the release; `None` if nothing has changed.
     async fn run(&self) -> Result<(i64, Option<Release>)> {
         self.check_arguments()?;
 
@@ -481,6 +485,7 @@ impl Publish {
         Eviction::before(snapshot, oldest.min(rollback_target))
     }
 
+    /// Returns the rollout that the options request, if any. [`Self::write`] sets the number of its release.
     fn rollout(&self) -> Option<Rollout> {
         let PublishOptions { labels, percent, .. } = &self.options;
         if percent.is_none() && labels.is_empty() {
@@ -489,14 +494,18 @@ impl Publish {
         Some(Rollout { release: 0, labels: labels.clone(), percent: *percent })
     }
 
+    /// Returns the namespace's setting for the number of kept releases, after this publication.
     fn keep_after(&self, head: &Head) -> Option<i64> {
         self.options.keep.or(head.keep)
     }
 
+    /// Returns the namespace's schema after this publication: the new one, or else the stored one; `None` if it has
+    /// none.
     fn schema_after<'a>(&'a self, snapshot: &'a Snapshot) -> Option<&'a Bytes> {
         self.schema.as_ref().unwrap_or(&snapshot.schema).as_ref()
     }
 
+    /// Checks the builder's arguments, as far as that is possible without the store.
     fn check_arguments(&self) -> Result<()> {
         if let Some(contradiction) = &self.contradiction {
             return Err(Error::invalid(contradiction.clone()));
@@ -517,6 +526,7 @@ impl Publish {
         if *replace { Ok(()) } else { self.check_changes(&self.changes) }
     }
 
+    /// Checks that the changes fit into one transaction, and that each new item has a valid path and can be parsed.
     fn check_changes(&self, changes: &Changes) -> Result<()> {
         let count = changes.len();
         let bytes = changes.iter().map(|(path, value)| size_bytes(path, value)).sum::<usize>();
@@ -540,7 +550,7 @@ impl Publish {
         Ok(())
     }
 
-    /// Returns `None` if nothing would change.
+    /// Returns the effect of the action on `snapshot`; `None` if nothing would change.
     async fn plan(&self, snapshot: &Snapshot) -> Result<Option<Plan>> {
         if let Some(revision) = self.options.based_on
             && revision > snapshot.revision
@@ -559,6 +569,7 @@ impl Publish {
         let last_is_abort = ledger.has_kind(ledger.last(), ReleaseKind::Abort);
         let end_rollout = |kind, items| Ok(Some(Plan { kind, restored: None, items, rollout: None }));
 
+        // Only a rollback continues below, with the number of the release that it restores.
         let to = match self.action {
             Action::Change => return self.plan_change(snapshot),
             Action::Revert(revision) if !is_newest(revision) => return Err(conflict()),
@@ -589,6 +600,8 @@ impl Publish {
         Ok(Some(Plan { kind: ReleaseKind::Rollback, restored: Some(to), items, rollout: None }))
     }
 
+    /// Plans a change of items, of the schema or of `keep`, for all readers or as a rollout; `None` if nothing would
+    /// change.
     fn plan_change(&self, snapshot: &Snapshot) -> Result<Option<Plan>> {
         let rollout = self.rollout();
         let running = &snapshot.head.rollout;
@@ -641,6 +654,7 @@ impl Publish {
         Ok(secrets.places(snapshot.items.iter().chain(&plan.items)))
     }
 
+    /// Commits the planned release in one transaction. Returns false if the namespace has changed since `snapshot`.
     async fn write(&self, snapshot: &mut Snapshot, plan: Plan, secrets: BTreeSet<String>) -> Result<bool> {
         let Plan { kind, restored, items, rollout } = plan;
         let config = &self.config;
@@ -659,6 +673,7 @@ impl Publish {
                 rollout.release = number;
                 ops.push(Put::new(config.own_key(STAGED)?, ledger::encode_values(&changes)).into());
             }
+            // A running rollout keeps its staged values.
             Some(_) => {}
             None => {
                 ops.push(Delete::new(config.own_key(STAGED)?).into());
@@ -688,6 +703,7 @@ impl Publish {
         config.append(snapshot, head, number, record, &changes, ops).await
     }
 
+    /// Returns the author for the record: the client's option, or else one from the login and the environment.
     fn stated_author(&self) -> Result<String> {
         let options = &self.config.client.connections()?.options;
         if let Some(author) = &options.author {

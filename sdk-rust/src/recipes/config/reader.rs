@@ -99,6 +99,7 @@ impl<T> ConfigWatch<T> {
         Self { shared: Arc::new(shared), seen: None, returns: 0, rejected: 0, was_stale: false }
     }
 
+    /// Returns the follower of this process. In a forked child, the first call starts a new one.
     fn follower(&self) -> Result<Guard<Arc<Follower<T>>>> {
         let follower = self.shared.follower.load();
         if follower.pid == runtime::pid() {
@@ -143,7 +144,8 @@ impl<T> ConfigWatch<T> {
         self.call(Request::Retry).await;
     }
 
-    /// Returns `None` if the client was closed, which `next` reports.
+    /// Sends a request to the follower, and returns whether another configuration has replaced a failed one. Returns
+    /// `None` if the client was closed, which `next` reports.
     async fn call(&self, request: Request<T>) -> Option<bool> {
         let call = self.follower().ok()?.call.clone();
         let (reply, replied) = oneshot::channel();

@@ -52,6 +52,7 @@ impl<'a> Mask<'a> {
         Self { message, hidden: vec![false; message.len()], harmless }
     }
 
+    /// Returns whether the offset `at` lies between two bytes of one word.
     fn splits_word(&self, at: usize) -> bool {
         let bytes = self.message.as_bytes();
         let is_word =

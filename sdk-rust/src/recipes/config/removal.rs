@@ -12,7 +12,8 @@ use crate::kv::{Compare, Delete, Get, Is, Keys, Put, Txn};
 /// A release has two keys, and a store accepts 128 operations by default.
 const RELEASES_PER_TXN: usize = 60;
 
-/// The store has one status code for all its limits, and deletions help only with this one.
+/// Returns whether a prefix quota has rejected a write. The store has one status code for all its limits, and deletions
+/// help only with this one.
 pub(super) fn exceeds_quota(error: &Error) -> bool {
     error.kind() == ErrorKind::ResourceExhausted && error.message().contains("--prefix-quotas")
 }
@@ -121,12 +122,14 @@ impl Config {
         Ok(())
     }
 
+    /// Deletes the records and values that no kept release needs.
     pub(super) async fn delete_expired(&self, snapshot: &Snapshot) -> Result<()> {
         let expired = snapshot.ledger.expired(snapshot.head.oldest);
         self.delete_releases(snapshot, &expired, &[RECORDS, VALUES]).await
     }
 
-    /// Makes `oldest` the oldest kept release, and updates the snapshot's head.
+    /// Makes `oldest` the oldest kept release, and updates the snapshot's head. The head stays as it is if it has
+    /// changed meanwhile, or if the quota has no room for it.
     async fn expire_before(&self, snapshot: &mut Snapshot, oldest: i64) -> Result<()> {
         // The head may need room for another digit. A missing value is an error for its release, but a missing record
         // would falsify later ones, so records are deleted only after the head has changed.
@@ -147,6 +150,7 @@ impl Config {
         Ok(())
     }
 
+    /// Deletes the keys of these releases in `folders`. Deletes nothing once the head differs from the snapshot's.
     async fn delete_releases(&self, snapshot: &Snapshot, numbers: &[i64], folders: &[&str]) -> Result<()> {
         for numbers in numbers.chunks(RELEASES_PER_TXN) {
             let mut txn = self.if_same_head(snapshot)?;
@@ -160,6 +164,7 @@ impl Config {
         Ok(())
     }
 
+    /// Starts a transaction that takes effect only if the head is still that of the snapshot.
     fn if_same_head(&self, snapshot: &Snapshot) -> Result<Txn> {
         Ok(Txn::new().when(Compare::mod_revision(self.own_key(HEAD)?, Is::Equal, snapshot.head_revision)))
     }

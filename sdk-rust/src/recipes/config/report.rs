@@ -167,7 +167,7 @@ pub(super) struct Progress {
     pub is_withdrawn: bool,
 }
 
-/// Returns the revision of the written report.
+/// Writes a report on a lease, and returns the revision of the write.
 async fn put_report(client: &Client, key: &str, lease: i64, mut report: Report) -> Result<i64> {
     let put = |report: &Report| Put::new(key, ledger::encode(report)).lease(lease);
     let written_at = client.put_with(put(&report)).await?.header.revision;
@@ -240,11 +240,13 @@ impl Reporter {
                 break;
             }
 
+            // A standing is valid only for one request for a turn, and only while the reader waits.
             if now.turn != self.turn || now.phase != Phase::Waiting {
                 self.turn = now.turn;
                 self.standing = Standing::Waiting;
             }
             let written = self.report(&now).await;
+            // Dropping the sender signals that the first attempt has ended.
             started.take();
 
             // The turn begins only after the other readers can see it.
@@ -290,6 +292,7 @@ impl Reporter {
     ) {
         let position = match written {
             Ok(position) => position,
+            // A closed client cannot report again.
             Err(error) if error.kind() == ErrorKind::Closed => return std::future::pending().await,
             Err(error) => {
                 tracing::debug!(%error, "release could not be reported, will retry");
@@ -303,6 +306,7 @@ impl Reporter {
         };
         backoff.reset();
 
+        // The report is due again when its lease is lost, or when the reader's standing changes.
         let lost = OptionFuture::from(self.session.as_ref().map(Session::lost));
         let next = OptionFuture::from(
             wait.map(|wait| Box::pin(wait.next(&now.version, position.as_ref(), &self.standing))),
@@ -325,6 +329,7 @@ impl Reporter {
         self.standing = standing;
     }
 
+    /// Writes a last report if others depend on it, and revokes the lease, which deletes the reports.
     async fn close(mut self, last: Progress) {
         // A turn would outlast its report, and the rejection that ends a program must reach the others.
         let has_news = self.turns.is_some() || matches!(last.response, Response::Rejected { .. });
@@ -369,7 +374,10 @@ impl Reporter {
 
     /// Writes the reports. Returns the place of the one that counts for turns, if the reader may write it.
     async fn report(&mut self, progress: &Progress) -> Result<Option<Position>> {
-        let Some(own) = self.namespaces.iter().rposition(|name| !is_plain(name)) else { return Ok(None) };
+        // The reader's own namespace is the last one with releases. It only extends the others.
+        let Some(own_index) = self.namespaces.iter().rposition(|name| !is_plain(name)) else {
+            return Ok(None);
+        };
 
         if self.session.take_if(|session| session.check().is_err()).is_some() {
             self.requeue();
@@ -383,7 +391,7 @@ impl Reporter {
         let mut position = None;
         for (index, namespace) in self.namespaces.iter().enumerate().filter(|(_, name)| !is_plain(name)) {
             let mut report = self.content(progress, index);
-            if index == own {
+            if index == own_index {
                 report.version.clone_from(&progress.version);
                 let namespaces = Proven::digest(&self.namespaces);
                 report.proven = Some(Proven { namespaces, releases: progress.proven.clone() });
@@ -394,7 +402,8 @@ impl Reporter {
             match put_report(&self.client, &key, lease, report).await {
                 Ok(revision) => {
                     is_permitted = true;
-                    position = (index == own).then(|| Position { namespace: namespace.clone(), revision });
+                    position =
+                        (index == own_index).then(|| Position { namespace: namespace.clone(), revision });
                 }
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                     if self.denied.insert(namespace.clone()) {
@@ -408,6 +417,7 @@ impl Reporter {
             }
         }
 
+        // No report is on the lease, so it need not be kept alive.
         if !is_permitted {
             self.session = None;
         }

@@ -44,6 +44,7 @@ impl Responses {
         Self { revision, reports: BTreeMap::new() }
     }
 
+    /// Records the latest report of a user at `key`.
     pub fn put(&mut self, key: Bytes, create_revision: i64, reader: ReaderStatus) {
         let users = self.reports.entry(key).or_default();
         // The same reader, from before the store recorded its user.
@@ -98,6 +99,7 @@ impl Responses {
         progress
     }
 
+    /// Returns the counted readers, ordered by id.
     pub fn readers(&self) -> Vec<ReaderStatus> {
         sorted(self.counted().into_iter().map(|response| {
             let mut reader = response.reader.clone();

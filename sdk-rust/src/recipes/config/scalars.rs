@@ -38,6 +38,7 @@ pub(super) fn as_written(value: Value, written: &str) -> Value {
     if prints_as(&value, written) && !has_exponent { value } else { written.into() }
 }
 
+/// Returns the sign, which may be empty, and the text after it.
 fn split_sign(text: &str) -> (&str, &str) {
     text.split_at(usize::from(text.starts_with(['-', '+'])))
 }
@@ -96,6 +97,7 @@ pub(super) fn yaml_1_2(text: &str) -> Result<Value, &'static str> {
     }
 
     let (radix, digits) = split_radix(unsigned);
+    // `1_000` is a number, but a decimal with a leading zero, such as `0_1`, is a text.
     let may_be_grouped = !digits.starts_with('0') || radix != 10;
     let has_only_groups = digits.split('_').all(|group| has_only_digits(group, radix));
     if has_only_groups && (may_be_grouped || !digits.contains('_')) {
@@ -111,6 +113,7 @@ fn starts_as_number(unsigned: &str) -> bool {
     unsigned.starts_with(|first: char| first.is_ascii_digit() || first == '.')
 }
 
+/// Returns the radix that a prefix such as `0x` selects, and the digits after it.
 fn split_radix(unsigned: &str) -> (u32, &str) {
     match unsigned.split_at_checked(2) {
         Some(("0x", digits)) => (16, digits),
@@ -140,6 +143,7 @@ pub(super) fn yaml_1_1(text: &str) -> Option<String> {
     }
 
     let (radix, digits) = match split_radix(unsigned) {
+        // In YAML 1.1, a leading zero means octal.
         (10, digits) if digits.len() > 1 && digits.starts_with('0') => (8, &digits[1..]),
         other => other,
     };

@@ -98,6 +98,7 @@ fn fault_bytes(schema: &Value, at: &str) -> usize {
     rules.map(|rule| expanded_bytes(rule, at.len())).fold(FAULT_BYTES + at.len(), usize::saturating_add)
 }
 
+/// Returns the part of `root` that a reference such as `#/$defs/name` names; `None` if there is none.
 fn resolve<'a>(root: &'a Value, reference: &str) -> Option<&'a Value> {
     root.pointer(&percent_decode_str(reference.strip_prefix('#')?).decode_utf8_lossy())
 }
@@ -132,8 +133,10 @@ pub(super) async fn check(schema: Bytes, states: Vec<Items>) -> Result<()> {
     received.map_err(|_| Error::internal("evaluation of the schema panicked"))?
 }
 
+/// Does the work of [`check`] on the current thread, for each set of profiles that the items distinguish.
 fn check_now(schema: &[u8], states: &[Items]) -> Result<()> {
     let schema = parse(schema)?;
+    // The walk fails for a schema that is too expensive, before the library compiles it.
     Walk::default().secrets(&schema, &json!({}))?;
     let validator = compile(&schema, pattern_bytes_max(&schema))?;
 
@@ -150,6 +153,8 @@ fn check_now(schema: &[u8], states: &[Items]) -> Result<()> {
     Ok(())
 }
 
+/// Validates one tree. A value of the wrong type is tried again with its reading in `alternative`. The time limit
+/// counts from `start`.
 fn check_tree(
     schema: &Value,
     validator: &Validator,
@@ -192,10 +197,12 @@ fn check_tree(
     }
 }
 
+/// Returns the path of the faulty value, in the form that [`tree::copy_value`] takes.
 fn path_of(error: &ValidationError<'_>) -> String {
     error.instance_path().as_str().trim_start_matches('/').replace("~0", "~")
 }
 
+/// Describes a fault and its path, without the value.
 fn describe(error: &ValidationError<'_>) -> String {
     let fault = match error.kind() {
         // The library would list the elements.
@@ -283,6 +290,8 @@ impl Walk {
         if self.steps > STEPS_MAX { Err(too_slow()) } else { Ok(()) }
     }
 
+    /// Visits `value`, which lies at the JSON pointer `at`, with the subschema `schema` of `root`, and then all values
+    /// within it. Collects the secrets and the estimated memory of faults.
     fn visit(&mut self, root: &Value, schema: &Value, value: &Value, at: &str, depth: usize) -> Result<()> {
         self.step()?;
         if depth > DEPTH_MAX {
@@ -344,7 +353,8 @@ impl Walk {
         Ok(subschemas)
     }
 
-    /// A pattern that cannot be compiled may match any name.
+    /// Returns whether `name` matches a pattern of the schema `root`. A pattern that cannot be compiled may match any
+    /// name.
     fn may_match(&mut self, root: &Value, pattern: &str, name: &str) -> bool {
         let compile = || compile(&json!({ "pattern": pattern }), pattern_bytes_max(root)).ok();
         let compiled = self.patterns.entry(pattern.to_owned()).or_insert_with(compile);

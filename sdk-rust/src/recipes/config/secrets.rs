@@ -36,6 +36,7 @@ struct Placed {
 }
 
 impl Placed {
+    /// Parses an item, and nests each document below the names of its path; `None` if it cannot be parsed.
     fn new(path: &str, bytes: &[u8]) -> Option<Self> {
         let mut item = formats::parse(path, bytes, Reading::Written).ok()?;
         let mut values: Vec<_> = item.documents.drain(..).map(|document| document.value).collect();
@@ -52,6 +53,7 @@ impl Placed {
         })
     }
 
+    /// Returns the documents for display: a text as it is, and anything else as JSON.
     fn text(&self) -> String {
         let texts = self.trees.iter().map(|tree| match tree.pointer(&self.pointer) {
             Some(Value::String(text)) => text.clone(),
@@ -72,6 +74,7 @@ fn uniform(pointer: &str) -> String {
     keys(pointer).map(|key| spring::uniform(&key)).collect()
 }
 
+/// Returns whether any part of a schema marks a secret.
 fn marks_any(schema: &Value) -> bool {
     match schema {
         Value::Object(map) => schema::is_secret(schema) || map.values().any(marks_any),
@@ -95,6 +98,7 @@ impl Config {
         };
         for name in covered {
             if !self.client.config(name).snapshot().await?.secrets(None).is_empty() {
+                // A schema that cannot be read hides all values.
                 return Ok(Secrets { schemas: vec![None], ..Secrets::default() });
             }
         }
@@ -141,6 +145,7 @@ impl Secrets {
         let names: BTreeSet<_> = found.iter().map(|at| uniform(at)).collect();
         let is_secret = |name: &str| names.contains(name) || self.known_names.contains(name);
 
+        // Find the other spellings. Each entry holds a JSON pointer, Spring's name for it, and the value.
         let mut pending: Vec<_> = trees.iter().map(|tree| (String::new(), String::new(), tree)).collect();
         while let Some((at, name, value)) = pending.pop() {
             let form = uniform(&at);
@@ -180,6 +185,8 @@ impl Secrets {
         !self.is_empty() && self.hide_trees(std::slice::from_mut(tree))
     }
 
+    /// Replaces the secrets in `trees` by the mask, or everything if a schema cannot be evaluated. Returns whether it
+    /// hid anything.
     fn hide_trees(&self, trees: &mut [Value]) -> bool {
         // The empty pointer hides the whole tree.
         let found = self.find(trees).unwrap_or_else(|| [String::new()].into());

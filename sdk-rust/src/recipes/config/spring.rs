@@ -15,6 +15,7 @@ pub(super) struct Segment<'a> {
 }
 
 impl Segment<'_> {
+    /// Returns the position in a list that a segment such as `[2]` names; `None` for any other, also `[02]`.
     pub fn index(self) -> Option<usize> {
         let index: usize = self.text.parse().ok()?;
         let is_index = self.is_bracketed && index.to_string() == self.text;
@@ -151,6 +152,7 @@ fn update(base: &mut Map<String, Value>, over: &mut Map<String, Value>) -> HashS
     });
 
     retain(base, "", &mut |name, value| {
+        // A list is replaced as a whole, so its old elements go.
         if let Some((list, _)) = list_of(name)
             && old_lists.contains(&list)
             && (new_lists.contains(&list) || spellings.contains_key(&list))
@@ -159,6 +161,7 @@ fn update(base: &mut Map<String, Value>, over: &mut Map<String, Value>) -> HashS
         }
 
         let form = uniform(name);
+        // A value that `over` does not set stays, unless a list replaces it.
         let Some(first) = spellings.get(&form) else { return !new_lists.contains(&form) };
         let spelling = if values.contains_key(name) { name } else { first };
         let replacement = values.get_mut(spelling).expect("each spelling has a value");

@@ -140,9 +140,9 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
 
     /// Returns another first configuration, if the store is unavailable or has no valid one.
     async fn substitute(&self, error: &Error, received: Option<&Received>) -> Option<Candidate<T>> {
-        let has_none =
+        let has_no_valid_config =
             matches!(error.kind(), ErrorKind::ClusterReset | ErrorKind::InvalidConfig | ErrorKind::Rejected);
-        if !has_none && !error.kind().is_retryable() {
+        if !has_no_valid_config && !error.kind().is_retryable() {
             return None;
         }
         if let Some(cached) = self.load_cached().await {
@@ -152,6 +152,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         self.load_fallback(&received?.layers).await
     }
 
+    /// Builds the configuration from the store's content. The validator receives `old` as the previous one.
     pub async fn load(&self, received: &Received, old: Option<&Loaded<T>>) -> Result<Candidate<T>> {
         let loaded = self.decode(received.layers.clone(), received.revision(), Source::Live, old).await?;
         Ok(Candidate { loaded: Arc::new(loaded), releases: received.releases.clone() })
@@ -231,19 +232,20 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
                 }
             }
         });
-        let found = match timeout(FALLBACK_TIME_MAX, search).await {
-            Ok(Ok(Some(found))) => found,
+        let older = match timeout(FALLBACK_TIME_MAX, search).await {
+            Ok(Ok(Some(older))) => older,
             Ok(Ok(None)) => return Ok(None),
             Ok(Err(error)) => return Err(error.to_string()),
             Err(elapsed) => return Err(elapsed.to_string()),
         };
 
-        match self.decode(found.layers, found.revision, Source::Fallback, None).await {
-            Ok(loaded) => Ok(Some((loaded, found.releases))),
+        match self.decode(older.layers, older.revision, Source::Fallback, None).await {
+            Ok(loaded) => Ok(Some((loaded, older.releases))),
             Err(error) => Err(error.to_string()),
         }
     }
 
+    /// Reads the cache file; `None` if there is none, or if it belongs to another cluster.
     fn cached(&self) -> Option<Cached> {
         let cluster_id = self.client.cluster_id();
         let cached = self.cache.as_ref()?.read()?;
@@ -251,6 +253,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         (cluster_id == 0 || cluster_id == cached.cluster_id).then_some(cached)
     }
 
+    /// Builds the cached configuration; `None` if there is none, or if it is invalid for this program.
     pub async fn load_cached(&self) -> Option<Candidate<T>> {
         let cached = self.cached()?;
         let loaded = self.decode(cached.layers, cached.revision, Source::DiskCache, None).await.ok()?;
@@ -313,6 +316,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         }
     }
 
+    /// Returns whether this reader takes turns, and the cache records that the received version was rejected.
     fn was_stopped(&self, received: &Received) -> bool {
         self.turns.is_some() && !self.is_once && self.has_cached_rejection(&received.version)
     }

@@ -86,6 +86,7 @@ fn place(root: &mut Value, place: &str, value: Value) -> bool {
         }
     }
 
+    // An empty object is a free place, which may take any value. A folder's `_` and the root are merged instead.
     let is_new = !is_folder && at.as_object().is_some_and(Map::is_empty) && !names.is_empty();
     match (&*at, &value) {
         _ if is_new => *at = value,
@@ -135,7 +136,8 @@ impl Placed<'_> {
     }
 }
 
-/// Fails at the first conflict, or with `changed` at the first that involves one of those items.
+/// Places all items in one tree. Fails at the first conflict, or with `changed` at the first that involves one of those
+/// items.
 fn assemble(items: &[Placed<'_>], changed: Option<&[&str]>) -> Result<Value, ItemConflict> {
     let mut root = Value::Object(Map::new());
     let mut changed_trees = Vec::new();
@@ -148,8 +150,10 @@ fn assemble(items: &[Placed<'_>], changed: Option<&[&str]>) -> Result<Value, Ite
             continue;
         }
 
-        let own = item.alone();
-        let contradicts = |other: &Value| own.as_ref().is_some_and(|own| overrides(other, own));
+        // The item does not fit, so look for the earlier one that it conflicts with.
+        let item_tree = item.alone();
+        let contradicts =
+            |other: &Value| item_tree.as_ref().is_some_and(|item_tree| overrides(other, item_tree));
         let conflict = |other: Option<&str>| ItemConflict {
             path: item.path.to_owned(),
             other: other.map(str::to_owned),
@@ -248,10 +252,10 @@ impl<'a> Parsed<'a> {
             for name in item.names() {
                 prefix = spring::join(&prefix, &spring::protect(name));
             }
-            let mut own = Map::new();
-            spring::flatten(&prefix, value, str::to_owned, &mut own);
+            let mut item_properties = Map::new();
+            spring::flatten(&prefix, value, str::to_owned, &mut item_properties);
 
-            for (name, value) in own.into_iter().filter(|(name, _)| !name.is_empty()) {
+            for (name, value) in item_properties.into_iter().filter(|(name, _)| !name.is_empty()) {
                 // As in a tree, another item may fill an empty value.
                 if all.insert(name, value).is_some_and(|old| old != "") {
                     return Err(invalid(format!(
@@ -301,6 +305,7 @@ impl Selection {
         Ok((tree, alternative))
     }
 
+    /// Builds the tree of all namespaces in one reading. Later namespaces override earlier ones.
     fn tree(
         &self,
         reading: Reading,
@@ -322,8 +327,9 @@ impl Selection {
                     spring::override_properties(properties, layer.properties(&placed).map_err(locate)?);
                 }
                 tree => {
-                    let own = assemble(&placed, None).map_err(|conflict| locate(conflict.into_error()))?;
-                    overlay(tree, own);
+                    let layer_tree =
+                        assemble(&placed, None).map_err(|conflict| locate(conflict.into_error()))?;
+                    overlay(tree, layer_tree);
                 }
             }
         }
@@ -380,6 +386,7 @@ pub(crate) fn changed(old: &Value, new: &Value) -> Vec<String> {
     paths
 }
 
+/// Adds the paths at or below `at` whose values differ. A missing key counts as null.
 fn differ(old: &Value, new: &Value, at: String, paths: &mut Vec<String>) {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => {

@@ -85,6 +85,8 @@ impl TurnWait {
         }
     }
 
+    /// Follows the reports until the reader must report again, and returns the standing to report. Decides only once
+    /// the view contains the reader's own report at `position`.
     async fn follow(&mut self, version: &str, position: &Position, reported: &Standing) -> Result<Standing> {
         if self.view.is_none() {
             let prefix = key_of(&position.namespace, READERS);
@@ -130,7 +132,8 @@ impl TurnWait {
         }
     }
 
-    /// A rejection stops the release, unless the store shows that its user has lost the right to report (CF-18).
+    /// Decides on each report that rejects `version`. A rejection stops the release, unless the store shows that its
+    /// user has lost the right to report (CF-18).
     async fn judge_objections(&mut self, version: &str) {
         while let Some((key, revision)) = self.queue.objection(version) {
             match writers(&self.client, &[(key.clone(), revision)]).await.as_deref() {

@@ -105,6 +105,7 @@ pub(super) struct TurnQueue {
 }
 
 impl TurnQueue {
+    /// Replaces the report at a key. One that is damaged, has no lease or responds to a future revision is ignored.
     pub fn put(&mut self, kv: &KeyValue) {
         let before = self.peers.remove(&kv.key);
         let Ok(report) = ledger::decode::<Report>(kv) else { return };
@@ -113,7 +114,9 @@ impl TurnQueue {
             return;
         }
 
+        // A reader that reports again no longer counts as vanished.
         self.peers.retain(|_, peer| !peer.has_vanished || instance_of(&peer.report) != instance_of(&report));
+        // The stop ends once the reader that caused it accepts the same version.
         let has_accepted = report.revision > 0 && report.rejection.is_none();
         if has_accepted {
             self.stop
@@ -122,6 +125,7 @@ impl TurnQueue {
 
         let is_on_trial = report.phase == Phase::Trial;
         let is_starting = is_on_trial && before.as_ref().is_none_or(|peer| peer.is_starting);
+        // A waiting reader has got its turn, so new processes may delay the next one again.
         if is_on_trial && before.as_ref().is_some_and(|peer| peer.report.phase == Phase::Waiting) {
             self.starts_deadline = None;
         }
@@ -134,6 +138,7 @@ impl TurnQueue {
         self.peers.insert(kv.key.clone(), peer);
     }
 
+    /// Removes the report at `key`. A reader on trial keeps its turn, because it may have lost only the store.
     pub fn delete(&mut self, key: &Bytes) {
         let Some(peer) = self.peers.remove(key) else { return };
         if peer.report.phase != Phase::Trial {
@@ -175,6 +180,7 @@ impl TurnQueue {
         self.limit_starts(now);
 
         let mut ahead: Vec<_> = self.peers.values_mut().filter(|peer| peer.is_ahead(position, now)).collect();
+        // Readers on trial come first, then the waiting ones in the order of their reports.
         ahead.sort_by_key(|peer| (peer.report.phase != Phase::Trial, peer.written_at));
         // The limit also runs for a waiting reader that does not take its turn.
         for (index, peer) in ahead.iter_mut().enumerate() {
@@ -217,6 +223,8 @@ impl TurnQueue {
 }
 
 impl Peer {
+    /// Returns whether this reader precedes the one that waits at `position`: it is on trial or has waited longer, and
+    /// its turn has not run out.
     fn is_ahead(&self, position: i64, now: Instant) -> bool {
         let is_queued = match self.report.phase {
             Phase::Trial => true,

@@ -119,6 +119,7 @@ impl Wait {
         runtime::within(&self.config.client.connections()?.handle, self.run()).await
     }
 
+    /// Collects reports until they decide the wait or a later change supersedes the release, and returns the result.
     async fn run(&self) -> Result<Vec<ReaderStatus>> {
         let began = Instant::now();
         let mut evidence = Evidence::open(&self.config, self.revision).await?;
@@ -201,6 +202,7 @@ impl Wait {
         }
     }
 
+    /// Waits until the namespace's last put is no longer at the revision `last_put`. A failed read is repeated.
     async fn until_changed(&self, last_put: i64) {
         loop {
             sleep(CHECK_INTERVAL).await;
@@ -250,6 +252,8 @@ impl Timer {
         Self { timeout, ..Self::default() }
     }
 
+    /// Records the progress at `now`, and returns the time left to wait. Without a timeout, each confirmation may take
+    /// [`PATIENCE`] plus `turn`.
     fn left(&mut self, now: Duration, progress: WaitProgress, turn: Duration) -> Duration {
         if progress.current > self.current_max {
             self.current_max = progress.current;
@@ -288,6 +292,7 @@ struct Evidence<'a> {
 }
 
 impl<'a> Evidence<'a> {
+    /// Starts to follow the reports. Begins with the current ones, and those that existed at `revision`.
     async fn open(config: &'a Config, revision: i64) -> Result<Self> {
         let client = &config.client;
         let prefix = config.own_key(READERS)?;
@@ -324,6 +329,7 @@ impl<'a> Evidence<'a> {
         Ok(evidence)
     }
 
+    /// Returns whether the received reports exceed the memory limit, which ends the wait.
     fn is_full(&self) -> bool {
         self.bytes > self.bytes_max
     }
@@ -333,6 +339,7 @@ impl<'a> Evidence<'a> {
         reader.state == ReaderState::Rejected && self.relayed.contains(&reader.reason)
     }
 
+    /// Records the reports that count. During a rollout, those are only the reports of its readers.
     async fn add(&mut self, kvs: &[KeyValue]) -> Result<()> {
         for (kv, reader) in self.config.verified_reports(kvs, self.last_put).await? {
             if let Some(rollout) = &self.rollout

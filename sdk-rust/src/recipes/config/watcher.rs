@@ -339,6 +339,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         let (follower, reported) = Delivery::spawn(task.clone(), start, current.clone())?;
 
         let last = current.clone();
+        // A forked child calls this to follow the store again, from the parent's last configuration.
         let restart = Box::new(move || {
             let start = task.resume(last.load_full());
             let (follower, _) = Delivery::spawn(task.clone(), start, last.clone())?;
@@ -347,6 +348,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
 
         // A publisher that waits for the readers must find this one from now on.
         let first_report = async { tokio::time::timeout(FIRST_REPORT_MAX, reported).await };
+        // The channel only closes. After a timeout, the reader starts anyway.
         let _ = runtime::within(&handle, first_report).await;
 
         let follower = ArcSwap::from_pointee(follower);

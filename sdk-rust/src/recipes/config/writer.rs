@@ -41,6 +41,7 @@ pub(super) async fn writers(client: &Client, puts: &[(Bytes, i64)]) -> Result<Ve
     Ok(writers)
 }
 
+/// Returns the writer of the put of `key` at `revision`, from the store's history of the key.
 async fn writer(client: &Client, key: &[u8], revision: i64) -> Result<Writer> {
     let request = VersionsRequest { key: client.keys().key(key), max_revision: revision, limit: 1 };
     let version = client.versions_page(request).await?.versions.pop();

@@ -35,6 +35,7 @@ impl Scalar {
         self.is_plain && self.text == "<<"
     }
 
+    /// Returns the name of this key. For Spring, an unquoted number or boolean is its converted value in brackets.
     fn as_key(&self, reading: Reading) -> String {
         if self.is_plain
             && reading == Reading::Spring
@@ -57,6 +58,7 @@ impl Node {
         }
     }
 
+    /// Converts the entries of a mapping whose keys are wanted. Returns an empty object for any other node.
     fn read_entries(&self, reading: Reading, is_wanted: fn(&str) -> bool) -> Result<Value, String> {
         let mut map = Map::new();
         let Self::Mapping(entries) = self else { return Ok(map.into()) };
@@ -102,6 +104,7 @@ struct Loader<'a> {
 }
 
 impl<'a> Loader<'a> {
+    /// Returns the parser's next event, and records its line for errors.
     fn event(&mut self) -> Result<Event<'a>, String> {
         match self.parser.next_event() {
             Some(Ok((event, span))) => {
@@ -186,6 +189,7 @@ impl<'a> Loader<'a> {
         merge(entries).map(Node::Mapping)
     }
 
+    /// Counts one node with this text. Fails if the document becomes too large or too deep.
     fn count(&mut self, text: &str, level: usize) -> Result<(), String> {
         self.nodes += 1;
         self.bytes += text.len();
@@ -195,6 +199,7 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
+    /// Counts the node of an alias, and all nodes within it.
     fn count_again(&mut self, node: &Node, level: usize) -> Result<(), String> {
         match node {
             Node::Scalar(scalar) => return self.count(&scalar.text, level),
@@ -246,6 +251,7 @@ fn merge(entries: Entries) -> Result<Entries, String> {
     Ok(merged)
 }
 
+/// Builds a scalar. The tag `!!str` makes it a text. Any other tag must be the one that its text implies.
 fn scalar(text: String, style: ScalarStyle, tag: Option<&Tag>) -> Result<Scalar, String> {
     let Some(tag) = tag else { return Ok(Scalar { text, is_plain: style == ScalarStyle::Plain }) };
     if tag.is_yaml_core_schema_tag("str") {
