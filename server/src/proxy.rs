@@ -119,7 +119,10 @@ impl Proxy {
         loop {
             match folkmoot_tls::listen::accept(&listener).await {
                 Ok((socket, peer)) => {
-                    let Some(admitted) = proxy.connections.admit_or_evict(Some(peer), 0, false).await else {
+                    let login_required = false;
+                    let admission = proxy.connections.admit_or_evict(Some(peer), 0, login_required);
+                    // Over a limit, the socket is dropped, which closes it.
+                    let Some(admitted) = admission.await else {
                         continue;
                     };
                     let proxy = Arc::clone(&proxy);
@@ -129,6 +132,7 @@ impl Proxy {
                             // An error closes both connections, and the client connects again.
                             _ = proxy.forward(socket, &admitted.usage) => {}
                         }
+                        // Frees the connection's place in the table.
                         drop(admitted);
                     });
                 }
@@ -142,6 +146,8 @@ impl Proxy {
         }
     }
 
+    /// Connects a client to a member once it has sent its first bytes, and copies both directions until the connection
+    /// ends.
     async fn forward(&self, socket: TcpStream, usage: &Usage) -> Result<(), tower::BoxError> {
         let rejected = |error: &dyn std::fmt::Display| {
             if let Some(suppressed) = WARNINGS.admit() {
@@ -154,13 +160,15 @@ impl Proxy {
         let (requests, mut client) = split(stream);
         let mut requests = BufReader::new(requests);
 
-        let first =
+        let first_bytes =
             tokio::time::timeout(self.connections.limits.header_timeout, requests.fill_buf()).await??;
-        if first.is_empty() {
+        if first_bytes.is_empty() {
             return Ok(());
         }
 
-        let class = self.hasher.hash_one(first) as usize % REPEAT_CLASSES;
+        // A ring of proxies would repeat the same first bytes for ever, so limit the unanswered connections that share
+        // them.
+        let class = self.hasher.hash_one(first_bytes) as usize % REPEAT_CLASSES;
         let repeats = &self.repeats[class];
         let unanswered = repeats.try_acquire().inspect_err(|_| {
             rejected(&"too many equal requests are unanswered, check that --endpoints names members");
@@ -173,6 +181,7 @@ impl Proxy {
             member.shutdown().await?;
             // A frozen member must not keep the permit of a client that has given up.
             tokio::time::sleep(self.connections.limits.idle_timeout).await;
+            // `receive` begins a call at the first response, so 0 means that none has arrived.
             if usage.open_calls() == 0 {
                 return Ok(());
             }
@@ -181,6 +190,7 @@ impl Proxy {
         let receive = async {
             let mut responses = BufReader::new(responses);
             responses.fill_buf().await?;
+            // The member has answered, so this connection is not part of a ring.
             drop(unanswered);
             // The proxy cannot see calls, so an answered connection counts as active.
             usage.begin_call();
@@ -208,6 +218,7 @@ impl Proxy {
         }
     }
 
+    /// Replaces the endpoints by the client URLs in the member list. Keeps them if no URL is usable.
     async fn sync_endpoints(self: &Arc<Self>, schemes: &[Scheme]) -> Result<(), tower::BoxError> {
         let members = tokio::time::timeout(SYNC_TIMEOUT, self.list_members()).await??;
         let urls = endpoints_of(&members, schemes, self.own_address);
@@ -231,6 +242,7 @@ impl Proxy {
         Ok(ClusterClient::new(channel).member_list(request).await?.into_inner().members)
     }
 
+    /// Replaces the endpoints. One that stays keeps the time of its last failure.
     fn set_endpoints(&self, urls: Vec<ServiceUrl>) {
         let mut members = self.members.lock();
         let listed: BTreeMap<_, _> =
@@ -266,8 +278,8 @@ impl Proxy {
         for url in self.dial_order() {
             let dialed = tokio::time::timeout(DIAL_TIMEOUT, self.dial(&url)).await;
             let dialed = dialed.unwrap_or_else(|elapsed| Err(elapsed.into()));
-            if let Some(failed) = self.members.lock().get_mut(&url) {
-                *failed = dialed.is_err().then(Instant::now);
+            if let Some(failed_at) = self.members.lock().get_mut(&url) {
+                *failed_at = dialed.is_err().then(Instant::now);
             }
 
             match dialed {
@@ -282,6 +294,7 @@ impl Proxy {
         None
     }
 
+    /// Connects to one member, with TLS if its URL requires that. Fails if the URL leads back to this proxy.
     async fn dial(&self, url: &ServiceUrl) -> io::Result<Stream> {
         let socket = TcpStream::connect((url.host.as_str(), url.port)).await?;
 

@@ -43,6 +43,7 @@ impl pb::activity_server::Activity for Activity {
         let busy = || Status::resource_exhausted("too many measurements are running, retry later");
         let measurement = budgets.prefixes.measure().ok_or_else(busy)?;
 
+        // Without a duration, `before` stays empty, so the response has each client's totals and no prefixes.
         let mut before = HashMap::new();
         let mut prefixes = Vec::new();
         if duration_ms > 0 {

@@ -93,6 +93,7 @@ impl Auth {
             let state = authenticator.load();
             let hash = match state.password(&user) {
                 Ok(hash) => Some(hash),
+                // The check below still runs, so that its duration does not reveal whether the user exists.
                 Err(Error::AuthFailed) => None,
                 Err(error) => return Err(error.into()),
             };
@@ -108,6 +109,7 @@ impl Auth {
                 NewToken::Signed(token) if authenticator.load().is_valid_login(&user, checked_at) => {
                     return Ok((token, self.node.reader().revision()));
                 }
+                // The login is no longer valid, so check the password again.
                 NewToken::Signed(_) => {}
                 NewToken::Simple { token, hash } => {
                     let login = codec::auth::Login { user: user.clone(), checked_at, token_hash: hash };

@@ -29,6 +29,7 @@ pub(super) fn check(state: &Auth, command: &Command, memory_bytes: usize) -> Res
 
     let role_sets: BTreeSet<_> = state.users().map(|(_, user)| &user.roles).collect();
     let is_permission = matches!(command.kind, Kind::RoleGrantPermission);
+    // A new permission is stored in its role, and at worst copied into every set of roles.
     let copies = if is_permission { 1 + COPIES_PER_ROLE_SET * role_sets.len() } else { 1 };
     let added_bytes = copies * (ENTRY_BYTES + command.body.len());
 
@@ -37,13 +38,14 @@ pub(super) fn check(state: &Auth, command: &Command, memory_bytes: usize) -> Res
     let mut bytes = COPIES_PER_ROLE_SET * role_sets_bytes;
     bytes += roles.iter().map(|(name, bytes)| ENTRY_BYTES + name.len() + bytes).sum::<usize>();
     for (name, user) in state.users() {
-        let role_names: usize = user.roles.iter().map(|role| ENTRY_BYTES + role.len()).sum();
-        bytes += ENTRY_BYTES + name.len() + user.password.0.len() + role_names;
+        let role_names_bytes: usize = user.roles.iter().map(|role| ENTRY_BYTES + role.len()).sum();
+        bytes += ENTRY_BYTES + name.len() + user.password.0.len() + role_names_bytes;
     }
 
     if bytes + added_bytes > bytes_max { Err(exceeded(Limit::Memory, memory_bytes)) } else { Ok(()) }
 }
 
+/// Returns the estimated memory of a role's permissions.
 fn role_bytes(role: &Role) -> usize {
     role.permissions
         .iter()

@@ -62,6 +62,7 @@ pub const LEASE_COST_BYTES: u64 = 64;
 pub async fn check_quota(node: &NodeHandle, caller: &Caller, cost: u64) -> Result<(), CallError> {
     let size = node.status().engine_total_bytes().saturating_add(cost);
     let is_over_quota = node.settings().quota_bytes.is_some_and(|quota| size >= quota);
+    // `space` is `None` without `--compact-near-quota`.
     let cannot_reclaim = || node.space().is_none_or(Space::is_full);
     let is_full = node.status().disk_low() || (is_over_quota && cannot_reclaim());
     if cost == 0 || !is_full {

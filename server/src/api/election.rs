@@ -40,6 +40,7 @@ impl Election {
     }
 }
 
+/// Puts `value` under a candidate's key. Fails with "not leader" unless the key's create revision is still `created`.
 async fn proclaim(
     recipe: &Recipe,
     key: &Bytes,
@@ -77,9 +78,11 @@ impl election_server::Election for Election {
         let get_own_key = pb::RangeRequest { key: key.clone(), ..pb::RangeRequest::default() };
         let (joined, new_entry) =
             recipe.join_queue(&key, vec![Op::RequestPut(put)], vec![Op::RequestRange(get_own_key)]).await?;
+        // Deletes the key if the campaign fails or the client disconnects.
         let entry = new_entry.unwrap_or_else(|| QueueEntry::new(recipe.clone(), key.clone()));
 
         let mut created = revision_of(&joined);
+        // This lease was already in the queue. Its key keeps its place, and gets the new value.
         if !joined.succeeded
             && let Some(kv) = first_of(&joined, 0)
         {
@@ -182,6 +185,7 @@ impl LeaderWatch {
 }
 
 impl Observer {
+    /// Waits for the next leader, or the next value of the current one. Returns `None` if a read fails or a watch ends.
     async fn next(&mut self) -> Option<LeaderResponse> {
         loop {
             let Some(following) = &mut self.following else {
@@ -202,16 +206,17 @@ impl Observer {
         }
     }
 
-    /// Waits until there is a leader. Returns the response to send, the leader's key and the revision.
+    /// Waits until there is a leader. Returns the response to send, the leader's key and the revision; `None` if the
+    /// read fails or the watch ends.
     async fn find_leader(&self) -> Option<(LeaderResponse, Bytes, i64)> {
         let reply = self.recipe.range(first_under(&self.prefix)).await.ok()?;
-        let now = reply.header.map_or(0, |header| header.revision);
+        let read_revision = reply.header.map_or(0, |header| header.revision);
         if let Some(kv) = reply.kvs.into_iter().next() {
             let key = kv.key.clone();
-            return Some((LeaderResponse { header: reply.header, kv: Some(kv) }, key, now));
+            return Some((LeaderResponse { header: reply.header, kv: Some(kv) }, key, read_revision));
         }
 
-        let mut stream = self.watch(self.prefix.clone(), prefix_end(&self.prefix), now);
+        let mut stream = self.watch(self.prefix.clone(), prefix_end(&self.prefix), read_revision);
         loop {
             let frame = stream.next().await.filter(|frame| !frame.canceled)?;
             if let Some((event, _)) = frame.events().find(|(event, _)| event.kind == EventKind::Put) {
@@ -226,6 +231,7 @@ impl Observer {
         }
     }
 
+    /// Starts a watch without a permission check, because `observe` checks the whole stream.
     fn watch(&self, key: Bytes, range_end: Bytes, start_revision: i64) -> WatchStream {
         let stream = self.recipe.node().watch();
         let request = CreateRequest { key, range_end, start_revision, ..CreateRequest::default() };

@@ -34,9 +34,9 @@ impl health_server::Health for Health {
     type WatchStream = ResponseStream<HealthCheckResponse>;
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Answer<Self::WatchStream> {
-        let known = request.into_inner().service.is_empty();
-        let serving = if known { ServingStatus::Serving } else { ServingStatus::ServiceUnknown };
-        let now = stream::once(async move { Ok(HealthCheckResponse { status: serving as i32 }) });
+        let is_known_service = request.into_inner().service.is_empty();
+        let serving = if is_known_service { ServingStatus::Serving } else { ServingStatus::ServiceUnknown };
+        let current_status = stream::once(async move { Ok(HealthCheckResponse { status: serving as i32 }) });
 
         let mut stopping = self.node.stopping();
         // The status does not change until the server stops, which ends the stream.
@@ -44,6 +44,6 @@ impl health_server::Health for Health {
             let _ = stopping.wait_for(|stopping| *stopping).await;
             Err(status(Error::Stopped))
         });
-        Ok(Response::new(now.chain(end).boxed()))
+        Ok(Response::new(current_status.chain(end).boxed()))
     }
 }

@@ -122,7 +122,8 @@ fn one_key(key: Bytes) -> RangeRequest {
     RangeRequest { key, ..RangeRequest::default() }
 }
 
-/// Returns the writers of the first puts. A stamp is read together with its value, so the values limit the list.
+/// Returns the user that wrote each of `puts`, or an empty name if that is unknown. The list ends early after
+/// [`VERSIONS_BYTES_MAX`] have been read: a stamp, which names the user, is read together with its value.
 fn users(reader: &Reader, puts: &[pb::KeyRevision]) -> Result<Vec<String>, Failure> {
     let mut users = Vec::new();
     let mut read_bytes = 0;
@@ -137,7 +138,9 @@ fn users(reader: &Reader, puts: &[pb::KeyRevision]) -> Result<Vec<String>, Failu
             None => 0,
         };
 
-        let user = version.filter(|found| found.revision == put.revision).and_then(|found| found.stamp?.user);
+        let user = version
+            .filter(|version_read| version_read.revision == put.revision)
+            .and_then(|version_read| version_read.stamp?.user);
         let user = user.as_deref().unwrap_or_default();
         read_bytes += user.len();
         users.push(user.to_owned());
@@ -148,6 +151,7 @@ fn users(reader: &Reader, puts: &[pb::KeyRevision]) -> Result<Vec<String>, Failu
     Ok(users)
 }
 
+/// Converts a version of `key`. `auth` decides whether the user that wrote it may still write that key.
 fn to_wire(version: KeyVersion, key: &KeyRange, auth: &Auth) -> pb::Version {
     let KeyVersion { revision, value, lease, stamp } = version;
     let stamp = stamp.as_ref();

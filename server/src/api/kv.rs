@@ -201,6 +201,7 @@ impl Kv {
 
         let command = Command::new(Kind::Txn, encoded);
         let work_bytes = self.node.reader().txn_work_bytes(&txn);
+        // A transaction that will be denied does no work when it is applied.
         let does_work = work_bytes > 0 && self.node.authenticator().may_use_keys(caller, &txn);
         let estimated_bytes = if does_work { work_bytes } else { 0 };
         let work = Work { estimated_bytes, needs_allowance: mvcc::work::needs_allowance(&txn) };
@@ -227,6 +228,7 @@ impl Kv {
                 Ok(_) => self.node.storage().garbage_collected(request.revision).await?,
                 // As in etcd, wait for any compaction in progress even though this request was rejected.
                 Err(CallError::Request(Error::Compacted)) => self.node.storage().garbage_idle().await?,
+                // The error is returned below.
                 Err(_) => {}
             }
         }
@@ -237,6 +239,7 @@ impl Kv {
         }
     }
 
+    /// Waits for a read index, unless the read is serializable. A learner rejects linearizable reads.
     async fn start_read(&self, serializable: bool) -> Result<(), CallError> {
         if serializable {
             return Ok(());
@@ -247,6 +250,7 @@ impl Kv {
         self.node.read_index().await
     }
 
+    /// Validates a transaction, including its depth and its number of operations. Counts a limit that it exceeds.
     fn check_txn(&self, txn: &TxnRequest) -> Result<(), Error> {
         if depth(txn) > self.node.limits().txn_depth {
             limited(Limit::TxnDepth);
@@ -285,11 +289,13 @@ impl Kv {
         if !self.node.authenticator().may_use_keys(caller, request) {
             return Ok(());
         }
+        // No value is larger than a request, so a few single keys cannot exceed the limit.
         if mvcc::reads_little(request, self.node.settings().config.max_request_bytes, bytes_max) {
             return Ok(());
         }
 
         let reader = self.node.reader();
+        // Check on this thread up to a small size. Only larger reads need a blocking thread.
         let result = match reader.check_txn_reads(request, RESPONSE_BYTES_LIGHT.min(bytes_max)) {
             Err(Failure::Request(Error::ResponseTooLarge)) => {
                 let request = request.clone();
@@ -332,6 +338,7 @@ fn read_check(range: RangeRequest) -> impl Fn(&Auth, &Caller) -> Result<(), Erro
     move |state, caller| state.check(caller, &Call::Range(&range))
 }
 
+/// Returns the key of the first put or deletion in either branch, including nested transactions.
 fn first_written_key(txn: &TxnRequest) -> Option<&Bytes> {
     txn.success.iter().chain(&txn.failure).find_map(|op| match op {
         RequestOp::Put(put) => Some(&put.key),

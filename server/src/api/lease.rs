@@ -33,6 +33,7 @@ impl Lease {
 
 /// Returns an id for a lease whose client did not choose one. It is positive and unlikely to be in use.
 pub fn random_lease_id() -> i64 {
+    // The shift clears the sign bit.
     let id = (rand::random::<u64>() >> 1) as i64;
     id.max(1)
 }
@@ -55,11 +56,13 @@ pub async fn grant(node: &NodeHandle, caller: &Caller, id: i64, ttl: i64) -> Res
     }
 }
 
+/// Returns the ids of the leases, ordered by their deadlines.
 fn soonest_first(mut leases: Vec<(Instant64, LeaseId)>) -> Vec<pb::LeaseStatus> {
     leases.sort_unstable();
     leases.into_iter().map(|(_, id)| pb::LeaseStatus { id: id.get() }).collect()
 }
 
+/// Renews a lease. For one that does not exist, the response has a TTL of 0, and there is no renewal.
 async fn keep_alive(
     node: &NodeHandle,
     caller: &Caller,
@@ -92,6 +95,7 @@ pub async fn time_to_live(
     }
 
     node.authenticator().check_user(caller).map_err(status)?;
+    // No lease can have this id. A TTL of -1 reports a missing lease.
     Ok(pb::LeaseTimeToLiveResponse { header: node.header_now(), id, ttl: -1, ..Default::default() })
 }
 

@@ -25,8 +25,8 @@ pub struct BoundLeases {
 }
 
 impl BoundLeases {
-    /// Returns `None` unless the client states the address that this member sees. Any other address means a proxy, whose
-    /// death looks like that of its clients.
+    /// Returns an empty set if the client requests binding, and states the address that this member sees. Any other
+    /// address means a proxy, whose death looks like that of its clients.
     pub fn requested_by<T>(request: &Request<T>, node: &NodeHandle) -> Option<Self> {
         let stated: SocketAddr = request.metadata().get(BIND_HEADER)?.to_str().ok()?.parse().ok()?;
         let usage = current_usage();
@@ -43,7 +43,7 @@ impl BoundLeases {
         })
     }
 
-    /// Records an acknowledged keepalive.
+    /// Records an acknowledged keepalive. Leases beyond [`BOUND_LEASES_PER_STREAM_MAX`] stay unbound.
     pub fn renewed(&mut self, id: LeaseId, renewal: Renewal) {
         if self.last_renewed.len() < BOUND_LEASES_PER_STREAM_MAX || self.last_renewed.contains_key(&id) {
             self.last_renewed.insert(id, renewal);

@@ -42,6 +42,7 @@ impl Maintenance {
         result.map(drop).map_err(status)
     }
 
+    /// Returns the fields of the status that every client receives.
     fn status_now(&self) -> pb::StatusResponse {
         let published = self.node.status();
         let leader = published.leader();
@@ -77,6 +78,7 @@ impl Maintenance {
         }
     }
 
+    /// Validates a downgrade, which may only target the previous minor version. Enabling one is not supported.
     async fn downgrade(&self, request: pb::DowngradeRequest) -> Result<pb::DowngradeResponse, Status> {
         let cluster = self.node.status().cluster_version();
         let (major, minor) = major_minor(&cluster).unwrap_or_default();

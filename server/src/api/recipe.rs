@@ -79,8 +79,9 @@ impl Recipe {
         self.kv.txn(&self.caller, Received::from_message(request)).await.map_err(code_lost)
     }
 
-    /// Adds a key to a queue using [`Self::if_created_at`], leaving an existing key unchanged. If this future is
-    /// dropped, a proposed transaction still completes, and any key that it created is then deleted.
+    /// Runs `then`, which must create `key`, if the key is missing, and `otherwise` if it exists. Returns the response,
+    /// and a guard if the key is new. If this future is dropped, a proposed transaction still completes, and any key
+    /// that it created is then deleted.
     pub async fn join_queue(
         &self,
         key: &Bytes,
@@ -132,12 +133,12 @@ impl Recipe {
                 ..under(prefix)
             };
             let response = self.range(last_before).await?;
-            let Some(before) = response.kvs.into_iter().next() else { return Ok(()) };
+            let Some(predecessor) = response.kvs.into_iter().next() else { return Ok(()) };
 
             let revision = response.header.map_or(0, |header| header.revision);
             let check = Self::read_check(prefix);
             tokio::select! {
-                deleted = self.wait_deleted(before.key, revision) => deleted?,
+                deleted = self.wait_deleted(predecessor.key, revision) => deleted?,
                 error = self.node.authenticator().until_denied(|state| check(state, &self.caller)) => {
                     return Err(without_code(error));
                 }
@@ -203,6 +204,7 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
             return end.into();
         }
     }
+    // No byte can be incremented. This range end means all keys from the start on.
     Bytes::from_static(b"\0")
 }
 
@@ -217,7 +219,8 @@ pub fn queue_key(prefix: &[u8], lease: i64) -> Bytes {
     [prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
 }
 
-/// Returns the first key-value pair of a range in a transaction's response.
+/// Returns the first key-value pair in the response to the transaction's operation number `index`; `None` if that
+/// operation is not a range, or has matched no key.
 pub fn first_of(response: &pb::TxnResponse, index: usize) -> Option<mvccpb::KeyValue> {
     match response.responses.get(index)?.response.as_ref()? {
         pb::response_op::Response::ResponseRange(range) => range.kvs.first().cloned(),

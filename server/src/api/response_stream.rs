@@ -87,6 +87,7 @@ where
             if self.in_flight.is_empty()
                 && let Some(end) = &mut self.end
             {
+                // All responses are sent. An error is returned only once.
                 return std::mem::replace(end, Ok(())).map(|()| None);
             }
 

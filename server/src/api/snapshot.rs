@@ -60,6 +60,7 @@ pub async fn stream(
         let sha256 = match format {
             Format::Archive => archive(&*engine, writer, member_id)?.sha256,
             Format::Etcd => {
+                // The export returns the start of the file, which is written last.
                 let head =
                     etcd::export(&*engine.view(), BufWriter::with_capacity(WRITE_BUFFER_BYTES, writer))?;
                 file.write_all_at(&head, 0)?;
@@ -106,6 +107,7 @@ impl SnapshotError {
     }
 }
 
+/// Writes the engine's current rows to `file` in Folkmoot's archive format.
 fn archive(
     engine: &dyn Database,
     file: CopyWriter<&File>,

@@ -94,6 +94,7 @@ impl Responses {
             if !self.stream.accepts_requests() || !self.permits.accepts_requests() {
                 return Ok(());
             }
+            // `None` after the client has closed its side.
             let Some(requests) = &mut self.requests else { return Ok(()) };
             match requests.poll_next_unpin(cx) {
                 Poll::Pending => return Ok(()),
@@ -104,10 +105,12 @@ impl Responses {
             }
         }
 
+        // More requests may be ready. Let other tasks run, and then poll again.
         cx.waker().wake_by_ref();
         Ok(())
     }
 
+    /// Passes one request of the client to the hub.
     fn follow(&mut self, request: pb::WatchRequest) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(&create),
@@ -117,6 +120,8 @@ impl Responses {
         }
     }
 
+    /// Passes a create request to the hub. A request that lacks the permission or exceeds a limit is passed too, with
+    /// the reason for its rejection.
     fn create(&mut self, create: &pb::WatchCreateRequest) {
         // Copy the keys, so that the watch does not pin the whole request buffer in memory.
         let key = Bytes::copy_from_slice(&create.key);
@@ -140,6 +145,8 @@ impl Responses {
         self.stream.create(request, denied);
     }
 
+    /// Reads the client's requests, and returns the next response. Skips the events of watches whose permission was
+    /// revoked.
     fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Result<Framed, Status>> {
         self.read_requests(cx)?;
         loop {

@@ -104,13 +104,13 @@ impl WatchAccess {
             Status::unavailable(format!("{error}; the login of this watch stream has ended"))
         })?;
 
-        let lost: Vec<i64> = self
+        let denied_watches: Vec<i64> = self
             .watched
             .iter()
             .filter(|(_, range)| !self.may_watch(range))
             .map(|(watch, _)| *watch)
             .collect();
-        for watch in lost {
+        for watch in denied_watches {
             self.watched.remove(&watch);
             self.revoke(stream, watch);
         }
@@ -120,6 +120,7 @@ impl WatchAccess {
     /// Updates the tracked watches from `frame` before it is sent. Returns `None` for events of a revoked watch.
     pub fn pass(&mut self, mut frame: WatchFrame, stream: &WatchStream) -> Option<WatchFrame> {
         if frame.created {
+            // Create responses arrive in the order of their requests.
             if let Some(range) = self.requested.pop_front()
                 && !frame.canceled
             {
@@ -146,6 +147,7 @@ impl WatchAccess {
         self.node.authenticator().load().check(&self.caller, &Call::Watch(range)).is_ok()
     }
 
+    /// Cancels a watch. [`Self::pass`] drops its events until the cancel response arrives.
     fn revoke(&mut self, stream: &WatchStream, watch: i64) {
         self.revoked.insert(watch);
         stream.cancel(watch);

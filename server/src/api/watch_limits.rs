@@ -54,6 +54,7 @@ impl WatchPermits {
     /// Updates the permits from an outgoing watch response. A watch that is rejected or cancelled releases its permit.
     pub fn follow(&mut self, frame: &WatchFrame) {
         if frame.created {
+            // Create responses arrive in the order of their requests. A rejected request has no permit.
             if let Some(Some(permit)) = self.requested.pop_front()
                 && !frame.canceled
             {

@@ -84,7 +84,7 @@ struct Backlog {
 }
 
 impl Backlog {
-    /// Takes the space for a line, unless that exceeds the share of its owner.
+    /// Takes the space for a line. Returns false, and takes none, if that exceeds the share of its owner.
     fn admit(&mut self, line: &Line) -> bool {
         for taken in 0..line.units() {
             if !self.shares.take(&line.owner, self.units, WAITING_BYTES_MAX / UNIT_BYTES) {
@@ -209,6 +209,7 @@ impl Decision {
         self.with(ABOUT_MEMBER, id.to_string())
     }
 
+    /// Returns whether this is a change of members that has succeeded, or whose outcome is unknown.
     fn may_have_changed_members(&self) -> bool {
         self.about.contains_key(ABOUT_MEMBER) && (self.error.is_none() || self.is_uncertain)
     }
@@ -270,6 +271,7 @@ fn range_of(key: &Bytes, range_end: &Bytes) -> KeyRange {
     KeyRange::from_wire(key.clone(), range_end.clone())
 }
 
+/// Appends the keys of all comparisons and operations to `keys`, including those of nested transactions.
 fn keys_of_txn(txn: &TxnRequest, keys: &mut Vec<KeyRange>) {
     keys.extend(txn.compare.iter().map(|compare| range_of(&compare.key, &compare.range_end)));
     for op in txn.success.iter().chain(&txn.failure) {
@@ -352,6 +354,7 @@ impl Audit {
         for (name, value) in [
             ("time", Some(timestamp(SystemTime::now()).into())),
             ("method", Some(show(method.as_bytes()).into())),
+            // Omitted if the outcome is unknown.
             ("allowed", (!is_uncertain).then(|| error.is_none().into())),
             ("user", user.map(Value::from)),
             ("automatic", (*caller == Caller::Member).then_some(true.into())),
@@ -367,6 +370,7 @@ impl Audit {
         self.write(owner, fields);
     }
 
+    /// Queues a line for the writing thread, or counts it as dropped. The line reports the lines dropped before it.
     fn write(&self, owner: Owner, mut fields: Map<String, Value>) {
         let Counters { backlog, dropped } = self.counters.as_ref();
         let missing = dropped.swap(0, Ordering::Relaxed);
@@ -376,6 +380,7 @@ impl Audit {
 
         let line = Line { owner, text: format!("{}\n", Value::Object(fields)) };
         let is_admitted = backlog.lock().admit(&line);
+        // If this line is dropped too, the next one must report it and the `missing` ones.
         if !is_admitted {
             self.count_dropped(&line.owner, missing + 1);
         } else if let Err(unsent) = self.lines.send(line) {

@@ -40,6 +40,7 @@ struct Account {
 }
 
 impl Account {
+    /// Returns the account of a line: its user, or else its network. A line with a revision counts as a write.
     fn of(line: &[u8]) -> Self {
         let owner = match text_field(line, &USER) {
             Some(user) => Owner::User(user.into()),
@@ -52,6 +53,7 @@ impl Account {
     }
 }
 
+/// Returns the JSON string that follows the pattern `name` in a line.
 fn text_field(line: &[u8], name: &Finder<'_>) -> Option<String> {
     let start = name.find(line)? + name.needle().len();
     serde_json::Deserializer::from_slice(&line[start..]).into_iter().next()?.ok()
@@ -68,6 +70,7 @@ impl Sizes {
         let is_user = matches!(account.owner, Owner::User(_));
         let accounts_max = if is_user { ACCOUNTS_MAX } else { ACCOUNTS_WITH_ADDRESSES_MAX };
         if self.0.len() >= accounts_max && !self.0.contains_key(&account) {
+            // The table is full, so further callers share one account.
             account.owner = Owner::Address(None);
         }
         self.0.entry(account).or_default()
@@ -111,7 +114,8 @@ fn kept_path(log: &Path) -> PathBuf {
     }
 }
 
-/// Replaces `kept` atomically, by way of `draft`.
+/// Rewrites `kept` with the newest lines of each account from `kept` and `expired`, up to `capacity_bytes` in total.
+/// Replaces it atomically, by way of `draft`.
 fn merge(kept: &Path, draft: &Path, expired: &[PathBuf], capacity_bytes: usize) -> io::Result<()> {
     let mut sources = Vec::new();
     if kept.try_exists()? {
@@ -131,6 +135,7 @@ fn merge(kept: &Path, draft: &Path, expired: &[PathBuf], capacity_bytes: usize) 
     let mut output = BufWriter::new(file);
     let mut removed_lines = 0_u64;
     for_each_line(&sources, |line| {
+        // Lines come oldest first. Skip those of an account until its remaining lines fit its share.
         let remaining_bytes = sizes.of(line);
         if *remaining_bytes <= share_bytes {
             return output.write_all(line);

@@ -19,6 +19,7 @@ pub fn preferably_when_idle<T: Send + 'static>(
     timeout: Duration,
     work: impl Fn() -> T + Clone + Send + 'static,
 ) -> T {
+    // An earlier attempt has timed out and still runs, so the machine is busy.
     if LATE.lock().as_ref().is_some_and(|thread| !thread.is_finished()) {
         return work();
     }
@@ -28,6 +29,7 @@ pub fn preferably_when_idle<T: Send + 'static>(
     // If no thread can be started, the sender is dropped, which ends the wait below.
     let thread = std::thread::Builder::new().name("password".into()).spawn(move || {
         crate::os::set_thread_idle();
+        // Fails if the wait below has timed out.
         let _ = sender.send(attempt());
     });
 

@@ -84,6 +84,7 @@ impl Algorithm {
         Self::ALL.iter().find(|(algorithm, _)| *algorithm == self).map_or("", |(_, name)| name)
     }
 
+    /// Returns the HMAC algorithm; `None` for an algorithm that uses a key pair.
     pub(super) fn of_secret(self) -> Option<hmac::Algorithm> {
         match self {
             Self::Hs256 => Some(hmac::HMAC_SHA256),
@@ -205,6 +206,7 @@ impl Jwt {
         let keys = self.keys.read().clone();
         let signer = keys.signer.as_ref().ok_or(Error::SigningKeyMissing)?;
 
+        // The first verifier is the counterpart of the signer.
         let header = json!({ "alg": self.algorithm.name(), "kid": keys.verifiers[0].id(), "typ": "JWT" });
         let expires = now_seconds() + self.ttl.as_secs();
         let claims = json!({
@@ -233,8 +235,9 @@ impl Jwt {
         let header = decode_json(header).filter(|header| header["alg"] == self.algorithm.name())?;
         let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
 
-        let named = keys.verifiers.iter().find(|key| header["kid"] == key.id());
-        let candidates = named.map_or(&keys.verifiers[..], std::slice::from_ref);
+        // A token with an unknown or missing `kid` is checked against every key.
+        let named_key = keys.verifiers.iter().find(|key| header["kid"] == key.id());
+        let candidates = named_key.map_or(&keys.verifiers[..], std::slice::from_ref);
         if !candidates.iter().any(|key| key.verifies(self.algorithm, signed.as_bytes(), &signature)) {
             return None;
         }
@@ -253,8 +256,8 @@ impl Jwt {
     }
 }
 
-/// Reads the key files into `current` again and again, until the sender of `ended` is dropped. `own` has the last valid
-/// `priv-key` and `pub-key`.
+/// Reads the key files into `current` periodically, until the sender of `ended` is dropped. `own_keys` has the last
+/// valid `priv-key` and `pub-key`. Logs an error only when it changes.
 fn reload_keys(
     options: &JwtOptions,
     mut own_keys: Keys,
@@ -281,6 +284,7 @@ fn reload_keys(
     }
 }
 
+/// Returns the user in the claims; `None` if a claim is missing, or the token is not valid at `now`, in Unix seconds.
 fn identity_of(claims: &Value, now: u64) -> Option<Identity> {
     let name = claims.get("username")?.as_str()?;
     let number = |name: &str| {
@@ -308,7 +312,8 @@ impl Keys {
             && algorithm.of_secret().is_none()
         {
             let verifier = read_verifier(algorithm, path)?;
-            if keys.verifiers.pop().is_some_and(|own| own.id() != verifier.id()) {
+            // `pub-key` replaces the verifier that was derived from `priv-key`, and must be the same key.
+            if keys.verifiers.pop().is_some_and(|derived| derived.id() != verifier.id()) {
                 return Err(refused(
                     path,
                     "pub-key does not belong to priv-key, use keys=DIR for other keys".into(),
@@ -319,7 +324,8 @@ impl Keys {
         Ok(keys)
     }
 
-    /// Adds the usable keys of the directory, even after an error: no other file may delay the removal of a stolen key.
+    /// Returns these keys plus the usable ones of the `keys` directory, and any error. The keys are returned even after
+    /// an error: no other file may delay the removal of a stolen key.
     fn with_more(&self, options: &JwtOptions) -> (Self, Result<(), AuthTokenError>) {
         let mut verifiers = self.verifiers.clone();
         let mut outcome = Ok(());
@@ -343,6 +349,7 @@ fn read(path: &Path) -> Result<Vec<u8>, AuthTokenError> {
     if bytes.is_empty() { Err(refused(path, "file is empty".into())) } else { Ok(bytes) }
 }
 
+/// Reads a private key or an HMAC secret. Returns its signer and the matching verifier.
 fn read_private(algorithm: Algorithm, path: &Path) -> Result<(Signer, Verifier), AuthTokenError> {
     let bytes = read(path)?;
     let Some((scheme, _)) = algorithm.of_key_pair() else {
@@ -383,6 +390,7 @@ fn read_verifiers(
     outcome
 }
 
+/// Reads a public key, a certificate or an HMAC secret, and checks that it fits the algorithm.
 fn read_verifier(algorithm: Algorithm, path: &Path) -> Result<Verifier, AuthTokenError> {
     let bytes = read(path)?;
     let Some((_, verification)) = algorithm.of_key_pair() else {
@@ -393,7 +401,7 @@ fn read_verifier(algorithm: Algorithm, path: &Path) -> Result<Verifier, AuthToke
     let key = folkmoot_trust::public_key(&bytes)
         .ok_or_else(|| refused(path, format!("{wanted}, for RSA with 2048 to 8192 bits")))?;
 
-    // The type of the key is checked before the signature.
+    // The type of the key is checked before the signature, so only a fitting key fails on this empty signature.
     let probe =
         RawPublicKeyEntity::try_from(&key).and_then(|key| key.verify_signature(verification, &[], &[]));
     match probe {
@@ -407,6 +415,7 @@ fn secret(algorithm: Algorithm, bytes: &[u8]) -> hmac::Key {
 }
 
 impl Signer {
+    /// Returns the signature in the format of a JWT; `None` if the key cannot sign with this algorithm.
     fn sign(&self, algorithm: Algorithm, message: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::Secret(key) => Some(hmac::sign(key, message).as_ref().to_vec()),
@@ -450,15 +459,16 @@ impl Verifier {
 }
 
 /// Converts an ECDSA signature from concatenated `r` and `s` to an ASN.1 sequence of two integers.
-fn to_asn1(signature: &[u8], bytes: usize) -> Option<Vec<u8>> {
-    if signature.len() != 2 * bytes {
+fn to_asn1(signature: &[u8], number_bytes: usize) -> Option<Vec<u8>> {
+    if signature.len() != 2 * number_bytes {
         return None;
     }
 
-    let mut body = Vec::with_capacity(2 * bytes + 6);
-    for number in signature.chunks(bytes) {
-        let first = number.iter().position(|byte| *byte != 0).unwrap_or(bytes - 1);
-        let number = &number[first..];
+    // Each of the two numbers gains up to three bytes: tag, length and padding.
+    let mut body = Vec::with_capacity(2 * number_bytes + 6);
+    for number in signature.chunks(number_bytes) {
+        let first_nonzero = number.iter().position(|byte| *byte != 0).unwrap_or(number_bytes - 1);
+        let number = &number[first_nonzero..];
         // A leading zero keeps the number positive.
         let padding: &[u8] = if number[0] >= 0x80 { &[0] } else { &[] };
         body.extend([ASN1_INTEGER, (padding.len() + number.len()) as u8]);
@@ -472,19 +482,19 @@ fn to_asn1(signature: &[u8], bytes: usize) -> Option<Vec<u8>> {
 }
 
 /// Converts an ECDSA signature from an ASN.1 sequence of two integers to concatenated `r` and `s`.
-fn from_asn1(signature: &[u8], bytes: usize) -> Option<Vec<u8>> {
+fn from_asn1(signature: &[u8], number_bytes: usize) -> Option<Vec<u8>> {
     let integers = match signature {
         [ASN1_SEQUENCE, ASN1_LONG_LENGTH, _, integers @ ..] | [ASN1_SEQUENCE, _, integers @ ..] => integers,
         _ => return None,
     };
 
     let mut rest = integers;
-    let mut numbers = Vec::with_capacity(2 * bytes);
+    let mut numbers = Vec::with_capacity(2 * number_bytes);
     for _ in 0..2 {
         let [ASN1_INTEGER, length, tail @ ..] = rest else { return None };
         let (number, tail) = tail.split_at_checked(usize::from(*length))?;
         let number = number.strip_prefix(&[0]).unwrap_or(number);
-        let leading_zeros = bytes.checked_sub(number.len())?;
+        let leading_zeros = number_bytes.checked_sub(number.len())?;
         numbers.resize(numbers.len() + leading_zeros, 0);
         numbers.extend(number);
         rest = tail;

@@ -189,6 +189,8 @@ impl Authenticator {
         Ok(Caller::Anonymous)
     }
 
+    /// Returns the user of a simple or a signed token. Calls `read_index` if this member may not have applied the
+    /// login.
     async fn identity<F: Future<Output = Result<(), CallError>>>(
         &self,
         read_index: impl FnOnce() -> F,
@@ -215,12 +217,15 @@ impl Authenticator {
         Ok(identity)
     }
 
+    /// Returns the user of a signed token. If the user's password has changed since the login, the identity gets a
+    /// revision that fails every permission check.
     async fn signed_identity<F: Future<Output = Result<(), CallError>>>(
         &self,
         read_index: impl FnOnce() -> F,
         jwt: &Jwt,
         token: &str,
     ) -> Result<Identity, CallError> {
+        // A token that is not cached needs a signature check, which is expensive.
         if let Some(client) = Client::current()
             && !jwt.remembers(token)
         {
@@ -228,7 +233,8 @@ impl Authenticator {
         }
         let (identity, password) = jwt.verify(token).ok_or(Error::InvalidAuthToken)?;
 
-        // Auth revisions repeat in a cluster that has lost its latest changes, so they cannot show this alone.
+        // Compare the password's id, because auth revisions repeat in a cluster that has lost its latest changes.
+        // Tokens of other issuers have no such id.
         let is_current = |state: &Auth| password.is_none() || password == password_id(state, &identity.name);
         let state = self.load();
         if is_current(&state) {
@@ -273,6 +279,7 @@ impl Authenticator {
     /// # Errors
     /// Those of [`Auth::check`].
     pub fn check_user(&self, caller: &Caller) -> Result<(), Error> {
+        // Granting a lease stands for these calls.
         self.auth.check(caller, &Call::LeaseGrant)
     }
 
@@ -338,12 +345,12 @@ impl Authenticator {
         }
 
         let before = self.check(method, caller, &call(&request)).map_err(denied)?;
-        let kept = request.clone();
+        let request_for_recheck = request.clone();
         let response = read(request).await?;
 
         let after = self.load();
         if !Arc::ptr_eq(&before, &after) {
-            after.check(caller, &call(&kept)).map_err(denied)?;
+            after.check(caller, &call(&request_for_recheck)).map_err(denied)?;
         }
         Ok(response)
     }
@@ -367,9 +374,11 @@ impl Authenticator {
         }
     }
 
+    /// Writes a decision to the audit log, if there is one. Without an `error`, the call was allowed.
     fn record(&self, method: &str, caller: &Caller, call: &Call<'_>, error: Option<Error>) {
         if let Some(audit) = &self.audit {
-            let outcome = error.map_or(Ok(0), |error| Err(error.to_string()));
+            let no_revision = 0;
+            let outcome = error.map_or(Ok(no_revision), |error| Err(error.to_string()));
             audit.record(caller, Decision::of_call(method, call).with_outcome(outcome));
         }
     }

@@ -65,6 +65,7 @@ pub struct JwtOptions {
     pub ttl: Duration,
 }
 
+/// Parses the value of `--auth-token`.
 pub(super) fn parse(value: &str) -> Result<TokenOptions, AuthTokenError> {
     let invalid = |reason: String| AuthTokenError::Options { value: value.to_owned(), reason };
     let (kind, rest) = value.split_once(',').unwrap_or((value, ""));

@@ -120,6 +120,8 @@ impl Passwords {
         let of_user = self.failures.of(&source);
         let of_address = self.failures.of(&all_users_of(address));
 
+        // A password that was verified from this address passes without a hash, even while logins are blocked. Cache
+        // misses are limited too, or an attacker could guess at the speed of the cache.
         if let Some(fingerprint) = fingerprint {
             let may_look_up = of_user.lookups < self.failures_max * KNOWN_FACTOR;
             if may_look_up && self.known.lock().contains(&(fingerprint, SentFrom::Address(address))) {
@@ -140,6 +142,7 @@ impl Passwords {
         let failures = Arc::clone(&self.failures);
         let known = Arc::clone(&self.known);
         let check = move || {
+            // A password that was verified from another address needs no hash either.
             let is_known = fingerprint
                 .is_some_and(|fingerprint| known.lock().contains(&(fingerprint, SentFrom::Anywhere)));
             let verify = move || matches_hash(&password, hash.as_deref(), cost);
@@ -161,7 +164,8 @@ impl Passwords {
         self.run(check).await?
     }
 
-    /// Runs `work` on a blocking thread when its turn comes.
+    /// Runs `work` on a blocking thread when its turn comes. Fails with `TooManyRequests` if the queue is full, or the
+    /// wait exceeds [`WAIT_MAX`].
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         let mut turn = self.queue.enter(&[], 0).ok_or_else(|| too_many(Limit::PendingLogins))?;
         tokio::time::timeout(WAIT_MAX, turn.started()).await.map_err(|_| too_many(Limit::PendingLogins))?;
@@ -232,6 +236,7 @@ fn all_users_of(address: Option<IpAddr>) -> Source {
 }
 
 impl Failures {
+    /// Returns the counts of a source, which are zero once they are older than [`FAILURES_WITHIN`].
     fn of(&self, source: &Source) -> Counts {
         match self.0.lock().get(source) {
             Some((counts, since)) if since.elapsed() < FAILURES_WITHIN => *counts,
@@ -250,6 +255,7 @@ impl Failures {
         }
     }
 
+    /// Applies `change` to the counts of a source, after resetting expired ones. Makes room first if the table is full.
     fn update(&self, source: Source, change: impl FnOnce(&mut Counts)) {
         let mut failures = self.0.lock();
         if failures.len() >= SOURCES_MAX {

@@ -88,6 +88,7 @@ impl Tokens {
             return Some(entry.identity.clone());
         }
 
+        // A token in use moves to `recent`, so that it survives the next change of generations.
         let identity = tables.older.remove(hash).filter(is_live)?.identity;
         tables.insert(*hash, Entry { identity: identity.clone(), used: now, was_presented: true }, self.ttl);
         Some(identity)
@@ -105,6 +106,8 @@ fn now_millis() -> u128 {
 }
 
 impl Tables {
+    /// Adds a token to `recent`. If that table is full or a TTL old, it first replaces `older`, whose tokens are
+    /// dropped.
     fn insert(&mut self, hash: TokenHash, entry: Entry, ttl: Duration) {
         if entry.used.duration_since(self.started) >= ttl || self.recent.len() >= TOKENS_MAX {
             self.older = std::mem::take(&mut self.recent);

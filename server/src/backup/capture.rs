@@ -20,7 +20,8 @@ pub(super) const WHOLE: &[u8] = b"whole-tables";
 /// The revision of [`unchecked_revision`] may follow it.
 const FORCED: &[u8] = b"forced";
 
-/// Separates later backups from the earlier ones, although the member keeps its disk.
+/// Writes a new random number, which changes all [`marks`]. Later backups thus begin a new history, although the member
+/// keeps its disk. The same row stores `unchecked_revision`.
 pub(crate) fn begin_history(
     engine: &dyn Engine,
     unchecked_revision: Option<i64>,
@@ -38,6 +39,7 @@ pub(crate) fn begin_history(
 /// Returns the revision from which this cluster was forced, if that start could not compare it with any backups.
 pub(crate) fn unchecked_revision(view: &dyn RowSource) -> Result<Option<i64>> {
     let row = view.meta()?.get(Family::Meta, FORCED)?;
+    // The revision, if there is one, follows the random number.
     let bytes = row.and_then(|row| row.get(size_of::<u64>()..)?.first_chunk().copied());
 
     // The row outlives a later restore, which adds a second bump.
@@ -51,7 +53,9 @@ pub(crate) fn unchecked_revision(view: &dyn RowSource) -> Result<Option<i64>> {
 pub(crate) fn marks(view: &dyn RowSource, members: &[Member]) -> Result<Vec<u64>> {
     let row = view.meta()?.get(Family::Meta, FORCED)?;
     let forced = row.and_then(|row| row.first_chunk().copied()).map_or(0, u64::from_le_bytes);
+    // A disk id of 0 is unknown.
     let disks = members.iter().map(|member| member.disk_id).filter(|id| *id != 0);
+    // A forced start keeps the disk, so its random number changes the marks instead.
     Ok(disks.map(|id| id ^ forced).collect())
 }
 
@@ -74,7 +78,8 @@ pub(super) fn fingerprint(view: &dyn RowSource, revision: i64, key: Option<&Key>
     Ok((half(of_key) << u32::BITS) | half(of_row))
 }
 
-/// Returns whether two fingerprints prove different rows. With different keys, they prove nothing.
+/// Returns whether two fingerprints prove different rows. Their upper halves identify the encryption keys. With
+/// different keys, they prove nothing.
 pub(super) fn rows_differ(first: u64, second: u64) -> bool {
     let has_same_key = first >> u32::BITS == second >> u32::BITS;
     has_same_key && first != second
@@ -92,6 +97,7 @@ pub(super) fn time_of(view: &dyn RowSource, revision: i64) -> Result<Option<i64>
 
 type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ScanStep + 'a;
 
+/// Calls `visit` for the rows of the revisions from `first` to `last`, inclusive.
 fn visit_revisions(
     view: &dyn RowSource,
     first: i64,
@@ -133,7 +139,7 @@ pub(super) fn puts(rows: &WriteBatch) -> impl Iterator<Item = (Family, &[u8], &[
     })
 }
 
-/// Returns the rows in which two results of [`tables`] differ, in order.
+/// Returns the rows in which two results of [`tables`] differ, in order. A deleted row gets an empty value.
 pub(super) fn difference(before: &WriteBatch, after: &WriteBatch) -> WriteBatch {
     let mut changed = WriteBatch::new();
     let mut before = puts(before).map(|(family, key, value)| ((family, key), value)).peekable();
@@ -165,7 +171,8 @@ pub(super) struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
-    /// Selects the revisions from `first` on, and the difference between two results of [`tables`].
+    /// Selects the revisions from `first` on, and the difference between two results of [`tables`]. Without `before`,
+    /// selects all of `after`, and marks the file as [`WHOLE`].
     pub fn new(
         view: &'a dyn RowSource,
         first: i64,

@@ -100,10 +100,13 @@ impl Object {
 
     /// Returns whether the state at `revision` is in this object.
     fn covers(&self, revision: i64) -> bool {
+        // If only leases or users have changed, `start.first` is above `revision`.
         let first = self.start.map_or(self.revision, |start| start.first.min(self.revision));
         (first..=self.revision).contains(&revision)
     }
 
+    /// Parses the name of an object that has this size. Returns `None` unless it is exactly a name that `Display`
+    /// writes.
     pub(super) fn parse(name: &str, bytes: u64) -> Option<Self> {
         let ending_at = |revision: &str, time: &str, point: &str| {
             let time_ms = time.parse::<Timestamp>().ok()?.as_millisecond();
@@ -141,6 +144,7 @@ impl fmt::Display for Object {
     }
 }
 
+/// Formats milliseconds since 1970 as an RFC 3339 time.
 pub(super) fn time(time_ms: i64) -> String {
     format!("{:.3}", Timestamp::from_millisecond(time_ms).unwrap_or_default())
 }
@@ -218,6 +222,7 @@ impl Cluster {
         format!("cluster-{:016x}-{}-{}-{}", self.id, self.index, self.revision, self.members)
     }
 
+    /// Parses a result of [`Self::name`]. Returns `None` for any other name, including that of a partial file.
     fn parse(name: &str) -> Option<Self> {
         if name.ends_with(super::destination::PARTIAL) || !name.chars().all(is_safe) {
             return None;
@@ -366,7 +371,8 @@ impl History {
         !self.name.is_empty() && !self.objects.is_empty()
     }
 
-    /// Returns whether a cluster with one of these marks has written it.
+    /// Returns whether a cluster with one of these marks has written it. Members write only into folders, so a history
+    /// without a name never matches.
     pub(crate) fn has_mark(&self, marks: &[u64]) -> bool {
         !self.name.is_empty() && marks.iter().any(|mark| self.marks.contains(mark))
     }
@@ -402,12 +408,13 @@ impl History {
         // A disk that was put back begins a history, but its marks show the age of its cluster.
         let related =
             all.iter().filter(|other| !other.name.is_empty() && !other.marks.is_disjoint(&self.marks));
-        let first = related.map(|other| &other.name).fold(&self.name, Ord::min);
+        let first_of_cluster = related.map(|other| &other.name).fold(&self.name, Ord::min);
 
+        // Names sort by the time at which the histories began.
         let is_successor = |other: &&Self| {
             let was_ahead =
                 other.name != self.name && self.behind.is_some_and(|revision| other.exceeds(revision));
-            let is_later_cluster = other.name > *first && other.marks.is_disjoint(&self.marks);
+            let is_later_cluster = other.name > *first_of_cluster && other.marks.is_disjoint(&self.marks);
             was_ahead || other.name > self.name || is_later_cluster
         };
         all.iter().filter(|other| !other.objects.is_empty()).filter(is_successor).collect()
@@ -427,17 +434,20 @@ impl History {
         let mut ranges = Vec::<Range>::new();
         let mut range_of = BTreeMap::<Point, usize>::new();
         for &object in &self.objects {
+            // A change file extends the range that has its base. A full backup joins the range that has its state, or
+            // begins a new one.
             let continued = object.base().unwrap_or(object.point);
-            let at = match range_of.get(&continued) {
-                Some(at) => *at,
+            let range_index = match range_of.get(&continued) {
+                Some(range_index) => *range_index,
                 None if object.is_full() => {
                     ranges.push(Range { first: object, last: object });
                     ranges.len() - 1
                 }
+                // No full backup leads to this change file.
                 None => continue,
             };
-            ranges[at].last = object;
-            range_of.insert(object.point, at);
+            ranges[range_index].last = object;
+            range_of.insert(object.point, range_index);
         }
         ranges
     }
@@ -463,7 +473,7 @@ impl History {
         chain.ok_or_else(|| self.not_covered(target))
     }
 
-    /// Returns the last object that may have a write from `wanted_ms` or before.
+    /// Returns the last object that may have a write from `wanted_ms` or before; `None` if all objects are older.
     fn end_for_time(&self, wanted_ms: i64) -> Option<&Object> {
         let at = self.objects.iter().position(|object| object.time_ms >= wanted_ms)?;
         let end = &self.objects[at];
@@ -471,6 +481,7 @@ impl History {
             return Some(end);
         }
 
+        // A write is stamped before it is committed, so one from `wanted_ms` may be in the following change file.
         let next = self.objects[at + 1..].iter().rfind(|next| next.base() == Some(end.point));
         Some(next.unwrap_or(end))
     }
@@ -487,7 +498,8 @@ impl History {
         format!("{fact}; --to-revision or --to-time can restore:{ranges}").into()
     }
 
-    /// Follows the links backwards, which skips the files that a deposed leader has added.
+    /// Returns a full backup at or before `target`, and the change files that lead from it to `wanted`; `None` if one
+    /// is missing. Follows the links backwards, which skips the files that a deposed leader has added.
     fn chain_to(&self, mut wanted: Point, target: Target) -> Option<Vec<Object>> {
         let mut chain = Vec::new();
         for object in self.objects.iter().rev() {
@@ -507,15 +519,18 @@ impl History {
     /// Returns the objects to delete now that `verified` was read back. The newest come first, so that an interrupted
     /// deletion leaves no gap.
     pub(super) fn expired(&self, keep: &Retention, verified: &Object) -> Vec<Object> {
-        let Ok(newest) = self.chain(Target::Newest) else { return Vec::new() };
+        // Nothing expires while the newest state cannot be restored.
+        let Ok(newest_chain) = self.chain(Target::Newest) else { return Vec::new() };
         let fulls: Vec<_> = self.objects.iter().filter(|object| object.is_full()).collect();
 
         // Every state from `fulls[base]` on stays restorable.
         let first_in_use =
-            fulls.iter().position(|full| *full == verified || **full == newest[0]).unwrap_or(0);
+            fulls.iter().position(|full| *full == verified || **full == newest_chain[0]).unwrap_or(0);
         let base_max = start_of_period(&fulls, keep.all, verified.time_ms).min(first_in_use);
+        // A change file that leads past a full backup begins before it, and would be deleted if that were the base.
         let base = (0..=base_max).rfind(|at| !self.is_bypassed(fulls[*at])).unwrap_or(0);
 
+        // Earlier full backups expire, except one in each unit of the thinned periods.
         let mut old_fulls: BTreeSet<usize> = (0..base).collect();
         for period in &keep.thinned {
             for at in one_per_unit(&fulls, *period) {
@@ -541,6 +556,7 @@ impl History {
 
 /// Returns the position in `fulls` of the backup that is needed to restore the start of a period that ends at `end_ms`.
 fn start_of_period(fulls: &[&Object], period: Period, end_ms: i64) -> usize {
+    // A period without a unit counts full backups.
     let Some(unit_ms) = period.unit_ms else {
         return fulls.len().saturating_sub(period.count as usize);
     };
@@ -556,6 +572,7 @@ fn start_of_period(fulls: &[&Object], period: Period, end_ms: i64) -> usize {
 fn one_per_unit(fulls: &[&Object], period: Period) -> Vec<usize> {
     let mut first_of_unit = BTreeMap::new();
     for (at, full) in fulls.iter().enumerate() {
+        // In a period that counts full backups, each backup is a unit.
         let unit = period.unit_ms.map_or(at as i64, |unit_ms| full.time_ms / unit_ms);
         first_of_unit.entry(unit).or_insert(at);
     }

@@ -51,6 +51,7 @@ pub(super) fn at(url: &BackupUrl) -> io::Result<Box<dyn Destination>> {
 
 struct Directory(PathBuf);
 
+/// Converts the error `NotFound` to `None`.
 fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -58,6 +59,7 @@ fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
+/// Lists a directory, which may be missing. Skips entries that vanish meanwhile, and names that are not UTF-8.
 fn entries(dir: &Path) -> io::Result<Vec<(String, fs::Metadata)>> {
     let mut all = Vec::new();
     for entry in if_found(fs::read_dir(dir))?.into_iter().flatten() {
@@ -117,6 +119,7 @@ impl Destination for Directory {
         };
         let written = write();
         if written.is_err() {
+            // The file may not exist. The caller receives the error of the write.
             let _ = fs::remove_file(&partial);
         }
         written

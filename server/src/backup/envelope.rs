@@ -36,6 +36,7 @@ const KEY_FILE_BYTES_MAX: usize = 1024;
 pub(super) struct Key(pub Zeroizing<Vec<u8>>);
 
 impl Key {
+    /// Reads a key file, and checks its size.
     pub fn load(path: &Path) -> Result<Self> {
         let mut bytes = Zeroizing::new(Vec::with_capacity(2 * KEY_FILE_BYTES_MAX));
         let read = File::open(path)
@@ -107,6 +108,7 @@ struct ChunkWriter<'a> {
 }
 
 impl ChunkWriter<'_> {
+    /// Writes the buffered chunk, encrypted if there is a cipher.
     fn end_chunk(&mut self) -> io::Result<()> {
         if let Some(cipher) = &mut self.cipher {
             let nonce = cipher.next_nonce();
@@ -131,6 +133,7 @@ impl Write for ChunkWriter<'_> {
         Ok(count)
     }
 
+    /// Does nothing: only the last chunk may be short, and [`seal`] writes that.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
@@ -153,7 +156,8 @@ pub(super) fn open<'a>(mut object: impl Read + 'a, keys: &[Key], name: &str) -> 
     if keys.is_empty() {
         return Err("backup is encrypted: pass its key with --backup-key-file".into());
     }
-    let Some((_, cipher)) = keys.iter().map(|key| key.derive(salt, name)).find(|(own, _)| own == check)
+    let Some((_, cipher)) =
+        keys.iter().map(|key| key.derive(salt, name)).find(|(key_check, _)| key_check == check)
     else {
         return Err("wrong key: pass the --backup-key-file with which this backup was written".into());
     };
@@ -187,6 +191,7 @@ impl<R: Read> Read for ChunkReader<R> {
             let length = plain.len();
             chunk.truncate(length);
             self.chunk = Cursor::new(chunk);
+            // Only the last chunk is not full.
             self.is_last = length < CHUNK_BYTES;
         }
         self.chunk.read(bytes)

@@ -92,6 +92,8 @@ fn proxy_from(name: &str, create: fn(Url) -> reqwest::Result<Proxy>) -> io::Resu
     }
 }
 
+/// Parses the URL of a proxy, whose scheme defaults to `http`. Returns `None` for a path, or a scheme other than
+/// HTTP(S).
 fn proxy_url(text: &str) -> Option<Url> {
     let default_scheme = if text.contains("://") { "" } else { "http://" };
     let url = Url::parse(&format!("{default_scheme}{text}")).ok()?;
@@ -106,6 +108,7 @@ pub(super) fn connection_failures(error: &(dyn Error + 'static)) -> Vec<String> 
     chain.skip_while(|error| !error.is::<reqwest::Error>()).skip(1).map(explain).collect()
 }
 
+/// Returns the text of an error, with advice for failures of certificates and proxies.
 fn explain(error: &(dyn Error + 'static)) -> String {
     // The chain of sources omits the content of an `io::Error`.
     if let Some(content) = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {

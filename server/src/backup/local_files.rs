@@ -54,6 +54,7 @@ pub(crate) fn check_outside(settings: &Backups, data_dir: &Path) -> std::result:
     for (flag, path) in [("--backup-to", directory), ("--backup-key-file", settings.key_file.clone())] {
         let Some(path) = path else { continue };
         let path = in_time(RESOLVE_TIME_MAX, move || Ok(resolved(&path)));
+        // A path that cannot be resolved in time passes: a destination that hangs must not prevent the start.
         if path.is_ok_and(|path| path.starts_with(&data_dir)) {
             return Err(ConfigError(format!(
                 "{flag} is inside the data directory, and would be lost with it: move it to another disk; data-dir={}",

@@ -41,6 +41,7 @@ impl Provenance {
                 }
             }
             Family::Sys => {
+                // `rows::load` reads from an engine, so give it one that has only this row.
                 let table = MemoryEngine::new();
                 let mut batch = WriteBatch::new();
                 batch.put(family, key, row);

@@ -68,6 +68,7 @@ impl Repository {
     pub fn histories(&self) -> Result<Vec<History>> {
         let mut histories = self.list()?;
         if let Some(name) = &self.object {
+            // The URL is then the object's own folder, whose history has no name.
             histories.retain(|history| history.name.is_empty());
             for history in &mut histories {
                 history.narrow_to(name);
@@ -105,6 +106,7 @@ impl Repository {
         })
     }
 
+    /// Downloads and decodes an object, and calls `visit` for each row. Fails if its header does not match its name.
     fn read(
         &self,
         history: &History,
@@ -186,6 +188,7 @@ impl Plan {
             digest.update(object.to_string());
         }
 
+        // The target affects the result only if it lies within an object.
         let cuts_an_object = !self.chain.iter().all(|object| self.target.includes(object));
         if cuts_an_object && let Target::Revision(cut) | Target::Time(cut) = self.target {
             digest.update(cut.to_be_bytes());
@@ -236,12 +239,14 @@ impl Plan {
         let mut applied = loader.full(&self.chain[0])?;
         for (previous, object) in self.chain.iter().zip(&self.chain[1..]) {
             loader.changes(previous, object, &mut applied)?;
+            // The target lies within this file.
             if applied.revision < object.revision {
                 break;
             }
         }
 
         let mut batch = WriteBatch::new();
+        // A file that ends after the target contributes keys, but no leases. Add the leases that those keys need.
         for id in loader.leased.into_values().flatten().map(lease::rows::key) {
             if engine.get(Family::Lease, &id)?.is_none() {
                 // A lease that began and ended between two change files is in neither.
@@ -265,17 +270,18 @@ impl Plan {
     }
 }
 
+/// Passes the rows of the families `sys` and `meta` through `rewrite`, and writes its output to the engine.
 fn rewrite_rows(engine: &dyn Engine, rewrite: &mut Rewrite<'_>) -> Result<()> {
-    let mut found = WriteBatch::new();
+    let mut old_rows = WriteBatch::new();
     let mut batch = WriteBatch::new();
     for family in [Family::Sys, Family::Meta] {
         engine.scan(family, &[], None, &mut |key, value| {
-            found.put(family, key, value);
+            old_rows.put(family, key, value);
             ScanStep::Next
         })?;
     }
 
-    for (family, key, value) in puts(&found) {
+    for (family, key, value) in puts(&old_rows) {
         rewrite(RestoreRow::Row { family, key, value }, &mut batch)?;
     }
     rewrite(RestoreRow::End, &mut batch)?;
@@ -301,6 +307,7 @@ fn write_if_large(engine: &dyn Engine, batch: &mut WriteBatch) -> Result<()> {
 }
 
 impl Loader<'_> {
+    /// Loads a full backup without the members and alarms of its cluster. Returns its applied position.
     fn full(&mut self, object: &Object) -> Result<Applied> {
         let mut batch = WriteBatch::new();
         self.plan.repository.read(&self.plan.history, object, &drop, &mut |family, key, row| {
@@ -317,9 +324,9 @@ impl Loader<'_> {
     /// Applies a change file up to the target, and advances `applied`.
     fn changes(&mut self, previous: &Object, object: &Object, applied: &mut Applied) -> Result<()> {
         let target = self.plan.target;
-        let is_included = target.includes(object);
+        let is_whole_file = target.includes(object);
 
-        let mut is_past = false;
+        let mut is_past_target = false;
         let mut batch = WriteBatch::new();
         let mut tables = WriteBatch::new();
         let mut meta_rows = WriteBatch::new();
@@ -333,20 +340,20 @@ impl Loader<'_> {
 
             let change = Change::decode(key, row)?;
             let begins_revision = change.revision() != applied.revision;
-            if begins_revision && !is_past {
+            if begins_revision && !is_past_target {
                 if change.revision() - 1 != applied.revision {
                     return Err(format!("revisions are missing after {}", applied.revision).into());
                 }
-                is_past = !is_included && is_after(&change, previous, target)?;
-                if !is_past {
+                is_past_target = !is_whole_file && is_after(&change, previous, target)?;
+                if !is_past_target {
                     applied.revision += 1;
                 }
             }
 
-            if !is_past {
+            if !is_past_target {
                 change.write(&mut batch, &mut scratch);
                 self.provenance.add_change(&change);
-                if !is_included {
+                if !is_whole_file {
                     self.leased.insert(change.key().to_vec(), change.lease());
                 }
             }
@@ -357,11 +364,11 @@ impl Loader<'_> {
         meta.write(&meta_rows)?;
         let end = meta.applied()?;
         let is_complete = applied.revision == object.revision && end.revision == object.revision;
-        if !is_past && !is_complete {
+        if !is_past_target && !is_complete {
             return Err(format!("change file lacks its last revisions; name={object}").into());
         }
 
-        if is_included {
+        if is_whole_file {
             *applied = end;
             if meta.get(Family::Meta, WHOLE)?.is_some() {
                 self.delete_tables(&mut batch)?;
@@ -371,6 +378,8 @@ impl Loader<'_> {
                 batch.put(family, key, row);
             }
         } else {
+            // The leases and users of this file are those after the target. Keep them aside, without the deletions, for
+            // restored keys whose lease is missing.
             let mut granted = WriteBatch::new();
             for (family, key, row) in puts(&tables).filter(|(.., row)| !row.is_empty()) {
                 granted.put(family, key, row);
@@ -399,7 +408,8 @@ fn change_tables(rows: &WriteBatch, batch: &mut WriteBatch) {
     }
 }
 
-/// Returns whether the revision that begins with `first` is after the target. It follows the object `previous`.
+/// Returns whether the revision that begins with `first` is after the target. It follows the object `previous`. Fails
+/// for a revision without a time, unless `previous` has already reached the target time.
 fn is_after(first: &Change<'_>, previous: &Object, target: Target) -> Result<bool> {
     Ok(match target {
         Target::Newest => false,
@@ -407,6 +417,6 @@ fn is_after(first: &Change<'_>, previous: &Object, target: Target) -> Result<boo
         Target::Time(time_ms) if first.time_ms().is_none() && previous.time_ms < time_ms => {
             return Err(format!("revision {} has no time, use --to-revision", first.revision()).into());
         }
-        Target::Time(time_ms) => first.time_ms().is_none_or(|own| own.cast_signed() > time_ms),
+        Target::Time(time_ms) => first.time_ms().is_none_or(|write_ms| write_ms.cast_signed() > time_ms),
     })
 }

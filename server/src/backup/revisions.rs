@@ -37,7 +37,7 @@ pub(crate) fn list_before_force(settings: &Backups) -> Vec<History> {
     })
 }
 
-/// Makes the destination know `revision`, or logs a warning.
+/// Stores `revision`, rounded down to [`RECORD_STEP`], as an empty object at the destination. Logs a failure.
 ///
 /// Every start calls this: a member that joins or restarts cannot tell whether a recovery was recorded.
 pub(crate) fn record_revision(settings: &Backups, revision: i64) {

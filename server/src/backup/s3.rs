@@ -55,6 +55,7 @@ impl Bucket {
         })
     }
 
+    /// Blocks until `call` has finished, and converts its error.
     fn wait<T>(&self, call: impl Future<Output = object_store::Result<T>>) -> io::Result<T> {
         self.runtime.as_ref().expect("is there until the drop").block_on(call).map_err(failed)
     }
@@ -95,6 +96,7 @@ fn check_variables() -> io::Result<()> {
     check(&["ACCESS_KEY_ID", "SESSION_TOKEN", "SSE_KMS_KEY_ID"], &is_word, "have no spaces or line ends")
 }
 
+/// Returns whether `text` is an HTTP(S) URL without credentials, whose port is valid if it has one.
 fn is_url(text: &str) -> bool {
     if text.contains('@') || url::Url::parse(text).is_err() {
         return false;
@@ -117,7 +119,8 @@ fn check_combinations() -> io::Result<()> {
     Ok(())
 }
 
-/// Keeps only code and message of S3's response. The rest may repeat the request, with its token.
+/// Converts an error of `object_store`. Keeps only code and message of S3's response: the rest may repeat the request,
+/// with its token.
 fn failed(error: object_store::Error) -> io::Error {
     let text = error.to_string();
     let element = |tag| {
@@ -163,6 +166,7 @@ impl Destination for Bucket {
         let sent = (0..bytes.div_ceil(part_bytes)).try_for_each(|_| self.wait(upload.put_part(next_part()?)));
         let completed = sent.and_then(|()| self.wait(upload.complete()));
         if completed.is_err() {
+            // Frees the uploaded parts if possible. The caller receives the error of the upload.
             let _ = self.wait(upload.abort());
         }
         completed.map(drop)

@@ -85,13 +85,15 @@ pub(super) async fn watch(node: NodeHandle, repository: Arc<Repository>) {
     }
 }
 
+/// Returns whether any history has a full backup that is younger than two intervals plus [`GRACE`].
 fn has_recent_backup(repository: &Repository, interval: Duration) -> Result<bool> {
     let oldest_ms = jiff::Timestamp::now().as_millisecond().saturating_sub(age_max_ms(interval));
     let mut objects = repository.list()?.into_iter().flat_map(|history| history.objects);
     Ok(objects.any(|object| object.is_full() && object.time_ms >= oldest_ms))
 }
 
-/// Every user may read the result. It does not reveal the key, which has at least 32 bytes.
+/// Returns a hash of the destination's URL and the key. Every user may read the result. It does not reveal the key,
+/// which has at least 32 bytes.
 fn fingerprint(repository: &Repository) -> u64 {
     let mut hash = Sha256::new();
     hash.update(repository.url(""));

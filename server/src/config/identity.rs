@@ -49,6 +49,7 @@ pub fn of_new_cluster(
     members.sort_by_key(|member| member.id);
 
     let ids: Vec<_> = members.iter().map(|member| member.id).collect();
+    // An id follows from the peer URLs and the token, so members with equal URLs collide.
     if ids.iter().collect::<BTreeSet<_>>().len() < ids.len() {
         return Err(ConfigError(format!("member exists with identical ID: initial cluster {cluster}")));
     }

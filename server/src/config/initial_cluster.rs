@@ -148,6 +148,7 @@ impl fmt::Display for InitialCluster {
     }
 }
 
+/// Fails unless this member has the same URLs in `--initial-cluster` and in `--initial-advertise-peer-urls`.
 fn check_own_urls(own_member: &InitialMember, advertise_peer: &[String]) -> Result<(), ConfigError> {
     let mut advertised = advertise_peer.to_vec();
     advertised.sort();
@@ -182,17 +183,17 @@ fn missing_urls(from: &[String], to: &[String], prefix: &str) -> Option<String> 
 }
 
 /// Describes the first difference between two sorted lists.
-fn difference(one: &[String], other: &[String]) -> String {
-    if one.len() != other.len() {
+fn difference(left: &[String], right: &[String]) -> String {
+    if left.len() != right.len() {
         let quoted = |list: &[String]| {
             let quoted: Vec<_> = list.iter().map(|url| format!("{url:?}")).collect();
             format!("[{}]", quoted.join(" "))
         };
-        return format!("len({}) != len({})", quoted(one), quoted(other));
+        return format!("len({}) != len({})", quoted(left), quoted(right));
     }
-    let first = one.iter().zip(other).find(|(one, other)| one != other);
-    first.map_or_else(String::new, |(one, other)| {
-        format!("{one:?}(resolved from {one:?}) != {other:?}(resolved from {other:?})")
+    let first = left.iter().zip(right).find(|(left, right)| left != right);
+    first.map_or_else(String::new, |(left, right)| {
+        format!("{left:?}(resolved from {left:?}) != {right:?}(resolved from {right:?})")
     })
 }
 

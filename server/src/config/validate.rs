@@ -81,6 +81,7 @@ impl Config {
             auto_compaction,
             quota_bytes: match self.quota_backend_bytes {
                 0 => Some(QUOTA_BYTES_DEFAULT as u64),
+                // A negative value disables the quota.
                 bytes => u64::try_from(bytes).ok(),
             },
             warning_apply_duration: match self.warning_apply_duration {
@@ -106,6 +107,7 @@ impl Config {
         advertised(flag, &self.initial_advertise_peer_urls, "\"host:port\"")
     }
 
+    /// Returns the checked `--advertise-client-urls`. An empty list means that the URLs of the listeners are published.
     fn advertised_client_urls(&self) -> Result<Vec<String>, ConfigError> {
         let flag = "--advertise-client-urls";
         if self.advertise_client_urls.is_empty() {
@@ -247,6 +249,7 @@ fn parse_url(flag: &str, text: &str) -> Result<ServiceUrl, ConfigError> {
         .or_else(|error| refuse(format!("invalid value \"{text}\" for flag {flag}: {error}")))
 }
 
+/// Parses and normalizes URLs that are published. Rejects an empty host, with `form` as the expected syntax.
 fn advertised(flag: &str, urls: &[String], form: &str) -> Result<Vec<String>, ConfigError> {
     let check = |text: &String| match parse_url(flag, text)? {
         url if url.host.is_empty() => {
@@ -257,6 +260,7 @@ fn advertised(flag: &str, urls: &[String], form: &str) -> Result<Vec<String>, Co
     urls.iter().map(check).collect()
 }
 
+/// Parses the URLs of listeners. Each needs a socket path, an IP address, `localhost` or an empty host.
 fn bindable(flag: &str, urls: &[String]) -> Result<Vec<ServiceUrl>, ConfigError> {
     let check = |text: &String| match parse_url(flag, text)? {
         url if url.is_unix() && url.host.is_empty() => {

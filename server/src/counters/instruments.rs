@@ -174,6 +174,7 @@ pub struct Distribution {
     pub sum: f64,
 }
 
+/// Returns `count` bounds, starting at `first` and doubling.
 fn doubling(first: u64, count: usize) -> Vec<u64> {
     (0..count).map(|index| first << index).collect()
 }
@@ -303,6 +304,7 @@ impl BusyClock {
 
     /// Starts the clock at `now`.
     pub fn start(&self, now: Instant) {
+        // While the clock runs, a reading adds the age to the stored value. The lowest bit is the flag.
         let offset = self.nanos(now) - self.age(now);
         self.state.store((offset << 1) | Self::RUNNING, Ordering::Relaxed);
     }
@@ -325,6 +327,7 @@ impl BusyClock {
         if is_running { stored + self.age(now) } else { stored }
     }
 
+    /// Returns the nanoseconds from the creation of the clock to `now`.
     fn age(&self, now: Instant) -> i64 {
         now.duration_since(self.origin).as_nanos() as i64
     }

@@ -209,17 +209,18 @@ impl ApplyObserver for ApplyTimer {
         }
     }
 
+    /// Splits the entry's time evenly among its commands, and logs a slow entry. Records nothing without commands.
     fn applied(&mut self, index: LogIndex) {
         let now = Instant::now();
         self.metrics.core.applying.stop(now);
 
-        let Some(first) = self.commands.first().map(|run| run.kind) else { return };
+        let Some(first_kind) = self.commands.first().map(|run| run.kind) else { return };
         let count: u64 = self.commands.iter().map(|run| run.count).sum();
         let took = now - self.start;
-        let each = took / u32::try_from(count).unwrap_or(u32::MAX);
+        let time_per_command = took / u32::try_from(count).unwrap_or(u32::MAX);
         for CommandRun { kind, success, count } in self.commands.drain(..) {
             if let Some(histogram) = self.metrics.core.applies.of(Operation::Command(kind), success) {
-                histogram.observe_many(each, count);
+                histogram.observe_many(time_per_command, count);
             }
         }
 
@@ -228,7 +229,7 @@ impl ApplyObserver for ApplyTimer {
             tracing::warn!(
                 took = format!("{took:?}"),
                 "expected-duration" = format!("{:?}", self.warning),
-                request = Operation::Command(first).name(),
+                request = Operation::Command(first_kind).name(),
                 "request count" = count,
                 "log-index" = index.0,
                 "apply request took too long"

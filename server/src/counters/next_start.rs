@@ -40,8 +40,8 @@ impl NextStart {
     /// Returns the settings whose last check has failed or hangs.
     pub fn unusable(&self) -> BTreeSet<&'static str> {
         let hanging = self.running.lock().filter(|(_, since)| since.elapsed() > CHECK_TIME_MAX);
-        let mut all = self.failed.lock().clone();
-        all.extend(hanging.map(|(setting, _)| setting));
-        all
+        let mut settings = self.failed.lock().clone();
+        settings.extend(hanging.map(|(setting, _)| setting));
+        settings
     }
 }

@@ -27,6 +27,7 @@ impl Renderer {
             let (sender, text) = oneshot::channel();
             tokio::task::spawn_blocking(move || {
                 let _running = renderer.running.lock();
+                // This rendering starts now, so later scrapes must queue a new one.
                 renderer.queued.lock().take();
                 // Fails if all scrapes were cancelled.
                 let _ = sender.send(Bytes::from(render()));

@@ -99,6 +99,8 @@ impl AccessRules {
         Some(plain_text(StatusCode::FORBIDDEN, text))
     }
 
+    /// Returns whether the request may name `host`. Without `--host-whitelist`, only a foreign domain name on a
+    /// loopback connection is rejected, as DNS rebinding would produce it.
     fn accepts_host(&self, host: &str, security: Security) -> bool {
         // With TLS, the browser has compared the name with the certificate.
         if security.tls || allows(&self.hosts, host) {
@@ -112,6 +114,7 @@ impl AccessRules {
         has_default_rule && (!security.loopback || is_local_name())
     }
 
+    /// Returns whether the request comes from no web page, from a page of this member, or from an origin in `--cors`.
     fn accepts_page<B>(&self, request: &Request<B>, security: Security) -> bool {
         let headers = request.headers();
         let Some(origin) = text_of(headers, "origin") else {
@@ -124,16 +127,17 @@ impl AccessRules {
 
         let authority = authority(request);
         // A proxy may have ended TLS, so `https` also fits a plain connection.
-        let page = match origin.split_once("://") {
-            Some(("https", page)) => Some(page),
-            Some(("http", page)) if !security.tls => Some(page),
+        let page_authority = match origin.split_once("://") {
+            Some(("https", page_authority)) => Some(page_authority),
+            Some(("http", page_authority)) if !security.tls => Some(page_authority),
             _ => None,
         };
         // After DNS rebinding, a foreign page has the same origin as its requests. Only the name shows the difference.
         // TLS is no proof either: the user may have accepted a warning about the certificate.
-        let is_own = page.is_some_and(|page| page.eq_ignore_ascii_case(authority))
+        let is_own_page = page_authority
+            .is_some_and(|page_authority| page_authority.eq_ignore_ascii_case(authority))
             && self.is_own_name(without_port(authority));
-        is_own || allows(&self.origins, origin)
+        is_own_page || allows(&self.origins, origin)
     }
 
     /// Returns whether no foreign DNS server decides the address of `host`.
@@ -194,6 +198,7 @@ impl AllowedOrigin {
     }
 }
 
+/// Returns whether `list` has `value`, in any case, or the wildcard.
 fn allows(list: &[String], value: &str) -> bool {
     list.iter().any(|item| item == ANY || item.eq_ignore_ascii_case(value))
 }
@@ -209,6 +214,7 @@ fn authority<B>(request: &Request<B>) -> &str {
     of_uri.or_else(|| text_of(request.headers(), "host")).unwrap_or("")
 }
 
+/// Returns the host of `host:port` or `[ipv6]:port`. An IPv6 address without brackets stays whole.
 fn without_port(authority: &str) -> &str {
     if let Some((ipv6, _)) = authority.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         return ipv6;

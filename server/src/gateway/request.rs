@@ -59,11 +59,11 @@ impl JsonRequest {
 
     /// Returns the numbers of frames and bytes read so far, and the size of the largest buffered value.
     pub fn progress(&self) -> (usize, usize, usize) {
-        let kept = match &self.only {
+        let only_request_bytes = match &self.only {
             Some(Ok(text)) => text.len(),
             _ => 0,
         };
-        let buffered = self.text_bytes.max(self.values.begun.len() + kept);
+        let buffered = self.text_bytes.max(self.values.begun.len() + only_request_bytes);
         (self.read_frames, self.read_bytes, buffered)
     }
 
@@ -88,6 +88,7 @@ impl JsonRequest {
         while !self.ended {
             let data = ready!(self.poll_data(cx))?;
             self.ended = data.is_none();
+            // The first value is complete, so discard this data.
             if self.only.is_some() {
                 continue;
             }
@@ -108,6 +109,7 @@ impl JsonRequest {
     /// error.
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BoxError>>> {
         while !self.ended {
+            // While a large value is being decoded, wait for it before taking the next one.
             let text = if self.decoding.is_idle() { self.values.next() } else { Ok(None) };
             let message = match text {
                 Ok(text) => ready!(self.convert(text, cx)),
@@ -116,6 +118,7 @@ impl JsonRequest {
 
             match message {
                 Ok(Some(message)) => return Poll::Ready(Some(Ok(message))),
+                // No complete value is buffered.
                 Ok(None) => match ready!(self.poll_data(cx))? {
                     Some(data) => self.values.input = data,
                     None => self.ended = true,
@@ -133,12 +136,14 @@ impl JsonRequest {
         Poll::Ready(None)
     }
 
-    /// Converts `text`, or without one, the value that is waiting for its turn.
+    /// Converts `text` to a gRPC message. A large text waits for its turn, and later calls without a text poll for its
+    /// result. Returns `None` if there is neither a text nor a waiting one.
     fn convert(&mut self, text: Option<Bytes>, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         if let Some(text) = text {
             let request = signature(self.method).request;
             self.text_bytes = text.len();
             match text.len() {
+                // An empty body is an empty message.
                 0 => return Poll::Ready(Ok(Some(frame_message(&())))),
                 1..HEAVY_BYTES => return Poll::Ready(decode(request, &text).map(Some)),
                 bytes => self.decoding.start(bytes, move || decode(request, &text)),
@@ -199,7 +204,7 @@ struct Values {
 }
 
 impl Values {
-    /// Returns the next complete value, without surrounding whitespace.
+    /// Returns the next complete value, without surrounding whitespace; `None` if it needs more input.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` for invalid syntax, `RESOURCE_EXHAUSTED` for a value above the limit.
@@ -213,14 +218,14 @@ impl Values {
             return Ok(None);
         }
 
-        let length = self.scanner.scan(&self.input).map_err(Status::invalid_argument)?;
-        let part = self.input.split_to(length.unwrap_or(self.input.len()));
+        let value_end = self.scanner.scan(&self.input).map_err(Status::invalid_argument)?;
+        let part = self.input.split_to(value_end.unwrap_or(self.input.len()));
         let total = self.begun.len() + part.len();
         if total > self.limit {
             return Err(too_large(total, self.limit / TEXT_PER_BYTE));
         }
 
-        let is_complete = length.is_some();
+        let is_complete = value_end.is_some();
         if is_complete && self.begun.is_empty() {
             return Ok(Some(part));
         }

@@ -44,6 +44,7 @@ pub async fn convert(
         Some(Ok(part)) => part,
     };
 
+    // If the first chunk is the whole response, it needs no streaming body.
     let body = if body.ended {
         ResponseBody::Plain(first)
     } else {
@@ -189,6 +190,7 @@ impl JsonResponse {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) if self.wire.is_empty() => self.wire = data,
                     Ok(data) => self.wire = [&self.wire[..], &data].concat().into(),
+                    // A frame without data holds the trailers, which have the status of the call.
                     Err(frame) => {
                         self.ended = true;
                         let status = frame.into_trailers().ok().and_then(|map| Status::from_header_map(&map));
@@ -210,12 +212,13 @@ impl JsonResponse {
     /// Converts the bytes received so far, up to the end of the message or the size limit of a chunk.
     fn convert(&mut self) -> Result<Vec<u8>, Status> {
         // With whole lines, clients that never read would make memory grow faster than they can be closed.
-        let is_whole = self.method.server_streams() && self.client.has_member_capacity();
-        let limit = if is_whole { LINE_BYTES_MAX } else { PART_BYTES };
+        let sends_whole_lines = self.method.server_streams() && self.client.has_member_capacity();
+        let limit = if sends_whole_lines { LINE_BYTES_MAX } else { PART_BYTES };
 
         let mut out = Vec::new();
         while out.len() < limit {
             let Some(message) = &mut self.message else {
+                // A message begins with its gRPC prefix: a flag and four bytes of length. Wait until that is complete.
                 let [_flag, a, b, c, d, ..] = self.wire[..] else { break };
                 let length = u32::from_be_bytes([a, b, c, d]) as usize;
                 self.wire.advance(PREFIX_BYTES);

@@ -96,6 +96,7 @@ impl WebSocket {
     where
         F: Future<Output = Response<ResponseBody>>,
     {
+        // Without an upgraded connection, there is no client to report an error to.
         let Ok(upgraded) = self.upgrade.await else { return };
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BUFFER_BYTES)
@@ -129,6 +130,7 @@ async fn receive(mut requests: SplitStream<Socket>, sender: mpsc::Sender<Bytes>)
             Message::Text(_) | Message::Binary(_) => message.into_data(),
             Message::Close(_) => return,
             _ => {
+                // A ping or a pong. The library buffers its replies to pings without limit, so slow the client down.
                 tokio::time::sleep(PING_PAUSE).await;
                 continue;
             }

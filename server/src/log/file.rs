@@ -92,6 +92,7 @@ impl RotatedFile {
         Ok(())
     }
 
+    /// Renames the file to an unused name with the current time, and opens a new one.
     fn rotate(&self) -> io::Result<ActiveFile> {
         let mut now = SystemTime::now();
         let mut old = old_path(&self.path, now, self.rotation.local_time);
@@ -164,7 +165,8 @@ fn old_files(path: &Path) -> io::Result<Vec<PathBuf>> {
     };
     let names = fs::read_dir(dir)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     let mut names: Vec<_> = names.filter(|name| is_old(name)).collect();
-    names.sort_unstable_by(|one, other| other.cmp(one));
+    // The names differ in their times, so descending order puts the newest first.
+    names.sort_unstable_by(|left, right| right.cmp(left));
     Ok(names.into_iter().map(|name| dir.join(name)).collect())
 }
 
@@ -201,6 +203,7 @@ fn age_of(file: &Path) -> Option<Duration> {
     modified.elapsed().ok()
 }
 
+/// Replaces a file by a gzip file with the suffix `.gz`.
 fn compress(path: &Path) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(COMPRESSED);

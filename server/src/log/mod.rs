@@ -120,6 +120,7 @@ impl<S: Subscriber> Layer<S> for LineLayer {
     }
 }
 
+/// Formats an event as one line, including its line end.
 fn render(event: &Event<'_>, format: LogFormat, now: SystemTime) -> String {
     let mut fields = Fields::default();
     event.record(&mut fields);

@@ -58,6 +58,7 @@ impl Check {
         }
     }
 
+    /// Runs the check. The error is the reason that the probe reports.
     async fn run(self, node: &NodeHandle) -> Result<(), String> {
         match self {
             Self::DataCorruption if has_corrupt_alarm(node) => Err("alarm activated: CORRUPT".into()),
@@ -83,6 +84,7 @@ pub async fn respond(node: &NodeHandle, query: &Query) -> Response<ResponseBody>
     }
 }
 
+/// Returns why `/health` fails; `None` if the member is healthy. With `serializable`, only alarms count.
 async fn unhealthy_reason(node: &NodeHandle, query: &Query) -> Option<String> {
     if let Some(alarm) = node.status().alarms().iter().find(|alarm| !query.excluded(alarm.kind.name())) {
         return Some(format!("ALARM {}", alarm.kind.name()));

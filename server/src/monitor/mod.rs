@@ -79,7 +79,7 @@ pub fn redirect_to_clean_path(uri: &Uri) -> Option<Response<ResponseBody>> {
     }
 
     let mut target: Vec<u8> = uri.path().into();
-    target.dedup_by(|one, other| *one == b'/' && *other == b'/');
+    target.dedup_by(|byte, previous| *byte == b'/' && *previous == b'/');
     // Browsers read `/\host` as the address of another server.
     if target.starts_with(b"/\\") {
         return None;

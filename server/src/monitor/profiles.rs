@@ -62,6 +62,7 @@ fn response_of(profile: Vec<u8>) -> Response<ResponseBody> {
     response
 }
 
+/// Samples the stacks of all threads for `duration`, and returns the encoded profile.
 async fn processor_time(duration: Duration) -> pprof::Result<Vec<u8>> {
     // Unwinding from a signal handler can deadlock inside these libraries, so samples in them are left out.
     let sampler = pprof::ProfilerGuardBuilder::default()
@@ -86,6 +87,7 @@ async fn processor_time(duration: Duration) -> pprof::Result<Vec<u8>> {
     .await
 }
 
+/// Returns an encoded profile of the resident memory, with one sample for each part of the server.
 fn memory(node: &NodeHandle) -> Vec<u8> {
     let mut profile = Profile::new("inuse_space", "bytes");
     for (part, bytes) in View::of(node).memory_parts() {
@@ -154,6 +156,8 @@ impl Profile {
 
         let id = FIRST_FUNCTION_STRING + self.ids.len() as u64;
         string::encode(STRING_TABLE, &function, &mut self.encoded);
+        // A function has an id and the index of its name. Its location has an id, and a line with the function's id.
+        // One number serves as all of them.
         bytes::encode(FUNCTION, &message_of(&[id, id]), &mut self.encoded);
 
         let mut location = message_of(&[id]);
@@ -164,6 +168,7 @@ impl Profile {
         id
     }
 
+    /// Adds the duration, and returns the profile compressed with gzip.
     fn finish(mut self, duration: Duration) -> Vec<u8> {
         uint64::encode(DURATION_NANOS, &(duration.as_nanos() as u64), &mut self.encoded);
         let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());

@@ -439,6 +439,8 @@ fn results() -> impl Iterator<Item = (Operation, bool)> {
     Operation::all().flat_map(|operation| [(operation, false), (operation, true)])
 }
 
+/// Writes the counter that `read` selects for each gRPC method, summed over all runtimes. Omits a zero, unless the
+/// method is always listed.
 fn write_calls(view: &View<'_>, out: &mut Samples<'_>, read: fn(&MethodMetrics) -> u64) {
     for (number, method) in Method::ALL.iter().enumerate() {
         let count = view.sum(|runtime| read(&runtime.calls.methods[number]));

@@ -100,16 +100,17 @@ impl Samples<'_> {
             histogram.add_to(&mut total);
         }
 
-        let mut below: u64 = 0;
+        let mut cumulative_count: u64 = 0;
         let bounds = total.bounds.iter().copied().chain([f64::INFINITY]);
         for (bound, count) in bounds.zip(&total.counts) {
-            below += count;
-            self.sample("_bucket", values, Some(bound), below.number());
+            cumulative_count += count;
+            self.sample("_bucket", values, Some(bound), cumulative_count.number());
         }
         self.sample("_sum", values, None, total.sum);
-        self.sample("_count", values, None, below.number());
+        self.sample("_count", values, None, cumulative_count.number());
     }
 
+    /// Writes one line: `name_suffix{label="value",le="bound"} value`. Only a histogram's bucket has a `bound`.
     fn sample(&mut self, suffix: &str, values: &[&str], bound: Option<f64>, value: f64) {
         debug_assert_eq!(values.len(), self.labels.len(), "labels of {}", self.name);
         self.count += 1;
@@ -131,7 +132,8 @@ impl Samples<'_> {
             push_number(self.text, bound);
             self.text.push('"');
         }
-        if separator == ',' {
+        let has_labels = separator == ',';
+        if has_labels {
             self.text.push('}');
         }
 

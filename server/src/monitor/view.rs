@@ -82,6 +82,7 @@ impl<'a> View<'a> {
             process: ProcessUsage::read(),
         };
 
+        // The transport only buffers its round-trip times. Each scrape moves them into the histograms.
         for member in view.others() {
             let peer = metrics.peers.of(member);
             for time in node.peers().take_round_trips(member) {
@@ -164,6 +165,7 @@ pub async fn respond(node: &NodeHandle) -> Response<ResponseBody> {
 
     let handle = node.clone();
     let Ok(text) = metrics.renderer.next(move || render(&handle)).await else {
+        // The rendering fails only if the server is stopping.
         let mut response = Response::new(ResponseBody::End);
         *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
         return response;

@@ -27,6 +27,7 @@ pub fn back_up(data_dir: &Path, salvage: bool, out: &mut impl Write) -> Result<A
     write(store.dir(), store.engine(), store.replay()?, out)
 }
 
+/// Writes an archive of the engine's rows, overlaid with the rows from replaying the log.
 fn write(
     dir: &DataDir,
     engine: &dyn Database,

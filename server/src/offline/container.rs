@@ -63,7 +63,8 @@ pub(super) fn unpack(mut file: File, scratch: &Path) -> Result<(File, Vec<String
     )))
 }
 
-/// Separates the faults of this machine from those of the file. A [`StorageError`] inside already has its advice.
+/// Converts an error of unpacking `subject` to one with advice, which separates the faults of this machine from those
+/// of the file. A [`StorageError`] inside already has its advice.
 fn explain(error: io::Error, subject: &str, scratch: &Path) -> StorageError {
     let error = match error.downcast::<StorageError>() {
         Ok(explained) => return explained,
@@ -85,10 +86,12 @@ fn explain(error: io::Error, subject: &str, scratch: &Path) -> StorageError {
     StorageError::NoSnapshot(text)
 }
 
+/// Wraps an error that has its advice, so that it passes through readers until [`explain`] unwraps it.
 fn refusal(reason: impl Into<StorageError>) -> io::Error {
     io::Error::other(reason.into())
 }
 
+/// Unpacks one container into a scratch file, which is a snapshot or another container.
 fn unpack_layer(
     container: Container,
     file: File,
@@ -100,7 +103,10 @@ fn unpack_layer(
         Container::Gzip => spool_if_known(GzipParts(Some(GzDecoder::new(file))), scratch),
         Container::Zlib => spool_if_known(ZlibDecoder::new(file), scratch),
         Container::Zstd => spool_if_known(ZstdFrames { file, frame: FrameDecoder::new() }, scratch),
-        Container::Xz => spool_if_known(XzReader::new_mem_limit(file, true, XZ_MEMORY_KIB_MAX), scratch),
+        Container::Xz => {
+            let allow_multiple_streams = true;
+            spool_if_known(XzReader::new_mem_limit(file, allow_multiple_streams, XZ_MEMORY_KIB_MAX), scratch)
+        }
         Container::Zip => Entries::of_zip(file, scratch)?.select(warnings),
         Container::Tar => Entries::of_tar(file, scratch)?.select(warnings),
     }
@@ -112,6 +118,7 @@ fn read_head(content: impl Read) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
+/// Copies a snapshot or a container to a scratch file. Refuses any other content after its first bytes.
 fn spool_if_known(mut content: impl Read, scratch: &Path) -> io::Result<File> {
     let head = read_head(&mut content)?;
     match Content::of(&head) {
@@ -150,6 +157,8 @@ struct Candidates {
 }
 
 impl Entries {
+    /// Examines the files in a zip. Limits the size of its directory, which the library keeps in memory, but not that
+    /// of the files.
     fn of_zip(file: BufReader<File>, scratch: &Path) -> io::Result<Self> {
         let bytes_left = Cell::new(INDEX_BYTES_MAX);
         let mut zip = zip::ZipArchive::new(Metered { file, bytes_left: &bytes_left })?;
@@ -168,6 +177,8 @@ impl Entries {
         Ok(entries)
     }
 
+    /// Examines the files in a tar. Limits the size of each entry's headers, which the library keeps in memory, but not
+    /// that of the files.
     fn of_tar(file: BufReader<File>, scratch: &Path) -> io::Result<Self> {
         let bytes_left = Cell::new(INDEX_BYTES_MAX);
         let mut tar = tar::Archive::new(Metered { file, bytes_left: &bytes_left });
@@ -186,6 +197,8 @@ impl Entries {
         Ok(entries)
     }
 
+    /// Classifies one file by its name and its first bytes. Unpacks it if it is the first snapshot or the first
+    /// container. Fails if it belongs to a directory that is usable only as a whole.
     fn add(&mut self, name: String, content: &mut dyn Read, scratch: &Path) -> io::Result<()> {
         if self.names.len() == ENTRIES_MAX {
             let text =
@@ -290,6 +303,7 @@ impl Read for GzipParts {
             let has_ended = count == 0 && !bytes.is_empty();
             let Some(part) = self.0.take_if(|_| has_ended) else { return Ok(count) };
 
+            // This part has ended. Skip the padding, and begin the next part if there is one.
             let mut file = part.into_inner();
             while file.fill_buf()?.first() == Some(&0) {
                 file.consume(1);
@@ -316,6 +330,7 @@ impl Read for ZstdFrames {
                 continue;
             }
 
+            // The frame has ended. Compare its checksum, and begin the next one.
             let stored = self.frame.get_checksum_from_data();
             if stored.is_some() && stored != self.frame.get_calculated_checksum() {
                 return Err(io::Error::other("checksum does not match"));

@@ -119,7 +119,8 @@ impl Content {
     }
 }
 
-/// Compares the checksum. The oldest format has no magic, and a compressed tar file can show that of its content.
+/// Returns whether `head` begins with a tar header that has a valid checksum. The magic would not do: the oldest format
+/// has none, and a compressed tar file can show that of its content.
 fn is_tar_header(head: &[u8]) -> bool {
     tar::Archive::new(head).entries().is_ok_and(|entries| matches!(entries.raw(true).next(), Some(Ok(_))))
 }
@@ -141,7 +142,8 @@ impl Other {
         }
     }
 
-    /// Recognises a directory by its files, nearest first. Follows no links.
+    /// Recognises a directory by its files, nearest first. Follows no links, and gives up after [`ENTRIES_MAX`]
+    /// entries.
     pub fn of_dir(dir: &Path) -> Option<Self> {
         let mut folders = VecDeque::from([dir.to_owned()]);
         let mut entries_left = ENTRIES_MAX;
@@ -150,8 +152,8 @@ impl Other {
                 entries_left = entries_left.checked_sub(1)?;
                 if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                     folders.push_back(entry.path());
-                } else if let Some(found) = Self::of_entry(&entry.path()) {
-                    return Some(found);
+                } else if let Some(recognised) = Self::of_entry(&entry.path()) {
+                    return Some(recognised);
                 }
             }
         }

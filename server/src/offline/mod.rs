@@ -44,6 +44,7 @@ pub fn convert(data_dir: &Path, kind: EngineKind) -> Result<EngineKind, StorageE
                 let target = engine::open(&new, Some(kind), EngineOptions::for_machine(0))?;
                 engine::copy(&*view, &*target)
             };
+            // Close the old database before its directory is replaced.
             drop(source);
             if let Err(error) = copied {
                 // Anything left behind is removed at the next startup.

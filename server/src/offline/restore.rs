@@ -131,7 +131,8 @@ pub fn restore_plan(plan: &Plan, config: &Config, changes: RestoreChanges) -> Re
     })
 }
 
-/// Creates the member. `sha256` identifies its data. `fill` writes the data.
+/// Creates the member. `sha256` identifies its data. `fill` writes the data. With `kept_id`, the new cluster continues
+/// the one with that id, and its logins stay valid.
 fn create(
     config: &Config,
     changes: RestoreChanges,
@@ -157,20 +158,20 @@ fn create(
     };
 
     // Collects the rows that `RestoreRow::End` reads: the applied position, users and roles.
-    let found = MemoryEngine::new();
+    let kept_rows = MemoryEngine::new();
     let mut revision = 0;
     let rewrite: &mut Rewrite<'_> = &mut |row, batch| match row {
         RestoreRow::Row { family, key, value } if family == Family::Meta || is_auth_row(key) => {
             let mut copy = WriteBatch::new();
             copy.put(family, key, value);
             batch.append(&copy);
-            found.write(&copy).map_err(|error| error.to_string())
+            kept_rows.write(&copy).map_err(|error| error.to_string())
         }
         // Skip the rows that describe the original cluster. Their replacements are written at `RestoreRow::End`.
         RestoreRow::Row { .. } => Ok(()),
         RestoreRow::End => {
             let mut before =
-                Applied::load(&found).map_err(|error| error.to_string())?.ok_or("no applied position")?;
+                Applied::load(&kept_rows).map_err(|error| error.to_string())?.ok_or("no applied position")?;
             revision = before.bump_revision(changes.revision_bump).ok_or("revision bump is too large")?;
             let members = cluster.members.clone();
             bootstrap_restored(batch, before, &Bootstrap { cluster_id: identity.cluster_id, members });
@@ -178,9 +179,9 @@ fn create(
             rows::put_cluster_token(batch, &config.initial_cluster_token);
 
             if changes.drop_auth {
-                remove_all(&found, batch).map_err(|error| error.to_string())?;
+                remove_all(&kept_rows, batch).map_err(|error| error.to_string())?;
             } else if kept_id.is_none() {
-                end_logins(&found, batch).map_err(|error| error.to_string())?;
+                end_logins(&kept_rows, batch).map_err(|error| error.to_string())?;
             }
             Ok(())
         }
@@ -204,6 +205,7 @@ fn create(
     })
 }
 
+/// Creates the member in `target` from a database of etcd, and lets `follow` add later changes. Returns the warnings.
 fn import(
     source: &Source,
     target: &Path,

@@ -84,12 +84,14 @@ impl Source {
         let mut magic = Vec::new();
         file.rewind().map_err(unreadable)?;
         (&file).take(archive::HEADER_MAGIC.len() as u64).read_to_end(&mut magic).map_err(unreadable)?;
+        // A file of neither format goes this way too, so that the archive's reader reports the error.
         if magic == archive::HEADER_MAGIC || !etcd::is_database(&file) {
             file.rewind().map_err(unreadable)?;
             return Self::of_archive(file);
         }
 
         let size = file.metadata().map_err(unreadable)?.len();
+        // The size of etcd's database is a multiple of the block size, so the remainder shows whether a digest follows.
         let has_digest = size % ETCD_BLOCK_BYTES == DIGEST_BYTES;
         let bytes = if has_digest { size - DIGEST_BYTES } else { size };
         let sha256 = etcd::digest(&file, bytes).map_err(unreadable)?;
@@ -124,6 +126,7 @@ impl Source {
         })
     }
 
+    /// Reads and checks a whole archive of Folkmoot. Refuses a change file.
     fn of_archive(file: File) -> Result<Self, StorageError> {
         let mut keys = KeyCounter::default();
         let mut provenance = Provenance::default();

@@ -32,7 +32,8 @@ pub fn set_batch_policy(is_batch: bool) {
     let to = if is_batch { libc::SCHED_BATCH } else { libc::SCHED_OTHER };
 
     let is_process_default = || policy(std::process::id().cast_signed()) == libc::SCHED_OTHER;
-    if policy(0) == from && is_process_default() {
+    let calling_thread = 0;
+    if policy(calling_thread) == from && is_process_default() {
         set_policy(to);
     }
 }
@@ -85,6 +86,7 @@ pub fn usage_from_procfs() -> ProcessUsage {
     usage_below(Path::new("/proc"))
 }
 
+/// Reads the usage from a procfs that is mounted at `proc`. A missing number is 0.
 fn usage_below(proc: &Path) -> ProcessUsage {
     let text = |path: &str| fs::read_to_string(proc.join(path)).unwrap_or_default();
     let memory = text("self/status");

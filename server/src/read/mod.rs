@@ -47,6 +47,7 @@ pub async fn range(node: &NodeHandle, request: RangeRequest) -> Result<RangeResp
     result.map_err(|failure| node.failed(failure))
 }
 
+/// Returns whether a range reads a revision before the current one.
 fn is_past(node: &NodeHandle, request: &RangeRequest) -> bool {
     request.revision > 0 && request.revision < node.reader().revision()
 }
@@ -57,6 +58,8 @@ async fn admit(node: &NodeHandle, request: &RangeRequest) -> WorkLength {
     let in_key_order = request.is_in_key_order();
     let key_count = node.reader().records_examined(request);
     let limit = usize::try_from(request.limit).unwrap_or(0);
+    // The number of keys that the read holds in memory at once. Current keys in key order need no list, because the
+    // index has them.
     let listed_count = if request.count_only || (in_key_order && !is_past) {
         0
     } else if in_key_order && limit > 0 {
@@ -81,6 +84,7 @@ async fn admit(node: &NodeHandle, request: &RangeRequest) -> WorkLength {
 
 /// Returns the memory that `listing` takes beside the index. A list of a past revision has its own copies of the keys.
 fn listing_bytes(request: &RangeRequest, listing: &Listing) -> usize {
+    // Revision 0 means the current one.
     let has_copies = (1..listing.revision).contains(&request.revision);
     let mut bytes = 0;
     if has_copies || !request.is_in_key_order() {
@@ -115,6 +119,7 @@ pub async fn range_or_pieces(
     response
 }
 
+/// Reads a light range on this thread, and any other on a blocking thread once there is memory for it.
 async fn read_range(node: &NodeHandle, request: RangeRequest) -> Result<RangeOutput<RangeResponse>, Status> {
     if is_light(node, &request) {
         let response = node.reader().range(&request).map_err(|failure| status(node.failed(failure)))?;
@@ -129,6 +134,7 @@ async fn read_range(node: &NodeHandle, request: RangeRequest) -> Result<RangeOut
     }
 }
 
+/// Reads a range, or only lists it if the response is long enough to be sent in pieces. Blocks.
 fn read(
     reader: &Reader,
     request: &RangeRequest,
@@ -136,6 +142,7 @@ fn read(
     let whole = match reader.list(request)?.map(|listing| SizedListing::new(request, listing)) {
         Some(listing) if listing.is_long() => return Ok(RangeOutput::Pieces(listing)),
         Some(listing) => listing.whole(reader),
+        // Some requests cannot be listed, such as a count.
         None => reader.range(request),
     };
     let response = match whole {
@@ -160,9 +167,9 @@ pub async fn txn(node: &NodeHandle, request: TxnRequest) -> Result<TxnResponse, 
     };
 
     // A response that may be small is tried first without a turn for memory.
-    let light = is_light_txn(node, &request);
-    if light || ranges_of(&request).all(|range| has_few_keys(node, range)) {
-        let result = if light {
+    let runs_on_runtime = is_light_txn(node, &request);
+    if runs_on_runtime || ranges_of(&request).all(|range| has_few_keys(node, range)) {
+        let result = if runs_on_runtime {
             node.reader().txn_read_within(&request, LIGHT_BYTES_MAX)
         } else {
             in_background(LIGHT_BYTES_MAX).await
@@ -198,10 +205,12 @@ fn ranges_of(txn: &TxnRequest) -> impl Iterator<Item = &RangeRequest> {
     })
 }
 
+/// Returns whether a range reads the current revision, and its keys fit [`LIGHT_BYTES_MAX`] without their values.
 fn has_few_keys(node: &NodeHandle, range: &RangeRequest) -> bool {
     !is_past(node, range) && node.reader().records_examined(range) * RESPONSE_KEY_BYTES <= LIGHT_BYTES_MAX
 }
 
+/// Returns whether a read-only transaction may run directly on the runtime.
 fn is_light_txn(node: &NodeHandle, txn: &TxnRequest) -> bool {
     let has_light_ranges = ranges_of(txn).all(|range| is_light(node, range));
     // A compare over a key range also scans keys.

@@ -95,6 +95,7 @@ pub async fn frame_lease_keys(mut response: pb::LeaseTimeToLiveResponse) -> Resu
 
     let mut keys = std::mem::take(&mut response.keys).into_iter();
     let rest = std::iter::from_fn(move || {
+        // Moves the charge into the closure, so that it lasts as long as the response.
         let _charge = &charge;
         encode_next_lease_keys(&mut keys).map(Ok)
     });
@@ -137,6 +138,8 @@ struct Remainder {
 }
 
 impl Remainder {
+    /// Returns the next piece and the remainder; `None` at the end. Fails if the pieces do not add up to the length
+    /// that the message's prefix has declared.
     async fn next(self) -> Result<Option<(Bytes, Self)>, Status> {
         let Self { node, call, mut listing, charge, records_bytes } = self;
         let read = read_in_background(WorkLength::Short, node.reader(), move |reader| {

@@ -28,6 +28,8 @@ pub async fn with_other_gets(reader: &Reader, key: &Bytes) {
     }
 }
 
+/// Adds `key` to this runtime's batch, and yields once unless the batch is full. The first get that continues calls
+/// `prefetch` for the whole batch, if that has several keys.
 async fn in_batch(key: &Bytes, prefetch: impl Fn(&[Bytes])) {
     /// Ends the batch when it is dropped, so that a cancelled get leaves no key behind.
     struct Batch<F: Fn(&[Bytes])>(F);

@@ -111,6 +111,7 @@ fn split(node: NodeHandle, response: RangeResponse, held: Held) -> ResponseStrea
     let mut left = kvs.into_iter().peekable();
     let mut is_finished = false;
     Box::pin(iter(std::iter::from_fn(move || {
+        // Moves the permit and the charge into the closure, so that they last as long as the stream.
         let _held = &held;
         if is_finished {
             return None;
@@ -133,6 +134,7 @@ fn split(node: NodeHandle, response: RangeResponse, held: Held) -> ResponseStrea
     })))
 }
 
+/// Returns a message with keys only. Header, count and `more` follow in the last one.
 fn part(node: &NodeHandle, kvs: Vec<KeyValue>) -> pb::RangeStreamResponse {
     let part =
         codec::kv::range_to_wire(RangeResponse { kvs, ..RangeResponse::default() }, node.bare_header());

@@ -90,6 +90,7 @@ impl AuthFile {
         Ok(())
     }
 
+    /// Proposes the missing users and permissions, and then enables authentication. It can be repeated after an error.
     async fn try_apply(&self, node: &NodeHandle) -> Result<(), CallError> {
         for user in &self.users {
             user.apply(node).await?;
@@ -103,6 +104,7 @@ impl AuthFile {
 }
 
 impl User {
+    /// Checks an entry of the auth file at `path`, and reads its password file.
     fn load(path: &Path, name: String, entry: &Entry) -> Result<Self, ConfigError> {
         if !(1..=USER_NAME_BYTES_MAX).contains(&name.len()) {
             return Err(invalid(path, &format!("a name must have 1 to {USER_NAME_BYTES_MAX} bytes")));
@@ -132,6 +134,8 @@ impl User {
         Ok(Self { name, password: Secret::new(password.to_owned()), permissions: permissions.collect() })
     }
 
+    /// Proposes the parts that the cluster lacks: the user's role, its permissions, the user, and the grant of the
+    /// role.
     async fn apply(&self, node: &NodeHandle) -> Result<(), CallError> {
         let state = node.authenticator().load();
         let role = if self.name == ROOT { ROOT.to_owned() } else { format!("{ROLE_PREFIX}{}", self.name) };
@@ -157,7 +161,8 @@ impl User {
         Ok(())
     }
 
-    /// Grants before it revokes, so that watches on keys that stay permitted continue.
+    /// Makes the role's permissions equal to those in the file. Grants before it revokes, so that watches on keys that
+    /// stay permitted continue.
     async fn set_permissions(&self, node: &NodeHandle, role: &str) -> Result<(), CallError> {
         let before = node.authenticator().load().permissions(role)?;
         for missing in self.permissions.iter().filter(|permission| !before.contains(permission)) {
@@ -176,6 +181,7 @@ impl User {
     }
 }
 
+/// Proposes a change of users or roles. A change that is already made counts as a success.
 async fn propose(node: &NodeHandle, kind: Kind, request: impl prost::Message) -> Result<(), CallError> {
     match node.propose(&Caller::Member, encode(kind, &request)).await {
         // Another member was faster.

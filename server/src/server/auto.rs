@@ -18,19 +18,21 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Replaces the initial members that come back without data. Runs until its runtime stops.
 pub async fn replace_lost_members(node: NodeHandle, tls: PeerTls) {
-    let new = match node.settings().new_cluster() {
-        Ok(new) => new,
+    let new_cluster = match node.settings().new_cluster() {
+        Ok(new_cluster) => new_cluster,
         Err(error) => {
             tracing::warn!(%error, "this member will not replace lost members");
             return;
         }
     };
 
-    let others = new.members.iter().filter(|member| member.id != new.identity.member_id);
+    let others = new_cluster.members.iter().filter(|member| member.id != new_cluster.identity.member_id);
     let tasks = Vec::from_iter(others.map(|initial| keep_replacing(&node, &tls, initial)));
     join_all(tasks).await;
 }
 
+/// Replaces the member at the URLs of `initial` each time that it comes back without data; never returns. Logs a
+/// repeated failure or bar only once.
 async fn keep_replacing(node: &NodeHandle, tls: &PeerTls, initial: &Member) {
     let mut last_failure = None;
     let mut last_barred = None;
@@ -64,6 +66,7 @@ async fn keep_replacing(node: &NodeHandle, tls: &PeerTls, initial: &Member) {
             Some(error) if failure != last_failure => {
                 tracing::info!(name = initial.name, ?error, "step of a replacement failed, checking again");
             }
+            // This failure is already logged.
             Some(_) => {}
         }
         last_failure = failure;
@@ -81,14 +84,17 @@ fn log_done(name: &str, change: &Change) {
     }
 }
 
-/// Must be called after the member table was read: a removal in between would otherwise leave a place without its bar.
+/// Returns whether an operator has removed a member at these URLs, so that only an operator may add one there. Call it
+/// after reading the member table: a removal in between would otherwise leave a place without its bar.
 fn is_barred(node: &NodeHandle, member: &Member) -> bool {
     node.status().barred_urls().iter().any(|url| member.peer_urls.contains(url))
 }
 
+/// Returns the next step in replacing the member at the URLs of `initial`. Returns `None` if no step is due, that
+/// member is connected, there is no leader, or a query fails.
 async fn next_change(node: &NodeHandle, tls: &PeerTls, initial: &Member) -> Option<Change> {
-    let present = auto::member_at(&node.status().members(), initial).map(|member| member.id);
-    if node.status().leader().is_none() || present.is_some_and(|id| node.peers().connected(id).is_some()) {
+    let listed_id = auto::member_at(&node.status().members(), initial).map(|member| member.id);
+    if node.status().leader().is_none() || listed_id.is_some_and(|id| node.peers().connected(id).is_some()) {
         return None;
     }
 

@@ -67,13 +67,13 @@ pub fn plan(
     let view = store.engine().view();
     let unreadable = |error: BackupError| StartError::Force(error.to_string());
     let marks = marks(&*view, &state.members).map_err(unreadable)?;
-    let earlier = unchecked_revision(&*view).map_err(unreadable)?;
-    check_not_behind(config, &cluster, &histories, &marks, earlier, &state.applied)?;
+    let earlier_unchecked_revision = unchecked_revision(&*view).map_err(unreadable)?;
+    check_not_behind(config, &cluster, &histories, &marks, earlier_unchecked_revision, &state.applied)?;
 
     let has_backups = histories.iter().any(History::is_written);
     let unchecked_revision = (!has_backups).then_some(state.applied.revision);
 
-    // `force_new_cluster` adds the last step.
+    // `force_new_cluster` adds one `RECOVERY_REVISION_BUMP` itself.
     let bump = bump_above(&histories, state.applied.revision) - RECOVERY_REVISION_BUMP;
     state.applied.bump_revision(bump).ok_or_else(|| StartError::Force("revision is too large".into()))?;
 
@@ -136,6 +136,7 @@ fn check_majority_is_lost(
                 names.join(" ")
             )));
         }
+        // A minority still reports a leader. Query again until that report ends or the deadline passes.
         std::thread::sleep(PAUSE);
     }
 }
@@ -178,8 +179,9 @@ fn find_survivors(tls: &PeerTls, me: DirIdentity, members: &[Member]) -> Result<
                     member.name
                 )));
             }
+            // Another cluster, which has no leader or does not list this member.
             Ok(_) => continue,
-            // A start by hand may lack the certificates of the unit file.
+            // A member that rejects the connection still runs: a start by hand may lack the unit file's certificates.
             Err(error) => match error.tried.first() {
                 Some((_, error @ (DialError::Tls { .. } | DialError::Refused { .. }))) => {
                     format!("{} ({error})", member.name)

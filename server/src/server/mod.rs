@@ -226,6 +226,7 @@ impl Server {
         result.map_err(StartError::Failed)
     }
 
+    /// Starts to serve on `listeners`, and records their addresses.
     fn accept(&mut self, listeners: Vec<Listener>, tls: Option<&Acceptor>) -> Result<(), StartError> {
         let runtimes = self.runtimes.as_ref().expect("not stopped yet");
         for listener in listeners {
@@ -269,6 +270,7 @@ impl Server {
         let _ = receiver.recv_timeout(2 * election);
     }
 
+    /// Transfers leadership, ends the server, and then saves the last changes to the backups, if there are any.
     fn stop(&mut self) {
         let node = self.node.clone();
         let last_backup = self.last_backup.take();
@@ -282,6 +284,7 @@ impl Server {
         }
     }
 
+    /// Ends all calls and threads. Does nothing the second time.
     fn end(&mut self) {
         let Some(runtimes) = self.runtimes.take() else { return };
         self.stopping.send_replace(true);
@@ -506,6 +509,7 @@ async fn announce(node: &NodeHandle, auth_file: Option<AuthFile>) -> Result<(), 
 async fn check_state(node: &NodeHandle) -> Result<(), String> {
     const PAUSE: Duration = Duration::from_millis(20);
     let status = node.status();
+    // A lone member has no peer to compare with.
     if status.members().len() < 2 {
         return Ok(());
     }
@@ -541,6 +545,8 @@ async fn check_state(node: &NodeHandle) -> Result<(), String> {
     Ok(())
 }
 
+/// Proposes a command until it succeeds. Gives up only if other members are too old for it. `what` names the action in
+/// the log.
 async fn propose_until_done(node: &NodeHandle, command: Command, what: &str) {
     const PAUSE: Duration = Duration::from_millis(100);
     while let Err(error) = node.propose(&Caller::Member, command.clone()).await {

@@ -86,9 +86,10 @@ fn check_outputs(settings: &Settings, results: &NextStart) {
     }
 }
 
+/// Checks that `load` accepts the file at `path`. A pipe or a device passes unread.
 fn loads<T, E: ToString>(path: &Path, load: impl FnOnce(&Path) -> Result<T, E>) -> Outcome {
     // A pipe has its content only once, and the next start gets a new one.
-    let is_stream = path.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir());
+    let is_stream = path.metadata().is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir());
     if is_stream {
         return Ok(());
     }

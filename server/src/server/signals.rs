@@ -91,6 +91,7 @@ pub fn notify_systemd(state: &str) {
 }
 
 fn send_state(socket: &OsStr, state: &str) -> io::Result<()> {
+    // A leading `@` names a socket in the abstract namespace.
     let address = match socket.as_bytes() {
         [b'@', name @ ..] => crate::os::abstract_address(name)?,
         _ => SocketAddr::from_pathname(socket)?,

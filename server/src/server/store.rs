@@ -49,8 +49,10 @@ impl NewMember {
         Self { identity, first_rows, token: None, contacts: peer::peer_members(info) }
     }
 
+    /// Creates the data directory with its first rows. Warns unless the operator has requested a join.
     fn create(&self, settings: &Settings) -> Result<DataDir, StorageError> {
         let config = &settings.config;
+        // A joining member starts without a member table, and receives it from the cluster.
         let origin = if self.first_rows.members.is_empty() { Origin::Join } else { Origin::NewCluster };
         let options = CreateOptions { identity: self.identity, origin, wal_dir: config.wal_dir.as_deref() };
         let kind = config.storage_engine.unwrap_or_default();
@@ -105,8 +107,8 @@ pub fn open(
     // contact the other members.
     let has_data = DataDir::has_data(&config.data_dir)?;
     let admission = if has_data { None } else { founding::wait(settings, ports, certificates)? };
-    let mut beginner = admission.map(|admission| NewMember::admitted(admission, settings)).transpose()?;
-    let dir = match &beginner {
+    let mut new_member = admission.map(|admission| NewMember::admitted(admission, settings)).transpose()?;
+    let dir = match &new_member {
         Some(member) => member.create(settings)?,
         None => DataDir::open(&config.data_dir, config.wal_dir.as_deref())?,
     };
@@ -123,16 +125,16 @@ pub fn open(
     let tls = &certificates.peers;
 
     let lacks_member_table = applied.conf_state.voters.is_empty();
-    if lacks_member_table && beginner.is_none() {
+    if lacks_member_table && new_member.is_none() {
         let admission = resume_join(settings, identity, tls)?;
-        beginner = Some(NewMember::admitted(admission, settings)?);
+        new_member = Some(NewMember::admitted(admission, settings)?);
     } else if has_data {
         founding::check_blank_store(&checked, tls)?;
     }
 
     let disks = KnownDisks::read(&checked)?;
     disks.check_unknown(&checked, tls)?;
-    let is_new = !has_data || beginner.is_some();
+    let is_new = !has_data || new_member.is_some();
     let forced = super::force::plan(settings, tls, &checked, is_new)?;
 
     let Store { dir, engine, wal, recovered } = checked.open()?;
@@ -163,7 +165,7 @@ pub fn open(
         recovered,
         identity,
         generation,
-        contacts: beginner.map_or_else(Vec::new, |beginner| beginner.contacts),
+        contacts: new_member.map_or_else(Vec::new, |new_member| new_member.contacts),
         disks,
         is_forced: forced.is_some(),
     })

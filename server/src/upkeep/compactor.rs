@@ -29,9 +29,11 @@ pub async fn compact_from_time_to_time(node: NodeHandle) {
     }
 }
 
+/// Compacts the history that is older than `period`; never returns.
 async fn by_time(node: &NodeHandle, period: Duration) {
     let mut window = Window::new(period);
     let mut ticker = tokio::time::interval(window.sample_interval());
+    // The first tick completes at once.
     ticker.tick().await;
     loop {
         window.sample(node.reader().revision());
@@ -44,20 +46,23 @@ async fn by_time(node: &NodeHandle, period: Duration) {
     }
 }
 
+/// Compacts all but the newest `keep` revisions, once per [`REVISION_INTERVAL`]; never returns.
 async fn by_count(node: &NodeHandle, keep: i64) {
     let mut ticker = tokio::time::interval(REVISION_INTERVAL);
+    // The first tick completes at once.
     ticker.tick().await;
-    let mut last = 0;
+    let mut last_compacted = 0;
     loop {
         ticker.tick().await;
         let revision = node.reader().revision() - keep;
-        if revision > 0 && revision != last && compact(node, revision, "revision").await {
-            last = revision;
+        if revision > 0 && revision != last_compacted && compact(node, revision, "revision").await {
+            last_compacted = revision;
         }
     }
 }
 
-/// Returns whether the store is now compacted to `revision`, by this request or an earlier one.
+/// Proposes a compaction if this member leads. Returns whether the store is now compacted to `revision`, by this
+/// request or an earlier one.
 async fn compact(node: &NodeHandle, revision: i64, mode: &str) -> bool {
     if node.status().leader() != Some(node.member_id()) {
         return false;
@@ -96,6 +101,7 @@ impl Window {
             interval,
             samples: VecDeque::new(),
             samples_max: samples_per_period.max(1),
+            // The first compaction is due as soon as the samples span the period.
             samples_since_compaction: u32::MAX,
         }
     }

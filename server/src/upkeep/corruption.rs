@@ -38,6 +38,7 @@ pub async fn check_for_corruption(node: NodeHandle, mut messages: Receiver<(Memb
         tokio::select! {
             message = messages.recv() => match message {
                 Some((from, message)) => respond(&node, from, message).await,
+                // The channel closes when the member stops.
                 None => return,
             },
             () = &mut periodic, if !config.corrupt_check_time.is_zero() => {
@@ -69,16 +70,17 @@ async fn respond(node: &NodeHandle, leader: MemberId, HashMessage { check, step 
             }
         }
         Step::Corrupt => node.notify_core(Input::StoredKeysDiffer),
+        // The check that awaited this reply has ended.
         Step::Reply { .. } => {}
     }
 }
 
 /// Runs one check. `name` is its name in the log, as in etcd.
 async fn compare(node: &NodeHandle, messages: &mut Receiver<(MemberId, HashMessage)>, name: &str) {
-    let me = node.member_id();
+    let own_id = node.member_id();
     let members = node.status().members();
     let check = rand::random();
-    if node.status().leader() != Some(me) || members.len() < 2 {
+    if node.status().leader() != Some(own_id) || members.len() < 2 {
         return;
     }
 
@@ -91,8 +93,9 @@ async fn compare(node: &NodeHandle, messages: &mut Receiver<(MemberId, HashMessa
         members.iter().filter(|member| !member.learner).map(|member| member.id).collect();
     for member in corrupt(&hashes, &voters) {
         tracing::error!(%member, ?hashes, "stored keys differ between members");
+        // A corrupt member is notified. If none can be identified, the leader raises the alarm itself.
         let alarm = Alarm { member, kind: AlarmKind::Corrupt };
-        if member == me {
+        if member == own_id {
             node.notify_core(Input::StoredKeysDiffer);
         } else if member != UNKNOWN {
             HashMessage { check, step: Step::Corrupt }.send(node.peers(), member);
@@ -104,7 +107,8 @@ async fn compare(node: &NodeHandle, messages: &mut Receiver<(MemberId, HashMessa
     tracing::info!("number-of-peers-checked" = hashes.len() - 1, "finished {name}");
 }
 
-/// Returns this member's hash, plus every comparable peer hash that arrives before the deadline.
+/// Returns this member's hash, plus every comparable peer hash that arrives before the deadline. `check` identifies the
+/// replies. Returns `None` if a read fails, or a compaction interferes.
 async fn collect(
     node: &NodeHandle,
     members: &[Member],

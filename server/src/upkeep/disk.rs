@@ -48,6 +48,7 @@ pub async fn watch_the_disk(node: NodeHandle) {
         check_state_memory(&node);
         clear_alarms_of_removed_members(&node).await;
 
+        // The backlog will soon take space, while the ballast file can give its space back.
         let backlog_bytes = backlog.size_bytes();
         let rewrite_bytes_before = node.engine().current().rewrite_bytes();
         // Skip the check if the free space cannot be read. Writes will still fail once the disk is full.
@@ -58,6 +59,7 @@ pub async fn watch_the_disk(node: NodeHandle) {
         let mut space = DiskSpace { free_bytes, ..space };
 
         // During a rewrite, the free space says little about the time after it: the alarm may begin, but not end.
+        // `rewrite_bytes` is the space that a rewrite needs; `None` if one ran just before or after the measurement.
         let rewrite_bytes = rewrite_bytes_before.and(node.engine().current().rewrite_bytes());
         if rewrite_bytes.is_none() && !space.is_low() {
             continue;
@@ -93,6 +95,7 @@ pub async fn watch_the_disk(node: NodeHandle) {
     }
 }
 
+/// Resizes the ballast file, which reserves space for a full disk. Logs when that space is released.
 fn adjust_ballast(node: &NodeHandle, ballast: &mut BallastFile, space: DiskSpace) {
     match ballast.follow(space, node.storage().waits_for_space()) {
         Ok(false) => {}
@@ -104,6 +107,7 @@ fn adjust_ballast(node: &NodeHandle, ballast: &mut BallastFile, space: DiskSpace
     }
 }
 
+/// Returns whether the quota permits writes. With `--compact-near-quota`, history that can be reclaimed does not count.
 fn is_within_quota(node: &NodeHandle) -> bool {
     let size_bytes = node.status().engine_total_bytes();
     match node.space() {

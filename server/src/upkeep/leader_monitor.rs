@@ -31,6 +31,7 @@ pub async fn watch_for_a_leader(node: NodeHandle, leaderless: watch::Sender<bool
     }
 }
 
+/// Returns the number of consecutive checks without a leader after one more check, up to [`CHECKS`].
 fn missed_after(missed: u32, has_leader: bool) -> u32 {
     if has_leader { 0 } else { (missed + 1).min(CHECKS) }
 }

@@ -38,6 +38,7 @@ pub fn state_memory_percent(node: &NodeHandle) -> u64 {
     };
 
     let index_bytes = node.reader().counts().index_bytes;
+    // Two bounds apply: one for the usual memory, and a higher one for the peak while a request deletes all keys.
     let steady_bytes = index_bytes + node.status().counts().leases * LEASE_BYTES;
 
     let key_count = node.reader().key_count();
@@ -70,6 +71,7 @@ pub async fn watch_the_quota(node: NodeHandle) {
 
     let mut last_checked = node.status().growths();
     loop {
+        // Counts the commands and snapshots that may have grown the store.
         let growths = node.status().growths();
         // By the next tick, the write that grew the store is queued for the engine, and the measurement includes it.
         ticker.tick().await;

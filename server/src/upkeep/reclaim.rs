@@ -50,6 +50,7 @@ impl Thresholds {
         self.quota_bytes - self.gain_bytes_min()
     }
 
+    /// Returns the room for history: the part of the quota that live data leaves.
     fn spare_bytes(self) -> u64 {
         self.quota_bytes.saturating_sub(self.live_bytes)
     }
@@ -137,6 +138,7 @@ struct Reclaimer<'a> {
 }
 
 impl Reclaimer<'_> {
+    /// Runs a round whenever the size of the database calls for one; never returns.
     async fn run(mut self) {
         while self.node.storage().measure().await.is_err() {
             sleep(RETRY_PAUSE).await;
@@ -157,6 +159,7 @@ impl Reclaimer<'_> {
                 compact_revision: reader.compact_revision(),
                 growths: self.node.status().growths(),
             };
+            // Nothing has changed since the last round, so another one would reclaim nothing.
             if last_round == Some(inputs) {
                 self.space.settle(revision);
                 continue;
@@ -171,6 +174,7 @@ impl Reclaimer<'_> {
                     sleep(RETRY_PAUSE + began.elapsed()).await;
                 }
             }
+            // Each deletion in a full store causes a round, so limit the share of time that they take.
             if was_full && self.space.is_full() {
                 sleep(FULL_PAUSE_FACTOR * began.elapsed()).await;
             }
@@ -187,6 +191,8 @@ impl Reclaimer<'_> {
         self.space.is_full() || size_bytes >= self.thresholds.start_bytes()
     }
 
+    /// Compacts the oldest history and reclaims its space, if that gains enough. Then updates the estimate of the live
+    /// data, and decides whether the store is full.
     async fn round(&mut self) -> Result<(), Status> {
         // A member that lags or replays its log may not have seen the last compaction.
         self.node.read_index().await?;
@@ -202,6 +208,7 @@ impl Reclaimer<'_> {
         }
 
         let before = self.measure().await?;
+        // At the quota, even a round with little gain must run: only its result can show that the store is full.
         let needs_evidence = before.size_bytes >= self.space.quota_bytes && !self.space.is_full();
         let gain_bytes = before.size_bytes - before.least_live_bytes();
         if gain_bytes < self.thresholds.gain_bytes_min() && !needs_evidence {
@@ -226,6 +233,7 @@ impl Reclaimer<'_> {
         self.node.engine().current().view_count() > 0
     }
 
+    /// Measures the database, and surveys all its rows.
     async fn measure(&self) -> Result<Measurement, CallError> {
         self.node.storage().measure().await?;
         let size_bytes = self.node.status().engine_total_bytes();
@@ -238,11 +246,13 @@ impl Reclaimer<'_> {
         let live_bytes = measured.live_bytes() + self.other_bytes;
         let kept_bytes = Thresholds { live_bytes, ..self.thresholds }.kept_bytes();
         let kept_row_bytes = (kept_bytes as f64 / measured.overhead()) as u64;
+        // Without such a revision, there is nothing to compact.
         let Some(revision) = measured.rows.revision_to_keep(kept_row_bytes) else { return Ok(()) };
 
         let command = codec::kv::compact(&CompactionRequest { revision, physical: false });
         match self.node.propose(&Caller::Member, command).await {
             Ok(_) => {}
+            // Another compaction was faster.
             Err(CallError::Request(Error::Compacted)) => return Ok(()),
             Err(error) => return Err(error),
         }

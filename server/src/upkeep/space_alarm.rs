@@ -27,7 +27,9 @@ pub async fn raise_space_alarm(node: &NodeHandle) -> Result<(), CallError> {
 
     let is_disk_low = node.status().disk_low();
     if is_disk_low || node.space().is_some() {
-        record_disk_alarm(node, true).await;
+        // With a low disk or `--compact-near-quota`, this member clears the alarm itself once it has space.
+        let is_disk_alarm = true;
+        record_disk_alarm(node, is_disk_alarm).await;
     }
 
     node.propose(&Caller::Member, codec::cluster::activate(alarm)).await?;
@@ -51,7 +53,8 @@ pub(super) async fn clear_disk_alarm(node: &NodeHandle) {
         return;
     }
     if node.propose(&Caller::Member, codec::cluster::deactivate(own_alarm(node))).await.is_ok() {
-        record_disk_alarm(node, false).await;
+        let is_disk_alarm = false;
+        record_disk_alarm(node, is_disk_alarm).await;
     }
 }
 
@@ -73,6 +76,7 @@ pub(super) async fn clear_alarms_of_removed_members(node: &NodeHandle) {
 
 /// Records, also for the next start, whether this member must clear its alarm once the disk has space.
 async fn record_disk_alarm(node: &NodeHandle, is_disk_alarm: bool) {
+    // The marker file needs a write only if the value changes.
     if node.status().swap_disk_alarm(is_disk_alarm) == is_disk_alarm {
         return;
     }

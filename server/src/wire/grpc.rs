@@ -226,7 +226,8 @@ impl Messages {
         self.length - self.missing
     }
 
-    /// Returns the size of the incomplete message if `bytes` more complete it, and otherwise 0.
+    /// Returns the size of the incomplete message if the next `bytes` complete it. Returns 0 if they do not, or if no
+    /// message is incomplete.
     pub fn completed_by(&self, bytes: usize) -> usize {
         if (1..=bytes).contains(&self.missing) { self.length } else { 0 }
     }
@@ -237,17 +238,18 @@ impl Messages {
         let mut bytes = 0;
         while !data.is_empty() {
             if self.missing > 0 {
-                let content = self.missing.min(data.len());
-                self.missing -= content;
-                bytes += content as u64;
-                data = &data[content..];
+                let content_bytes = self.missing.min(data.len());
+                self.missing -= content_bytes;
+                bytes += content_bytes as u64;
+                data = &data[content_bytes..];
                 continue;
             }
 
-            let part = (PREFIX_BYTES - self.prefix_bytes).min(data.len());
-            self.prefix[self.prefix_bytes..self.prefix_bytes + part].copy_from_slice(&data[..part]);
-            self.prefix_bytes += part;
-            data = &data[part..];
+            let prefix_part_bytes = (PREFIX_BYTES - self.prefix_bytes).min(data.len());
+            self.prefix[self.prefix_bytes..self.prefix_bytes + prefix_part_bytes]
+                .copy_from_slice(&data[..prefix_part_bytes]);
+            self.prefix_bytes += prefix_part_bytes;
+            data = &data[prefix_part_bytes..];
 
             if self.prefix_bytes == PREFIX_BYTES {
                 let [_, length @ ..] = self.prefix;

@@ -14,9 +14,10 @@ const OP_BYTES_MIN: usize = 2;
 
 /// Returns whether an encoded `TxnRequest` has too many conditions and operations. `ops_max` is `--max-txn-ops`.
 pub fn has_too_many_ops(encoded: &[u8], ops_max: usize) -> bool {
-    let mut left = ops_max.saturating_mul(TOTAL_FACTOR);
-    let may_have_too_many = encoded.len() / OP_BYTES_MIN > left;
-    may_have_too_many && count(encoded, 1, &mut left).is_none()
+    let mut ops_left = ops_max.saturating_mul(TOTAL_FACTOR);
+    let may_have_too_many = encoded.len() / OP_BYTES_MIN > ops_left;
+    // A short request needs no count. The outermost transaction has depth 1.
+    may_have_too_many && count(encoded, 1, &mut ops_left).is_none()
 }
 
 /// Returns the memory of a decoded transaction without its keys and values, in bytes.

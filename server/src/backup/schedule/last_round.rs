@@ -54,6 +54,7 @@ impl LastRound {
         let follows = status.leader().is_some_and(|leader| leader != node.member_id());
         stop();
 
+        // A member that is corrupt, has failed, has never served or was removed saves nothing.
         let is_sound = !status.corrupt() && node.fatal_handler().failure().is_none();
         if !is_sound || !status.accepts_clients() || status.is_removed() {
             return;
@@ -89,6 +90,7 @@ impl LastRound {
         let save = move || round.save_last(&engine, role).or_else(|_| round.save_last(&engine, role));
         match in_time(TIME_MAX, save) {
             Ok(Some(revision)) => tracing::info!(revision, "saved the last changes"),
+            // The destination already has this state.
             Ok(None) => {}
             Err(error) => tracing::warn!(
                 %error,
@@ -100,7 +102,8 @@ impl LastRound {
 }
 
 impl Round {
-    /// Returns the saved revision, or `None` if the destination already has this member's state.
+    /// Uploads a change file, or a full backup if no change file can hold the changes. Returns the saved revision, or
+    /// `None` if the destination already has this member's state.
     fn save_last(&self, engine: &Weak<dyn Database>, role: Role) -> Result<Option<i64>> {
         let listing = self.repository.list()?;
         let engine = engine.upgrade().ok_or("member has stopped")?;
@@ -126,7 +129,7 @@ impl Round {
                 complete_until_ms(&*view, newest.map(|object| object.time_ms))?
             }
         };
-        let candidates = history.map_or(listing, |own| vec![own]);
+        let candidates = history.map_or(listing, |own_history| vec![own_history]);
         let Captured { mut cursor, marks, cluster, changes, full, .. } =
             self.capture(&*view, None, candidates, time_ms)?;
         let spooled = match (changes, full) {
@@ -134,6 +137,7 @@ impl Round {
             (None, Some(full)) => self.spool(&*view, full)?,
             (None, None) => return Err("a full backup is needed, and this member was not the leader".into()),
         };
+        // The upload may hang, and must not keep the engine open.
         drop(view);
         drop(engine);
 
@@ -149,6 +153,7 @@ impl Round {
     /// Returns the history that this member has written, or else the newest one of its cluster.
     fn own_history(&self, listing: &[History], marks: &[u64]) -> Option<History> {
         let own_histories = listing.iter().filter(|history| history.has_mark(marks));
+        // The listing is oldest first, and `max_by_key` returns the last of equal elements.
         own_histories.max_by_key(|history| history.name == self.history).cloned()
     }
 }

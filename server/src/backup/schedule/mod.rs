@@ -157,18 +157,19 @@ impl Schedule {
 
     /// Runs until the server stops.
     pub async fn run(mut self, node: NodeHandle) {
-        let mut due = Instant::now();
+        let mut next_round_at = Instant::now();
         let mut term = 0;
         let mut auth_revision = 0;
         // The revision up to which change files exist, while this member writes them without a failure.
-        let mut saved = None;
+        let mut saved_revision = None;
         loop {
             tokio::time::sleep(POLL).await;
             self.finish_upload(&node);
             // The member has published its disk id before it accepts clients.
             if !leads(&node) || !node.status().accepts_clients() {
+                // Dropping a request reports to its caller that this member is not the leader.
                 node.backup_requests().lock().clear();
-                if saved.take().is_some() {
+                if saved_revision.take().is_some() {
                     node.storage().hold_garbage(HOLD_NOTHING);
                 }
                 continue;
@@ -177,26 +178,30 @@ impl Schedule {
             let current_term = node.status().term();
             if current_term != term {
                 term = current_term;
+                // Another leader may have written backups meanwhile, so list the destination again.
                 self.cursor = None;
-                due = Instant::now();
+                next_round_at = Instant::now();
             }
             // Changes of users have neither revision nor time, so a file of their own records when they happened.
             let current_auth_revision = node.authenticator().load().revision();
             if current_auth_revision != auth_revision {
                 auth_revision = current_auth_revision;
-                due = Instant::now();
+                next_round_at = Instant::now();
             }
 
+            // A request needs a backup that begins after it, so it stays queued during an upload.
             let mut requests = match self.upload {
                 None => std::mem::take(&mut *node.backup_requests().lock()),
                 Some(_) => Vec::new(),
             };
-            let has_garbage = saved.is_some_and(|saved| node.reader().compact_revision() > saved);
-            if Instant::now() < due && requests.is_empty() && !has_garbage {
+            // Compacted rows are held back until a change file has them, so a compaction starts a round early.
+            let has_garbage = saved_revision
+                .is_some_and(|saved_revision| node.reader().compact_revision() > saved_revision);
+            if Instant::now() < next_round_at && requests.is_empty() && !has_garbage {
                 continue;
             }
 
-            due = Instant::now() + self.round_interval();
+            next_round_at = Instant::now() + self.round_interval();
             match watched(&node, self.round(&node, &mut requests)).await {
                 Ok(()) => {
                     let is_failing = self.retry_at.is_some() || self.is_superseded;
@@ -206,8 +211,8 @@ impl Schedule {
             }
 
             // Otherwise a compaction would end the change files until the next full backup is complete.
-            saved = self.cursor.as_ref().and_then(|cursor| cursor.last).map(|last| last.revision);
-            node.storage().hold_garbage(saved.unwrap_or(HOLD_NOTHING));
+            saved_revision = self.cursor.as_ref().and_then(|cursor| cursor.last).map(|last| last.revision);
+            node.storage().hold_garbage(saved_revision.unwrap_or(HOLD_NOTHING));
         }
     }
 
@@ -221,13 +226,15 @@ impl Schedule {
         self.repository.keys.first().map(KeyDigest::of)
     }
 
+    /// Returns the time between two rounds.
     fn round_interval(&self) -> Duration {
         let Backups { interval, changes_interval, .. } = self.settings;
         let between_changes = if changes_interval.is_zero() { ROUND_INTERVAL } else { changes_interval };
         interval.min(between_changes)
     }
 
-    /// Returns [`Round::full_after`] for a round that no request waits for.
+    /// Returns the age of the newest full backup at which a scheduled round begins another. Returns `None` during an
+    /// upload, and during the pause after a failed one.
     fn scheduled_full_after(&self) -> Option<Duration> {
         if self.upload.is_some() {
             return None;
@@ -235,6 +242,7 @@ impl Schedule {
         match self.retry_at {
             Some(at) if at <= Instant::now() => Some(Duration::ZERO),
             Some(_) => None,
+            // Half a round early, so that the round nearest to the due time begins it.
             None => Some(self.settings.interval - self.round_interval() / 2),
         }
     }
@@ -328,6 +336,8 @@ impl Schedule {
         Ok(())
     }
 
+    /// If the upload of a full backup has ended, updates the metrics and responds to its requests. Schedules a retry
+    /// after a failure.
     fn finish_upload(&mut self, node: &NodeHandle) {
         let Some(upload) = &mut self.upload else { return };
         let result = match upload.result.try_recv() {
@@ -355,6 +365,7 @@ impl Schedule {
 
                 let response = BackUpResponse { header: node.header(revision), name, size_bytes: bytes };
                 for request in requests {
+                    // Fails if the client has cancelled its call.
                     let _ = request.send(Ok(response.clone()));
                 }
             }
@@ -379,6 +390,7 @@ async fn watched(node: &NodeHandle, round: impl Future<Output = Result<()>>) -> 
             return result;
         }
 
+        // A destination that hangs must not keep compacted rows on the disk.
         node.storage().hold_garbage(HOLD_NOTHING);
         fail(
             node,
@@ -388,11 +400,13 @@ async fn watched(node: &NodeHandle, round: impl Future<Output = Result<()>>) -> 
     }
 }
 
+/// Logs and counts a failed backup, and sends the error to `requests`.
 fn fail(node: &NodeHandle, error: &BackupError, requests: Vec<BackupRequest>) {
     tracing::warn!(%error, "backup failed");
     node.counters().backups.failing.set(1);
     node.counters().backups.failures.increment();
     for request in requests {
+        // Fails if the client has cancelled its call.
         let _ = request.send(Err(error.to_string()));
     }
 }
@@ -402,6 +416,7 @@ fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     std::thread::Builder::new().name("backup".into()).spawn(work).map(drop)
 }
 
+/// Runs `work` on a new thread, and waits for its result.
 pub(super) async fn on_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
@@ -410,7 +425,7 @@ pub(super) async fn on_thread<T: Send + 'static>(
     receiver.await.map_err(panicked)?
 }
 
-/// Blocks for at most `limit`. The work may go on afterwards.
+/// Runs `work` on a new thread, and blocks for at most `limit`. The work may go on after a timeout.
 pub(super) fn in_time<T: Send + 'static>(
     limit: Duration,
     work: impl FnOnce() -> Result<T> + Send + 'static,
@@ -453,6 +468,9 @@ struct Captured {
 struct Spooled(Object, File);
 
 impl Round {
+    /// Captures the changes, and sends them to `captured_sender`. If a full backup is due, then writes it from the same
+    /// view, uploads it, deletes expired backups, and sends the outcome to `result_sender`. A send fails only if the
+    /// schedule no longer waits for it.
     fn run(
         self,
         engine: Arc<dyn Database>,
@@ -471,8 +489,10 @@ impl Round {
         drop(captured_sender.send(captured));
         let Some((object, history)) = full else { return };
 
+        // The full backup runs at an even lower priority.
         folkmoot_storage::thread::lower_current_thread();
         let spooled = self.spool(&*view, object);
+        // The upload may hang, and must not keep the engine open.
         drop(view);
         drop(engine);
 
@@ -487,6 +507,8 @@ impl Round {
         drop(result_sender.send(result));
     }
 
+    /// Spools the changes since `cursor`, and decides whether a full backup is due. Without a cursor, finds one in
+    /// `listing`.
     fn capture(
         &self,
         view: &dyn RowSource,
@@ -502,38 +524,40 @@ impl Round {
             None => Cursor::find(listing, self, &marks, view, time_ms, fingerprint)?,
         };
 
-        let has_changes = !self.settings.changes_interval.is_zero();
-        let collected = gc::load(&view.meta()?)?.map_or(0, |scan| scan.to);
-        let lacks_rows = cursor.last.is_some_and(|last| collected > last.revision);
-        if !has_changes || lacks_rows {
+        let writes_change_files = !self.settings.changes_interval.is_zero();
+        let collected_revision = gc::load(&view.meta()?)?.map_or(0, |scan| scan.to);
+        // Once garbage collection has passed the last saved revision, only a full backup can follow.
+        let lacks_rows = cursor.last.is_some_and(|last| collected_revision > last.revision);
+        if !writes_change_files || lacks_rows {
             cursor.last = None;
         }
 
         let point = Point { index: applied.index.0, fingerprint: fingerprint(applied.revision)? };
-        let mut now = Object { revision: applied.revision, time_ms, bytes: 0, point, start: None };
+        let mut current_state = Object { revision: applied.revision, time_ms, bytes: 0, point, start: None };
         let mut changes = None;
         match cursor.last {
             Some(last) if last.point.index < point.index => {
                 let first = last.revision + 1;
                 let tables = capture::tables(view)?;
                 let rows = Changes::new(view, first, cursor.tables.as_ref(), &tables)?;
-                let object = Object { start: Some(Start { first, base: last.point }), ..now };
+                let object = Object { start: Some(Start { first, base: last.point }), ..current_state };
                 changes = Some(self.spool(&rows, object)?);
-                cursor.last = Some(now);
+                cursor.last = Some(current_state);
                 cursor.tables = Some(tables);
             }
             // A compaction may have removed the row of the fingerprint meanwhile.
-            Some(last) => now.point = last.point,
+            Some(last) => current_state.point = last.point,
             None => {}
         }
 
         let age = Duration::from_millis((time_ms - cursor.full_ms).max(0).unsigned_abs());
-        let needs_base = has_changes && cursor.last.is_none();
+        let needs_base = writes_change_files && cursor.last.is_none();
         let is_due = self.full_after.is_some_and(|limit| age >= limit || needs_base);
         let cluster = Cluster::new(&applied, &self.members);
-        Ok(Captured { cursor, marks, cluster, changes, time_ms, full: is_due.then_some(now) })
+        Ok(Captured { cursor, marks, cluster, changes, time_ms, full: is_due.then_some(current_state) })
     }
 
+    /// Writes `rows` as a sealed archive into an unlinked file. Returns the object with its size, and the rewound file.
     fn spool(&self, rows: &dyn RowSource, object: Object) -> Result<Spooled> {
         let mut file = File::options().read(true).write(true).create_new(true).open(&self.spool)?;
         std::fs::remove_file(&self.spool)?;
@@ -552,6 +576,7 @@ impl Round {
         Ok(Spooled(Object { bytes, ..object }, file))
     }
 
+    /// Deletes the expired objects and abandoned uploads of the history `name`, now that `verified` was read back.
     fn prune(&self, name: &str, verified: &Object) -> Result<()> {
         let listing = self.repository.list()?;
         let history = listing.into_iter().find(|history| history.name == name).unwrap_or_default();
@@ -604,6 +629,7 @@ impl Cursor {
         // The bump must not hide that a member was behind the backups when it was forced.
         let start = capture::unchecked_revision(view)?.unwrap_or(first_revision);
         let others = || listing.iter().filter(|other| other.name != round.history);
+        // A new history records that it may lack the writes of others, unless the operator has abandoned those.
         if own_history.is_none() && others().any(|other| other.exceeds(start)) {
             let is_abandoned =
                 consent(others()).is_some_and(|value| value == round.settings.abandoned_history);
@@ -618,6 +644,7 @@ impl Cursor {
 
         let successor = newest_successor(&history, &listing);
         let chain = history.chain(Target::Newest).unwrap_or_default();
+        // Change files continue the chain only if this store has the same row at its end, and uses the same key.
         let last = match chain.last().copied() {
             Some(last) if fingerprint(last.revision)? == last.point.fingerprint => Some(last),
             _ => None,
@@ -625,6 +652,7 @@ impl Cursor {
 
         let objects = std::mem::take(&mut history.objects);
         let times = objects.into_iter().filter(Object::is_full).map(|full| full.time_ms);
+        // A backup from the future was written under a wrong clock, and must not postpone the next one.
         let full_ms = times.filter(|time_ms| *time_ms <= now_ms + CLOCK_SKEW_MS).max().unwrap_or(0);
         Ok(Self { history, last, base: chain.first().copied(), tables: None, full_ms, successor })
     }
@@ -675,6 +703,7 @@ impl Repository {
         if object.is_full()
             && let Err(error) = self.verify(history, &object, &drop)
         {
+            // The caller receives the error of the verification, even if this fails too.
             let _ = self.destination.delete(&path);
             return Err(error);
         }

@@ -85,6 +85,7 @@ pub fn log(founder: &Founder<'_>, awaited: &Awaited, evidence: &Evidence<'_>, wa
     }
 }
 
+/// Returns `name: state` for one member's response, or for the errors of reaching it.
 fn describe((member, response): &Response<'_>, cluster_id: ClusterId) -> String {
     let state = match response {
         Err(error) => &Vec::from_iter(error.tried.iter().map(|(_, error)| error.to_string())).join(", "),

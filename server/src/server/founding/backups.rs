@@ -60,6 +60,7 @@ pub fn keep_listing(settings: &Backups, cluster: &InitialCluster) -> io::Result<
     Ok(receiver)
 }
 
+/// Lists the destination once. Blocks.
 fn list(settings: &Backups, cluster: &InitialCluster) -> Listing {
     let histories = match Repository::new(&settings.to, &[]).and_then(|repository| repository.histories()) {
         Ok(histories) => histories,
@@ -86,13 +87,13 @@ fn competing<'a>(histories: &'a [History], cluster: &InitialCluster) -> Vec<&'a 
     by_time.sort_by_key(|history| history.last_written_ms());
     let Some(&newest) = by_time.last() else { return Vec::new() };
 
-    let mut all = vec![newest];
-    all.extend(newest.successors(histories).into_iter().rev());
-    all.truncate(CHOICES_MAX);
-    if !all.iter().any(|history| history.shares_member(cluster)) {
-        all.extend(by_time.into_iter().rfind(|history| history.shares_member(cluster)));
+    let mut competitors = vec![newest];
+    competitors.extend(newest.successors(histories).into_iter().rev());
+    competitors.truncate(CHOICES_MAX);
+    if !competitors.iter().any(|history| history.shares_member(cluster)) {
+        competitors.extend(by_time.into_iter().rfind(|history| history.shares_member(cluster)));
     }
-    all
+    competitors
 }
 
 /// Checks that a forced start at `applied` drops no write that the backups have. `marks` identify the member's history.
@@ -109,11 +110,11 @@ pub fn check_not_behind(
     applied: &Applied,
 ) -> Result<(), StartError> {
     let Some(consent) = missing_consent(&config.backups, histories) else { return Ok(()) };
-    let own =
+    let own_histories =
         Vec::from_iter(histories.iter().filter(|history| history.is_written() && history.has_mark(marks)));
 
     // The bump of an earlier recovery must not hide the writes that it has skipped.
-    let last_own = own.last();
+    let last_own = own_histories.last();
     let skipped_after = last_own.map_or(unchecked_revision, |own| own.behind);
     let was_skipped = |history: &History| {
         let is_other = last_own.is_none_or(|own| own.name != history.name);
@@ -130,7 +131,7 @@ pub fn check_not_behind(
     let restore = restore_advice(config, cluster, &newer);
 
     // Positions compare only within one history: a recovery bumps the revision, and a copied disk repeats it.
-    let is_contained = matches!((&own[..], &newer[..]), ([own], [newer]) if own.name == newer.name);
+    let is_contained = matches!((&own_histories[..], &newer[..]), ([own], [newer]) if own.name == newer.name);
     if is_contained {
         return Err(StartError::Force(format!(
             "the backups have log entries after this member's {position}: {restore}; to drop their writes instead, add \
@@ -138,11 +139,12 @@ pub fn check_not_behind(
         )));
     }
 
-    let state = match own[..] {
+    let state = match own_histories[..] {
         _ if newer.iter().any(|history| was_skipped(history)) => {
             "an earlier recovery has skipped writes of the backups".into()
         }
         [own] if own.is_ahead_of(applied) => format!("it lacks writes of its own backups in {}", own.name),
+        // No backup in its own history has reached the member's revision.
         [own] if !own.exceeds(applied.revision - 1) => "it has writes that its own backups lack".into(),
         _ => "the other cluster may have begun from an older state".into(),
     };
@@ -207,7 +209,10 @@ pub fn restore_command(config: &Config, cluster: &InitialCluster, history: &str)
         ("storage-engine", config.storage_engine.map(|engine| engine.name().to_owned())),
         ("backup-key-file", config.backups.key_file.as_deref().map(absolute)),
         ("name", Some(config.name.clone())),
-        ("initial-advertise-peer-urls", cluster.member(&config.name).map(|own| own.peer_urls.join(","))),
+        (
+            "initial-advertise-peer-urls",
+            cluster.member(&config.name).map(|member| member.peer_urls.join(",")),
+        ),
         ("initial-cluster", Some(cluster.to_string())),
         ("initial-cluster-token", Some(config.initial_cluster_token.clone())),
     ];
@@ -221,6 +226,7 @@ pub fn restore_command(config: &Config, cluster: &InitialCluster, history: &str)
     command
 }
 
+/// Quotes a word for a shell, unless it needs no quotes.
 fn quoted(word: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=,".contains(&byte);
     if !word.is_empty() && word.bytes().all(is_plain) {

@@ -64,6 +64,7 @@ pub fn wait(
     let config = &settings.config;
     let state = settings.cluster_state;
     let cluster = settings.initial_cluster()?;
+    // A joining member cannot create a cluster, and without backups there is no evidence to wait for.
     if state == ClusterState::Existing && config.backups.to.is_empty() {
         return look_up(settings, &cluster, &certificates.peers).map(Some);
     }
@@ -98,6 +99,8 @@ pub fn look_up(
     Ok(Admission::Join(identity, info))
 }
 
+/// Gathers evidence and decides, round after round, until the member may start. Returns `None` if the directory has
+/// received data meanwhile.
 async fn run_rounds(
     mut founder: Founder<'_>,
     settings: &Settings,
@@ -145,6 +148,7 @@ async fn run_rounds(
     }
 }
 
+/// Returns how long to wait for members with data to connect, before their absence counts as evidence.
 fn listen_time(settings: &Settings) -> Duration {
     // No member table can list a port that the system has only just chosen.
     if settings.listen_peer.iter().all(|url| url.port == 0) {
@@ -166,6 +170,7 @@ struct Directory {
 }
 
 impl Directory {
+    /// Returns whether another process has begun to fill the directory. An unreadable directory counts as changed.
     fn has_changed(&self) -> bool {
         DataDir::has_data(&self.path).unwrap_or(true) || (!self.was_used && DataDir::looks_used(&self.path))
     }
@@ -175,13 +180,15 @@ impl Directory {
         if matches!(DataDir::has_data(&self.path), Ok(false)) {
             return Ok(false);
         }
+        // The call only probes the lock.
         match DataDir::was_used(&self.path) {
             Err(StorageError::Locked { .. }) => Ok(false),
             _ => DataDir::has_data(&self.path),
         }
     }
 
-    /// Records that data exists. A supervisor repeats a refused start until the member with the data is down.
+    /// Marks the directory as used if a refused start has shown that data exists. A supervisor repeats the start until
+    /// the member with the data is down, and the evidence is then gone.
     fn remember(&self, refusal: &JoinError, evidence: &Evidence<'_>) {
         let data_exists = matches!(refusal, JoinError::Dialled(_)) || evidence.known().any(peer::has_data);
         if data_exists && let Err(error) = DataDir::reserve(&self.path) {
@@ -198,6 +205,7 @@ struct PeerPort {
 }
 
 impl PeerPort {
+    /// Starts to answer queries on the peer ports, and to record the members that connect.
     fn open(
         cluster_id: ClusterId,
         directory: &Directory,
@@ -218,6 +226,7 @@ impl PeerPort {
         Ok(port)
     }
 
+    /// Records a connection. If the list is full, it displaces the oldest dialler.
     fn record(&self, dialler: Dialler) {
         let mut dials = self.dials.lock();
         dials.retain(|(known, _)| *known != dialler);
@@ -227,6 +236,7 @@ impl PeerPort {
         dials.push((dialler, Instant::now()));
     }
 
+    /// Returns the members that have connected within [`DIALLER_LIFETIME`].
     fn diallers(&self) -> Vec<Dialler> {
         let dials = self.dials.lock();
         dials.iter().filter(|(_, at)| at.elapsed() < DIALLER_LIFETIME).map(|(dialler, _)| *dialler).collect()
@@ -248,6 +258,8 @@ impl<'a> Reporter<'a> {
         Self { listeners, certificates, reason: watch::Sender::default(), began, logged_at: began }
     }
 
+    /// Logs the wait, and shows it in health checks. A new reason needs a pause of [`QUIET`], and an unchanged one of
+    /// [`LOG_INTERVAL`].
     fn report(
         &mut self,
         founder: &Founder<'_>,
@@ -265,6 +277,7 @@ impl<'a> Reporter<'a> {
         self.fail_health_checks(summary)
     }
 
+    /// Sets the reason that health checks report. The first call starts to answer them.
     fn fail_health_checks(&self, reason: String) -> Result<(), StartError> {
         let is_first = self.reason.send_replace(reason).is_empty();
         if is_first {
@@ -304,6 +317,7 @@ pub async fn watch_blank_member(node: &NodeHandle, tls: &PeerTls) -> JoinError {
         let members = node.status().members();
         let responses = peer::query_others(&members, node.member_id(), tls).await;
         if let Err(error) = peer::check_blank(&responses, dir.identity(), dir.disk_id())
+            // The member may have voted during the query.
             && is_blank()
         {
             return error;

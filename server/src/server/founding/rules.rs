@@ -102,7 +102,8 @@ pub struct Founder<'a> {
 }
 
 impl Founder<'_> {
-    /// Returns the standing to report after a round.
+    /// Returns the standing to report after a round. It is [`UNDECIDED`] without `auto`, and until existing data is
+    /// either found or ruled out.
     pub fn standing(&self, evidence: &Evidence<'_>) -> Standing {
         let is_clear = evidence.has_listened && matches!(evidence.backups, Listing::Clear);
         match &self.newcomer {
@@ -111,7 +112,7 @@ impl Founder<'_> {
         }
     }
 
-    /// Weighs the members before the backups, because their data is newer.
+    /// Returns the next step after a round. Weighs the members before the backups, because their data is newer.
     ///
     /// # Errors
     /// A cluster exists that this member cannot enter without an operator.
@@ -127,6 +128,7 @@ impl Founder<'_> {
             return Ok(Step::Wait(Awaited::Silence));
         }
 
+        // A member of an existing cluster connects here. Only with `auto` can this member wait to be added to it.
         if let Some(dialler) = evidence.unknown_diallers().find(|dialler| !self.is_initial(dialler)) {
             let Some(newcomer) = &mut self.newcomer else { return Err(JoinError::Dialled(*dialler)) };
             newcomer.cluster_exists = true;
@@ -143,11 +145,13 @@ impl Founder<'_> {
         }
     }
 
+    /// Returns whether a dialler is one of the initial members of the cluster that these settings would create.
     fn is_initial(&self, dialler: &Dialler) -> bool {
         let is_listed = self.new.members.iter().any(|member| member.id == dialler.member);
         is_listed && dialler.cluster == self.new.identity.cluster_id
     }
 
+    /// Returns the next step once a member with data has responded.
     fn enter_existing(&mut self, evidence: &Evidence<'_>) -> Result<Step, JoinError> {
         let has_run = |info: &ClusterInfo| {
             info.leader.is_some() || info.members.iter().any(|member| member.disk_id.is_some())
@@ -157,8 +161,8 @@ impl Founder<'_> {
             && !evidence.known().any(has_run)
             && let Ok(join @ Admission::Join(..)) = self.admission(evidence)
         {
-            let is_certain = evidence.known().count() == evidence.responses.len();
-            return Ok(if is_certain { Step::Start(join) } else { Step::Wait(Awaited::Witnesses) });
+            let have_all_responded = evidence.known().count() == evidence.responses.len();
+            return Ok(if have_all_responded { Step::Start(join) } else { Step::Wait(Awaited::Witnesses) });
         }
         self.follow_flags(evidence)
     }
@@ -175,11 +179,12 @@ impl Founder<'_> {
             return Step::Wait(Awaited::Operator);
         }
         // A member that is down may have newer data than the backups.
-        let empty = evidence.known().filter(|info| info.cluster_id == self.new.identity.cluster_id);
-        if empty.count() < evidence.responses.len() {
+        let empty_members = evidence.known().filter(|info| info.cluster_id == self.new.identity.cluster_id);
+        if empty_members.count() < evidence.responses.len() {
             return Step::Wait(Awaited::InitialMembers);
         }
 
+        // The members are ordered by id, so all choose the same one.
         let restorer = &self.new.members[0];
         if restorer.id == self.new.identity.member_id {
             Step::Restore(history.name.clone())
@@ -188,6 +193,7 @@ impl Founder<'_> {
         }
     }
 
+    /// Decides from the responses whether this member founds the cluster or joins it. The default token counts as none.
     fn admission(&self, evidence: &Evidence<'_>) -> Result<Admission, JoinError> {
         let known = Vec::from_iter(evidence.known().cloned());
         let token = match self.config.initial_cluster_token.as_str() {
