@@ -139,28 +139,28 @@ struct DevAgent {
 
 /// Runs `dev`. A flag of both programs goes to the member.
 pub fn dev(words: Vec<OsString>) -> Result<()> {
-    let mut of_member = Vec::new();
+    let mut member_words = Vec::new();
     if LOG_FORMAT_VARIABLES.iter().all(|name| std::env::var_os(name).is_none()) {
-        of_member.push("--log-format=console".into());
+        member_words.push("--log-format=console".into());
     }
 
     let definition = DevAgent::command();
-    let mut of_agent = Vec::new();
+    let mut agent_words = Vec::new();
     let mut words = words.into_iter();
     while let Some(word) = words.next() {
         match dev_word(&definition, &word) {
-            DevWord::OfMember => of_member.push(word),
-            DevWord::AgentFlag => of_agent.push(word),
+            DevWord::OfMember => member_words.push(word),
+            DevWord::AgentFlag => agent_words.push(word),
             DevWord::AgentFlagBeforeValue => {
-                of_agent.push(word);
-                of_agent.extend(words.next());
+                agent_words.push(word);
+                agent_words.extend(words.next());
             }
         }
     }
 
-    let agent: DevAgent = command_line::parse(of_agent).unwrap_or_else(|error| error.exit());
+    let agent: DevAgent = command_line::parse(agent_words).unwrap_or_else(|error| error.exit());
     agent.config.check().map_err(|error| Failure::usage(error.to_string()))?;
-    serve::run(of_member, Some(Box::new(|url, data_dir| agent.start(url, data_dir))))
+    serve::run(member_words, Some(Box::new(|url, data_dir| agent.start(url, data_dir))))
 }
 
 /// The role of a word in the command line of `dev`.
@@ -171,6 +171,7 @@ enum DevWord {
     AgentFlagBeforeValue,
 }
 
+/// Returns whether `word` goes to the member or to the agent. A word that is no flag of the agent goes to the member.
 fn dev_word(agent: &clap::Command, word: &OsStr) -> DevWord {
     if word.to_str().is_some_and(serve::is_flag) {
         return DevWord::OfMember;
@@ -191,6 +192,7 @@ fn start_detached(config: Config, url: &str) -> Result<&'static Agent> {
     let client = Client::builder().endpoints([url]).connect_lazy()?;
     let agent = runtime.block_on(start(config, client))?;
 
+    // Dropping the runtime would cancel the agent's tasks.
     let (agent, _runtime) = Box::leak(Box::new((agent, runtime)));
     Ok(agent)
 }
@@ -214,6 +216,7 @@ impl DevAgent {
     }
 }
 
+/// Returns commands with which a user can try the agent; empty if it serves no HTTP.
 fn greeting(agent: &Agent, domain: &str) -> String {
     let Some(http) = agent.http else { return String::new() };
 

@@ -49,6 +49,7 @@ pub struct TlsOptions {
 }
 
 impl TlsOptions {
+    /// Converts the options for the client library. `skip_verify` overrides the CA bundle.
     pub fn for_library(&self) -> Tls {
         let tls = match &self.authorities {
             _ if self.skip_verify => Tls::skip_verify(),
@@ -128,6 +129,7 @@ pub fn credentials(
 impl ConnectOptions {
     /// Connects, and returns the client once any member has responded.
     pub async fn store(&self) -> Result<Client> {
+        // The builder takes no token, so the token is set on a lazy client before its first call.
         if self.token.is_some() {
             let client = self.lazy()?;
             self.unless_unreachable(client.verify()).await?;
@@ -150,6 +152,7 @@ impl ConnectOptions {
         Ok(client)
     }
 
+    /// Returns a builder with all options but the token.
     fn builder(&self) -> ClientBuilder {
         let mut builder = Client::builder()
             .ignore_environment()
@@ -206,6 +209,7 @@ impl ConnectOptions {
         for endpoint in &self.endpoints {
             let dial = folkmoot_client::dial(endpoint, tls.as_ref(), self.dial_timeout);
             let reason = match tokio::time::timeout(self.dial_timeout, dial).await {
+                // One reachable endpoint is enough: the caller's request decides the outcome.
                 Ok(Ok(_)) => return Ok(std::future::pending().await),
                 // An endpoint that resolves to several members cannot be dialled directly. Leave it to the library,
                 // which reports any error itself.

@@ -71,6 +71,7 @@ enum Worker {
 impl ConsoleArgs {
     pub fn run(self, globals: &Globals) -> Result<()> {
         os::disable_huge_pages();
+        // A console runs some calls in worker processes, which are this command with `--worker`.
         if self.worker == Some(Worker::OfMember) {
             return work(Console::new(member_config()));
         }
@@ -137,14 +138,15 @@ impl ConsoleArgs {
     }
 }
 
+/// Returns a command that runs this binary under the name `folkmoot`, also if this process has another name.
 fn own_command() -> io::Result<Command> {
     let mut command = Command::new(os::own_program()?);
     command.arg0("folkmoot");
     Ok(command)
 }
 
-/// Runs this process as a worker. A limit on the address space would count the reservations of the allocator, so a
-/// thread watches the resident memory.
+/// Runs this process as a worker, which kills itself if it grows too large or too old. A limit on the address space
+/// would count the reservations of the allocator, so a thread watches the resident memory.
 fn work(console: Console) -> Result<()> {
     os::prefer_for_oom_killer();
     std::thread::Builder::new().spawn(|| {
@@ -158,6 +160,8 @@ fn work(console: Console) -> Result<()> {
     Ok(console.work()?)
 }
 
+/// Returns the base configuration of a member's console and its workers. It has no endpoints: the member passes a
+/// connection with each request.
 fn member_config() -> Config {
     let worker = || {
         let mut command = own_command()?;

@@ -132,6 +132,8 @@ impl From<folkmoot_client::Error> for Failure {
     }
 }
 
+/// Changes a message of the client library to etcdctl's wording: no details on a denied permission, and a fixed text
+/// for an unreachable store.
 fn reword_like_etcdctl(message: &mut String, kind: ErrorKind) {
     match kind {
         ErrorKind::PermissionDenied => {

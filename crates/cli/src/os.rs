@@ -14,7 +14,8 @@ pub fn disable_huge_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-/// Makes this process the first that Linux kills when memory runs out.
+/// Makes this process the first that Linux kills when memory runs out. Other systems lack the file, so a failure is
+/// ignored.
 pub fn prefer_for_oom_killer() {
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
 }
@@ -42,6 +43,7 @@ pub fn is_group_running(group: Pid) -> bool {
     if test_kill_process_group(group) == Err(rustix::io::Errno::SRCH) {
         return false;
     }
+    // Without `/proc`, zombies cannot be recognised, and the test above decides.
     let Ok(processes) = std::fs::read_dir("/proc") else { return true };
 
     let group = group.as_raw_nonzero().to_string();
@@ -58,6 +60,7 @@ fn is_live_member(stat: &str, group: &str) -> bool {
 
     let after_name = stat.rsplit(')').next().unwrap_or_default();
     let fields: Vec<_> = after_name.split_whitespace().collect();
+    // The state is also `Z` if only the main thread has exited.
     let is_zombie = fields.get(STATE) == Some(&"Z") && fields.get(THREAD_COUNT) == Some(&"1");
     fields.get(GROUP) == Some(&group) && !is_zombie
 }

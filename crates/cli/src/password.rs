@@ -71,12 +71,12 @@ pub fn prompt_for(prompt: &str) -> Result<Option<String>> {
 /// Prints the prompt, and reads a line from standard input without its line feed. On a terminal, the
 /// input is not shown. Returns `None` at the end of the input.
 fn read_line(prompt: &str) -> Result<Option<String>> {
-    let hidden = EchoGuard::start()?;
+    let echo_guard = EchoGuard::start()?;
     output::prompt(prompt)?;
 
     let mut line = String::new();
     let length = io::stdin().read_line(&mut line)?;
-    if hidden.is_none() && !prompt.is_empty() {
+    if echo_guard.is_none() && !prompt.is_empty() {
         // Without a terminal, the input's line feed is not echoed, so end the prompt line here.
         output::prompt("\n")?;
     }
@@ -90,7 +90,7 @@ fn read_line(prompt: &str) -> Result<Option<String>> {
 struct EchoGuard(Termios);
 
 impl EchoGuard {
-    /// Returns `None` if standard input is not a terminal.
+    /// Turns off the echo. Returns `None` if standard input is not a terminal.
     fn start() -> Result<Option<Self>> {
         if !io::stdin().is_terminal() {
             return Ok(None);

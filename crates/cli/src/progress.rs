@@ -49,6 +49,7 @@ impl Progress {
 impl Drop for Progress {
     fn drop(&mut self) {
         if let Some((sender, thread)) = self.0.take() {
+            // This ends the thread, which clears the line before the caller prints anything else.
             drop(sender);
             let _ = thread.join();
         }

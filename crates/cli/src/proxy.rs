@@ -181,6 +181,7 @@ pub fn run(words: Vec<OsString>) -> Result<()> {
     }
 }
 
+/// Returns whether the command line contains `--flag` or `--flag=value`.
 fn has_flag(words: &[OsString], flag: &str) -> bool {
     let mut flags = words.iter().filter_map(|word| word.to_str()?.strip_prefix("--"));
     flags.any(|given| given.split('=').next() == Some(flag))
@@ -258,6 +259,7 @@ impl GrpcProxyArgs {
 }
 
 impl Route {
+    /// Returns `--listen-addr` as a URL. An address without a host, such as `:23790`, means `0.0.0.0`.
     fn listen_url(&self) -> Result<ServiceUrl> {
         let any = if self.listen_addr.starts_with(':') { "0.0.0.0" } else { "" };
         ServiceUrl::parse(&format!("http://{any}{}", self.listen_addr)).map_err(|_| {
@@ -274,6 +276,7 @@ impl Route {
         endpoints.iter().map(|endpoint| self.member_url(endpoint, encryption)).collect()
     }
 
+    /// Returns the URL at which the proxy connects to an endpoint. Rejects the proxy's own address.
     fn member_url(&self, endpoint: &str, encryption: Encryption) -> Result<ServiceUrl> {
         let after_https = endpoint.strip_prefix("https://");
         let after_http = endpoint.strip_prefix("http://");
@@ -292,6 +295,7 @@ impl Route {
             .map_err(|_| Failure::usage(format!("--endpoints must be HOST:PORT or http(s) URLs: {endpoint}")))
     }
 
+    /// Returns the client URLs in the SRV records of `domain`; those without TLS only with `--insecure-discovery`.
     async fn look_up(&self, domain: &str) -> Result<Vec<String>> {
         let records = Records::new(domain, self.discovery_srv_name.as_deref())?;
         let mut urls = records.urls(Service::CLIENT_TLS).await;

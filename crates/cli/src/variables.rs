@@ -18,7 +18,9 @@ pub fn from_environment(name: &str) -> Option<String> {
     VARIABLE_PREFIXES.into_iter().find_map(read)
 }
 
-/// Returns the value of a flag, or else of its environment variable. An empty variable counts as unset.
+/// Returns the flag's value if it is `given`, or else its variable: `variable` looks up `name`, and `read` parses the
+/// text. An empty variable counts as unset. An invalid one is a usage error, but zero or false under the names of
+/// etcd's tools.
 pub fn flag_or_variable<T: Default>(
     given: Option<T>,
     name: &str,

@@ -137,7 +137,8 @@ fn digits(text: &[u8], count: usize, radix: u32) -> Result<(u32, &[u8])> {
     let mut number = 0u32;
     for &digit in digits {
         let digit = char::from(digit).to_digit(radix).ok_or(bad)?;
-        // At most eight hexadecimal digits, so the number fits into 32 bits.
+        // The radix is a power of two, so `|` adds the digit. At most eight hexadecimal digits, so the number fits into
+        // 32 bits.
         number = number.wrapping_mul(radix) | digit;
     }
     Ok((number, rest))

@@ -101,6 +101,8 @@ impl Running {
         Ok(running)
     }
 
+    /// Starts the command in a new process group under a watchdog, without the `withheld` variables. With `held`, the
+    /// watchdog kills the group when that session would expire.
     fn spawn<'a>(
         command: &[OsString],
         variables: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
@@ -171,6 +173,7 @@ impl Running {
             terminal.lend();
         }
 
+        // Stops the group in order: SIGTERM arrives `grace` before the session would expire.
         let run = async {
             let grace = kill_after.min(session.ttl() / GRACE_TTL_DIVISOR);
             let mut has_succeeded = false;
@@ -195,6 +198,8 @@ impl Running {
             }
         };
 
+        // Meanwhile, each renewal of the session extends the watchdog's deadline. At the expiry, the group is killed at
+        // once.
         let result = tokio::select! {
             result = run => result,
             () = until_remaining(session, Duration::ZERO, |time| watchdog.allow(time)) => {
@@ -217,6 +222,7 @@ pub fn is_signalled(failure: &Failure) -> bool {
     [Signal::HUP, Signal::INT, Signal::TERM].iter().any(|signal| *failure == ended_by(*signal))
 }
 
+/// Returns the failure that [`outcome`] returns for a command that `signal` has ended.
 fn ended_by(signal: Signal) -> Failure {
     Failure::silent((EXIT_BY_SIGNAL + signal.as_raw()) as u8)
 }
@@ -226,7 +232,8 @@ pub fn is_ctrl_c(failure: &Failure) -> bool {
     *failure == ended_by(Signal::INT) && io::stdin().is_terminal()
 }
 
-/// Waits until the session has only `least` left. Reports the remaining time well before each earlier report expires.
+/// Waits until the session has only `least` left. Meanwhile calls `report` repeatedly with the time until then, each
+/// time well before the time of the previous call has passed.
 async fn until_remaining(session: &Session, least: Duration, mut report: impl FnMut(Duration)) {
     loop {
         let time = session.remaining().saturating_sub(least);
@@ -246,6 +253,7 @@ struct Group {
 }
 
 impl Group {
+    /// Waits for the child itself to exit. Meanwhile, lends it the terminal whenever job control has stopped it.
     async fn wait_for_leader(&mut self) -> Result<ExitStatus> {
         loop {
             tokio::select! {
@@ -259,6 +267,7 @@ impl Group {
         }
     }
 
+    /// Waits until all processes of the group have ended, and returns the exit status of the child.
     async fn wait(&mut self) -> Result<ExitStatus> {
         let status = self.wait_for_leader().await?;
         while os::is_group_running(self.id) {
@@ -267,9 +276,11 @@ impl Group {
         Ok(status)
     }
 
+    /// Sends SIGTERM, and SIGKILL after `kill_after`. Returns the exit status of the child once the group has ended.
     async fn stop(&mut self, kill_after: Duration) -> Result<ExitStatus> {
         // Signalling fails if the group has ended, or belongs to another user. Waiting is right in both cases.
         let _ = kill_process_group(self.id, Signal::TERM);
+        // A stopped process runs its handler for SIGTERM only after it was continued.
         let _ = kill_process_group(self.id, Signal::CONT);
         let _ = timeout(kill_after, self.wait()).await;
 

@@ -19,9 +19,10 @@ impl Terminal {
         File::open("/dev/tty").ok().map(|device| Self { device, group })
     }
 
-    /// Continues the group, in the foreground if this process is there.
+    /// Continues the group. If this process is in the foreground, the group first takes its place there.
     pub fn lend(&self) {
         self.pass(getpgrp(), self.group);
+        // Signalling fails if the group has ended, or belongs to another user.
         let _ = kill_process_group(self.group, Signal::CONT);
     }
 

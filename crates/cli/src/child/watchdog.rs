@@ -130,7 +130,7 @@ pub fn run() -> Result<()> {
     let group =
         Pid::from_raw(read_number(&mut reader)?).ok_or(io::Error::from(io::ErrorKind::InvalidInput))?;
 
-    // Each number is the timeout for reading the next one.
+    // Each number is the timeout for reading the next one. The loop ends at a timeout, or at the end of the input.
     while let Ok(milliseconds) = read_number(&mut reader) {
         let allowed = Duration::from_millis(milliseconds.unsigned_abs().into());
         if input.set_read_timeout(Some(allowed)).is_err() {

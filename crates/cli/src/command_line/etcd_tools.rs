@@ -98,12 +98,14 @@ pub(super) fn adapt_line(line: &mut CommandLine, command: &Command) -> LineResul
         require_offline_command(line)?;
     }
 
+    // A command without its subcommand prints the help.
     let lacks_command =
         command.has_subcommands() && line.arguments.first().is_none_or(|word| word == "options");
     if lacks_command || line.arguments.iter().any(|word| is_help(word)) {
         line.arguments = vec!["--help".into()];
         return Ok(());
     }
+    // Sorting has removed the known flags from the arguments.
     if let Some((name, _)) = line.arguments.iter().find_map(|word| split_flag(word)) {
         return Err(error(ErrorKind::InvalidSubcommand, &format!("unknown flag: {}", name.escape_ascii())));
     }
@@ -120,6 +122,7 @@ pub(super) fn adapt_line(line: &mut CommandLine, command: &Command) -> LineResul
     Ok(())
 }
 
+/// Fails if the line names a command that is not available under the name `etcdutl`.
 fn require_offline_command(line: &CommandLine) -> LineResult {
     // An unknown command has remained among the arguments.
     let first_argument = line.arguments.first().map(|word| word.to_string_lossy());
@@ -157,6 +160,7 @@ fn adapt_own_flags(line: &mut CommandLine, path: &str) -> LineResult {
         "completion" if line.arguments.len() != 1 => {
             return Err(error(ErrorKind::InvalidSubcommand, "expected the name of one shell"));
         }
+        // Drops negative revisions, so that these flags have their default.
         "get" | "make-mirror" => line.flags.retain(|(name, value)| {
             let is_revision = name.ends_with("rev");
             let is_negative = value.as_ref().is_some_and(|value| value != "0" && is_not_positive(value));
@@ -176,6 +180,7 @@ fn is_not_positive(text: &OsStr) -> bool {
     text.to_string_lossy().parse::<i64>().is_ok_and(|number| number <= 0)
 }
 
+/// Merges the positional arguments before and after `--`, and drops surplus ones where etcdctl ignores them.
 fn adapt_arguments(line: &mut CommandLine, path: &str, command: &Command) {
     // `--` only ends the flags, wherever it stands.
     line.arguments.extend(line.escaped.take().unwrap_or_default());
@@ -199,6 +204,7 @@ fn adapt_watch(line: &mut CommandLine) -> LineResult {
         return refuse("ETCDCTL_WATCH_RANGE_END requires ETCDCTL_WATCH_KEY");
     }
 
+    // An interactive watch reads its ranges from standard input.
     if line.get("interactive").is_some() {
         line.arguments.clear();
         line.remove("prefix");

@@ -50,7 +50,8 @@ fn first_line(error: &clap::Error) -> String {
     line.trim_start_matches("error: ").trim_end_matches(':').to_owned()
 }
 
-/// A surplus argument is often a password, or the rest of a value without quotes (C-11).
+/// Replaces an unexpected positional argument in the message by `***`. A surplus argument is often a password, or the
+/// rest of a value without quotes (C-11).
 fn hide_surplus_argument(mut error: clap::Error) -> clap::Error {
     let argument = error.get(ContextKind::InvalidArg).map(ToString::to_string);
     if error.kind() == ErrorKind::UnknownArgument && argument.is_some_and(|word| !word.starts_with('-')) {

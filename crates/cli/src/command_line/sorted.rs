@@ -44,6 +44,7 @@ pub fn is_help(word: &OsStr) -> bool {
     word == "-h" || word == "--help"
 }
 
+/// Returns the definition of a flag, from the innermost of `commands` that has it. `name` includes its hyphens.
 pub fn find_flag<'a>(commands: &[&'a Command], name: &[u8]) -> Option<&'a Arg> {
     commands.iter().rev().flat_map(|command| command.get_arguments()).find(|flag| match name {
         [b'-', b'-', long @ ..] => flag.get_long().map(str::as_bytes) == Some(long),
@@ -51,6 +52,7 @@ pub fn find_flag<'a>(commands: &[&'a Command], name: &[u8]) -> Option<&'a Arg> {
     })
 }
 
+/// Returns whether the next word is the flag's value, if the flag's own word contains none.
 pub fn takes_next_word(flag: &Arg) -> bool {
     flag.get_action().takes_values() && !flag.is_require_equals_set()
 }
@@ -64,6 +66,7 @@ struct KnownFlag<'a> {
 }
 
 impl<'a> KnownFlag<'a> {
+    /// Returns `None` unless `word` is a flag of one of `commands`, and that flag has a long name.
     fn of(commands: &[&'a Command], word: &OsStr) -> Option<Self> {
         let (name, value) = split_flag(word)?;
         let definition = find_flag(commands, name)?;
@@ -117,6 +120,7 @@ impl CommandLine {
                 let value = later_words.next().ok_or_else(missing)?;
                 self.set(long, Some(value));
             }
+            // `--switch=true` becomes `--switch`, and `--switch=false` only removes the earlier occurrences.
             Some(value) if is_switch => {
                 self.remove(long);
                 match value.to_str().and_then(parse_bool) {

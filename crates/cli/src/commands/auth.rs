@@ -63,6 +63,7 @@ impl AuthArgs {
     }
 }
 
+/// Enables authentication. If the user `root` lacks the role `root`, creates and grants the role first.
 async fn enable(context: &Context) -> Result<AuthEnableResponse> {
     let store = context.store().await?.messages();
     match store.auth_enable(AuthEnableRequest {}).await {

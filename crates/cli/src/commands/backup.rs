@@ -111,9 +111,11 @@ impl PointArgs {
     }
 }
 
-/// Raises the default bump above all histories, and returns a warning if there are later ones. A given bump stays: a
-/// member that is restored after the others have started needs theirs.
+/// Settles the revision bump of a restore, and returns a warning for the user if one is due. The default bump is raised
+/// above the revisions of all histories at the destination. A bump that the user has given (`is_given`) stays: a member
+/// that is restored after the others have started needs theirs.
 fn settle_bump(plan: &Plan, bump: &mut u64, is_given: bool) -> Result<Option<String>> {
+    // Without a bump, the restore is meant to keep the revision.
     if *bump == 0 {
         return Ok(None);
     }
@@ -142,7 +144,8 @@ fn settle_bump(plan: &Plan, bump: &mut u64, is_given: bool) -> Result<Option<Str
     )))
 }
 
-/// Returns the URL of `source` if it is one, or the path of a destination, a history or an object.
+/// Returns `source` as a URL if it names scheduled backups: it is a URL, or the path of a destination, a history or an
+/// object. Returns `None` for any other path, such as that of a snapshot file.
 fn url_of(source: &Path) -> Option<String> {
     let text = source.to_str()?;
     if text.contains("://") {
@@ -177,7 +180,7 @@ fn open(source: &str, key_files: &[PathBuf]) -> Result<Repository> {
     }
 }
 
-/// Runs the blocking calls of a [`Repository`].
+/// Runs the blocking calls of a [`Repository`] on a thread outside the async runtime, and waits for the result.
 fn off_runtime<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| scope.spawn(work).join())
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -211,10 +214,12 @@ fn print_histories(context: &Context, url: &str) -> Result<()> {
     context.printer.print(|| texts().join(&b'\n'), || json!({ "histories": documents() }))
 }
 
+/// Runs `backup now`: makes the leader save a full backup.
 async fn now(context: &Context) -> Result<()> {
     let (endpoint, client) = super::inspect::leader(context).await?;
     let progress = Progress::new(|| "Saving and verifying a full backup".into());
     let saved = client.messages().back_up(&endpoint).await?;
+    // Clears the progress line before the result is printed.
     drop(progress);
 
     let name = saved.name;
@@ -226,6 +231,7 @@ async fn now(context: &Context) -> Result<()> {
     )
 }
 
+/// Returns one history as text: its full backups, the number of change files, and the ranges that can be restored.
 fn text(repository: &Repository, history: &History) -> Vec<u8> {
     let (fulls, changes): (Vec<&Object>, Vec<_>) =
         history.objects.iter().partition(|object| object.is_full());
@@ -274,9 +280,9 @@ fn verify(repository: &Repository) -> Result<(usize, u64)> {
     let total_bytes = objects().map(|object| object.bytes).sum();
 
     let read = Arc::new(AtomicU64::new(0));
-    let shown = Arc::clone(&read);
+    let shown_bytes = Arc::clone(&read);
     let _progress = Progress::new(move || {
-        format!("Verifying: {} of {}", plain::size(shown.load(Relaxed)), plain::size(total_bytes))
+        format!("Verifying: {} of {}", plain::size(shown_bytes.load(Relaxed)), plain::size(total_bytes))
     });
 
     let mut problems = find_problems(repository, &histories, &read)?;
@@ -304,7 +310,7 @@ fn find_problems(repository: &Repository, histories: &[History], read: &AtomicU6
             }
             let Err(error) = repository.verify(history, object, &count) else { continue };
 
-            // The leader may delete old objects meanwhile.
+            // The leader may delete old objects meanwhile, so a failure counts only if a new listing has the object.
             if is_listed(&listing, object) {
                 listing = repository.histories()?;
             }

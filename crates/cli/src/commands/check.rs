@@ -123,13 +123,15 @@ impl PerfArgs {
             () = stop_requests.next() => Err(Failure::new("interrupted before the check was complete")),
         };
 
+        // The keys are deleted also after an interruption.
         let deleted = store.delete(Delete::prefix(&self.prefix)).await?;
         let measured = outcome?;
 
         // Skip the compaction if nothing was deleted: there is no new revision, and the current one may already be
         // compacted.
         if self.auto_compact && deleted.deleted > 0 {
-            store.compact(deleted.header.revision, true).await?;
+            let physical = true;
+            store.compact(deleted.header.revision, physical).await?;
         }
         if self.auto_defrag {
             for endpoint in endpoints(context, Scope::Given).await? {
@@ -146,20 +148,21 @@ impl PerfArgs {
         let Workload { writes_per_second: rate, clients } = workload;
         let value = [b'v'; VALUE_BYTES];
         let begun = Instant::now();
-        let next = Cell::new(0_u32);
+        let next_number = Cell::new(0_u32);
         let errors = Cell::new(0_u32);
         let took = RefCell::new(Vec::new());
         let last_error = RefCell::new(None);
 
         let client = async || {
             loop {
-                let number = next.get();
+                let number = next_number.get();
+                // The time of this write, counted from the start. Writes that are still due at the end are not sent.
                 let due = Duration::from_secs(1) * number / rate;
                 if due.max(begun.elapsed()) >= self.duration {
                     return;
                 }
 
-                next.set(number + 1);
+                next_number.set(number + 1);
                 tokio::time::sleep_until((begun + due).into()).await;
                 let sent = Instant::now();
                 match store.put(format!("{}{number:010}", self.prefix), value).await {
@@ -202,6 +205,7 @@ struct Criterion {
 }
 
 impl Measurements {
+    /// Returns the successful writes per second.
     fn throughput(&self) -> f64 {
         self.took.len() as f64 / self.lasted.as_secs_f64()
     }
@@ -210,6 +214,7 @@ impl Measurements {
         self.took.iter().copied().max().unwrap_or_default()
     }
 
+    /// Returns the standard deviation of the latencies.
     fn deviation(&self) -> Duration {
         let seconds = || self.took.iter().map(Duration::as_secs_f64);
         let count = self.took.len().max(1) as f64;

@@ -77,6 +77,7 @@ pub struct ElectArgs {
 impl ElectArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let mut stop_requests = StopRequests::listen_to_all()?;
+        // Only `--listen` has no value.
         let Some(value) = self.value.clone() else {
             return tokio::select! {
                 end = observe(context, &self.name) => end,
@@ -136,7 +137,8 @@ impl ElectArgs {
                 return Err(failure);
             }
 
-            // This process has not seen the command's requests, and a full store refuses no resignation.
+            // Tests the store with a write, only so that `has_met_outage` below reports a failure of it. This process
+            // has not seen the command's requests, and the resignation succeeds even on a full store.
             let _ = store.lease_grant(PROBE_LEASE_TTL).await;
 
             let was_lost = was_lost || failure == child::expired();
@@ -207,8 +209,8 @@ async fn observe(context: &Context, name: &str) -> Result<()> {
         };
 
         let shows_all_fields = context.printer.is_json() || context.printer.is_fields();
-        let seen = if shows_all_fields { in_full(&store, leader).await? } else { as_range(leader) };
-        print_leader(context, &seen)?;
+        let response = if shows_all_fields { in_full(&store, leader).await? } else { as_range(leader) };
+        print_leader(context, &response)?;
     }
 }
 

@@ -127,7 +127,8 @@ async fn query_each<T>(endpoints: &[String], query: impl AsyncFn(&str) -> T) -> 
     join_all(endpoints.iter().map(async |endpoint| (endpoint.clone(), query(endpoint).await))).await
 }
 
-/// Prints the successful responses, and fails if any endpoint failed.
+/// Prints the successful responses, and fails if any endpoint failed. `cells`, `fields` and `document` format one
+/// endpoint's response as columns, for `-w fields` and as JSON. `subject` names the response in errors.
 fn finish<T>(
     context: &Context,
     subject: &str,

@@ -101,6 +101,7 @@ impl EveryArgs {
         outcome.and(left)
     }
 
+    /// Claims one tick after the other, runs the command for it and records the result, until a stop request.
     async fn run_ticks(&self, context: &Context, claims: &mut Claims) -> Result<()> {
         // Both receive each signal: one stops the command, the other this loop.
         let mut stop_command = StopRequests::listen_to_all()?;
@@ -113,6 +114,7 @@ impl EveryArgs {
             };
 
             let mut was_cut_off = false;
+            // After a signal, the command may continue until the grace has passed or a second signal arrives.
             let stop = async {
                 stop_command.next().await;
                 tokio::select! {
@@ -146,6 +148,7 @@ impl EveryArgs {
         }
     }
 
+    /// Runs the command for one tick, until it exits, the claim is lost, or `stop` resolves.
     async fn run_command(
         &self,
         context: &Context,

@@ -59,11 +59,13 @@ pub fn time(text: &str) -> std::result::Result<i64, &'static str> {
         .ok_or("expected a time such as '10m ago', '2026-12-24 18:00' or 2026-12-24T17:00Z")
 }
 
+/// Parses a date and time in the time zone of this machine.
 fn local_time(text: &str) -> Option<Timestamp> {
     let civil: DateTime = text.parse().ok()?;
     Some(civil.to_zoned_datetime(TimeZone::system()).ok()?.timestamp())
 }
 
+/// Parses a time such as `10m ago`, which is a negative span. Returns `None` for a span into the future.
 fn time_ago(text: &str) -> Option<Timestamp> {
     let span: Span = text.parse().ok()?;
     if span.is_positive() {

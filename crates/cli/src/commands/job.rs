@@ -208,7 +208,7 @@ fn run_state(run: &JobRun) -> &'static str {
     }
 }
 
-/// Returns the length of a run, or its length so far. That of an interrupted run is unknown.
+/// Returns the length of a run, or its length so far. Returns `None` for an interrupted run, whose end is unknown.
 fn duration_ms(run: &JobRun) -> Option<i64> {
     let ended_ms = match run.ended_ms {
         Some(ended_ms) => ended_ms,

@@ -152,13 +152,14 @@ async fn keep_alive(context: &Context, id: i64, once: bool) -> Result<()> {
 /// to its full TTL.
 async fn renew(context: &Context, id: i64, once: bool) -> Result<()> {
     let store = context.store().await?;
-    let mut is_kept = false;
+    let mut has_renewed = false;
     let mut is_reachable = true;
     loop {
         let response = match store.messages().lease_keep_alive(id).await {
             Ok(response) => response,
             Err(error) if error.kind() == ErrorKind::LeaseNotFound => return report_end(context, id, once),
-            Err(error) if is_kept && error.is_retryable() => {
+            Err(error) if has_renewed && error.is_retryable() => {
+                // Each outage is noted only once.
                 if is_reachable {
                     let reason = Failure::from(error);
                     note(&format!("lease {id:016x} not renewed, retrying: {}", reason.message()));
@@ -168,7 +169,7 @@ async fn renew(context: &Context, id: i64, once: bool) -> Result<()> {
             }
             Err(error) => return Err(error.into()),
         };
-        is_kept = true;
+        has_renewed = true;
         is_reachable = true;
 
         context.printer.print_response(
@@ -183,7 +184,8 @@ async fn renew(context: &Context, id: i64, once: bool) -> Result<()> {
     }
 }
 
-/// Returns the result of `keep-alive` for a lease that has expired or was revoked.
+/// Returns the result of `keep-alive` for a lease that has expired or was revoked. It is a failure, except under the
+/// names of etcd's tools and without `--once`.
 fn report_end(context: &Context, id: i64, once: bool) -> Result<()> {
     let text = format!("lease {id:016x} expired or revoked");
     if !conventions().keep_alive_ends_with_lease {

@@ -112,6 +112,7 @@ impl LockArgs {
         outcome.and(Ok(closed?))
     }
 
+    /// Acquires the lock, holds it until the command ends, a stop request arrives or it is lost, and releases it.
     async fn hold(
         &self,
         context: &Context,
@@ -160,6 +161,7 @@ impl LockArgs {
             .await
     }
 
+    /// Acquires the lock in the mode of the flags, and waits only as long as `--try` and `--timeout` allow.
     async fn lock(&self, session: &Session) -> Result<Guard> {
         let mode = match self.limit {
             Some(limit) => LockMode::Semaphore { limit },

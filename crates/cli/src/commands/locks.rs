@@ -42,6 +42,7 @@ pub struct LeaderArgs {
     name: String,
 }
 
+/// Returns the name of a holder or waiter for the table, or its lease if it has no name.
 fn owner(contender: &Contender) -> String {
     if contender.owner.is_empty() {
         return format!("lease:{:x}", contender.lease);
@@ -49,11 +50,13 @@ fn owner(contender: &Contender) -> String {
     list::short(&String::from_utf8_lossy(&contender.owner))
 }
 
+/// Returns `None` if the lock is vacant, as a job is between its runs.
 fn holder(lock: &LockStatus) -> Option<&Contender> {
     let is_vacant = lock.holder.lease == 0 && lock.holder.owner.is_empty();
     if is_vacant { None } else { Some(&lock.holder) }
 }
 
+/// Returns the fencing token of the holder; `None` without a holder that has a lease.
 fn token(lock: &LockStatus) -> Option<i64> {
     (lock.holder.lease != 0).then_some(lock.holder.revision)
 }
@@ -75,18 +78,19 @@ fn row(lock: &LockStatus) -> [String; 6] {
     ]
 }
 
-fn contender(one: &Contender) -> Value {
-    json!({ "owner": String::from_utf8_lossy(&one.owner), "lease": format!("{:x}", one.lease) })
+fn contender_document(contender: &Contender) -> Value {
+    json!({ "owner": String::from_utf8_lossy(&contender.owner), "lease": format!("{:x}", contender.lease) })
 }
 
 fn document(lock: &LockStatus) -> Value {
     json!({
-        "name": lock.name, "kind": lock.kind, "holder": holder(lock).map(contender), "since_ms": lock.since_ms,
-        "token": token(lock),
-        "waiters": lock.waiters.iter().map(contender).collect::<Value>(),
+        "name": lock.name, "kind": lock.kind, "holder": holder(lock).map(contender_document),
+        "since_ms": lock.since_ms, "token": token(lock),
+        "waiters": lock.waiters.iter().map(contender_document).collect::<Value>(),
     })
 }
 
+/// Returns the names of all locks in the store, as a hint after a prefix has matched none.
 async fn names(store: &Client) -> folkmoot_client::Result<Vec<String>> {
     let mut names: Vec<_> = store.locks("").await?.into_iter().map(|lock| lock.name).collect();
     names.dedup();

@@ -47,6 +47,7 @@ impl AlarmArgs {
         let mut response = store.alarm(AlarmRequest::default()).await?;
 
         if matches!(self.command, AlarmCommand::Disarm) {
+            // The response then collects the alarms that were cleared.
             let active = std::mem::take(&mut response.alarms);
             for alarm in active {
                 let request = AlarmRequest {
@@ -161,6 +162,7 @@ impl ConvertArgs {
         let progress = crate::progress::Progress::of_path("Converting", &self.data_dir);
         let from =
             folkmoot_server::convert(&self.data_dir, to).map_err(|error| Failure::new(error.to_string()))?;
+        // Clears the progress line before the result is printed.
         drop(progress);
 
         context.printer.print(

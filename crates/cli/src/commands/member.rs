@@ -118,6 +118,7 @@ impl MemberArgs {
                     MemberAddRequest { peer_urls, is_learner: learner || observer, is_observer: observer };
                 let response = cluster.member_add(request).await?;
                 let added = response.member.clone().unwrap_or_default();
+                // A store without observers ignores that field, and has added a learner instead.
                 if observer && !added.is_observer {
                     cluster.member_remove(MemberRemoveRequest { id: added.id }).await?;
                     return Err(Failure::new("this store has no observers: upgrade it, or use --learner"));

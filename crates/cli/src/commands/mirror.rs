@@ -115,6 +115,7 @@ impl MakeMirrorArgs {
         }
     }
 
+    /// Returns the connection options of the destination. Only the timeouts are those of the source.
     fn destination(&self, context: &Context) -> Result<ConnectOptions> {
         let prompt_for = |user: &str| {
             password::prompt_for("Destination Password: ")?.ok_or_else(|| {
@@ -141,6 +142,8 @@ impl MakeMirrorArgs {
         })
     }
 
+    /// Copies the keys unless `--rev` is given, and then follows their changes. Keeps the last revision that is
+    /// completely mirrored in `reached`, and holds `writing` while changes are in flight.
     async fn mirror(
         &self,
         context: &Context,

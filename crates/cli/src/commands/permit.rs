@@ -63,7 +63,8 @@ pub struct PermitArgs {
     key_prefix: String,
 }
 
-/// An unset shell variable, as in `prod/$SERVICE`, must not grant other keys.
+/// Parses a name that is neither empty nor ends with a slash. An unset shell variable, as in `prod/$SERVICE`, must not
+/// grant other keys.
 fn name(text: &str) -> std::result::Result<String, &'static str> {
     if text.is_empty() || text.ends_with('/') {
         return Err("a name must not be empty or end with a slash");
@@ -71,6 +72,7 @@ fn name(text: &str) -> std::result::Result<String, &'static str> {
     Ok(text.to_owned())
 }
 
+/// Parses `NAMESPACE[/SERVICE]`, and rejects the namespace of a framework.
 fn services(text: &str) -> std::result::Result<String, &'static str> {
     if Layout::of(text).is_foreign() {
         return Err("a framework has its own keys, grant their prefix with role grant-permission");
@@ -113,8 +115,9 @@ impl PermitArgs {
         let mut header = role.header;
         for (prefix, access) in self.grants() {
             let (key, range_end) = Keys::prefix(prefix).bounds();
-            let may_write = |had: &Permission| {
-                had.key == key && had.range_end == range_end && had.perm_type() != Type::Read
+            // A grant replaces that of the same range, so a read must not take away the role's right to write.
+            let may_write = |granted: &Permission| {
+                granted.key == key && granted.range_end == range_end && granted.perm_type() != Type::Read
             };
             let access = if role.perm.iter().any(may_write) { Type::Readwrite } else { access };
 

@@ -82,13 +82,13 @@ impl QueueArgs {
         match &self.command {
             QueueCommand::List { prefix } => print_queues(context, store, prefix).await,
             QueueCommand::Show(args) => args.print(context, store).await,
-            QueueCommand::Retry(some) => {
-                let retry = |id: Bytes| async move { store.retry_message(&some.name, &id).await };
-                some.change(context, store, "retried", retry).await
+            QueueCommand::Retry(selection) => {
+                let retry = |id: Bytes| async move { store.retry_message(&selection.name, &id).await };
+                selection.change(context, store, "retried", retry).await
             }
-            QueueCommand::Delete(some) => {
-                let delete = |id: Bytes| async move { store.delete_message(&some.name, &id).await };
-                some.change(context, store, "deleted", delete).await
+            QueueCommand::Delete(selection) => {
+                let delete = |id: Bytes| async move { store.delete_message(&selection.name, &id).await };
+                selection.change(context, store, "deleted", delete).await
             }
         }
     }
@@ -109,7 +109,8 @@ impl Selection {
             store.message_status(&self.name, id).await?;
         }
         if self.dead {
-            ids = store.dead_letter_ids(&self.name, 0).await?;
+            let no_limit = 0;
+            ids = store.dead_letter_ids(&self.name, no_limit).await?;
         }
 
         let count = ids.len();
@@ -126,6 +127,7 @@ impl Selection {
 }
 
 impl ShowArgs {
+    /// Prints the value of the message `id`, or without an id a table of the oldest dead letters and messages.
     async fn print(&self, context: &Context, store: &Client) -> Result<()> {
         let name = &self.name;
         if let Some(id) = &self.id {

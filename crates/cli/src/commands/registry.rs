@@ -214,6 +214,7 @@ impl RegistryArgs {
 }
 
 impl RegisterArgs {
+    /// Registers the instance. With a health check, it begins as `Starting`.
     async fn open(&self, registry: &Registry) -> Result<Registration> {
         let mut instance = Instance::new(&self.service, &self.address)
             .id(&self.id)
@@ -249,7 +250,7 @@ impl RegisterArgs {
         stop_requests: &mut StopRequests,
     ) -> Result<()> {
         let mut events = registration.events();
-        let taken = async {
+        let loss = async {
             loop {
                 match events.next().await {
                     Some(RegistrationEvent::Reregistered { .. }) => {
@@ -260,13 +261,13 @@ impl RegisterArgs {
                 }
             }
         };
-        let taken = async { Failure::new(format!("instance no longer registered: {}", taken.await)) };
+        let loss = async { Failure::new(format!("instance no longer registered: {}", loss.await)) };
 
         let kept = async {
             if self.command.is_empty() {
-                self.keep_until_stopped(context, &registration, taken, stop_requests).await
+                self.keep_until_stopped(context, &registration, loss, stop_requests).await
             } else {
-                self.keep_while_running(&registration, taken, stop_requests).await
+                self.keep_while_running(&registration, loss, stop_requests).await
             }
         };
         let probe = self.check.probe(&self.address)?;
@@ -279,11 +280,12 @@ impl RegisterArgs {
         outcome.and(released)
     }
 
+    /// Prints the instance id, and drains the instance after a stop request. Fails if the registration is lost first.
     async fn keep_until_stopped(
         &self,
         context: &Context,
         registration: &Registration,
-        taken: impl Future<Output = Failure>,
+        loss: impl Future<Output = Failure>,
         stop_requests: &mut StopRequests,
     ) -> Result<()> {
         let id = registration.id();
@@ -291,14 +293,16 @@ impl RegisterArgs {
 
         tokio::select! {
             () = stop_requests.next() => self.drain(registration, stop_requests).await,
-            failure = taken => Err(failure),
+            failure = loss => Err(failure),
         }
     }
 
+    /// Runs the command, and returns its outcome. A stop request drains the instance and then stops the command. If the
+    /// registration is lost, the command is stopped without a drain.
     async fn keep_while_running(
         &self,
         registration: &Registration,
-        taken: impl Future<Output = Failure>,
+        loss: impl Future<Output = Failure>,
         stop_requests: &mut StopRequests,
     ) -> Result<()> {
         let mut running = Running::start(&self.command, [])?;
@@ -312,13 +316,14 @@ impl RegisterArgs {
                 }
                 outcome(running.stop(self.child.kill_after).await?)
             }
-            failure = taken => {
+            failure = loss => {
                 running.stop(self.child.kill_after).await?;
                 Err(failure)
             }
         }
     }
 
+    /// Marks the instance as draining, and waits for `--drain` or for another stop request.
     async fn drain(&self, registration: &Registration, stop_requests: &mut StopRequests) -> Result<()> {
         tokio::select! {
             drained = registration.drain(self.drain) => Ok(drained?),
@@ -354,7 +359,7 @@ async fn set_health(
     Ok(())
 }
 
-/// Prints the number of invalid records if it exceeds `reported`, and returns it.
+/// Returns the number of invalid records so far, and prints it if it exceeds `reported`.
 fn note_skipped(subscription: &Subscription, reported: u64) -> u64 {
     let skipped = subscription.skipped();
     if skipped > reported {

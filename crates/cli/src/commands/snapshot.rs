@@ -263,10 +263,13 @@ fn source_document(provenance: &Provenance) -> serde_json::Value {
 }
 
 impl TargetArgs {
+    /// Returns whether the flags describe a member to create, by its directory, name or cluster.
     pub fn names_a_member(&self) -> bool {
         self.data_dir.is_some() || self.name != "default" || !self.initial_cluster.is_empty()
     }
 
+    /// Returns the changes that a restore makes to the data. `default_bump` applies unless a flag or the name of this
+    /// binary decides the bump. Fails if the flags contradict each other.
     pub fn changes(&self, default_bump: u64) -> Result<RestoreChanges> {
         let as_etcdutl = conventions().restore_keeps_revision;
         let bump = match self.bump_revision {
@@ -288,6 +291,7 @@ impl TargetArgs {
         Ok(RestoreChanges { drop_auth: self.drop_auth, revision_bump: bump })
     }
 
+    /// Returns the configuration of the member to create.
     pub fn config(&self) -> Config {
         Config {
             name: self.name.clone(),
@@ -378,6 +382,7 @@ struct Saved {
     hash: [u8; HASH_BYTES],
 }
 
+/// Writes a snapshot to `FILE.part`, and renames it to `file` once it is complete.
 async fn save(context: &Context, file: &Path, origin: Origin<'_>) -> Result<()> {
     if let Origin::Stopped { data_dir, .. } = origin
         && is_within(file, data_dir)
@@ -389,10 +394,10 @@ async fn save(context: &Context, file: &Path, origin: Origin<'_>) -> Result<()> 
     reject_url(file)?;
     reject_special_file(file)?;
 
-    let part = part_path(file);
-    let progress = Progress::of_path("Saving", &part);
+    let part_file = part_path(file);
+    let progress = Progress::of_path("Saving", &part_file);
     let written = match origin {
-        Origin::Stopped { data_dir, salvage } => write_stopped_member(data_dir, salvage, &part),
+        Origin::Stopped { data_dir, salvage } => write_stopped_member(data_dir, salvage, &part_file),
         Origin::Running(format) => {
             let [endpoint] = context.connect.endpoints.as_slice() else {
                 return Err(Failure::usage(
@@ -402,7 +407,7 @@ async fn save(context: &Context, file: &Path, origin: Origin<'_>) -> Result<()> 
             // No timeout, because a large snapshot can take a long time. If the member dies, the connection fails.
             let member = context.member(endpoint).await?.messages();
             let parts = member.snapshot_as(endpoint, format == Format::Etcd).await?;
-            write_parts(parts, &part).await
+            write_parts(parts, &part_file).await
         }
     };
     drop(progress);
@@ -410,10 +415,10 @@ async fn save(context: &Context, file: &Path, origin: Origin<'_>) -> Result<()> 
     if written.is_err() {
         // Delete the incomplete snapshot. Ignore any error in doing so, because the original failure is the one to
         // report.
-        let _ = fs::remove_file(&part);
+        let _ = fs::remove_file(&part_file);
     }
     let saved = written?;
-    fs::rename(&part, file).map_err(|error| file_error(file, &error))?;
+    fs::rename(&part_file, file).map_err(|error| file_error(file, &error))?;
     sync_parent(file)?;
 
     print_saved(context, file, &saved)
@@ -504,24 +509,25 @@ impl Trailer {
         self.last.drain(..settled);
     }
 
+    /// Returns the checksum of the stream, or fails if the last 32 bytes differ from it.
     fn finish(self) -> Result<[u8; HASH_BYTES]> {
         let expected: [u8; HASH_BYTES] = self.last.try_into().map_err(|_| {
             Failure::new("snapshot incomplete: the server sent fewer bytes than the checksum has")
         })?;
 
-        let found: [u8; HASH_BYTES] = self.hash.finalize().into();
-        if found != expected {
+        let computed: [u8; HASH_BYTES] = self.hash.finalize().into();
+        if computed != expected {
             return Err(Failure::new(format!(
                 "snapshot corrupt or incomplete: expected sha256 {}, got {}",
                 hex(&expected),
-                hex(&found)
+                hex(&computed)
             )));
         }
-        Ok(found)
+        Ok(computed)
     }
 }
 
-/// The error for a missing file would repeat any credentials in the URL.
+/// Fails if `file` is a URL. The error for a missing file would repeat any credentials in the URL.
 fn reject_url(file: &Path) -> Result<()> {
     match file.to_string_lossy().split_once(":/") {
         Some((scheme, _)) if !scheme.contains('/') => {
@@ -535,7 +541,7 @@ fn reject_url(file: &Path) -> Result<()> {
 /// replace it.
 fn reject_special_file(file: &Path) -> Result<()> {
     match fs::metadata(file) {
-        Ok(found) if !found.is_file() => Err(Failure::new(format!(
+        Ok(target) if !target.is_file() => Err(Failure::new(format!(
             "target exists and is not a regular file: choose another name; file={}",
             file.display()
         ))),

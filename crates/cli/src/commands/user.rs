@@ -195,10 +195,10 @@ async fn get(context: &Context, name: String, detail: bool) -> Result<()> {
     if detail {
         let mut permissions = Map::new();
         for role in &response.roles {
-            let found = store.role_get(AuthRoleGetRequest { role: role.clone() }).await?;
+            let role_response = store.role_get(AuthRoleGetRequest { role: role.clone() }).await?;
             text.push(b'\n');
-            text.extend(role_text(role, &found));
-            permissions.insert(role.clone(), found.perm.iter().map(json::permission).collect());
+            text.extend(role_text(role, &role_response));
+            permissions.insert(role.clone(), role_response.perm.iter().map(json::permission).collect());
         }
         document["permissions"] = Value::Object(permissions);
     } else {

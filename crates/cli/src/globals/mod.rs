@@ -99,7 +99,8 @@ impl Globals {
         Ok(Context { connect, printer })
     }
 
-    /// Returns the connection options. `prompt_for` is called for the password if a user is given without one.
+    /// Returns the connection options. `variable` reads the environment variable of an option, such as `ENDPOINTS`.
+    /// `prompt_for` is called for the password if a user is given without one.
     pub fn connect(
         &self,
         variable: impl Fn(&str) -> Option<String>,
@@ -187,6 +188,8 @@ impl Globals {
         })
     }
 
+    /// Returns the user and the password from the flags, or else from their variables. With a password file, the
+    /// password is empty: the client library reads the file at each login.
     fn login(
         &self,
         variable: impl Fn(&str) -> Option<String>,
@@ -219,7 +222,8 @@ struct Login {
 }
 
 fn format_of_variable(text: &str) -> Result<Format> {
-    Format::from_str(text, true).map_err(|_| {
+    let ignore_case = true;
+    Format::from_str(text, ignore_case).map_err(|_| {
         let expected = "expected simple, json, fields or table";
         Failure::usage(format!("invalid environment variable: {expected}; WRITE_OUT={text:?}"))
             .with_etcd_exit(EtcdExit::BadFeature)

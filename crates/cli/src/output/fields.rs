@@ -168,8 +168,8 @@ pub fn lease_list(response: &LeaseLeasesResponse) -> Fields {
     header(response.header).each(&response.leases, |fields, lease| fields.lease("ID", lease.id))
 }
 
-pub fn members(of: Option<ResponseHeader>, members: &[Member]) -> Fields {
-    header(of).each(members, |fields, member| {
+pub fn members(response_header: Option<ResponseHeader>, members: &[Member]) -> Fields {
+    header(response_header).each(members, |fields, member| {
         fields
             .id("ID", member.id)
             .text("Name", &member.name)

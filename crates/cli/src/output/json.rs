@@ -36,6 +36,7 @@ impl Object {
         self.always(name, value)
     }
 
+    /// Adds a field in base64, unless it is empty.
     fn bytes(self, name: &str, value: &[u8]) -> Self {
         if value.is_empty() {
             return self;
@@ -157,8 +158,10 @@ pub fn watch(batch: &WatchBatch, compact_revision: Option<i64>) -> Value {
 }
 
 fn event(event: &Event) -> Value {
+    // In protobuf, PUT is 0 and DELETE is 1.
+    let event_type = i32::from(event.kind == EventKind::Delete);
     Object::default()
-        .some("type", i32::from(event.kind == EventKind::Delete))
+        .some("type", event_type)
         .always("kv", key_value(&event.kv))
         .message("prev_kv", event.prev.as_ref().map(key_value))
         .into()

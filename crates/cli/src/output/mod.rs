@@ -40,7 +40,8 @@ pub fn note(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }
 
-/// Explains an empty result with the names that exist, if the user may list them.
+/// Prints `fact` about an empty result to standard error, followed by `kind=` and the names that do exist. If `names`
+/// is an error, as for a user who may not list them, prints only the fact.
 pub fn note_empty(fact: &str, kind: &str, names: folkmoot_client::Result<Vec<String>>) {
     let mut names = names.unwrap_or_default();
     if names.is_empty() {

@@ -61,6 +61,7 @@ async fn stop_of_first_process() -> Result<()> {
     std::process::exit(0)
 }
 
+/// Discovers the members in the discovery store, or in DNS if there is none, and stores them in `config`.
 async fn find(settings: &Settings, discovery: &Discovery, config: &mut Config) -> Result<()> {
     if discovery.endpoints.is_empty() {
         let members = look_up(settings, discovery).await?;

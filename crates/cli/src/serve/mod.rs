@@ -102,7 +102,7 @@ pub fn run(words: Vec<OsString>, companion: Option<Companion>) -> Result<()> {
 
     // Validate the flags on their own first. As in etcd, an invalid flag is a usage error, but an invalid environment
     // variable or configuration file is not.
-    choose_from_flags(&flags)?;
+    check_flags(&flags)?;
 
     let environment = env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -117,7 +117,8 @@ pub fn run(words: Vec<OsString>, companion: Option<Companion>) -> Result<()> {
         .map_err(|failure| logged(format, "server stopped", failure.message()))
 }
 
-fn choose_from_flags(flags: &[SettingValue]) -> Result<()> {
+/// Returns a usage error if the flags are invalid, regardless of the environment and the configuration file.
+fn check_flags(flags: &[SettingValue]) -> Result<()> {
     let is_no_file = |given: &&SettingValue| given.setting.flag != "config-file";
     let flags = flags.iter().filter(is_no_file).cloned().collect();
     choose(flags, Vec::new()).map(drop).map_err(Failure::usage)
@@ -156,6 +157,7 @@ fn log_origins(chosen: &ResolvedConfig) {
     }
 }
 
+/// Completes the configuration, including the discovery of a new cluster, and runs the member until it stops.
 fn serve(mut config: Config, companion: Option<Companion>) -> Result<()> {
     os::disable_huge_pages();
     if config.memory_mlock {
@@ -169,7 +171,7 @@ fn serve(mut config: Config, companion: Option<Companion>) -> Result<()> {
     config.console = crate::console::of_member(&config);
 
     // Print the greeting only with console logging: plain text would break JSON log parsers.
-    let shown = (config.log_format == LogFormat::Console).then(|| config.clone());
+    let greeting_config = (config.log_format == LogFormat::Console).then(|| config.clone());
     let data_dir = config.data_dir.clone();
     let on_ready = |server: &Server| {
         let url = &server.client_urls()[0];
@@ -177,7 +179,7 @@ fn serve(mut config: Config, companion: Option<Companion>) -> Result<()> {
             Some(start) => start(url, &data_dir),
             None => String::new(),
         };
-        if let Some(config) = shown {
+        if let Some(config) = greeting_config {
             print_greeting(url, &config, &of_companion);
         }
     };

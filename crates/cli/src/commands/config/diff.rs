@@ -48,6 +48,7 @@ impl DiffArgs {
             return exit_like_diff(self.compare_namespaces(context, base).await);
         }
 
+        // Arguments that are numbers, or absent, select releases. Others name an item and a file.
         let number = |text: &Option<String>| text.as_deref().map(str::parse).transpose();
         if let (Ok(old), Ok(new)) = (number(&self.old), number(&self.new)) {
             let store = context.store().await?;
@@ -105,6 +106,7 @@ impl DiffArgs {
     }
 }
 
+/// Converts a comparison to the exit codes of `diff`: 0 equal, 1 different, 2 error.
 fn exit_like_diff(is_same: Result<bool>) -> Result<()> {
     match is_same {
         Ok(true) => Ok(()),
@@ -113,6 +115,7 @@ fn exit_like_diff(is_same: Result<bool>) -> Result<()> {
     }
 }
 
+/// Prints the changes as a diff, each item below a `---` and a `+++` line.
 pub(super) fn print(context: &Context, changes: &[ItemChange]) -> Result<()> {
     let item = |change: &ItemChange| {
         let name = |text: &Option<String>| if text.is_some() { &change.path } else { "/dev/null" };
@@ -126,6 +129,7 @@ pub(super) fn print(context: &Context, changes: &[ItemChange]) -> Result<()> {
     )
 }
 
+/// Returns the diff of one item, each line with its marker. Equal texts mean that only a masked secret has changed.
 fn lines(change: &ItemChange) -> Vec<String> {
     match (&change.before, &change.after) {
         (old, new) if old == new => vec!["(a hidden part differs, --show-secrets prints it)".to_owned()],

@@ -60,6 +60,7 @@ fn variable_name(text: &str) -> std::result::Result<String, &'static str> {
     Ok(text.to_owned())
 }
 
+/// Shortens a name or a path for a message.
 fn shown(name: &str) -> String {
     name.chars().take(SHOWN_CHARS_MAX).collect()
 }
@@ -82,12 +83,14 @@ fn for_each_leaf<'a>(
 }
 
 impl EnvironmentArgs {
+    /// Returns the name of the variable for a path: `limits/rps` becomes `LIMITS_RPS`, after the prefix.
     fn name_of(&self, path: &str) -> String {
         let is_separator = |letter: char| letter.is_ascii() && !letter.is_ascii_alphanumeric();
         let prefix = self.prefix.as_deref().unwrap_or_default();
         format!("{prefix}{}", path.replace(is_separator, "_").to_ascii_uppercase())
     }
 
+    /// Returns whether `--only` admits the variable. Without that flag, all are admitted.
     fn is_passed(&self, name: &String) -> bool {
         self.only.is_empty() || self.only.contains(name)
     }
@@ -146,6 +149,7 @@ impl EnvironmentArgs {
         let mut null = Vec::new();
         let mut missing = self.only.clone();
 
+        // The visitor never fails.
         let _ = for_each_leaf(tree, &mut Vec::new(), &mut |path, value| {
             let name = self.name_of(&path);
             missing.retain(|listed| *listed != name);

@@ -114,6 +114,7 @@ impl ExecArgs {
         result
     }
 
+    /// Starts the command with the current configuration, and applies changes until the command ends for good.
     async fn supervise(&self, config: &mut ConfigWatch<Value>, rules: Rules) -> Result<()> {
         let stop_requests = StopRequests::listen_to_all()?;
         let ConfigEvent::Changed(current) = config.next().await? else {
@@ -151,6 +152,8 @@ struct Supervisor<'a> {
 }
 
 impl Supervisor<'_> {
+    /// Reports the verdicts on the command and applies new configurations. Returns the command's outcome after a stop
+    /// request, or after an exit that no other configuration follows.
     async fn run(mut self, mut stop_requests: StopRequests) -> Result<()> {
         loop {
             let lasting_failure = self.trial.lasting_failure();
@@ -180,7 +183,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Returns whether the command starts again, with other values.
+    /// Reports the exit of the command as a verdict on its configuration, unless the exit is a regular end. Returns
+    /// whether the command starts again, with other values.
     async fn judge_exit(&mut self, status: ExitStatus) -> bool {
         let is_on_trial = !self.trial.is_decided();
         let verdict = match outcome(status) {
@@ -194,24 +198,28 @@ impl Supervisor<'_> {
         self.confirm(verdict).await
     }
 
-    /// Returns whether other values follow a failure.
+    /// Reports a verdict on the current configuration. Returns whether it was a failure after which the watch delivers
+    /// another configuration, such as the last accepted one.
     async fn confirm(&mut self, verdict: Verdict) -> bool {
         let is_replaced = self.config.confirm(&self.current, verdict.clone()).await;
         match verdict {
             Ok(()) => self.has_worked = true,
             Err(reason) if is_replaced => note(&format!("release rejected: {reason}")),
+            // This process is about to end with the command's exit code.
             Err(_) if self.has_ended => {}
             Err(reason) => note(&format!("command keeps running, but its {reason}")),
         }
         is_replaced
     }
 
+    /// Restarts or signals the command for a new configuration, and begins a new trial.
     async fn apply(&mut self, change: ConfigChange<Value>) -> Result<()> {
         let environment = &self.args.environment;
         environment.note_omitted(&change.new);
 
         let is_unchanged = environment.variables(&change.new) == environment.variables(&self.current.new);
         self.current = change;
+        // The command already has these variables, so its verdict also holds for this configuration.
         if is_unchanged && !self.has_ended {
             self.trial.repeat();
             return Ok(());

@@ -44,6 +44,7 @@ pub fn text_of(marked: &Value) -> String {
 pub fn unmark_json(mut json: &str) -> String {
     let mut out = String::new();
     while let Some(start) = json.find('"') {
+        // Parses only the string that begins at this quote.
         let mut strings = Deserializer::from_str(&json[start..]).into_iter::<String>();
         let Some(Ok(string)) = strings.next() else { break };
         let (quoted, rest) = json[start..].split_at(strings.byte_offset());
@@ -52,6 +53,7 @@ pub fn unmark_json(mut json: &str) -> String {
 
         let Marked { text, is_literal } = Marked::decode(&string);
         let is_key = rest.starts_with(':');
+        // Keys, and strings without a mark, stay as they are.
         if is_key || text == string {
             out += quoted;
         } else if is_literal && text.parse::<Number>().is_ok() {

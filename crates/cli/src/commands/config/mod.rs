@@ -80,6 +80,7 @@ struct ProfileArgs {
 }
 
 impl ProfileArgs {
+    /// Adds the profiles of `--profile` to a reader.
     fn select(&self, builder: ConfigBuilder<Value>) -> ConfigBuilder<Value> {
         self.profile.iter().fold(builder, ConfigBuilder::profile)
     }
@@ -93,7 +94,8 @@ struct SecretArgs {
 }
 
 impl SecretArgs {
-    /// Call it after the values were read: a release may bring a secret together with its mark.
+    /// Returns the secrets to hide in a namespace; none with `--show-secrets`. Call it after the values were read: a
+    /// release may bring a secret together with its mark.
     async fn of(self, store: &Client, namespace: &str) -> Result<Secrets> {
         Ok(if self.show_secrets { Secrets::default() } else { store.config(namespace).secrets().await? })
     }
@@ -156,6 +158,7 @@ pub fn note_event(event: &ConfigEvent<Value>) {
     }
 }
 
+/// Notes on standard error that the namespace has no `things`, and lists the namespaces that exist.
 async fn note_missing(store: &Client, things: &str) {
     note_empty(
         &format!("configuration namespace has no {things}"),

@@ -307,6 +307,8 @@ impl PublishCommand {
 }
 
 impl ChangeArgs {
+    /// Adds the options to `publish`, and publishes or previews it. Without `--force`, it fails if the namespace was
+    /// modified after `--rev`, or else after `revision`.
     async fn run(
         self,
         context: &Context,
@@ -344,6 +346,8 @@ impl ChangeArgs {
 }
 
 impl ReleaseArgs {
+    /// Publishes, prints the result, and waits for the readers if requested. A publication that changes nothing makes
+    /// no release.
     async fn run(&self, context: &Context, config: &Config, publish: Publish) -> Result<()> {
         let (revision, release) = publish.message(&self.message).revision_and_release().await?;
         if let Some(release) = release {
@@ -360,6 +364,7 @@ impl ReleaseArgs {
         self.wait.run(config, revision, None).await
     }
 
+    /// Prints a release that was published, and waits for its readers if requested.
     async fn finish(&self, context: &Context, config: &Config, release: Release) -> Result<()> {
         let Release { number, revision, .. } = release;
         let kind = match release.kind {
@@ -386,7 +391,8 @@ fn schema_in(file: &Path) -> Result<String> {
         .map_err(|_| Failure::usage(format!("schema is not UTF-8; file={}", file.display())))
 }
 
-/// The name of a link counts, not that of its target.
+/// Returns the last part of `dir`, or for a path such as `.` the name of the folder that it resolves to. The name of a
+/// link counts, not that of its target.
 fn folder_name(dir: &Path) -> Result<String> {
     if let Some(name) = dir.file_name() {
         return Ok(name.display().to_string());
@@ -396,6 +402,7 @@ fn folder_name(dir: &Path) -> Result<String> {
     Ok(absolute.file_name().unwrap_or_default().display().to_string())
 }
 
+/// Adds each file below `dir` as an item, named by its relative path. Skips names that begin with a dot.
 fn add_folder(mut publish: Publish, dir: &Path) -> Result<Publish> {
     let mut pending = vec![PathBuf::new()];
     let mut entries = 0;

@@ -113,6 +113,7 @@ impl ReadCommand {
     }
 }
 
+/// Prints the item at `path`, or without a path all items with their secrets masked.
 async fn get(context: &Context, namespace: &str, path: Option<String>, secrets: SecretArgs) -> Result<()> {
     let store = context.store().await?;
     let (mut items, revision) = store.config(namespace).items().await?;
@@ -149,10 +150,12 @@ async fn get(context: &Context, namespace: &str, path: Option<String>, secrets: 
         .print(|| [value, end].concat(), || with_value(json!({ "path": path, "revision": revision }), value))
 }
 
-/// Cuts a path where the tree has no more names, because those within a secret are hidden too.
+/// Returns the part of a changed path that may be printed. A masked secret is a string in `tree`, and the path ends
+/// there, because the names within a secret are hidden too.
 fn shown_part<'a>(tree: &Value, path: &'a str) -> &'a str {
     let mut parents = path.match_indices('/').map(|(end, _)| &path[..end]);
     let is_hidden = |parent: &&str| {
+        // A JSON pointer writes `~` as `~0`.
         tree.pointer(&format!("/{}", parent.replace('~', "~0"))).is_some_and(Value::is_string)
     };
     parents.find(is_hidden).unwrap_or(path)
@@ -177,6 +180,7 @@ impl TreeView {
         layers.extends.iter().fold(profiles.select(builder), ConfigBuilder::extends)
     }
 
+    /// Opens the watch, after a warning for each namespace of `--extends` that has no items.
     async fn open(&self) -> Result<ConfigWatch<Value>> {
         for namespace in &self.selection.layers.extends {
             let (items, _) = self.store.config(namespace).items().await?;
@@ -189,6 +193,7 @@ impl TreeView {
         Ok(self.builder().open().await?)
     }
 
+    /// Returns `tree` with the secrets of the namespace and its layers masked.
     async fn shown(&self, tree: &Value) -> Result<Value> {
         if tree.as_object().is_some_and(Map::is_empty) {
             note_missing(&self.store, "values").await;

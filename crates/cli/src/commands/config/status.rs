@@ -64,6 +64,7 @@ impl StatusCommand {
     }
 }
 
+/// Prints each namespace with its newest release, and how many of its readers are current.
 async fn namespaces(context: &Context, store: &Client) -> Result<()> {
     let mut rows = Vec::new();
     let mut documents = Vec::new();

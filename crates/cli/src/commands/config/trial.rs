@@ -102,17 +102,18 @@ impl Rules {
     /// Begins the trial of a command that has just started. Results of earlier checks do not count for it.
     pub fn begin(&self) -> Trial {
         let (verdict, verdicts) = watch::channel(None);
-        let (result, results) =
+        let (check_sender, check_receiver) =
             watch::channel(CheckState { is_up: self.probe.is_none(), ..CheckState::default() });
 
         let rules = self.clone();
         let mut task = JoinSet::new();
         task.spawn(async move {
-            tokio::join!(rules.check(&result), rules.judge(results, &verdict));
+            tokio::join!(rules.check(&check_sender), rules.judge(check_receiver, &verdict));
         });
         Trial { verdicts, _task: task }
     }
 
+    /// Runs the health check for ever, and publishes each result in `state`. Returns at once if there is no check.
     async fn check(&self, state: &watch::Sender<CheckState>) {
         let Some(probe) = &self.probe else { return };
         let record = |report: Report| {
@@ -127,6 +128,8 @@ impl Rules {
         let _: Infallible = checks::run(probe, self.schedule, &Targets::Any, Health::Starting, record).await;
     }
 
+    /// Sends the first verdict after the minimum uptime, once the health check passes or the limit is reached. Then
+    /// sends a verdict each time the command stops working or recovers.
     async fn judge(&self, mut check: watch::Receiver<CheckState>, verdict: &watch::Sender<Option<Verdict>>) {
         sleep(self.min_uptime).await;
         let rest = self.limit.saturating_sub(self.min_uptime);
@@ -137,6 +140,7 @@ impl Rules {
             let outcome = if works { Ok(()) } else { Err(check.borrow().failure()) };
             verdict.send_replace(Some(outcome));
 
+            // `is_up` follows the thresholds, so a single failed check need not end a good verdict.
             let has_changed = |state: &CheckState| if works { !state.is_up } else { passes(state) };
             if check.wait_for(has_changed).await.is_err() {
                 return;
@@ -153,6 +157,7 @@ pub(super) struct Trial {
 }
 
 impl Trial {
+    /// Returns whether the first verdict has been reached.
     pub fn is_decided(&self) -> bool {
         self.verdicts.borrow().is_some()
     }

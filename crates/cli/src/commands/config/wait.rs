@@ -66,16 +66,17 @@ impl WaitArgs {
                 break outcome;
             }
 
-            let now = *progress.borrow();
-            if shown != Some(now) {
-                shown = Some(now);
-                let WaitProgress { current, lagging, missing, .. } = now;
+            let counts = *progress.borrow();
+            if shown != Some(counts) {
+                shown = Some(counts);
+                let WaitProgress { current, lagging, missing, .. } = counts;
                 note(&format!("waiting for readers; current={current} lagging={lagging} gone={missing}"));
             }
         };
 
         let is_unconfirmed =
             outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::FailedPrecondition);
+        // If all counts are zero, the wait has failed for lack of readers.
         if is_unconfirmed && *progress.borrow() == WaitProgress::default() {
             note_no_readers(release);
         }
@@ -84,6 +85,7 @@ impl WaitArgs {
     }
 }
 
+/// Prints hints after a wait that found no reader. `release` is the one that this command has published, if any.
 fn note_no_readers(release: Option<i64>) {
     note(
         "for a first deployment, pass --allow-no-readers; with a login, readers need role permit --config-report",

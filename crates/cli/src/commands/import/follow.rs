@@ -19,6 +19,7 @@ use crate::failure::Result;
 use crate::output::{note, plain};
 use crate::progress::Progress;
 
+/// Creates a member from a snapshot of the etcd at `connect`, and applies its changes until it is fenced.
 pub async fn import(
     connect: ConnectOptions,
     config: Config,
@@ -26,7 +27,7 @@ pub async fn import(
     fencing: Fencing,
 ) -> Result<Restored> {
     folkmoot_server::check_target(&config).map_err(failed)?;
-    // A script may start the member although this import has failed.
+    // A script may start the member although this import has failed. The mark keeps it from forming an empty cluster.
     folkmoot_server::DataDir::reserve(&config.data_dir).map_err(failed)?;
 
     let follower = open_follower(connect).await?;
@@ -36,7 +37,7 @@ pub async fn import(
     tokio::task::spawn_blocking(work).await.map_err(failed)?
 }
 
-/// Returns a follower of the first member that is fit for it.
+/// Returns a follower of the first endpoint that is a voter with a leader. Skips unreachable endpoints.
 async fn open_follower(connect: ConnectOptions) -> Result<Follower> {
     let store = connect.store().await?;
     for endpoint in store.endpoints()? {
@@ -52,6 +53,7 @@ async fn open_follower(connect: ConnectOptions) -> Result<Follower> {
     ))
 }
 
+/// Downloads a snapshot in etcd's format into a scratch file.
 async fn download(follower: &Follower, config: &Config) -> Result<File> {
     let unwritable =
         |error| failed(format!("cannot store the snapshot: {error}; dir={}", config.data_dir.display()));
@@ -81,12 +83,14 @@ fn restore(
 ) -> Result<Restored> {
     let progress = Progress::of_path("Importing the snapshot", &config.data_dir);
     let mut source = Source::of_file(snapshot).map_err(failed)?;
+    // Only Folkmoot's format has a header.
     if !source.has_digest || source.header.is_some() {
         return Err(failed("snapshot is incomplete, or does not have etcd's format"));
     }
     source.cluster_id = Some(follower.client().cluster_id());
 
     let restored = folkmoot_server::restore_from(source, config, changes, |import| {
+        // The snapshot is imported, and `follow` shows its own progress.
         drop(progress);
         let followed = runtime.block_on(follow(&mut follower, import, fencing));
         followed.map_err(|failure| failure.message().to_owned())
@@ -101,6 +105,7 @@ fn restore(
     restored.map_err(failed)
 }
 
+/// Applies etcd's changes to `import` until the fence, and then adds etcd's leases and compacted revision.
 async fn follow(follower: &mut Follower, import: &mut Import<'_>, fencing: Fencing) -> Result<()> {
     let mut reporter = Reporter {
         endpoint: follower.endpoint().to_owned(),

@@ -57,6 +57,7 @@ pub struct ImportArgs {
     target: TargetArgs,
 }
 
+/// Parses an id other than 0, in decimal or with `0x`.
 fn cluster_id(text: &str) -> std::result::Result<u64, &'static str> {
     let id = match text.strip_prefix("0x") {
         Some(digits) => u64::from_str_radix(digits, 16),
@@ -73,10 +74,12 @@ fn failed(error: impl ToString) -> Failure {
 fn connect_to(context: &Context, from: &str) -> ConnectOptions {
     ConnectOptions { endpoints: split_endpoints(from), ..context.connect.clone() }
 }
+
 impl ImportArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let config = self.target.config();
-        let changes = self.target.changes(0)?;
+        let default_bump = 0;
+        let changes = self.target.changes(default_bump)?;
         if self.skip_existing && folkmoot_server::DataDir::has_data(&config.data_dir).map_err(failed)? {
             note("The data directory already has a member: nothing is imported.");
             return Ok(());
@@ -103,6 +106,7 @@ impl ImportArgs {
         Ok(())
     }
 
+    /// Runs `--fence` without `--follow`: makes the etcd at `from` reject writes, and imports nothing.
     async fn fence_only(&self, context: &Context, from: &str) -> Result<()> {
         if self.target.names_a_member() {
             return Err(Failure::usage(
@@ -120,6 +124,7 @@ impl ImportArgs {
         context.printer.confirm(|| plain::lines([text]), || serde_json::json!({ "fenced": true }))
     }
 
+    /// Creates the member from a snapshot file, or from the data directory of a stopped etcd.
     fn import_files(&self, config: &Config, changes: RestoreChanges) -> Result<Restored> {
         let path = self.source.as_deref().expect("is required without --from");
         let _progress = Progress::of_path("Importing", &config.data_dir);

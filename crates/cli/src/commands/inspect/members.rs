@@ -156,6 +156,7 @@ pub async fn reach(context: &Context, deadline: Instant) -> Result<Cluster> {
     let mut cluster = Cluster::new(members);
     for (endpoint, response) in given.iter().cloned().zip(responses) {
         match response {
+            // An endpoint of a listed member is no stray.
             Ok(reached) if cluster.members.iter().any(|report| reached.is(cluster_id, &report.member)) => {}
             Ok(_) => cluster.strays.push(Stray::Foreign { endpoint }),
             Err(failure) if failure.is_usage() => return Err(failure),
@@ -197,7 +198,8 @@ async fn first_success<T>(requests: Vec<LocalBoxFuture<'_, Result<T>>>) -> Optio
     Some(select_ok(requests).await.map(|(value, _)| value))
 }
 
-/// Prefers the endpoints of the command line: the URLs that a member advertises may not be reachable from here.
+/// Returns a connection to `member`, from the `attempts` at `--endpoints` or else from its client URLs. Prefers the
+/// endpoints of the command line: the URLs that a member advertises may not be reachable from here.
 async fn reach_member(
     context: &Context,
     cluster_id: u64,
@@ -224,6 +226,7 @@ async fn reach_member(
     tokio::select! {
         Some(Ok(reached)) = given => Ok(reached),
         Some(Ok(reached)) = advertised.clone() => Ok(reached),
+        // Both have failed. The shared future returns its failure again.
         else => advertised.await.unwrap_or_else(|| Err(Failure::new("no client URL published"))),
     }
 }
@@ -235,6 +238,7 @@ async fn connect(context: &Context, endpoint: &str) -> Result<ReachableMember> {
 }
 
 impl ReachableMember {
+    /// Returns whether the status came from this member of this cluster.
     fn is(&self, cluster_id: u64, member: &Member) -> bool {
         self.status
             .header
@@ -252,6 +256,7 @@ pub async fn examine(members: &mut [MemberReport], revision: i64, with_hash: boo
 async fn probe(client: &Client) -> folkmoot_client::Result<()> {
     let messages = client.messages();
     match messages.alarm(AlarmRequest::default()).await {
+        // For a user who may not list alarms, a linearizable read still proves the quorum.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
             messages.member_list(MemberListRequest { linearizable: true }).await.map(drop)
         }
@@ -260,6 +265,7 @@ async fn probe(client: &Client) -> folkmoot_client::Result<()> {
 }
 
 impl MemberReport {
+    /// Fills in `probe`, `keys`, `hash` and `clients`. Does nothing for a member without a connection.
     async fn read_state(&mut self, revision: i64, with_hash: bool, deadline: Instant) {
         let Ok(ReachableMember { endpoint, status, client: Some(client) }) = &self.reached else { return };
         let all = Get::new(Keys::all()).count_only().serializable().at_revision(revision);

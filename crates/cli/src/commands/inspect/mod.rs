@@ -121,11 +121,13 @@ impl InspectArgs {
     }
 }
 
+/// Returns the time at which this share of `--command-timeout` will have passed, counted from now.
 fn deadline_at(context: &Context, share: f64) -> Instant {
     Instant::now() + context.connect.command_timeout.mul_f64(share)
 }
 
-/// Reads `--cacert`. A member that verifies no clients has no copy of the authority that has signed its certificate.
+/// Returns the first authority in `--cacert` to expire; `None` without that flag. The members cannot always report it:
+/// one that verifies no clients has no copy of the authority that has signed its certificate.
 fn own_authority(context: &Context) -> std::result::Result<Option<Expiry>, String> {
     match context.connect.tls.as_ref().and_then(|tls| tls.authorities.as_ref()) {
         Some(path) => Expiry::of_authorities(path).map_err(|error| error.to_string()),

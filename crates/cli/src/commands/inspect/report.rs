@@ -25,8 +25,8 @@ const KEY_CHARS_MAX: usize = 60;
 impl Report {
     /// Renders the report as text: tables of at most `top` prefixes and values, followed by the problems found.
     pub fn text(&self, top: usize) -> Vec<u8> {
-        let last = self.cluster.last_index();
-        let rows: Vec<_> = self.cluster.members.iter().map(|member| member_row(member, last)).collect();
+        let last_index = self.cluster.last_index();
+        let rows: Vec<_> = self.cluster.members.iter().map(|member| member_row(member, last_index)).collect();
         let mut out =
             plain::lines([format!("Members, with keys and hashes at revision {}:", self.cluster.revision())]);
         out.extend(table::draw(&MEMBER_TITLES, &rows));
@@ -76,12 +76,14 @@ impl Report {
 
     /// Returns the findings as a JSON document.
     pub fn document(&self, top: usize) -> Value {
-        let last = self.cluster.last_index();
+        let last_index = self.cluster.last_index();
         let (hints, problems): (Vec<_>, Vec<_>) = self.advice.iter().partition(|advice| advice.is_hint());
         value!({
             "verdict": Verdict::of(&self.advice),
             "revision": self.cluster.revision(),
-            "members": self.cluster.members.iter().map(|member| member_document(member, last)).collect::<Vec<_>>(),
+            "members": self.cluster.members.iter()
+                .map(|member| member_document(member, last_index))
+                .collect::<Vec<_>>(),
             "busiestClients": Value::from_iter(self.busiest_clients(top).iter().map(client_document)),
             "backups": self.backup().map(|backup| value!({
                 "fullTimeMs": backup.full_time_ms,
@@ -124,12 +126,12 @@ fn size(bytes: i64) -> String {
     plain::size(bytes.max(0).unsigned_abs())
 }
 
-fn known(text: &str) -> Option<&str> {
+fn non_empty(text: &str) -> Option<&str> {
     if text.is_empty() { None } else { Some(text) }
 }
 
 fn client_row(BusyClient { member, client }: &BusyClient<'_>) -> Vec<String> {
-    let cell = |text: &str| short_name(known(text).unwrap_or("-").as_bytes());
+    let cell = |text: &str| short_name(non_empty(text).unwrap_or("-").as_bytes());
     vec![
         cell(&member.label()),
         cell(&client.address),
@@ -144,8 +146,8 @@ fn client_row(BusyClient { member, client }: &BusyClient<'_>) -> Vec<String> {
 
 fn client_document(BusyClient { member, client }: &BusyClient<'_>) -> Value {
     value!({
-        "address": known(&client.address),
-        "user": known(&client.user),
+        "address": non_empty(&client.address),
+        "user": non_empty(&client.user),
         "calls": client.calls,
         "receivedBytes": client.received_bytes,
         "sentBytes": client.sent_bytes,
@@ -180,11 +182,12 @@ fn role(member: &MemberReport, status: &StatusResponse) -> &'static str {
     }
 }
 
-fn lag(status: &StatusResponse, last: u64) -> u64 {
-    last.saturating_sub(status.raft_applied_index)
+/// Returns the number of log entries up to the cluster's `last_index` that a member has not applied.
+fn lag(status: &StatusResponse, last_index: u64) -> u64 {
+    last_index.saturating_sub(status.raft_applied_index)
 }
 
-fn member_row(member: &MemberReport, last: u64) -> Vec<String> {
+fn member_row(member: &MemberReport, last_index: u64) -> Vec<String> {
     let unknown = || "-".to_owned();
     let Ok(status) = member.status() else {
         let mut row = vec![member.label(), member.endpoint(), "no response".to_owned()];
@@ -205,11 +208,11 @@ fn member_row(member: &MemberReport, last: u64) -> Vec<String> {
         size(status.db_size_in_use),
         if status.db_size_quota > 0 { size(status.db_size_quota) } else { unknown() },
         status.raft_term.to_string(),
-        lag(status, last).to_string(),
+        lag(status, last_index).to_string(),
     ]
 }
 
-fn member_document(member: &MemberReport, last: u64) -> Value {
+fn member_document(member: &MemberReport, last_index: u64) -> Value {
     let mut document = value!({
         "ID": member.member.id,
         "name": member.member.name,
@@ -224,7 +227,7 @@ fn member_document(member: &MemberReport, last: u64) -> Value {
     };
 
     document["role"] = role(member, status).into();
-    document["lag"] = lag(status, last).into();
+    document["lag"] = lag(status, last_index).into();
     document["status"] = json::status_fields(status);
     document["keys"] = member.keys.as_ref().map_or_else(error_document, |keys| (*keys).into());
     if let Some(hash) = &member.hash {

@@ -74,8 +74,8 @@ impl Sample {
         all
     }
 
-    /// Adds `kvs`, whose keys have had the prefix `common` stripped. Keys are copied, because holding a slice would
-    /// keep the whole response in memory.
+    /// Adds `kvs`, whose keys have had the prefix `common` stripped, and remembers at most `largest` values. Keys are
+    /// copied, because holding a slice would keep the whole response in memory.
     fn add(&mut self, common: &[u8], kvs: &[KeyValue], largest: usize) {
         for kv in kvs {
             let value_bytes = kv.value.len() as u64;
@@ -129,6 +129,7 @@ pub async fn read(store: &Client, prefix: &str, revision: i64, limits: Limits) -
         let mut page = match before(limits.deadline, pages.next()).await {
             Ok(Some(page)) => page,
             Ok(None) => break,
+            // At the deadline, the pages that have arrived are the sample.
             Err(_) if sample.read.keys > 0 && Instant::now() >= limits.deadline => break,
             Err(failure) => return Err(failure),
         };

@@ -35,6 +35,7 @@ pub fn failure(outer: &Error, absent: &[String]) -> Failure {
     let error = located.last().unwrap_or(outer);
 
     let is_undefined = error.kind() == ErrorKind::UndefinedError;
+    // Only the details of these kinds are shown. Others may quote a value.
     let is_about_text =
         is_undefined || matches!(error.kind(), ErrorKind::SyntaxError | ErrorKind::UnknownFunction);
     let reason = match (causes().find(|cause| cause.is::<Refusal>()), error.detail()) {

@@ -62,6 +62,7 @@ pub fn target_of(file: &Path) -> io::Result<PathBuf> {
         let folder = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
         match path.read_link() {
             Ok(next) => path = folder.join(next),
+            // The path is no link, or does not exist.
             Err(_) => return Ok(folder.join(name)),
         }
     }
@@ -77,6 +78,7 @@ struct Access {
 }
 
 impl Access {
+    /// Returns whether `file` has the required user and group. `None` accepts any.
     fn has_owner_of(self, file: &Metadata) -> bool {
         self.user.is_none_or(|user| user == file.uid()) && self.group.is_none_or(|group| group == file.gid())
     }
@@ -85,7 +87,8 @@ impl Access {
         self.mode == file.mode() & MODE_BITS
     }
 
-    /// Changes only what differs, because a user may write a file without owning it.
+    /// Sets the owner and the mode of `file`. Changes only what differs, because a user may write a file without owning
+    /// it.
     fn apply(self, file: &File) -> io::Result<()> {
         let refused = |what, error| io::Error::other(format!("cannot set the {what}: {error}"));
         if !self.has_owner_of(&file.metadata()?) {
@@ -161,9 +164,11 @@ impl FileArgs {
             Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
                 return Err(error);
             }
+            // After other errors, such as an unwritable folder, the file is written in place.
             copy => copy.ok(),
         };
 
+        // A rename must keep the attributes and the access of the old file, and would detach its other hard links.
         let imitate = |copy: &File| copy_attributes(&target, copy).and_then(|()| access.apply(copy));
         let is_alike = copy.as_ref().is_some_and(|copy| imitate(copy.as_file()).is_ok());
         let can_rename = is_alike && old.nlink() == 1 && !self.in_place;
@@ -206,7 +211,7 @@ impl Staged<'_> {
         Ok(self.copy.insert(copy).path())
     }
 
-    /// Takes the content that [`Self::commit`] replaces.
+    /// Takes the content that [`Self::commit`] replaces; `None` if the file is missing or unreadable.
     pub fn take_previous(&mut self) -> Option<Previous> {
         Some(Previous { target: self.target.clone(), content: self.previous.take()? })
     }
@@ -217,7 +222,7 @@ impl Staged<'_> {
             sync(copy.as_file())?;
             match copy.persist(&self.target).map_err(io::Error::from) {
                 Ok(_) => return sync_folder_of(&self.target),
-                // The file is a mount point, or its folder forbids a replacement.
+                // The file is a mount point, or its folder forbids a replacement: write it in place below.
                 Err(error)
                     if matches!(error.kind(), ErrorKind::ResourceBusy | ErrorKind::PermissionDenied) => {}
                 Err(error) => return Err(error),
@@ -292,6 +297,7 @@ impl ReloadMark {
         self.is_set
     }
 
+    /// Sets the mark, and records it at the first of its paths that can be created.
     pub fn set(&mut self) {
         if self.is_set {
             return;

@@ -63,6 +63,7 @@ pub fn install(environment: &mut Environment<'static>) {
     }
 }
 
+/// The filter `tojson`. Marks carry the literals through the engine's serializer, so that they print without quotes.
 fn to_json(state: &mut State, value: &Value, options: Rest<ValueOrKwargs>) -> Filtered {
     check_defined(value)?;
     let mut arguments = options.into_values();
@@ -135,6 +136,7 @@ fn charged(state: &State, text: String) -> Filtered {
     Ok(text.into())
 }
 
+/// The filters `fromjson` and `fromyaml`. The size of the document counts towards the limit of instructions.
 fn parse(state: &State, format: &str, value: &Value) -> Filtered {
     let text = to_text(value)?;
     let tree = parse_as_written(format, &text)
@@ -158,7 +160,8 @@ fn b64decode(state: &State, value: &Value) -> Filtered {
     charged(state, to_text(&from_bytes(&bytes))?)
 }
 
-/// Keys and variables are texts, and Jinja's own filter would make `"false"` true.
+/// The filter `bool`, which parses a text. Keys and variables are texts, and Jinja's own filter would make `"false"`
+/// true.
 fn to_bool(value: &Value) -> Result<bool, Error> {
     check_defined(value)?;
     let value = meaning(value);

@@ -147,6 +147,7 @@ impl RenderArgs {
         result
     }
 
+    /// Fails if two templates write the same file, or if a written file or the cache could be read as a template.
     fn check_targets(&self, templates: &[&str], includes: &Includes) -> Result<()> {
         let templates: Vec<_> = templates.iter().flat_map(|name| Path::new(name).canonicalize()).collect();
         let mut targets = BTreeSet::new();
@@ -173,6 +174,7 @@ impl RenderArgs {
         Ok(())
     }
 
+    /// Returns the reader of a configuration namespace. With `--reload`, the readers apply a release in turn.
     fn reader_of(&self, store: &Client, namespace: &str) -> ConfigBuilder<serde_json::Value> {
         let mut builder = self.reader.builder(store, namespace);
         if self.once || self.dry_run {
@@ -188,6 +190,7 @@ impl RenderArgs {
         let checks = self.files.len() * self.check.len();
         // A failed reload is followed by one with the old files.
         let reloads = 2 * self.reload.len();
+        // A turn must allow each of these commands its full timeout.
         let limit = self.timeout * (checks + reloads) as u32 + self.interval + TURN_MARGIN;
         builder.begin_with_cache().in_turns(self.turns.with_times(limit, self.interval))
     }
@@ -202,6 +205,8 @@ impl RenderArgs {
         Ok(())
     }
 
+    /// Updates the files after each change, until a stop request; with `--once` a single time. An update renders the
+    /// templates, replaces the files, runs the reload, and reports the result to the publishers.
     async fn follow(&self, templates: &Templates, sources: &mut Sources<'_>) -> Result<()> {
         let mut stop_requests = StopRequests::listen()?;
         let (_, first_file) = &self.files[0];
@@ -210,6 +215,7 @@ impl RenderArgs {
         let mut refused: Option<Refused> = None;
 
         loop {
+            // The mark is set while the program has not loaded the files on disk.
             let were_files_loaded = !mark.is_set();
             let replace = async {
                 let texts = templates.render(sources).await?;
@@ -232,6 +238,7 @@ impl RenderArgs {
             let result = match replaced {
                 Ok((texts, previous)) if were_files_loaded => {
                     let result = self.reload_or_restore(&previous, &mut mark).await;
+                    // A cleared mark means that the reload has succeeded with the restored files.
                     if let Err(failure) = &result
                         && !mark.is_set()
                     {
@@ -271,6 +278,7 @@ impl RenderArgs {
     async fn pause(&self, sources: &mut Sources<'_>, retry_at: &mut Option<Instant>) {
         let start = Instant::now();
         let until_retry = retry_at.map_or(Duration::MAX, |at| at.saturating_duration_since(start));
+        // A change and the timeout both end this wait.
         let _ = timeout(until_retry, sources.changed()).await;
         if retry_at.take_if(|at| *at <= Instant::now()).is_some() {
             sources.retry().await;
@@ -329,7 +337,8 @@ impl RenderArgs {
         Ok(())
     }
 
-    /// Restores the old files if the reload fails, because the program would not start again with the new ones.
+    /// Runs the reload, and returns its result. Restores the old files if the reload fails, because the program would
+    /// not start again with the new ones.
     async fn reload_or_restore(&self, previous: &[Previous], mark: &mut ReloadMark) -> Result<()> {
         let result = self.reload(mark).await;
         if result.is_err() && !previous.is_empty() {
@@ -347,6 +356,7 @@ impl RenderArgs {
         }
     }
 
+    /// Runs `line` with `sh -c`. Fails unless it succeeds within `--timeout`; `purpose` names it in the error.
     async fn shell(&self, purpose: &str, line: &str, variables: &[(&str, &OsStr)]) -> Result<()> {
         let command = ["sh".into(), "-c".into(), line.into()];
         let mut running = Running::start_withholding(&command, variables.iter().copied(), self.credentials)?;

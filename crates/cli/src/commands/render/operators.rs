@@ -82,7 +82,7 @@ pub fn install(environment: &mut Environment<'static>) {
     }
 }
 
-/// Names an undefined operand, for which the engine would only report an invalid operation.
+/// Returns `value`, or if it is undefined an error that names it. The engine would only report an invalid operation.
 fn operand(value: &Value) -> Result<&Value, Error> {
     if value.is_undefined() {
         check_defined(value)?;
@@ -109,6 +109,7 @@ pub fn typed(value: &Value) -> Value {
     if is_literal(value) { meaning(value) } else { value.clone() }
 }
 
+/// Returns a boolean or a number as the text that it prints as, and any other value unchanged.
 fn spelling(value: &Value) -> Result<Value, Error> {
     match value.kind() {
         ValueKind::Bool | ValueKind::Number | ValueKind::Plain => text(value),
@@ -124,6 +125,8 @@ pub fn text(value: &Value) -> Result<Value, Error> {
     }
 }
 
+/// Returns the value that a condition tests. A literal such as `0.00` counts as false. A text that spells false or zero
+/// is an error, because the engine takes each text but the empty one as true.
 fn condition(value: &Value) -> Result<Value, Error> {
     if value.as_str().is_none_or(str::is_empty) || meaning(value).is_true() {
         return Ok(value.clone());
@@ -136,6 +139,7 @@ fn condition(value: &Value) -> Result<Value, Error> {
 
 /// Evaluates operands with operators between them, such as `1 < a <= 3`.
 fn compare_chain(chain: Rest<Value>) -> Result<bool, Error> {
+    // Each link is an operand, an operator, and the operand that also begins the next link.
     for link in chain.windows(3).step_by(2) {
         let comparison = Comparison::of(link[1].as_str().unwrap_or_default());
         if !compare(&link[0], comparison, &link[2])? {
@@ -159,9 +163,12 @@ fn compare(left: &Value, comparison: Comparison, right: &Value) -> Result<bool, 
     })
 }
 
+/// Compares two texts, or a text and a literal, by their spelling. Compares all other pairs by their meaning.
 fn is_equal(left: &Value, right: &Value) -> bool {
     match (written(left), written(right)) {
-        (Some(one), Some(other)) if !is_literal(left) || !is_literal(right) => one == other,
+        (Some(left_text), Some(right_text)) if !is_literal(left) || !is_literal(right) => {
+            left_text == right_text
+        }
         _ => meaning(left) == meaning(right),
     }
 }
@@ -194,9 +201,12 @@ fn is_element(state: &State<'_, '_>, value: &Value, container: &Value) -> Result
     }
 }
 
+/// Orders two values as numbers if both are or spell numbers. Other values have an order only within one type.
 fn order(left: &Value, right: &Value) -> Result<Ordering, Error> {
     match (number(left), number(right)) {
-        (one, other) if one.is_number() && other.is_number() => Ok(one.cmp(&other)),
+        (left_number, right_number) if left_number.is_number() && right_number.is_number() => {
+            Ok(left_number.cmp(&right_number))
+        }
         _ if left.kind() == right.kind() => Ok(left.cmp(right)),
         _ => Err(refusal("values of different types have no order, convert one with float or string")),
     }

@@ -21,6 +21,7 @@ impl FromStr for Owner {
     }
 }
 
+/// Returns the id for a name or a number, and `None` for an empty name. `database` is `/etc/passwd` or `/etc/group`.
 /// Reads the file itself, because a static binary cannot load the name services of the system.
 fn id_of(name: &str, database: &str) -> Result<Option<u32>, String> {
     if name.is_empty() {

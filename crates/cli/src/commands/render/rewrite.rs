@@ -37,6 +37,8 @@ struct Piece<'a> {
     text: String,
 }
 
+/// Returns the role of a token, which depends on that of the `previous` one: `-` is a sign or a subtraction, and a word
+/// after a dot or a pipe is never a keyword.
 fn role_of(token: &Token<'_>, previous: Role) -> Role {
     let follows_operand = matches!(previous, Role::Atom | Role::Quoted | Role::TestName);
     match token {
@@ -84,9 +86,11 @@ pub fn rewrite(source: &str) -> String {
     let mut pieces: Vec<Piece<'_>> = Vec::new();
     let mut open_brackets = Vec::new();
     let mut end = 0;
-    for (token, span) in tokenize(source, false, SyntaxConfig::default()).map_while(Result::ok) {
+    let in_expression = false;
+    for (token, span) in tokenize(source, in_expression, SyntaxConfig::default()).map_while(Result::ok) {
         let previous = pieces.last().map_or(Role::Separator, |piece| piece.role);
         let role = role_of(&token, previous);
+        // Such a token only separates expressions. Its source is copied with the gap of the next piece.
         if is_outside_expressions(&token) {
             pieces.push(Piece { role, gap: "", text: String::new() });
             continue;
@@ -105,6 +109,7 @@ pub fn rewrite(source: &str) -> String {
 
         match token {
             Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => open_brackets.push(pieces.len() - 1),
+            // The brackets and their rewritten content become one operand of the expression around them.
             Token::ParenClose | Token::BracketClose | Token::BraceClose => {
                 let mut group = pieces.split_off(open_brackets.pop().unwrap_or_default());
                 let gap = std::mem::take(&mut group[0].gap);
@@ -118,6 +123,7 @@ pub fn rewrite(source: &str) -> String {
 
 /// Rewrites expressions that each end with a separator, and returns their source.
 fn rewrite_sequence(pieces: &mut [Piece<'_>]) -> String {
+    // `before` and `after` are the separators on the two sides of an expression.
     let mut before = "";
     let mut is_in_condition = false;
     for part in pieces.split_inclusive_mut(|piece| matches!(piece.role, Role::Tag | Role::Separator)) {
@@ -125,12 +131,15 @@ fn rewrite_sequence(pieces: &mut [Piece<'_>]) -> String {
         let after = separator.text.as_str();
         rewrite_operators(expression);
 
+        // An expression whose truth is tested gets `_condition`. The operands of `in` and `not in` are not tested
+        // themselves.
         let is_membership = before == "in" || matches!(after, "in" | "not");
         let is_tested = is_in_condition || before == "not" || matches!(after, "and" | "or");
         if is_tested && !is_membership {
             wrap(expression, "_condition");
         }
 
+        // A condition begins after `if` or `elif`, and continues across these four words.
         if !matches!(after, "and" | "or" | "not" | "in") {
             is_in_condition = matches!(after, "if" | "elif");
         }
@@ -139,6 +148,8 @@ fn rewrite_sequence(pieces: &mut [Piece<'_>]) -> String {
     pieces.iter().flat_map(|piece| [piece.gap, &piece.text]).collect()
 }
 
+/// Splits an expression at its loosest operator, rewrites each operand in the same way, and wraps it in the conversion
+/// for that operator. A comparison that needs no conversion becomes a call of `_compare`.
 fn rewrite_operators(expression: &mut [Piece<'_>]) {
     let is_present = |role: &Role| expression.iter().any(|piece| piece.role == *role);
     let Some(loosest) = PRECEDENCE.into_iter().find(is_present) else { return };
@@ -170,6 +181,7 @@ fn rewrite_operators(expression: &mut [Piece<'_>]) {
     }
 }
 
+/// Turns `expression` into the call `function(expression)`.
 fn wrap(expression: &mut [Piece<'_>], function: &str) {
     if let Some(first) = expression.first_mut() {
         first.text = format!(" {function}({}", first.text);

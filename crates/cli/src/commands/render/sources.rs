@@ -149,6 +149,7 @@ impl<'a> Sources<'a> {
             .collect())
     }
 
+    /// Opens the watch of a source. The first release of a configuration is on trial.
     async fn open(&self, source: &Source) -> Result<Feed> {
         let (kind, name) = source;
         if let Some((layout, service)) = registry_of(source) {
@@ -174,12 +175,14 @@ impl<'a> Sources<'a> {
         Ok(Feed::Keys(Box::new(view)))
     }
 
+    /// Ends the watches of the sources that are no longer used.
     pub fn retain(&mut self, is_used: impl Fn(&Source) -> bool) {
         self.feeds.retain(|source, _| is_used(source));
     }
 
     /// Waits until a value changes. May be dropped and called again.
     pub async fn changed(&mut self) {
+        // A watch that began after the revision of the last update may have missed a change.
         if std::mem::take(&mut self.has_gap) {
             return;
         }
@@ -201,6 +204,7 @@ impl<'a> Sources<'a> {
         })
     }
 
+    /// Returns whether the values of any configuration await their first verdict.
     fn has_trial(&mut self) -> bool {
         self.configs().any(|config| config.is_on_trial)
     }
@@ -213,8 +217,8 @@ impl<'a> Sources<'a> {
         }
     }
 
-    /// Reports a failed update for the releases on trial, or else for all. Returns whether a configuration has
-    /// returned to its last good values.
+    /// Reports a failed update for the releases on trial, or else for all. With `may_retry`, [`Self::retry`] gives them
+    /// another trial. Returns whether a configuration has returned to its last good values.
     pub async fn reject(&mut self, reason: &str, may_retry: bool) -> bool {
         let trials = self.configs().filter(|config| config.is_on_trial).count();
         for feed in self.feeds.values_mut() {
@@ -227,6 +231,7 @@ impl<'a> Sources<'a> {
             if config.watch.confirm(&config.current, Err(reason.to_owned())).await {
                 // At the start, all namespaces are on trial together, and this one may not be the cause.
                 config.may_retry = may_retry || trials > 1;
+                // Receives the last good values, which are then on trial.
                 feed.changed().await;
             }
         }
@@ -242,12 +247,14 @@ impl<'a> Sources<'a> {
         }
     }
 
+    /// Ends the reports of all configuration readers, so that publishers do not wait for them.
     pub async fn withdraw(&mut self) {
         join_all(self.configs().map(|config| config.watch.withdraw())).await;
     }
 }
 
 impl Feed {
+    /// Waits for the next change. A new configuration becomes current, and is on trial. Errors are noted and retried.
     async fn changed(&mut self) {
         loop {
             let result = match self {

@@ -54,6 +54,7 @@ impl Requests {
         });
     }
 
+    /// Returns an undefined value, and remembers `name` for the error message that may follow.
     fn undefined(&self, name: &str) -> Value {
         let mut absent = self.absent.lock();
         absent.retain(|other| other != name);
@@ -62,6 +63,7 @@ impl Requests {
         Value::UNDEFINED
     }
 
+    /// The function `env`. An unset variable is undefined, and a withheld one is an error.
     fn variable(&self, name: &str, withheld: &[String]) -> std::result::Result<Value, Error> {
         if withheld.iter().any(|credential| credential == name) {
             return Err(refusal("variable is a credential for the store, allow it with --pass-credentials"));
@@ -75,16 +77,18 @@ impl Requests {
         }
     }
 
+    /// Returns the value of a source. One that was not read yet is recorded for the next pass, and fails this one.
     fn get(&self, kind: Kind, name: String) -> std::result::Result<Value, Error> {
         match self.sources.lock().entry((kind, name.clone())).or_default() {
             Some(value) if value.is_undefined() => Ok(self.undefined(&name)),
             Some(value) => Ok(value.clone()),
-            // One pass then finds all services of a loop.
+            // An empty list instead of a failure lets one pass find all services of a loop.
             None if kind == Kind::Service => Ok(Vec::<Value>::new().into()),
             None => Err(ErrorKind::UndefinedError.into()),
         }
     }
 
+    /// Returns the sources that were requested, but not read yet. Fails if the templates request too many.
     fn missing(&self) -> Result<Vec<Source>> {
         let all = self.sources.lock();
         if all.len() > SOURCES_MAX {
@@ -137,7 +141,8 @@ impl Templates {
         Ok(Self { environment, templates, requests })
     }
 
-    /// Returns the text of each template.
+    /// Returns the text of each template. Repeats the passes until they request no source that was not read, and
+    /// ignores the errors of all passes but the last.
     pub async fn render(&self, sources: &mut Sources<'_>) -> Result<Vec<String>> {
         self.requests.sources.lock().clear();
         sources.refresh();
@@ -161,6 +166,7 @@ impl Templates {
         self.requests.sources.lock().contains_key(source)
     }
 
+    /// Renders one template with the sources that were read so far.
     fn pass(&self, name: &str, text: &str) -> Result<String> {
         self.requests.absent.lock().clear();
         let rendered = self.environment.render_named_str(name, text, ());

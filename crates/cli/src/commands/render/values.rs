@@ -156,7 +156,8 @@ fn write_yaml(out: &mut String, tree: &Json, indent: &str) -> fmt::Result {
     }
 }
 
-/// Quotes all but simple words, because the reader may follow YAML 1.1, where `no` is false and `1:30` is 90.
+/// Returns a text as a YAML scalar. Quotes all but simple words, because the reader may follow YAML 1.1, where `no` is
+/// false and `1:30` is 90.
 fn yaml_text(text: &str) -> String {
     const KEYWORDS: [&str; 12] =
         ["y", "n", "yes", "no", "on", "off", "true", "false", "null", "nan", "inf", "infinity"];

@@ -162,6 +162,7 @@ impl Kubernetes {
     }
 }
 
+/// Converts a pod object of the API. `current_revision` identifies the current template of the StatefulSet.
 fn read_pod(name: String, object: &Value, current_revision: &Value) -> Pod {
     let metadata = &object["metadata"];
     let status = &object["status"];
@@ -183,6 +184,7 @@ fn read_pod(name: String, object: &Value, current_revision: &Value) -> Pod {
     }
 }
 
+/// Sends a request, and returns the status and the body. Fails if the body exceeds [`RESPONSE_BYTES_MAX`].
 async fn send(request: RequestBuilder) -> Result<(StatusCode, Vec<u8>)> {
     let mut response = request.send().await.map_err(failed)?;
     let mut bytes = Vec::new();
@@ -203,7 +205,7 @@ fn account_file(name: &str) -> Result<String> {
     Ok(text.trim().to_owned())
 }
 
-/// Includes the causes, because the errors of `reqwest` name only the URL.
+/// Converts an error to a failure. Includes the causes, because the errors of `reqwest` name only the URL.
 fn failed(error: impl Error) -> Failure {
     let causes = std::iter::successors(error.source(), |cause| (*cause).source());
     Failure::new(causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}")))

@@ -45,6 +45,7 @@ pub fn next(pods: &[Pod], voters: Option<usize>) -> Option<&Pod> {
     let majority = voters / 2 + 1;
     let steady = pods.iter().filter(|pod| pod.health == Health::Steady && !pod.is_terminating).count();
     let is_sole_voter = voters == 1;
+    // An unready pod may still vote, so it stops only if the steady voters are a majority without it.
     if let Some(pod) = outdated().find(|pod| pod.health == Health::Unready) {
         return (steady >= majority || is_sole_voter).then_some(pod);
     }

@@ -44,6 +44,7 @@ pub async fn run(
     }
 }
 
+/// Removes and adds members until they match `wanted`. Skips the changes that an earlier attempt has made.
 async fn attempt(
     context: &Context,
     kubernetes: &Kubernetes,
@@ -61,6 +62,7 @@ async fn attempt(
     if installed == *wanted {
         return Ok(());
     }
+    // Members change only at the end of the list, so the shorter list must be the beginning of the longer one.
     if installed.iter().zip(wanted).any(|(old, new)| old != new) {
         return Err(Failure::usage(
             "names and URLs of members cannot change: keep clusterDomain, or restore into a new installation",
@@ -112,7 +114,8 @@ async fn attempt(
     Ok(())
 }
 
-/// Volumes outlive their StatefulSet, and their members still count for the quorum.
+/// Fails if the volume claims of an earlier installation need more than `replicas` pods. Volumes outlive their
+/// StatefulSet, and their members still count for the quorum.
 async fn check_claims(kubernetes: &Kubernetes, name: &str, replicas: u64) -> Result<()> {
     let needed = kubernetes.pods_for_claims(name, replicas).await?;
     if needed > replicas {

@@ -77,7 +77,9 @@ fn voter_count(pods: &[Pod], counts: Vec<Option<usize>>) -> Option<usize> {
     let of_serving = serving.filter_map(|(_, count)| *count).max();
     of_serving.or_else(|| counts.into_iter().flatten().max())
 }
-/// Raises the health of a pod whose member responds, and returns the number of voters that it reports.
+
+/// Sets the health of a pod whose member responds, and returns the number of voters that it reports. Returns `None`,
+/// and leaves the health unchanged, if its metrics cannot be read.
 async fn probe(kubernetes: &Kubernetes, pod: &mut Pod) -> Option<usize> {
     let address = SocketAddr::new(pod.address?, METRICS_PORT);
     let (_, metrics) = kubernetes.fetch(&format!("http://{address}/metrics")).await.ok()?;

@@ -93,6 +93,7 @@ impl<'a> List<'a> {
     }
 }
 
+/// Takes the lines up to the next empty line, which it consumes too.
 fn take_list<'a>(remaining: &mut impl Iterator<Item = Line<'a>>) -> List<'a> {
     let mut lines = Vec::new();
     for line in remaining {
@@ -147,6 +148,7 @@ fn compare(line: &[u8]) -> std::result::Result<Compare, String> {
     })
 }
 
+/// Returns the comparison operator at the beginning of `text`, and the text after it.
 fn operator(text: &[u8]) -> Option<(Is, &[u8])> {
     const SIGNS: [(&[u8], Is); 4] =
         [(b"!=", Is::NotEqual), (b"=", Is::Equal), (b"<", Is::Less), (b">", Is::Greater)];

@@ -167,6 +167,7 @@ impl WatchArgs {
     }
 }
 
+/// Returns whether the system can pass `text` in an environment variable.
 fn fits_in_variable(text: &OsStr) -> bool {
     text.len() <= VARIABLE_BYTES_MAX && !text.as_bytes().contains(&0)
 }
@@ -186,6 +187,7 @@ fn ended(context: &Context, store: &Client, error: folkmoot_client::Error) -> Re
     )))
 }
 
+/// Returns the events as text. A batch without events is a progress notification.
 fn text(batch: &WatchBatch, hex: bool) -> Vec<u8> {
     if batch.events.is_empty() {
         return plain::lines([format!("progress notify: {}", batch.revision)]);

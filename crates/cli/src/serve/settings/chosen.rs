@@ -101,6 +101,7 @@ fn read_variables(environment: Vec<(String, String)>) -> (Vec<SettingValue>, Vec
     (variables, unknown)
 }
 
+/// Builds the configuration from the defaults and `values`, which are applied in the order of [`SETTINGS`].
 fn apply(values: Vec<SettingValue>) -> Result<ResolvedConfig, String> {
     let mut chosen: HashMap<&str, SettingValue> = HashMap::new();
     for given in values {
@@ -166,18 +167,18 @@ fn adapt(config: &mut Config) -> Vec<(&'static str, String)> {
 }
 
 /// Rejects a setting that is given twice, unless the same flag is repeated: then the last value wins.
-fn check_repetition(one: &SettingValue, other: &SettingValue) -> Result<(), String> {
-    if one.source == other.source {
+fn check_repetition(earlier: &SettingValue, later: &SettingValue) -> Result<(), String> {
+    if earlier.source == later.source {
         return Ok(());
     }
 
     let is_flag = |given: &SettingValue| given.source.starts_with("--");
-    if is_flag(one) && !is_flag(other) {
+    if is_flag(earlier) && !is_flag(later) {
         return Err(format!(
             "conflicting environment variable is shadowed by corresponding command-line flag (either unset \
              environment variable or disable flag): {}",
-            other.source
+            later.source
         ));
     }
-    Err(format!("{} and {} are the same setting: use one of them", one.source, other.source))
+    Err(format!("{} and {} are the same setting: use one of them", earlier.source, later.source))
 }

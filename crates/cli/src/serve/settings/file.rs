@@ -90,6 +90,7 @@ impl<'de> Visitor<'de> for Section<'_> {
                     self.wrong_value.get_or_insert_with(|| format!("; key={path}"));
                 })?;
             } else {
+                // An unknown key is accepted only without a value.
                 let is_empty = match entries.next_value::<Option<String>>() {
                     Ok(value) => value.is_none_or(|text| text.is_empty()),
                     Err(_) => false,
@@ -111,6 +112,7 @@ fn find(path: &str) -> Option<&'static Setting> {
     by_path(path).or_else(|| by_path(path.strip_prefix(EXPERIMENTAL)?))
 }
 
+/// Returns whether a dotted path lies within `section`.
 fn is_below(path: &str, section: &str) -> bool {
     path.strip_prefix(section).is_some_and(|rest| rest.starts_with('.'))
 }
@@ -129,6 +131,7 @@ impl<'de> DeserializeSeed<'de> for ValueOf {
             return Ok(None);
         };
 
+        // In the file, a duration without a unit is in nanoseconds, as in etcd.
         if self.0.value == DURATION && text.parse::<u64>().is_ok() {
             return Ok(Some(format!("{text}ns")));
         }

@@ -16,7 +16,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
     let mut all = Vec::from_iter(without_destination(cluster));
     all.extend(different_destinations(cluster));
     all.extend(not_saved(cluster));
-    // Otherwise there may be no backup to find.
+    // After any of these problems, there may be no backup to find.
     if all.is_empty() {
         all.extend(not_found(cluster));
     }
@@ -33,6 +33,7 @@ fn leads(cluster: &Cluster, member: &MemberReport) -> bool {
     cluster.leader().is_some_and(|leader| leader.member.id == member.member.id)
 }
 
+/// Reports each possible leader that lacks `--backup-to`.
 fn without_destination(cluster: &Cluster) -> impl Iterator<Item = Advice> {
     candidates(cluster).filter(|(_, setup)| setup.is_none()).map(|(member, _)| {
         let effect = if leads(cluster, member) {
@@ -46,6 +47,7 @@ fn without_destination(cluster: &Cluster) -> impl Iterator<Item = Advice> {
     })
 }
 
+/// Reports possible leaders that differ in their destination or key, which the fingerprint covers.
 fn different_destinations(cluster: &Cluster) -> Option<Advice> {
     let mut groups: BTreeMap<u64, Vec<String>> = BTreeMap::new();
     for (member, setup) in candidates(cluster) {
@@ -66,6 +68,7 @@ fn different_destinations(cluster: &Cluster) -> Option<Advice> {
     Some(Advice::new(Check::BackupSettings, problem, FirstStep::Inspect))
 }
 
+/// Reports that the leader's backups fail, are overdue, or could not be checked.
 fn not_saved(cluster: &Cluster) -> Option<Advice> {
     let unchecked = || {
         let problem = "the backups were not checked, because no leader has reported their state";
@@ -103,6 +106,7 @@ fn not_saved(cluster: &Cluster) -> Option<Advice> {
     Some(Advice::new(Check::BackupOld, format!("a backup is overdue: {saved}"), FirstStep::BackUp))
 }
 
+/// Reports the possible successors of the leader that cannot find its backups.
 fn not_found(cluster: &Cluster) -> Option<Advice> {
     let lacking = candidates(cluster).filter(|(_, setup)| setup.is_some_and(|setup| !setup.finds_backups));
     let names = labels(lacking.map(|(member, _)| member).filter(|member| !leads(cluster, member)))?;

@@ -42,12 +42,14 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
     all
 }
 
+/// Reports a certificate that has expired, or expires within the warning time. `time_seconds` is its expiry.
 fn expiring(cluster: &Cluster, name: &str, time_seconds: i64, action: &str) -> Option<Advice> {
     // The clock that is furthest ahead refuses the certificate first.
     let clocks = cluster.vitals().map(|(_, vitals)| vitals.time_ms);
     let now_ms = clocks.fold(jiff::Timestamp::now().as_millisecond(), i64::max);
 
     let expiry_ms = time_seconds.saturating_mul(1000);
+    // The conversion fails if the remaining time is negative.
     let verb = match u128::try_from(expiry_ms.saturating_sub(now_ms)) {
         Ok(left_ms) if left_ms >= cluster.expiry_warning.as_millis() => return None,
         Ok(_) => "expires",
@@ -59,6 +61,7 @@ fn expiring(cluster: &Cluster, name: &str, time_seconds: i64, action: &str) -> O
     Some(Advice::new(Check::Expiry, problem, FirstStep::Inspect))
 }
 
+/// Reports TLS files that a member cannot load, or a certificate that its own CA file or revocation list rejects.
 fn unusable(label: &str, tls: &TlsStatus) -> Option<Advice> {
     let purpose = &tls.purpose;
     let problem = if tls.unusable {
@@ -77,6 +80,7 @@ fn unusable(label: &str, tls: &TlsStatus) -> Option<Advice> {
     Some(Advice::new(Check::TlsFiles, problem, FirstStep::Inspect))
 }
 
+/// Reports the two members whose clocks are furthest apart, if they differ too much.
 fn clocks(cluster: &Cluster) -> Option<Advice> {
     let (behind, earliest) = cluster.vitals().min_by_key(|(_, vitals)| vitals.time_ms)?;
     let (ahead, latest) = cluster.vitals().max_by_key(|(_, vitals)| vitals.time_ms)?;

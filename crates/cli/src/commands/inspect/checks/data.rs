@@ -34,6 +34,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
     all
 }
 
+/// Returns the advice for an active alarm. The fence of a move is a CORRUPT alarm with a reserved member id.
 fn alarmed(cluster: &Cluster, alarm: &AlarmMember) -> Advice {
     let member = cluster.members.iter().find(|member| member.member.id == alarm.member_id);
     let label = member.map_or_else(|| format!("{:x}", alarm.member_id), MemberReport::label);
@@ -76,6 +77,7 @@ fn different(cluster: &Cluster) -> Option<Advice> {
     let compacted: BTreeSet<_> = hashes.iter().map(|(compact_revision, _)| compact_revision).collect();
     let keys: BTreeSet<_> = cluster.members.iter().filter_map(|member| member.keys.as_ref().ok()).collect();
 
+    // Equal data gives one distinct hash for each distinct compacted revision.
     let hashes_differ = hashes.len() > compacted.len();
     let counts_differ = keys.len() > 1;
     if hashes_differ || counts_differ {
@@ -94,6 +96,7 @@ fn different(cluster: &Cluster) -> Option<Advice> {
     None
 }
 
+/// Reports a member whose hash was requested, but has not arrived.
 fn without_hash(member: &MemberReport) -> Option<Advice> {
     let reason = member.hash.as_ref()?.as_ref().err()?;
     let problem = format!(

@@ -87,7 +87,7 @@ impl Cluster {
         self.members.iter().filter_map(|member| Some((member, member.vitals()?)))
     }
 
-    /// Names the endpoints, because `--cluster` needs a quorum.
+    /// Returns the step that shows the status of all members. Names the endpoints, because `--cluster` needs a quorum.
     fn status_of_all(&self) -> FirstStep {
         let endpoints =
             self.members.iter().map(MemberReport::endpoint).filter(|endpoint| !endpoint.is_empty());
@@ -101,6 +101,7 @@ fn labels<'a>(members: impl Iterator<Item = &'a MemberReport>) -> Option<String>
     (!labels.is_empty()).then(|| labels.join(", "))
 }
 
+/// Reports each setting with which a running member could not start again.
 fn next_start(cluster: &Cluster) -> Vec<Advice> {
     let mut all = Vec::new();
     for (member, status) in cluster.statuses() {
@@ -116,6 +117,7 @@ fn next_start(cluster: &Cluster) -> Vec<Advice> {
     all
 }
 
+/// Reports the responding members that send no vitals, which only Folkmoot has.
 fn without_vitals(cluster: &Cluster) -> Vec<Advice> {
     let lacking = cluster.statuses().map(|(member, _)| member).filter(|member| member.vitals().is_none());
     let Some(names) = labels(lacking) else { return Vec::new() };

@@ -27,6 +27,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
     all
 }
 
+/// Reports a cluster that commits nothing. A voter that could not be queried from here counts as responding.
 fn no_quorum(cluster: &Cluster) -> Option<Advice> {
     // A commit proves a quorum, even if most members cannot be reached from here.
     if cluster.members.iter().any(MemberReport::commits) {
@@ -49,6 +50,7 @@ fn no_quorum(cluster: &Cluster) -> Option<Advice> {
         return Some(advice.with_remedy(condition, "folkmoot serve ITS_USUAL_FLAGS --force-new-cluster"));
     }
 
+    // A member without a leader reports the id 0.
     let problem = if cluster.statuses().map(|(_, status)| status.leader).max() == Some(0) {
         "the cluster has no leader and accepts no writes: check the connections between the members".into()
     } else {
@@ -58,10 +60,12 @@ fn no_quorum(cluster: &Cluster) -> Option<Advice> {
     Some(Advice::new(Check::NoQuorum, problem, cluster.status_of_all()))
 }
 
+/// Returns why the test request through a member has failed; `None` if it has passed or was not sent.
 fn probe_failure(member: &MemberReport) -> Option<&String> {
     member.probe.as_ref()?.as_ref().err()
 }
 
+/// Reports a member that does not respond, unless it merely could not be queried from here.
 fn silent(member: &MemberReport, can_commit: bool) -> Option<Advice> {
     if member.is_unknown {
         return None;
@@ -69,6 +73,7 @@ fn silent(member: &MemberReport, can_commit: bool) -> Option<Advice> {
     let reason = member.status().err()?;
 
     let label = member.label();
+    // A member publishes its name at its first start.
     let advice = if member.member.name.is_empty() {
         let problem = format!("member {label} was added, but never started: start it");
         Advice::new(Check::MemberDown, problem, FirstStep::MemberList)
@@ -87,6 +92,7 @@ fn silent(member: &MemberReport, can_commit: bool) -> Option<Advice> {
     Some(advice.with_remedy(condition, format!("folkmoot member remove {:x}", member.member.id)))
 }
 
+/// Reports a responding member that has no leader, lags far behind, or has failed the test request.
 fn stalled(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
     // The statuses are from different moments. A member that has applied the probe has caught up with all of them.
     if member.commits() {
@@ -123,6 +129,7 @@ fn disconnected(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
     Some(Advice::new(Check::PeersDisconnected, problem, FirstStep::MemberList))
 }
 
+/// Reports a responding learner as ready for promotion. The caller has checked that it is not stalled.
 fn learner(member: &MemberReport) -> Option<Advice> {
     if !member.member.is_learner || member.status().is_err() {
         return None;
@@ -154,6 +161,7 @@ fn versions(cluster: &Cluster) -> Option<Advice> {
     Some(Advice::new(Check::Versions, problem, cluster.status_of_all()))
 }
 
+/// Reports an endpoint of the command line at which no member of this cluster responds.
 fn stray(cluster: &Cluster, stray: &Stray) -> Option<Advice> {
     match stray {
         Stray::Foreign { endpoint } => {

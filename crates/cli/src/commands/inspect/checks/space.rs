@@ -107,6 +107,7 @@ fn fragmented(member: &MemberReport, status: &StatusResponse) -> Option<Advice> 
     Some(advice.with_remedy("If its disk may be busy for a while", command))
 }
 
+/// Reports a history of more than [`HISTORY_MAX`] revisions. Needs a hash, whose response has the compacted revision.
 fn long_history(cluster: &Cluster) -> Option<Advice> {
     let revision = cluster.revision();
     let compacted = hashes(cluster).map(|hash| hash.compact_revision).max()?;
