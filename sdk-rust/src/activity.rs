@@ -76,6 +76,7 @@ impl Client {
 
         let rpc = |channel, request| async move { ActivityClient::new(channel).top(request).await };
         let top = connections.unary(call, pb::TopRequest { duration_ms, limit: ROWS_MAX }, rpc).await;
+        // The call is sent only once, like a write, but it changes no data.
         let top = top.map_err(|error| needs_folkmoot(error).with_maybe_applied(false))?;
 
         let clients = top.clients.into_iter().map(|client| ClientActivity {

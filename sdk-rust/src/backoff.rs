@@ -64,6 +64,7 @@ impl Backoff {
         // Recipes may be polled outside of tokio.
         match Handle::try_current().or_else(|_| runtime::private()) {
             Ok(handle) => runtime::within(&handle, sleep).await,
+            // Without any runtime there is no timer, so the thread itself sleeps.
             Err(_) => std::thread::sleep(pause),
         }
     }

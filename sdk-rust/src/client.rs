@@ -134,6 +134,7 @@ impl Client {
         }
     }
 
+    /// Returns the namespace, which maps the keys of this client to those of the store.
     pub(crate) fn keys(&self) -> &Namespace {
         &self.namespace
     }
@@ -161,6 +162,8 @@ impl Client {
         Ok(state)
     }
 
+    /// Replaces the state that a forked child has inherited with a new one, and returns that. Fails if the client was
+    /// closed before the fork.
     fn restart_after_fork(&self, inherited: &Arc<ProcessState>) -> Result<Arc<ProcessState>> {
         inherited.connections.check_open()?;
         let fresh = ProcessState::start(inherited.connections.options.clone())?;

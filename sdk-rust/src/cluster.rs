@@ -37,7 +37,7 @@ impl From<pb::Member> for Member {
     }
 }
 
-fn all(members: Vec<pb::Member>) -> Vec<Member> {
+fn members_from_wire(members: Vec<pb::Member>) -> Vec<Member> {
     members.into_iter().map(Member::from).collect()
 }
 
@@ -54,7 +54,7 @@ const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 const UNHEALTHY_REASON: &str = "folkmoot-unhealthy-reason";
 
 /// Reports a change that was rejected as [`UNHEALTHY`] as `Unavailable`, with the reason if there is one.
-fn not_begun(error: Error) -> Error {
+fn unhealthy_as_unavailable(error: Error) -> Error {
     if error.message() != UNHEALTHY {
         return error;
     }
@@ -77,7 +77,7 @@ impl Client {
     /// Dropping the future has no effect.
     pub async fn members(&self) -> Result<Vec<Member>> {
         let message = pb::MemberListRequest { linearizable: true };
-        Ok(all(self.messages().member_list(message).await?.members))
+        Ok(members_from_wire(self.messages().member_list(message).await?.members))
     }
 
     /// Adds a member to the cluster. Returns the new member and the updated member list. Start the new member
@@ -95,7 +95,7 @@ impl Client {
         let response = self.messages().member_add(message).await?;
         let member =
             response.member.ok_or_else(|| Error::internal("response does not contain the added member"))?;
-        Ok((member.into(), all(response.members)))
+        Ok((member.into(), members_from_wire(response.members)))
     }
 
     /// Removes a member permanently, and returns the remaining ones.
@@ -107,7 +107,7 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied.
     pub async fn member_remove(&self, id: u64) -> Result<Vec<Member>> {
-        Ok(all(self.messages().member_remove(pb::MemberRemoveRequest { id }).await?.members))
+        Ok(members_from_wire(self.messages().member_remove(pb::MemberRemoveRequest { id }).await?.members))
     }
 
     /// Sets the peer URLs of a member, and returns all members.
@@ -120,7 +120,7 @@ impl Client {
     /// If the future is dropped, the change may or may not be applied.
     pub async fn member_update(&self, id: u64, peer_urls: Vec<String>) -> Result<Vec<Member>> {
         let message = pb::MemberUpdateRequest { id, peer_urls };
-        Ok(all(self.messages().member_update(message).await?.members))
+        Ok(members_from_wire(self.messages().member_update(message).await?.members))
     }
 
     /// Promotes a learner to a voting member, and returns all members.
@@ -133,7 +133,7 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied.
     pub async fn member_promote(&self, id: u64) -> Result<Vec<Member>> {
-        Ok(all(self.messages().member_promote(pb::MemberPromoteRequest { id }).await?.members))
+        Ok(members_from_wire(self.messages().member_promote(pb::MemberPromoteRequest { id }).await?.members))
     }
 }
 
@@ -147,19 +147,19 @@ impl Messages {
     /// See [`Client::member_add`].
     pub async fn member_add(&self, message: pb::MemberAddRequest) -> Result<pb::MemberAddResponse> {
         let rpc = |channel, request| async move { stub(channel).member_add(request).await };
-        self.connections()?.unary(CallOptions::once(), message, rpc).await.map_err(not_begun)
+        self.connections()?.unary(CallOptions::once(), message, rpc).await.map_err(unhealthy_as_unavailable)
     }
 
     /// See [`Client::member_remove`].
     pub async fn member_remove(&self, message: pb::MemberRemoveRequest) -> Result<pb::MemberRemoveResponse> {
         let rpc = |channel, request| async move { stub(channel).member_remove(request).await };
-        self.connections()?.unary(CallOptions::once(), message, rpc).await.map_err(not_begun)
+        self.connections()?.unary(CallOptions::once(), message, rpc).await.map_err(unhealthy_as_unavailable)
     }
 
     /// See [`Client::member_update`].
     pub async fn member_update(&self, message: pb::MemberUpdateRequest) -> Result<pb::MemberUpdateResponse> {
         let rpc = |channel, request| async move { stub(channel).member_update(request).await };
-        self.connections()?.unary(CallOptions::once(), message, rpc).await.map_err(not_begun)
+        self.connections()?.unary(CallOptions::once(), message, rpc).await.map_err(unhealthy_as_unavailable)
     }
 
     /// See [`Client::member_promote`].
@@ -168,6 +168,6 @@ impl Messages {
         message: pb::MemberPromoteRequest,
     ) -> Result<pb::MemberPromoteResponse> {
         let rpc = |channel, request| async move { stub(channel).member_promote(request).await };
-        self.connections()?.unary(CallOptions::once(), message, rpc).await.map_err(not_begun)
+        self.connections()?.unary(CallOptions::once(), message, rpc).await.map_err(unhealthy_as_unavailable)
     }
 }

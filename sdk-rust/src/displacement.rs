@@ -58,6 +58,8 @@ pub(crate) fn select(
     let candidates = heaviest_prefix(&records, prefix_bytes, large_bytes);
     let ranked = rank(candidates, large_bytes, since_revision);
 
+    // A round frees only a small part of the table and of this user's records, because the next round may find another
+    // user or prefix to be the heaviest.
     let round_bytes = (bytes_max / ROUND_DIVISOR).min(user_bytes / USER_ROUND_DIVISOR);
     let mut keys = Vec::new();
     let mut freed_bytes = 0;
@@ -72,6 +74,8 @@ pub(crate) fn select(
 }
 
 /// Returns the records in the order of their removal.
+///
+/// Large folders come first, by size, and then the youngest. Within a folder, the newest record comes first.
 fn rank<'a>(
     records: &'a [Record<'a>],
     large_bytes: usize,
@@ -101,6 +105,7 @@ fn total_bytes(records: &[Record]) -> usize {
     records.iter().map(|record| record.bytes).sum()
 }
 
+/// Returns the user whose records take the most bytes, with that size; `None` without records.
 fn heaviest_user<'a>(records: &[Record<'a>]) -> Option<(&'a str, usize)> {
     let mut bytes_by_user = BTreeMap::<&str, usize>::new();
     for run in records.chunk_by(|left, right| left.user == right.user) {
@@ -112,11 +117,13 @@ fn heaviest_user<'a>(records: &[Record<'a>]) -> Option<(&'a str, usize)> {
 /// Follows the heaviest branch of the folders' names while it is large, and returns the records below it.
 ///
 /// Rights are granted by prefix, so a writer that spreads its records over many small folders displaces only its own.
+///
+/// The names form a trie: each step narrows `records` to those that agree in one more byte, from the offset `start`.
 fn heaviest_prefix<'a>(mut records: &'a [Record<'a>], start: usize, large_bytes: usize) -> &'a [Record<'a>] {
-    for at in start..start + PREFIX_BYTES_MAX {
-        let branches = records.chunk_by(|left, right| left.folder.get(at) == right.folder.get(at));
-        let longer = branches.filter(|branch| at < branch[0].folder.len());
-        match longer.max_by_key(|branch| total_bytes(branch)) {
+    for offset in start..start + PREFIX_BYTES_MAX {
+        let branches = records.chunk_by(|left, right| left.folder.get(offset) == right.folder.get(offset));
+        let continuing_branches = branches.filter(|branch| offset < branch[0].folder.len());
+        match continuing_branches.max_by_key(|branch| total_bytes(branch)) {
             Some(heaviest) if total_bytes(heaviest) > large_bytes => records = heaviest,
             _ => break,
         }

@@ -32,6 +32,7 @@ pub async fn changed(client: &Client, ranges: &[Keys], after: i64, timeout: Dura
     }));
 
     // An endless request would keep its connection open, also after the client is dropped.
+    // The sender is dropped when this function returns, which ends the request stream.
     let (_until_return, returned) = tokio::sync::oneshot::channel::<()>();
     let returned = &returned.shared();
     let rpc = |channel, mut request: tonic::Request<Vec<pb::WatchRequest>>| async move {
@@ -46,14 +47,17 @@ pub async fn changed(client: &Client, ranges: &[Keys], after: i64, timeout: Dura
     let until = tokio::time::Instant::now() + timeout;
     while let Ok(Some(response)) = tokio::time::timeout_at(until, responses.next()).await {
         let response = match response {
+            // The response exceeds `EVENTS_BYTES_MAX`, which counts as a change.
             Err(status) if status.code() == Code::OutOfRange => break,
             response => response.map_err(|error| status::error(error, ""))?,
         };
+        // A watch that was cancelled by a compaction may have missed a change, so it counts as one below.
         if response.canceled && response.compact_revision == 0 {
             return Err(Error::new(ErrorKind::FailedPrecondition, response.cancel_reason));
         }
 
         revision = response.header.map_or(revision, |header| header.revision);
+        // Only the confirmation of a watch continues the wait; any other response is a change.
         // After a restore, `after` may lie in the future.
         if !response.created || after <= 0 || revision < after {
             break;

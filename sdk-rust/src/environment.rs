@@ -41,6 +41,7 @@ pub(crate) fn author(user: Option<String>) -> String {
     }
 }
 
+/// Parses `FOLKMOOT_BIND_LEASES`; `None` if it is unset.
 pub(crate) fn bind_leases() -> Result<Option<BindLeases>> {
     match variable("BIND_LEASES").as_deref() {
         None => Ok(None),
@@ -53,6 +54,7 @@ pub(crate) fn bind_leases() -> Result<Option<BindLeases>> {
     }
 }
 
+/// Parses `FOLKMOOT_MAX_VIEW_BYTES`; `None` if it is unset.
 pub(crate) fn view_bytes_max() -> Result<Option<usize>> {
     const BYTES_MIN: usize = 1 << 20;
     let Some(text) = variable("MAX_VIEW_BYTES") else { return Ok(None) };
@@ -64,7 +66,10 @@ pub(crate) fn view_bytes_max() -> Result<Option<usize>> {
     }
 }
 
+/// Returns the TLS options of the environment; `None` if no variable selects TLS. `variable` takes a name without
+/// `FOLKMOOT_`.
 pub(crate) fn tls(variable: impl Fn(&str) -> Option<String>) -> Result<Option<Tls>> {
+    // Setting `INSECURE_TRANSPORT` to false requires TLS, even without a file of authorities.
     let is_required = matches!(
         variable("INSECURE_TRANSPORT").as_deref(),
         Some("0" | "f" | "F" | "false" | "False" | "FALSE")
@@ -82,6 +87,7 @@ pub(crate) fn tls(variable: impl Fn(&str) -> Option<String>) -> Result<Option<Tl
     }
 }
 
+/// Returns the user and the password of the environment; `None` if neither is set. Fails if only one of them is.
 pub(crate) fn credentials(variable: impl Fn(&str) -> Option<String>) -> Result<Option<(String, Password)>> {
     let file = variable("PASSWORD_FILE").map(|path| Password::File(path.into()));
     let password = variable("PASSWORD").map(Password::Text).or(file);

@@ -167,6 +167,7 @@ impl Error {
         Self::new(ErrorKind::Forked, "created before a fork, create a new one in this process")
     }
 
+    /// Sets the endpoint at which the call failed.
     pub(crate) fn at(mut self, endpoint: &str) -> Self {
         self.0.endpoint = Some(endpoint.to_owned());
         self
@@ -182,6 +183,7 @@ impl Error {
         self
     }
 
+    /// Sets whether a write may have been applied, in place of the default for the error's kind.
     pub(crate) fn with_maybe_applied(mut self, maybe: bool) -> Self {
         self.0.maybe_applied = Some(maybe);
         self

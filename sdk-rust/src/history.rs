@@ -86,6 +86,8 @@ impl Client {
         self.all_versions(key, 0, limit, |_| Bytes::new()).await
     }
 
+    /// Reads up to `limit` versions of a key in pages, from `revision` backwards. With 0, there is no limit, and the
+    /// read starts at the latest revision. Each value passes through `map_value` when its page arrives.
     async fn all_versions(
         &self,
         key: &[u8],
@@ -124,8 +126,8 @@ impl Client {
         self.connections()?.unary(CallOptions::read(), request, rpc).await
     }
 
-    /// Returns the users that wrote the first of these puts, which are keys of `keys` with their revisions. Returns none
-    /// if the store does not offer the call, as etcd and its proxy.
+    /// Returns the user that wrote each of `puts`, in their order. A put is a key within `keys` and its revision. The
+    /// list may cover only the first puts. It is empty if the store does not offer the call, as etcd and its proxy.
     pub(crate) async fn writers(&self, keys: &Keys, puts: &[(&[u8], i64)]) -> Result<Vec<String>> {
         let (key, range_end) = keys.wire(self.keys());
         let puts =
@@ -150,11 +152,11 @@ impl Client {
     pub async fn revision_at(&self, keys: &Keys, time_ms: i64) -> Result<RevisionAt> {
         let request = pb::RevisionAtRequest { key: keys.wire(self.keys()).0, time_ms };
         let rpc = |channel, request| async move { HistoryClient::new(channel).revision_at(request).await };
-        let found =
+        let response =
             self.connections()?.unary(CallOptions::read(), request, rpc).await.map_err(needs_folkmoot)?;
         Ok(RevisionAt {
-            revision: found.revision,
-            clock_step: Some(found.clock_step_revision).filter(|at| *at != 0),
+            revision: response.revision,
+            clock_step: Some(response.clock_step_revision).filter(|step_revision| *step_revision != 0),
         })
     }
 
@@ -183,6 +185,7 @@ impl Client {
             Some(value) => Put::new(key, value).lease(version.lease).into(),
             None => Delete::new(key).into(),
         };
+        // If the last change was a deletion, the key is absent, and its mod revision compares as 0.
         let mod_revision = if last.value.is_some() { last.revision } else { 0 };
         let unchanged = Compare::mod_revision(key, Is::Equal, mod_revision);
 

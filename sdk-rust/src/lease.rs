@@ -67,6 +67,8 @@ async fn send_grant(
     Ok((response, sent.into_inner()))
 }
 
+/// Grants a lease, with the TTL rounded up to seconds. With the `id` 0, the store picks the id. Also returns when the
+/// request was sent: the lease cannot have begun earlier.
 pub(crate) async fn grant(connections: &Connections, ttl: Duration, id: i64) -> Result<(Lease, BootInstant)> {
     let rounded_up = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
     let seconds =
@@ -82,7 +84,7 @@ pub(crate) async fn grant(connections: &Connections, ttl: Duration, id: i64) -> 
 /// Tries the members in turn until one renews the lease. The caller limits the time.
 async fn keep_alive_at_any(connections: &Connections, id: i64) -> Result<pb::LeaseKeepAliveResponse> {
     let mut avoid = None;
-    let mut renewals = 0;
+    let mut token_renewals = 0;
     // Time out each attempt, so that the lease does not expire while waiting on an unresponsive member. The member
     // might merely be slow, so each attempt waits longer than the last.
     let mut attempt_timeout = connections.options.request_timeout / FIRST_ATTEMPT_DIVISOR;
@@ -96,13 +98,15 @@ async fn keep_alive_at_any(connections: &Connections, id: i64) -> Result<pb::Lea
                 connections.succeeded(index);
                 return Ok(response);
             }
+            // A member reports a missing lease as a TTL of 0.
             Ok(Ok(Some(_))) => {
                 let text = format!("the lease does not exist lease={id:x}");
                 return Err(Error::new(ErrorKind::LeaseNotFound, text).at(&link.name));
             }
+            // The member ended the stream without a response, so try the next one.
             Ok(Ok(None)) => {}
-            Ok(Err(status)) if renewals < RENEWALS_MAX && connections.needs_login(&status, &token) => {
-                renewals += 1;
+            Ok(Err(status)) if token_renewals < RENEWALS_MAX && connections.needs_login(&status, &token) => {
+                token_renewals += 1;
                 connections.renew_token(&token).await?;
             }
             Ok(Err(status)) => match status::fault(&status) {
@@ -159,6 +163,7 @@ impl Client {
     /// Dropping the future has no effect.
     pub async fn lease_ttl(&self, id: i64, keys: bool) -> Result<Option<LeaseTtl>> {
         let response = self.messages().lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys }).await?;
+        // The store reports a missing lease as a negative TTL, not as an error.
         if response.ttl < 0 && response.granted_ttl == 0 {
             return Ok(None);
         }

@@ -130,6 +130,7 @@ impl LeaseDeadline {
             times.last_keepalive = times.last_keepalive.max(sent);
             times.down_since = None;
         }
+        // `tick` takes this lock too.
         drop(times);
 
         self.tick(now);
@@ -141,7 +142,8 @@ impl LeaseDeadline {
         self.times.lock().down_since.get_or_insert(now);
     }
 
-    /// Re-evaluates the state as of `now`.
+    /// Re-evaluates the state as of `now`: lost after the deadline, suspended while keepalives go unacknowledged or
+    /// their stream is down, and otherwise active.
     pub fn tick(&self, now: BootInstant) {
         let times = self.times.lock();
         let is_expired = now >= times.deadline;
@@ -160,6 +162,7 @@ impl LeaseDeadline {
         self.set_unless_final(if is_suspended { SessionState::Suspended } else { SessionState::Active });
     }
 
+    /// Sets the state, unless the session is lost or closed. Notifies the watchers only of a change.
     fn set_unless_final(&self, state: SessionState) {
         self.state.send_if_modified(|current| {
             let changes = !current.is_final() && *current != state;
@@ -181,6 +184,8 @@ impl LeaseDeadline {
         })
     }
 
+    /// Marks the session as lost, unless it is over already. Notifies the guards first, and then the watchers of the
+    /// state.
     pub fn lose(&self, reason: LostReason) {
         if self.state.borrow().is_final() {
             return;
@@ -242,6 +247,7 @@ impl LeaseDeadline {
         }
     }
 
+    /// Returns whether the session was marked as lost or closed. Unlike [`Self::check`], it does not read the deadline.
     pub fn is_over(&self) -> bool {
         self.lost.borrow().is_some()
     }

@@ -145,7 +145,8 @@ impl Messages {
         &self,
         endpoint: &str,
     ) -> Result<impl Stream<Item = Result<pb::SnapshotResponse>> + Send + Unpin + use<>> {
-        self.snapshot_as(endpoint, false).await
+        let for_etcd = false;
+        self.snapshot_as(endpoint, for_etcd).await
     }
 
     /// Streams a snapshot from the member at `endpoint`.
@@ -160,7 +161,7 @@ impl Messages {
         let link = connections.link(connections.index_of(endpoint)?);
 
         let open = async {
-            let mut renewals = 0;
+            let mut token_renewals = 0;
             loop {
                 let token = connections.current_token();
                 let mut request = connections.stream_request(pb::SnapshotRequest {}, &token);
@@ -172,8 +173,10 @@ impl Messages {
                 }
 
                 match stub(link.channel.clone()).snapshot(request).await {
-                    Err(status) if renewals < RENEWALS_MAX && connections.needs_login(&status, &token) => {
-                        renewals += 1;
+                    Err(status)
+                        if token_renewals < RENEWALS_MAX && connections.needs_login(&status, &token) =>
+                    {
+                        token_renewals += 1;
                         connections.renew_token(&token).await?;
                     }
                     response => return response.map_err(|status| status::error(status, &link.name)),
@@ -223,6 +226,7 @@ impl Client {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn alarms(&self) -> Result<Vec<Alarm>> {
+        // The default action is `Get`, which lists the alarms.
         self.alarm(pb::AlarmRequest::default()).await
     }
 
@@ -239,6 +243,7 @@ impl Client {
         self.alarm(pb::AlarmRequest { action, member_id: alarm.member_id, alarm: kind.into() }).await
     }
 
+    /// Sends an alarm request, and returns the alarms in its response.
     async fn alarm(&self, message: pb::AlarmRequest) -> Result<Vec<Alarm>> {
         let response = self.messages().alarm(message).await?;
 

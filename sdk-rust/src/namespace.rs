@@ -9,6 +9,7 @@ const ZERO: &[u8] = b"\0";
 
 /// Returns the range end for a prefix: the smallest key above all keys with that prefix, or `\0` if there is none.
 pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
+    // A trailing 0xff cannot be incremented, so the last byte below it is, and the rest is cut off.
     match prefix.iter().rposition(|byte| *byte != 0xff) {
         Some(last) => {
             let mut end = prefix[..=last].to_vec();

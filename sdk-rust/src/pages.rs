@@ -88,6 +88,8 @@ pub struct Pages<'a> {
 }
 
 impl<'a> Pages<'a> {
+    /// Creates a cursor at the start of `keys`. Sends no request.
+    ///
     /// `options` must not sort. With the revision 0, the first page decides the revision.
     pub fn new(client: &'a Client, keys: Keys, options: GetOptions) -> Self {
         Self { client, rest: Some(keys), options, page_keys: FIRST_KEYS }
@@ -111,12 +113,14 @@ impl<'a> Pages<'a> {
             // The store's limit on requests bounds a single key.
             let bytes_max = if self.page_keys == 1 { usize::MAX } else { PAGE_BYTES_MAX };
             match limit_reads(bytes_max, self.client.get(get)).await {
+                // The page was too large, so request it again with fewer keys.
                 Err(error) if is_over_limit(&error) => self.page_keys = self.page_keys.div_ceil(STEP),
                 page => break page?,
             }
         };
 
         match page.kvs.last() {
+            // Appending a zero byte to a key gives its immediate successor.
             Some(last) if page.more => rest.key = [&last.key[..], b"\0"].concat().into(),
             _ => self.rest = None,
         }

@@ -38,9 +38,9 @@ pub(crate) fn pid() -> u32 {
 /// [`Internal`](crate::ErrorKind::Internal) if the threads cannot be started.
 pub fn private() -> Result<Handle> {
     let pid = pid();
-    let seen = CURRENT.load(Ordering::Acquire);
+    let stored = CURRENT.load(Ordering::Acquire);
     // SAFETY: a stored pointer is never freed.
-    if let Some(current) = unsafe { seen.as_ref() }
+    if let Some(current) = unsafe { stored.as_ref() }
         && current.pid == pid
     {
         return Ok(current.runtime.handle().clone());
@@ -54,15 +54,16 @@ pub fn private() -> Result<Handle> {
         .build()
         .map_err(|error| Error::internal(format!("cannot start threads: {error}")).caused_by(error))?;
 
-    let made = Box::into_raw(Box::new(PerProcess { pid, runtime }));
-    match CURRENT.compare_exchange(seen, made, Ordering::AcqRel, Ordering::Acquire) {
+    let created = Box::into_raw(Box::new(PerProcess { pid, runtime }));
+    match CURRENT.compare_exchange(stored, created, Ordering::AcqRel, Ordering::Acquire) {
         // The runtime of the parent process, if any, is leaked: its threads do not exist in this process.
-        // SAFETY: `made` was just created and is never freed.
-        Ok(_) => Ok(unsafe { &*made }.runtime.handle().clone()),
+        // SAFETY: `created` was just created and is never freed.
+        Ok(_) => Ok(unsafe { &*created }.runtime.handle().clone()),
+        // Another thread has stored its runtime first, so use that one.
         Err(_) => {
             // SAFETY: the pointer was never published.
-            let lost = unsafe { Box::from_raw(made) };
-            lost.runtime.shutdown_background();
+            let unused = unsafe { Box::from_raw(created) };
+            unused.runtime.shutdown_background();
             private()
         }
     }

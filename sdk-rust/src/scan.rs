@@ -34,12 +34,14 @@ pub(crate) async fn read(
     }
 }
 
+/// One attempt of [`read`]: loads the range page by page, at one revision.
 async fn scan(
     client: &Client,
     keys: Keys,
     selection: Option<Arc<dyn Selection>>,
     revision: i64,
 ) -> Result<Table> {
+    // Sparse records lie among unrelated keys. So the pages have only keys, and the values of candidates follow.
     let sparse = selection.clone().filter(|selection| selection.is_sparse());
     let options = GetOptions { revision, keys_only: sparse.is_some(), ..GetOptions::default() };
     let mut pages = Pages::new(client, keys.clone(), options);
@@ -67,6 +69,7 @@ async fn scan(
     Ok(table)
 }
 
+/// Adds keys of the range `keys` to the table, and displaces records if it is too full then.
 async fn load(client: &Client, keys: &Keys, table: &mut Table, kvs: &[KeyValue]) -> Result<()> {
     kvs.iter().try_for_each(|kv| table.load(kv))?;
     find_writers(client, keys, table).await?;
@@ -90,6 +93,7 @@ pub(crate) async fn find_writers(client: &Client, keys: &Keys, table: &mut Table
         for ((_, keys), user) in rest.iter().zip(&users) {
             table.set_writer(keys, user);
         }
+        // The store may have responded for only the first puts.
         rest = rest.get(users.len()..).unwrap_or_default();
     }
     Ok(())

@@ -20,6 +20,7 @@ pub(crate) trait Selection: Debug + Send + Sync {
     /// Returns the length of the range's prefix. The folders directly below it share the reader's limit.
     fn prefix_bytes(&self) -> usize;
 
+    /// Decides whether the reader keeps this key.
     fn judge(&self, kv: &KeyValue) -> Verdict;
 
     /// Returns whether the records lie among many unrelated keys, whose values should not be read.

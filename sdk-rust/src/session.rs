@@ -40,7 +40,7 @@ const TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 const CLOSE_MAX: Duration = Duration::from_secs(5);
 /// Longest wait of a new session for the keepalive that binds it.
 const BIND_MAX: Duration = Duration::from_secs(2);
-/// That wait also takes at most this part of the TTL.
+/// The wait for that keepalive also takes at most this part of the TTL.
 const BIND_DIVISOR: u32 = 10;
 
 /// Options of a [`Session`] as one record, for language bindings.
@@ -210,6 +210,7 @@ impl Drop for Inner {
         }
 
         let was_kept = self.kept.lock().take().is_some();
+        // `close` or `detach` has ended the session already.
         if !was_kept {
             return;
         }
@@ -294,6 +295,7 @@ impl Session {
         if self.inner.connections.is_foreign() {
             return;
         }
+        // Dropping the guard stops the keepalives.
         drop(self.inner.kept.lock().take());
         self.inner.deadline.close();
     }
@@ -315,6 +317,7 @@ impl Session {
             return Ok(());
         }
         self.inner.deadline.close();
+        // Dropping the guard stops the keepalives.
         drop(kept);
 
         let timeout = self.inner.deadline.ttl.min(CLOSE_MAX);
@@ -356,6 +359,7 @@ impl Session {
     /// Records that this session's key in the queue `name` is being deleted, until `pending` closes.
     pub(crate) fn begin_withdrawal(&self, name: &str, pending: watch::Receiver<()>) {
         let mut withdrawals = self.inner.withdrawals.lock();
+        // Forget the withdrawals that have finished: `has_changed` fails once their channel is closed.
         withdrawals.retain(|_, pending| pending.has_changed().is_ok());
         withdrawals.entry(name.to_owned()).or_insert(pending);
     }
@@ -363,12 +367,14 @@ impl Session {
     /// Waits, for at most `limit`, until a cancelled call has deleted its key in the queue `name` (M-4).
     #[doc(hidden)]
     pub async fn withdrawn(&self, name: &str, limit: Duration) {
+        // The keys of a session that is over end with its lease.
         if self.check().is_err() {
             return;
         }
 
         let pending = self.inner.withdrawals.lock().get(name).cloned();
         if let Some(mut pending) = pending {
+            // No value is ever sent, so `changed` returns when the channel closes.
             let wait = async { tokio::time::timeout(limit, pending.changed()).await };
             let _ = crate::runtime::within(&self.inner.connections.handle, wait).await;
         }
@@ -423,12 +429,12 @@ impl StateWatch {
     /// The future may be dropped and the method called again; nothing is lost.
     pub async fn next(&mut self) -> Option<SessionState> {
         if self.begun {
-            let over = {
+            let has_delivered_final = {
                 // Call `has_changed` on the borrowed value: `Receiver::has_changed` fails once the session is dropped.
                 let state = self.states.borrow();
                 state.is_final() && !state.has_changed()
             };
-            if over {
+            if has_delivered_final {
                 return None;
             }
             self.states.changed().await.ok()?;

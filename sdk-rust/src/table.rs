@@ -115,6 +115,7 @@ fn folder_of(key: &[u8], prefix_bytes: usize) -> &[u8] {
     slash.map_or(key, |at| &key[..=prefix_bytes + at])
 }
 
+/// Returns whether enough of a limit is free to be worth a new snapshot.
 fn has_room(bytes: usize, bytes_max: usize) -> bool {
     bytes <= bytes_max - bytes_max / ROOM_DIVISOR
 }
@@ -149,6 +150,8 @@ impl Table {
     }
 
     /// Applies the events of one revision. After an error, the table is unchanged.
+    ///
+    /// The table may then exceed its limit, so [`Self::settle`] or [`Self::reject`] must follow.
     pub fn apply(&mut self, revision: i64, events: &[Event]) -> Result<Unsettled> {
         if self.selection.is_none() {
             self.check_fit(events)?;
@@ -193,6 +196,8 @@ impl Table {
         self.complete(unsettled, displaced)
     }
 
+    /// Returns the change that the consumers see after `displaced` was removed. A key that was put and displaced in the
+    /// same revision is not reported as put, and as gone only if they had it before.
     fn complete(&self, unsettled: Unsettled, displaced: Vec<KeyValue>) -> Change {
         let Unsettled { mut change, new_keys, skipped_before } = unsettled;
         change.gone.extend(displaced.into_iter().filter(|kv| !new_keys.contains(&kv.key)));
@@ -213,6 +218,7 @@ impl Table {
         keys
     }
 
+    /// Records that `user` wrote these keys.
     pub fn set_writer(&mut self, keys: &[Bytes], user: &str) {
         let user = Arc::<str>::from(user);
         for key in keys {
@@ -240,6 +246,7 @@ impl Table {
         Change { revision: self.revision, put, gone, resync: true, skipped }
     }
 
+    /// Fails if the table would exceed its limit after these events.
     fn check_fit(&self, events: &[Event]) -> Result<()> {
         let puts = events.iter().filter(|event| event.kind == EventKind::Put);
         let added: usize = puts.map(|event| size_bytes(&event.kv)).sum();
@@ -252,6 +259,7 @@ impl Table {
         }
     }
 
+    /// Returns the name of a key's folder; `None` without a selection, because such a table has no folders.
     fn folder_name(&self, key: &Bytes) -> Option<Bytes> {
         let prefix_bytes = self.selection.as_ref()?.prefix_bytes();
         Some(key.slice_ref(folder_of(key, prefix_bytes)))
@@ -264,6 +272,7 @@ impl Table {
     /// Changes the folder of a key, and keeps the order of the folders.
     fn update_folder(&mut self, key: &Bytes, update: impl FnOnce(&mut Folder)) {
         let Some(name) = self.folder_name(key) else { return };
+        // The index is ordered by size, so the folder is taken out, and put back only if it still has a key.
         let mut folder = self.folders.remove(&name).unwrap_or_default();
         if self.folders_by_bytes.remove(&(folder.bytes, name.clone())) {
             self.bytes -= FOLDER_BYTES;
@@ -308,6 +317,7 @@ impl Table {
         Some(kv)
     }
 
+    /// Removes a key from the entries and from its folder, and returns it if it was present.
     fn remove(&mut self, key: &Bytes) -> Option<KeyValue> {
         let Entry { kv, bytes, .. } = self.entries.remove(key)?;
         self.bytes -= bytes;
@@ -403,6 +413,7 @@ impl Table {
         records
     }
 
+    /// Removes a valid record for lack of room, reports that, and returns the record if it was present.
     fn give_up(&mut self, key: &Bytes) -> Option<KeyValue> {
         let user = self.entries.get(key)?.user.clone();
         self.is_partial = true;
@@ -418,6 +429,7 @@ impl Table {
         self.has_room_again |= in_folder || in_table;
     }
 
+    /// Counts a skipped record, and logs at most one warning in each [`WARNING_INTERVAL`].
     fn report(&mut self, key: &[u8], user: Option<&str>, message: &str) {
         self.skipped += 1;
         if self.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {

@@ -155,6 +155,7 @@ impl PrefixView {
         }
     }
 
+    /// Reads all keys again, watches from that revision, and returns the difference to the old content.
     async fn snapshot(&mut self) -> Result<Change> {
         let start = Instant::now();
         let snapshot = scan::read(&self.client, &self.keys, self.table.selection.clone(), 0).await?;
@@ -197,6 +198,7 @@ impl PrefixView {
             };
             let delivery = tokio::select! {
                 biased;
+                // Displaced records would fit again. Without a watcher, the next iteration reads a new snapshot.
                 Ok(()) = reread, if self.table.has_room_again => {
                     self.watcher = None;
                     continue;
@@ -215,6 +217,7 @@ impl PrefixView {
 
     /// Applies one revision to the table. If this returns an error, the next call of [`Self::next`] reads a new snapshot.
     fn apply(&mut self, batch: &WatchBatch) -> Result<()> {
+        // A batch proves that the watch is connected.
         self.report_connection(true);
 
         let start = Instant::now();
@@ -244,6 +247,7 @@ impl PrefixView {
     fn watch_ended(&mut self, error: Error) -> Result<()> {
         self.watcher = None;
         match error.kind() {
+            // The next snapshot covers the changes that were missed.
             ErrorKind::Compacted { .. } => {}
             ErrorKind::ClusterReset => self.ready.push_back(ViewEvent::Reset),
             _ => return Err(error),
@@ -251,6 +255,7 @@ impl PrefixView {
         Ok(())
     }
 
+    /// Queues `Fresh` or `Stale` if the state of the connection has changed.
     fn report_connection(&mut self, connected: bool) {
         let was_connected = !self.stale;
         if connected != was_connected {

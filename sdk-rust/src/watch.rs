@@ -191,6 +191,7 @@ impl WatchBuilder {
         self.buffer(BATCHES_MAX, RECIPE_BYTES_MAX).start(next, RECIPE_BYTES_MAX)
     }
 
+    /// Starts the watch at the revision `next`. A revision with more than `revision_bytes_max` ends it as compacted.
     fn start(self, next: i64, revision_bytes_max: usize) -> Result<Watcher> {
         let state = self.client.process_state()?;
         let (key, end) = self.keys.wire(self.client.keys());
@@ -243,6 +244,8 @@ impl Watcher {
         }
     }
 
+    /// Polls for the next batch or change of the connection. Returns the error that ended the watch once, and then
+    /// `None`.
     pub(crate) fn poll_delivery(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Delivery>>> {
         if self.ended {
             return Poll::Ready(None);
@@ -254,6 +257,7 @@ impl Watcher {
 
         match ready!(self.subscription.queue.poll_pop(cx)) {
             Pop::Item { item, resume } => {
+                // The watch was paused by a full queue, which is half empty now.
                 if resume {
                     self.subscription.resume();
                 }

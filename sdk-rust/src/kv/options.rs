@@ -61,11 +61,15 @@ impl Keys {
     }
 
     /// Returns the key and the end of the range, as sent to the store.
-    pub(crate) fn wire(&self, keys: &Namespace) -> (Bytes, Bytes) {
+    pub(crate) fn wire(&self, namespace: &Namespace) -> (Bytes, Bytes) {
         // As a range start, `\0` means "from the first key". The first key of a namespace is its prefix.
         let starts_at_first_key = !self.end.is_empty() && self.key == b"\0"[..];
-        let key = if starts_at_first_key && !keys.is_empty() { keys.key(b"") } else { keys.key(&self.key) };
-        (key, keys.end(&self.end))
+        let key = if starts_at_first_key && !namespace.is_empty() {
+            namespace.key(b"")
+        } else {
+            namespace.key(&self.key)
+        };
+        (key, namespace.end(&self.end))
     }
 }
 
@@ -258,8 +262,8 @@ impl Get {
         self.options.serializable
     }
 
-    pub(crate) fn wire(&self, keys: &Namespace) -> pb::RangeRequest {
-        let (key, range_end) = self.keys.wire(keys);
+    pub(crate) fn wire(&self, namespace: &Namespace) -> pb::RangeRequest {
+        let (key, range_end) = self.keys.wire(namespace);
         let options = &self.options;
         let target = match options.sort {
             None | Some(SortBy::Key) => range_request::SortTarget::Key,
@@ -268,6 +272,7 @@ impl Get {
             Some(SortBy::Mod) => range_request::SortTarget::Mod,
             Some(SortBy::Value) => range_request::SortTarget::Value,
         };
+        // The order is `None` only if no sorting was requested. Descending without a field sorts by key.
         let order = match (options.sort, options.descending) {
             (None, false) => range_request::SortOrder::None,
             (Some(_), false) => range_request::SortOrder::Ascend,
@@ -355,10 +360,10 @@ impl Put {
         self
     }
 
-    pub(crate) fn wire(&self, keys: &Namespace) -> pb::PutRequest {
+    pub(crate) fn wire(&self, namespace: &Namespace) -> pb::PutRequest {
         let PutOptions { lease, prev, keep_value, keep_lease } = self.options;
         pb::PutRequest {
-            key: keys.key(&self.key),
+            key: namespace.key(&self.key),
             value: self.value.clone(),
             lease,
             prev_kv: prev,
@@ -399,8 +404,8 @@ impl Delete {
         self
     }
 
-    pub(crate) fn wire(&self, keys: &Namespace) -> pb::DeleteRangeRequest {
-        let (key, range_end) = self.keys.wire(keys);
+    pub(crate) fn wire(&self, namespace: &Namespace) -> pb::DeleteRangeRequest {
+        let (key, range_end) = self.keys.wire(namespace);
         pb::DeleteRangeRequest { key, range_end, prev_kv: self.prev }
     }
 }

@@ -89,8 +89,8 @@ impl Compare {
         Self::create_revision(key, Is::Greater, 0)
     }
 
-    fn wire(&self, keys: &Namespace) -> pb::Compare {
-        let (key, range_end) = self.keys.wire(keys);
+    fn wire(&self, namespace: &Namespace) -> pb::Compare {
+        let (key, range_end) = self.keys.wire(namespace);
         let result = match self.relation {
             Is::Equal => CompareResult::Equal,
             Is::NotEqual => CompareResult::NotEqual,
@@ -156,16 +156,17 @@ impl From<Txn> for Op {
 }
 
 impl Op {
-    fn wire(&self, keys: &Namespace) -> pb::RequestOp {
+    fn wire(&self, namespace: &Namespace) -> pb::RequestOp {
         let request = match self {
-            Self::Get(get) => request_op::Request::RequestRange(get.wire(keys)),
-            Self::Put(put) => request_op::Request::RequestPut(put.wire(keys)),
-            Self::Delete(delete) => request_op::Request::RequestDeleteRange(delete.wire(keys)),
-            Self::Txn(txn) => request_op::Request::RequestTxn(txn.wire(keys)),
+            Self::Get(get) => request_op::Request::RequestRange(get.wire(namespace)),
+            Self::Put(put) => request_op::Request::RequestPut(put.wire(namespace)),
+            Self::Delete(delete) => request_op::Request::RequestDeleteRange(delete.wire(namespace)),
+            Self::Txn(txn) => request_op::Request::RequestTxn(txn.wire(namespace)),
         };
         pb::RequestOp { request: Some(request) }
     }
 
+    /// Returns whether this is a serializable read, which a member serves from its local state.
     fn is_local(&self) -> bool {
         matches!(self, Self::Get(get) if get.is_serializable())
     }
@@ -210,10 +211,10 @@ impl Txn {
         self
     }
 
-    pub(crate) fn wire(&self, keys: &Namespace) -> pb::TxnRequest {
-        let ops = |ops: &[Op]| ops.iter().map(|op| op.wire(keys)).collect();
+    pub(crate) fn wire(&self, namespace: &Namespace) -> pb::TxnRequest {
+        let ops = |ops: &[Op]| ops.iter().map(|op| op.wire(namespace)).collect();
         pb::TxnRequest {
-            compare: self.compare.iter().map(|compare| compare.wire(keys)).collect(),
+            compare: self.compare.iter().map(|compare| compare.wire(namespace)).collect(),
             success: ops(&self.success),
             failure: ops(&self.failure),
         }
@@ -229,6 +230,7 @@ impl Txn {
         }
     }
 
+    /// Returns whether both branches only read, so that a retry is safe. A nested transaction counts as a write.
     pub(crate) fn is_read(&self) -> bool {
         self.success.iter().chain(&self.failure).all(Op::is_read)
     }
@@ -249,16 +251,20 @@ pub enum OpResponse {
 }
 
 impl OpResponse {
-    fn from_wire(response: pb::ResponseOp, keys: &Namespace) -> Self {
+    fn from_wire(response: pb::ResponseOp, namespace: &Namespace) -> Self {
         match response.response {
             Some(response_op::Response::ResponseRange(range)) => {
-                Self::Get(GetResponse::from_wire(range, keys))
+                Self::Get(GetResponse::from_wire(range, namespace))
             }
-            Some(response_op::Response::ResponsePut(put)) => Self::Put(PutResponse::from_wire(put, keys)),
+            Some(response_op::Response::ResponsePut(put)) => {
+                Self::Put(PutResponse::from_wire(put, namespace))
+            }
             Some(response_op::Response::ResponseDeleteRange(delete)) => {
-                Self::Delete(DeleteResponse::from_wire(delete, keys))
+                Self::Delete(DeleteResponse::from_wire(delete, namespace))
             }
-            Some(response_op::Response::ResponseTxn(txn)) => Self::Txn(TxnResponse::from_wire(txn, keys)),
+            Some(response_op::Response::ResponseTxn(txn)) => {
+                Self::Txn(TxnResponse::from_wire(txn, namespace))
+            }
             None => Self::Get(GetResponse::default()),
         }
     }
@@ -277,11 +283,15 @@ pub struct TxnResponse {
 }
 
 impl TxnResponse {
-    pub(crate) fn from_wire(response: pb::TxnResponse, keys: &Namespace) -> Self {
+    pub(crate) fn from_wire(response: pb::TxnResponse, namespace: &Namespace) -> Self {
         Self {
             header: response.header.into(),
             succeeded: response.succeeded,
-            responses: response.responses.into_iter().map(|op| OpResponse::from_wire(op, keys)).collect(),
+            responses: response
+                .responses
+                .into_iter()
+                .map(|op| OpResponse::from_wire(op, namespace))
+                .collect(),
         }
     }
 

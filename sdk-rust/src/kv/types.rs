@@ -56,9 +56,9 @@ impl KeyValue {
         Self { key, value, ..*self }
     }
 
-    pub(crate) fn from_wire(kv: mvccpb::KeyValue, keys: &Namespace) -> Self {
+    pub(crate) fn from_wire(kv: mvccpb::KeyValue, namespace: &Namespace) -> Self {
         Self {
-            key: keys.strip(kv.key),
+            key: namespace.strip(kv.key),
             value: kv.value,
             create_revision: kv.create_revision,
             mod_revision: kv.mod_revision,
@@ -101,15 +101,15 @@ pub struct Event {
 }
 
 impl Event {
-    pub(crate) fn from_wire(event: mvccpb::Event, keys: &Namespace) -> Self {
+    pub(crate) fn from_wire(event: mvccpb::Event, namespace: &Namespace) -> Self {
         let kind = match event.r#type() {
             mvccpb::event::EventType::Put => EventKind::Put,
             mvccpb::event::EventType::Delete => EventKind::Delete,
         };
         Self {
             kind,
-            kv: KeyValue::from_wire(event.kv.unwrap_or_default(), keys),
-            prev: event.prev_kv.map(|kv| KeyValue::from_wire(kv, keys)),
+            kv: KeyValue::from_wire(event.kv.unwrap_or_default(), namespace),
+            prev: event.prev_kv.map(|kv| KeyValue::from_wire(kv, namespace)),
         }
     }
 
@@ -143,10 +143,10 @@ impl IntoIterator for GetResponse {
 }
 
 impl GetResponse {
-    pub(crate) fn from_wire(response: pb::RangeResponse, keys: &Namespace) -> Self {
+    pub(crate) fn from_wire(response: pb::RangeResponse, namespace: &Namespace) -> Self {
         Self {
             header: response.header.into(),
-            kvs: response.kvs.into_iter().map(|kv| KeyValue::from_wire(kv, keys)).collect(),
+            kvs: response.kvs.into_iter().map(|kv| KeyValue::from_wire(kv, namespace)).collect(),
             more: response.more,
             count: response.count,
         }
@@ -169,10 +169,10 @@ pub struct PutResponse {
 }
 
 impl PutResponse {
-    pub(crate) fn from_wire(response: pb::PutResponse, keys: &Namespace) -> Self {
+    pub(crate) fn from_wire(response: pb::PutResponse, namespace: &Namespace) -> Self {
         Self {
             header: response.header.into(),
-            prev: response.prev_kv.map(|kv| KeyValue::from_wire(kv, keys)),
+            prev: response.prev_kv.map(|kv| KeyValue::from_wire(kv, namespace)),
         }
     }
 }
@@ -190,11 +190,11 @@ pub struct DeleteResponse {
 }
 
 impl DeleteResponse {
-    pub(crate) fn from_wire(response: pb::DeleteRangeResponse, keys: &Namespace) -> Self {
+    pub(crate) fn from_wire(response: pb::DeleteRangeResponse, namespace: &Namespace) -> Self {
         Self {
             header: response.header.into(),
             deleted: response.deleted,
-            prev: response.prev_kvs.into_iter().map(|kv| KeyValue::from_wire(kv, keys)).collect(),
+            prev: response.prev_kvs.into_iter().map(|kv| KeyValue::from_wire(kv, namespace)).collect(),
         }
     }
 }

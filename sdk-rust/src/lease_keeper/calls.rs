@@ -34,7 +34,7 @@ pub(crate) async fn revoke(connections: &Connections, lease: i64, timeout: Optio
     }
 }
 
-/// Sends one keepalive on a new stream, and returns its response.
+/// Sends one keepalive on a new stream, and returns its response; `None` if the member ends the stream without one.
 pub(crate) async fn keep_alive_once(
     connections: &Connections,
     channel: Channel,
@@ -53,6 +53,7 @@ pub(crate) async fn keep_alive_once(
     response
 }
 
+/// Turns a channel of keepalives into the request stream of a call. It ends when the sender is dropped.
 pub(super) fn outgoing(
     requests: mpsc::UnboundedReceiver<pb::LeaseKeepAliveRequest>,
 ) -> impl futures_util::Stream<Item = pb::LeaseKeepAliveRequest> {

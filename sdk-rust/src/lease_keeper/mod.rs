@@ -70,6 +70,8 @@ struct StreamHandle {
 }
 
 impl StreamHandle {
+    /// Returns whether the stream can take another lease. A member binds only so many leases in the lifetime of a
+    /// stream, so a bound stream also counts its removed ones.
     fn has_room(&self) -> bool {
         self.count < LEASES_MAX && (!self.is_bound || self.total < BOUND_LEASES_MAX)
     }
@@ -94,7 +96,7 @@ impl Keeper {
         let is_bound = deadline.is_bound;
         let handle = match streams.iter().position(|handle| handle.is_bound == is_bound && handle.has_room())
         {
-            Some(found) => &mut streams[found],
+            Some(position) => &mut streams[position],
             None => {
                 let id = self.ids.fetch_add(1, Ordering::Relaxed);
                 let (commands, receiver) = mpsc::unbounded_channel();
@@ -143,6 +145,7 @@ pub(crate) struct KeepAliveGuard {
 
 impl Drop for KeepAliveGuard {
     fn drop(&mut self) {
+        // In a forked child, the stream and its lease belong to the parent.
         if self.keeper.connections.is_foreign() {
             return;
         }
@@ -194,11 +197,11 @@ struct Entry {
     /// Send times of the unanswered keepalives.
     unanswered: VecDeque<BootInstant>,
     /// When this lease started waiting for a keepalive response. Once the response is overdue, the lease is also
-    /// renewed through another member. A reconnect resets this time only after that fallback was tried (`repeated`),
+    /// renewed through another member. A reconnect resets this time only after that fallback was tried,
     /// because frequent reconnects caused by a short-TTL lease could otherwise postpone the fallback forever.
     waiting_since: Option<BootInstant>,
     /// Whether an extra keepalive has been sent to another member since the last response.
-    repeated: bool,
+    has_sent_fallback: bool,
 }
 
 impl Entry {
@@ -254,6 +257,7 @@ impl Stream {
         }
     }
 
+    /// Renews the leases of this stream, until it has none left.
     async fn run(mut self) {
         let mut epochs = self.connections.seen.epochs();
         epochs.mark_unchanged();
@@ -265,6 +269,7 @@ impl Stream {
 
         loop {
             if self.entries.is_empty() {
+                // An empty bound stream lingers, so that a series of short sessions shares one connection.
                 if self.is_bound
                     && self.connections.check_open().is_ok()
                     && let Ok(Some(command)) = tokio::time::timeout(LINGER, self.commands.recv()).await
@@ -318,7 +323,7 @@ impl Stream {
                     due,
                     unanswered: VecDeque::new(),
                     waiting_since: None,
-                    repeated: false,
+                    has_sent_fallback: false,
                 };
                 self.entries.insert(entry.deadline.lease, entry);
             }
@@ -332,6 +337,7 @@ impl Stream {
     fn beat(&mut self, now: BootInstant) {
         self.remove_ended(now);
 
+        // Keepalives may have been lost with the last connection, so a new one renews all leases at once.
         if self.connection.is_none() && now >= self.connect_at && !self.entries.is_empty() {
             self.connect();
             for entry in self.entries.values_mut() {
@@ -366,6 +372,8 @@ impl Stream {
     /// Sends the keepalives that are due. A lease whose response is overdue is also renewed at other members.
     fn send_keepalives(&mut self, now: BootInstant) {
         let Some(connection) = &self.connection else { return };
+        // After a broken connection, a bound lease ends unless it is renewed within a grace of 1 s. So the stream
+        // hurries for a while: it renews every `HURRY_INTERVAL`, and falls back to all other members at once.
         let is_hurrying = now < self.hurry_until;
         let interval_max = if is_hurrying { HURRY_INTERVAL } else { Duration::MAX };
 
@@ -376,7 +384,7 @@ impl Stream {
                 entry.waiting_since.get_or_insert(now);
                 // Each new leader starts another grace, so one fallback is not enough while this member is silent.
                 if is_hurrying {
-                    entry.repeated = false;
+                    entry.has_sent_fallback = false;
                 }
                 // Sending fails only if the connection has ended, and the reader task reports that separately.
                 let _ = connection.request_sender.send(pb::LeaseKeepAliveRequest { id: *lease });
@@ -385,21 +393,22 @@ impl Stream {
             // A member that does not respond must not use up the grace of a bound lease.
             let timeout = response_timeout(&entry.deadline).min(interval_max);
             let is_overdue = entry.waiting_since.is_some_and(|since| now.since(since) >= timeout);
-            if !is_overdue || entry.repeated {
+            if !is_overdue || entry.has_sent_fallback {
                 continue;
             }
 
-            entry.repeated = true;
+            entry.has_sent_fallback = true;
             // The grace leaves no time to try the members in turn.
-            let count = if is_hurrying { self.connections.member_count() } else { 1 };
-            let others: HashSet<_> =
-                (0..count).map(|_| self.connections.pick(Some(connection.index)).0).collect();
-            for index in others {
+            let fallback_count = if is_hurrying { self.connections.member_count() } else { 1 };
+            let other_members: HashSet<_> =
+                (0..fallback_count).map(|_| self.connections.pick(Some(connection.index)).0).collect();
+            for index in other_members {
                 let renewal = renew_at(self.connections.clone(), entry.deadline.clone(), index);
                 let events = self.event_sender.clone();
                 let event = (connection.number, ConnectionEvent::RenewedElsewhere(*lease));
                 self.connections.handle.spawn(async move {
                     if renewal.await {
+                        // Sending fails only if this stream has ended.
                         let _ = events.send(event);
                     }
                 });
@@ -425,6 +434,7 @@ impl Stream {
         wake
     }
 
+    /// Opens a keepalive stream to the next member. A reader task reports its responses and its end as events.
     fn connect(&mut self) {
         let connections = self.connections.clone();
         let (index, link) = connections.pick(self.avoid.take());
@@ -441,6 +451,7 @@ impl Stream {
             // If the receiver is gone, the event is no longer needed.
             let report = |event| drop(events.send((number, event)));
             let responses = async {
+                // Bound leases end with their connection, so they get one of their own, which the header names.
                 let channel = if is_bound {
                     let not_sent = |error| Status::from_error(Box::new(tonic::ConnectError(error)));
                     let (channel, address) =
@@ -493,15 +504,17 @@ impl Stream {
 
         for entry in self.entries.values_mut() {
             entry.unanswered.clear();
-            if entry.repeated {
+            if entry.has_sent_fallback {
                 // Allow another fallback keepalive, in case the next connection is unresponsive too.
                 entry.waiting_since = None;
-                entry.repeated = false;
+                entry.has_sent_fallback = false;
             }
             entry.deadline.stream_down(now);
         }
     }
 
+    /// Handles an event of the connection with this `number`. Events of earlier connections are dropped, except
+    /// renewals at other members, which do not depend on the connection.
     fn handle_event_from(&mut self, number: u64, event: ConnectionEvent) {
         let is_from_current = self.connection.as_ref().is_some_and(|connection| connection.number == number);
         if is_from_current || matches!(event, ConnectionEvent::RenewedElsewhere(_)) {
@@ -531,6 +544,7 @@ impl Stream {
         }
     }
 
+    /// Passes a response of the member `index` to its lease, as the acknowledgement of the oldest unanswered keepalive.
     fn on_response(&mut self, index: usize, response: pb::LeaseKeepAliveResponse) {
         self.connections.succeeded(index);
         self.backoff.reset();
@@ -541,6 +555,7 @@ impl Stream {
 
         let mark = self.connections.seen.mark();
         let freshness = self.connections.check_header(response.header.as_ref(), mark, Consistency::Unordered);
+        // The response of a replaced store renews nothing. `run` receives the new epoch, and marks all leases as lost.
         if freshness == Freshness::Reset {
             return;
         }
@@ -548,15 +563,18 @@ impl Stream {
         let Some(entry) = self.entries.get_mut(&response.id) else { return };
         let Some(sent) = entry.unanswered.pop_front() else { return };
         entry.waiting_since = entry.unanswered.front().copied();
-        entry.repeated = false;
+        entry.has_sent_fallback = false;
         entry.deadline.acknowledged(sent, response.ttl, now);
     }
 
+    /// Handles the end of the connection to the member `index`. `status` is `None` if the member ended the stream
+    /// without an error. If the connection broke, bound leases are renewed more often for [`HURRY_FOR`].
     fn on_down(&mut self, index: usize, status: Option<Status>) {
         if let Some(fault @ (Fault::NotSent | Fault::Broken)) = status.as_ref().map(status::fault) {
             self.connections.failed(index);
 
-            let has_responded = self.connection.as_ref().is_some_and(|old| old.last_response.is_some());
+            let has_responded =
+                self.connection.as_ref().is_some_and(|connection| connection.last_response.is_some());
             // A keepalive binds its lease even if the response is lost with the connection.
             let may_have_bound = has_responded || fault == Fault::Broken;
             if self.is_bound && may_have_bound {
@@ -593,11 +611,11 @@ fn response_timeout(deadline: &LeaseDeadline) -> Duration {
 async fn renew_at(connections: Arc<Connections>, deadline: Arc<LeaseDeadline>, index: usize) -> bool {
     let link = connections.link(index);
     let sent = BootInstant::now();
-    let left = deadline.instant().since(sent);
+    let time_left = deadline.instant().since(sent);
     let token = connections.current_token();
     let response = keep_alive_once(&connections, link.channel.clone(), deadline.lease, &token);
 
-    match tokio::time::timeout(left, response).await {
+    match tokio::time::timeout(time_left, response).await {
         Ok(Ok(Some(response))) => {
             connections.succeeded(index);
             deadline.acknowledged(sent, response.ttl, BootInstant::now());
@@ -606,6 +624,7 @@ async fn renew_at(connections: Arc<Connections>, deadline: Arc<LeaseDeadline>, i
         Ok(Err(status)) if matches!(status::fault(&status), Fault::NotSent | Fault::Broken) => {
             connections.failed(index)
         }
+        // This was only a fallback: the lease's own stream continues to renew it.
         Ok(_) | Err(_) => {}
     }
     false
@@ -613,6 +632,7 @@ async fn renew_at(connections: Arc<Connections>, deadline: Arc<LeaseDeadline>, i
 
 /// Revokes a lease that this client considers lost, so that other clients need not wait for it to expire.
 pub(crate) fn give_up(connections: &Arc<Connections>, deadline: &Arc<LeaseDeadline>) {
+    // The store has reported that the lease does not exist, so there is nothing to revoke.
     if deadline.state() == SessionState::Lost(LostReason::LeaseGone) {
         return;
     }

@@ -35,8 +35,13 @@ async fn s_13_a_late_renewal_at_another_member_is_followed_by_one_that_binds() {
 #[test]
 fn s_2b_a_connection_is_dead_after_a_third_of_the_ttl_without_a_response() {
     let deadline = Arc::new(LeaseDeadline::new(7, Duration::from_secs(9), at(0)));
-    let mut entry =
-        Entry { deadline, due: at(3), unanswered: VecDeque::new(), waiting_since: None, repeated: false };
+    let mut entry = Entry {
+        deadline,
+        due: at(3),
+        unanswered: VecDeque::new(),
+        waiting_since: None,
+        has_sent_fallback: false,
+    };
     assert!(!entry.finds_dead(None, at(100)), "no keepalive was sent");
     entry.unanswered.extend([at(3), at(6)]);
     assert!(!entry.finds_dead(None, at(5)));

@@ -62,13 +62,16 @@ impl Newcomer {
             return Ok(refused_size("size key is bad"));
         };
 
-        let found = store.get_bounded(Get::prefix(format!("{}/members/", self.folder))).await?;
-        let mut members: Vec<_> = found.kvs.iter().filter(|member| member.value.contains(&b'=')).collect();
+        let registrations = store.get_bounded(Get::prefix(format!("{}/members/", self.folder))).await?;
+        // The first `size` registrations of the form `NAME=URL` are the cluster.
+        let mut members: Vec<_> =
+            registrations.kvs.iter().filter(|member| member.value.contains(&b'=')).collect();
         members.sort_by_key(|member| member.create_revision);
         members.truncate(size);
 
         let is_registered = members.iter().any(|member| member.key == self.key.as_bytes());
         let is_full = members.len() == size;
+        // A member that registers now learns only in its next step whether it was among the first.
         match (is_registered, is_full) {
             (true, true) => {
                 let entries: Vec<_> = members.iter().map(|member| member.value_text()).collect();

@@ -167,6 +167,7 @@ impl Follower {
         if !is_fenced {
             report(Stage::CaughtUp(replica.revision()));
             if fencing == Fencing::WhenCaughtUp {
+                // Set before the call, which may take effect even if it fails.
                 self.has_seen_fence = true;
                 fence(&self.etcd, self.fence_id).await?;
             }
@@ -177,6 +178,7 @@ impl Follower {
         self.finish(replica, report).await
     }
 
+    /// Keeps the replica up to date until etcd is fenced. Fails if users or roles change meanwhile.
     async fn wait_for_fence(
         &mut self,
         replica: &mut dyn Replica,
@@ -185,7 +187,7 @@ impl Follower {
         report(Stage::Following(replica.revision()));
         let mut auth_checked = Instant::now();
         while !self.poll(replica, report).await? {
-            // A failure before the fence costs no pause.
+            // `finish` checks this too, but a failure there comes after the fence has stopped all writes.
             if auth_checked.elapsed() >= AUTH_INTERVAL {
                 self.check_auth(replica).await?;
                 auth_checked = Instant::now();
@@ -210,7 +212,7 @@ impl Follower {
         };
         self.advance(replica, status.header.revision).await?;
 
-        // etcd appends each request for the alarms to its log.
+        // etcd appends each request for the alarms to its log, so request them only if the status shows one.
         if !status.errors.iter().any(|error| error.contains("CORRUPT")) {
             return Ok(false);
         }
@@ -255,6 +257,8 @@ impl Follower {
         }
     }
 
+    /// Advances the replica to etcd's newest revision, and fails if their hashes differ. Hashes that are not comparable
+    /// pass.
     async fn compare_hashes(&mut self, replica: &mut dyn Replica) -> Result<()> {
         let theirs = self.etcd.hash_kv(&self.endpoint, 0).await?;
         self.advance(replica, theirs.header.revision).await?;
@@ -274,8 +278,8 @@ impl Follower {
         replica: &mut dyn Replica,
         report: &mut dyn FnMut(Stage),
     ) -> Result<Remainder> {
-        let all = self.etcd.get(Get::new(Keys::all()).count_only()).await?;
-        let revision = all.header.revision;
+        let all_keys = self.etcd.get(Get::new(Keys::all()).count_only()).await?;
+        let revision = all_keys.header.revision;
         self.advance(replica, revision).await?;
         let (leases, compact_revision, ()) =
             tokio::try_join!(self.leases(), self.compact_revision(revision), self.check_auth(replica))?;
@@ -285,8 +289,8 @@ impl Follower {
             self.has_seen_fence = false;
             return Err(failed("fence was lifted, start the import again for all members"));
         }
-        if replica.key_count() != all.count.unsigned_abs() {
-            let counts = format!("keys={} etcd_keys={}", replica.key_count(), all.count);
+        if replica.key_count() != all_keys.count.unsigned_abs() {
+            let counts = format!("keys={} etcd_keys={}", replica.key_count(), all_keys.count);
             return Err(failed(format!("copy differs from etcd, start again with another member {counts}")));
         }
         Ok(Remainder { leases, compact_revision })
@@ -297,6 +301,7 @@ impl Follower {
         stream::iter(ids).map(|id| self.lease(id)).buffered(CONCURRENT_CALLS).try_collect().await
     }
 
+    /// Returns a lease with its granted TTL. Fails if etcd's leader does not have it.
     async fn lease(&self, id: i64) -> Result<GrantedLease> {
         let request = pb::LeaseTimeToLiveRequest { id, keys: false };
         let ttl = self.etcd.messages().lease_time_to_live(request).await?.granted_ttl;
@@ -309,6 +314,8 @@ impl Follower {
     }
 
     /// Searches the oldest readable revision. `HashKV` would return it, but reads the whole store.
+    ///
+    /// A binary search between 0 and the revision `readable`. Returns [`NEVER_COMPACTED`] if all of them can be read.
     async fn compact_revision(&self, mut readable: i64) -> Result<i64> {
         let mut compacted = 0;
         while readable - compacted > 1 {
@@ -345,6 +352,7 @@ impl Follower {
     async fn has_same_rights(&self, copy: &ReplicaAuth<'_>) -> Result<bool> {
         let auth = self.etcd.auth();
         let messages = self.etcd.messages();
+        // Without `AuthStatus`, only the error of an empty login shows whether authentication is enabled.
         let login = messages.authenticate(pb::AuthenticateRequest::default()).await;
         let is_enabled = !login.is_err_and(|error| error.message().ends_with("is not enabled"));
         let users = auth.users().await?;

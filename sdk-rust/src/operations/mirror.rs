@@ -123,6 +123,7 @@ impl Mirror {
 
         let mut pages = Pages::new(&self.destination, keys, keys_only);
         while let Some(page) = pages.next().await? {
+            // The pages need not come from one revision, and a compaction must not fail the next one.
             pages.unpin();
             let surplus = page.kvs.into_iter().filter(|kv| !wanted.contains(&kv.key));
             let deletions = surplus.map(|kv| Change::Delete(kv.key)).collect();
@@ -140,6 +141,7 @@ impl Mirror {
         Ok(())
     }
 
+    /// Commits at the destination, and retries for as long as the transaction was certainly not applied.
     async fn commit(&self, txn: Txn) -> Result<()> {
         loop {
             match self.destination.commit(txn.clone()).await {
@@ -155,11 +157,11 @@ impl Mirror {
 
 /// Whether two clients are connected to the same store: grants a lease through one and looks it up through the other.
 /// Comparing cluster ids would not work, because all stores started with default settings have the same cluster id.
-async fn is_same_store(one: &Client, other: &Client) -> Result<bool> {
-    let lease = other.lease_grant(PROBE_LEASE_TTL).await?;
-    let known = one.lease_ttl(lease.id, false).await;
-    other.lease_revoke(lease.id).await?;
-    Ok(known?.is_some())
+async fn is_same_store(source: &Client, destination: &Client) -> Result<bool> {
+    let lease = destination.lease_grant(PROBE_LEASE_TTL).await?;
+    let ttl_at_source = source.lease_ttl(lease.id, false).await;
+    destination.lease_revoke(lease.id).await?;
+    Ok(ttl_at_source?.is_some())
 }
 
 /// A change of one key.

@@ -74,7 +74,8 @@ impl Peers {
 
     /// Adds a URL of the local member, if it advertises one with this scheme.
     fn add_own(&mut self, local: &LocalMember<'_>, scheme: &str, address: &str) {
-        let has_scheme = |url: &String| url.split_once("://").is_some_and(|(own, _)| own == scheme);
+        let has_scheme =
+            |url: &String| url.split_once("://").is_some_and(|(url_scheme, _)| url_scheme == scheme);
         if local.peer_urls.iter().any(has_scheme) {
             let url = format!("{scheme}://{address}");
             self.cluster.push(format!("{}={url}", local.name));

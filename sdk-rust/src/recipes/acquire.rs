@@ -104,12 +104,15 @@ impl Client {
         self.lock(name).await?.run(work).await
     }
 
+    /// Returns a builder for a session with this TTL, or with the default.
     pub(super) fn session_with_ttl(&self, ttl: Option<Duration>) -> SessionBuilder {
         self.session().options(SessionOptions { ttl, allow_short_ttl: false })
     }
 }
 
 /// Runs `attempt` in a private session, and again in a new one after each loss or outage, for at most `timeout`.
+///
+/// A private session ends with its only lock or leadership. `failure` begins the text of the timeout's error.
 pub(super) async fn in_private_session<T, F: Future<Output = Result<T>>>(
     open: SessionBuilder,
     name: &str,
@@ -139,6 +142,7 @@ pub(super) async fn in_private_session<T, F: Future<Output = Result<T>>>(
     };
 
     let result = runtime::within(&handle, in_time(timeout, failure, attempts)).await;
+    // Revoking the lease of a failed wait deletes its keys now, instead of after the TTL.
     if let (Err(_), Some(session)) = (&result, last_session) {
         runtime::within(&handle, close_in_time(session)).await;
     }
@@ -147,6 +151,7 @@ pub(super) async fn in_private_session<T, F: Future<Output = Result<T>>>(
 
 /// Ends a session, and waits briefly for the store. If the revocation fails, the lease expires.
 async fn close_in_time(session: Session) {
+    // On a task of its own, so that the revocation continues after the timeout.
     let _ = tokio::time::timeout(WITHDRAWAL_MAX, tokio::spawn(session.close())).await;
 }
 
@@ -170,6 +175,7 @@ pub(super) async fn in_time<T>(
     })
 }
 
+/// Returns whether the error means that a session, a lock or a leadership was lost.
 pub(super) fn is_loss(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::SessionLost | ErrorKind::NotHeld | ErrorKind::NotLeader)
 }

@@ -40,7 +40,8 @@ impl Client {
     pub async fn release_barrier(&self, name: &str) -> Result<bool> {
         check_name(name)?;
         let response = self.commit(delete_marker(name).or_else(Get::new(name).keys_only())).await?;
-        match response.get(0).and_then(|found| found.first()) {
+        // The key is read only if it was not deleted. If it exists then, it is not a barrier.
+        match response.get(0).and_then(|range| range.first()) {
             Some(kv) => Err(foreign_key(kv)),
             None => Ok(response.succeeded),
         }
@@ -107,7 +108,7 @@ impl Client {
 
         let timeout = options.timeout;
         // A loss causes no further attempt: the others may have counted this participant, and gone on.
-        let entered = |session: Session| async move {
+        let attempt = |session: Session| async move {
             let cleanup = Cleanup(Some((session.clone(), name.to_owned())));
             let entered = match session.unless_lost(enter(&session, name, count)).await {
                 Ok((waiter, opened)) => {
@@ -119,10 +120,11 @@ impl Client {
                     Err(error)
                 }
             };
+            // Wrapped in `Ok`, so that `in_private_session` does not retry an error.
             Ok(entered)
         };
 
-        in_private_session(self.session_with_ttl(options.ttl), name, timeout, "barrier not complete", entered)
+        in_private_session(self.session_with_ttl(options.ttl), name, timeout, "barrier not complete", attempt)
             .await?
     }
 }
@@ -154,6 +156,7 @@ impl Cleanup {
         }
     }
 
+    /// Spawns the cleanup, and returns its task; `None` if it has started already, or in a forked child.
     fn start(&mut self) -> Option<JoinHandle<Result<()>>> {
         let (session, name) = self.0.take()?;
         if session.connections().is_foreign() {
@@ -181,7 +184,8 @@ impl Drop for Cleanup {
     }
 }
 
-/// Returns this participant, and the revision at which all were present.
+/// Puts the key of this participant, and waits until `count` have entered. The last one puts `<name>/ready`. Returns
+/// this participant, and the revision at which all were present.
 async fn enter(session: &Session, name: &str, count: u32) -> Result<(Waiter, i64)> {
     let folder = format!("{name}/waiters");
     let ready = format!("{name}/ready");
@@ -208,14 +212,15 @@ async fn enter(session: &Session, name: &str, count: u32) -> Result<(Waiter, i64
         return Err(foreign_key(kv));
     }
 
+    // The revision at which the barrier last opened. Only one after this participant's key counts for its round.
     let opened = |view: &PrefixView| view.get(ready.as_bytes()).map_or(0, |kv| kv.mod_revision);
     if opened(&view) < waiter.created {
-        let earlier = count_earlier(&view, &waiter, count, opened(&view))?;
-        let is_last = earlier + 1 == count as usize;
+        let earlier_count = count_earlier(&view, &waiter, count, opened(&view))?;
+        let is_last = earlier_count + 1 == count as usize;
         if is_last {
             let is_not_open = Compare::mod_revision(&*ready, Is::Less, waiter.created);
-            let once = Txn::new().when(waiter.fence()).when(is_not_open);
-            commit_with_retry(session, &once.and_then(Put::new(&ready, ""))).await?;
+            let open_once = Txn::new().when(waiter.fence()).when(is_not_open);
+            commit_with_retry(session, &open_once.and_then(Put::new(&ready, ""))).await?;
         }
     }
 
@@ -228,10 +233,10 @@ async fn enter(session: &Session, name: &str, count: u32) -> Result<(Waiter, i64
     Ok((waiter, opened(&view)))
 }
 
-/// Returns the number of participants that have entered before `own`. `opened` is the revision at which the barrier
+/// Returns the number of participants that have entered before `waiter`. `opened` is the revision at which the barrier
 /// last opened, or 0.
 ///
-/// Fails if the oldest participant states another `count`, or if the barrier has no place for `own`.
+/// Fails if the oldest participant states another `count`, or if the barrier has no place for `waiter`.
 fn count_earlier(view: &PrefixView, waiter: &Waiter, count: u32, opened: i64) -> Result<usize> {
     let name = &waiter.name;
     let value = count.to_string();

@@ -62,6 +62,7 @@ pub(super) fn parse(key: &[u8]) -> Option<(String, RecipeKind)> {
     Some((format!("{namespace}{name}"), kind))
 }
 
+/// Returns the transaction that puts the record of a recipe, unless it exists.
 fn create(name: &str, kind: RecipeKind) -> Txn {
     let key = kind.key(name);
     Txn::new().when(Compare::absent(&*key)).and_then(Put::new(&key, ""))
@@ -80,6 +81,7 @@ pub(super) async fn record(session: &Session, name: &str, kind: RecipeKind) {
 
 /// Records a queue. Each client does that only once, because a queue has many short calls.
 pub(super) async fn record_queue(client: &Client, name: &str) {
+    // No recipe depends on its record, and the queue's own request reports this error.
     let Ok(state) = client.process_state() else { return };
     let key = client.keys().key(name.as_bytes());
     if state.catalogued.lock().contains(&key) {

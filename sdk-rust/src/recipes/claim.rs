@@ -130,6 +130,7 @@ impl Claim {
     pub fn check(&self) -> Result<()> {
         self.session().check()?;
         match &self.kind {
+            // The channel closes when the partition must move, and `has_changed` then fails.
             Kind::Partition(assigned) if assigned.has_changed().is_err() => Err(moved(self.info.index)),
             Kind::Tick(run) => run.check(),
             _ => Ok(()),
@@ -194,16 +195,19 @@ impl Claim {
         })
     }
 
+    /// The task behind [`Claim::finish`]. `cancelled` closes when the caller drops that future.
     async fn end(self, error: Option<String>, mut cancelled: watch::Receiver<()>) -> Result<()> {
         match self.kind {
             Kind::Tick(run) => run.end(self.held, error).await,
             Kind::Partition(_) => {
+                // After a loss or a move, the error only reports that the work was stopped.
                 if let (Some(error), Ok(())) = (error, self.check()) {
                     let name = &self.held.waiter().name;
                     let index = self.info.index;
                     tracing::error!(name, index, error, "work of a partition failed, will start again");
                 }
 
+                // Keep the partition for a moment, so that its work does not restart in a tight loop.
                 let _ = tokio::time::timeout(RESTART_DELAY, self.lost()).await;
                 let released = self.release().await;
                 tracing::debug!(?released, "partition released");

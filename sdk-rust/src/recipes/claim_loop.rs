@@ -28,6 +28,8 @@ use crate::runtime;
 pub(super) struct Working(BTreeMap<u32, watch::Sender<()>>);
 
 impl Working {
+    /// Returns whether the work with this index still runs. Its claim holds a receiver, so the channel closes at its
+    /// end.
     pub fn contains(&self, index: u32) -> bool {
         self.0.get(&index).is_some_and(|work| !work.is_closed())
     }
@@ -98,6 +100,7 @@ impl Claims {
 
     /// Waits until all work has ended, or the grace has passed. The caller then cancels the work that still runs.
     pub async fn drain(&self) {
+        // A closed client has lost all claims, so there is nothing to wait for.
         let Ok(connections) = self.client.connections() else { return };
         if self.grace.is_zero() {
             return;
@@ -140,6 +143,7 @@ impl Claims {
             never = drive(&mut running) => match never {},
             () = self.drain() => {}
         }
+        // Cancels the work that has not ended within the grace.
         drop(running);
         self.leave().await;
         Ok(stopped)

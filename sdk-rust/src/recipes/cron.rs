@@ -74,7 +74,9 @@ fn number(text: &str) -> Option<u32> {
 }
 
 impl Dialect {
+    /// Parses one value of a field: a number within its bounds, or a name such as `JAN`.
     fn value(self, field: Field, text: &str) -> Result<u32, String> {
+        // Debian's week begins on Sunday, so that `SUN-THU` ascends.
         if self == Self::Debian && field == Field::Weekday && text == "SUN" {
             return Ok(0);
         }
@@ -96,6 +98,7 @@ impl Dialect {
         }
         let Some((first, last)) = text.split_once('-') else {
             let value = self.value(field, text)?;
+            // In Spring, `A/STEP` runs from `A` to the greatest value.
             return match (has_step, self) {
                 (false, _) => Ok((value, value)),
                 (true, Self::Spring) => Ok((value, greatest)),
@@ -106,6 +109,7 @@ impl Dialect {
         };
 
         let first = self.value(field, first)?;
+        // Sunday is both 0 and 7. As the start of a range, it must be 0.
         let first = if is_week_of_spring && first == SUNDAY { 0 } else { first };
         let last = self.value(field, last)?;
         match first <= last {
@@ -132,6 +136,8 @@ impl Dialect {
     }
 
     /// Translates a field that consists of one of Spring's special days, such as `L` or `MON#1`.
+    ///
+    /// Returns `None` for any other text, which is then parsed as a list.
     fn special_day(self, field: Field, text: &str) -> Option<String> {
         match (self, field, text) {
             (Self::Debian, ..) => None,

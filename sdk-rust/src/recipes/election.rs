@@ -111,7 +111,8 @@ impl Client {
         keys::check_name(name)?;
         let view = PrefixView::open(self, keys::prefix(name)).await?;
         let mut observer = Observer { view, last: None, ready: VecDeque::new() };
-        observer.refresh(true);
+        let is_first_event = true;
+        observer.refresh(is_first_event);
         Ok(observer)
     }
 }
@@ -170,6 +171,7 @@ impl Election {
         loop {
             match self.run(value, &mut work).await {
                 Ok(()) => {}
+                // Only the key was deleted. The session is alive, and can campaign again.
                 Err(error) if error.kind() == ErrorKind::NotLeader => {}
                 Err(error) => return error,
             }
@@ -239,6 +241,7 @@ pub struct Leadership {
 }
 
 impl Leadership {
+    /// Runs `work`, and resigns. A loss drops `work`.
     pub(super) async fn run<F: Future>(self, work: impl FnOnce(Tenure) -> F) -> Result<F::Output> {
         let work = work(Tenure { waiter: self.lock.waiter().clone() });
         self.lock.run("leadership", work).await.map_err(not_leader)
@@ -370,25 +373,32 @@ pub struct Observer {
     ready: VecDeque<LeaderEvent>,
 }
 
-/// Returns the event that describes the change from `last` to `now`, if any. With `first` set, an election that has no
-/// leader is reported too.
-fn change(last: Option<&Leader>, now: Option<&Leader>, revision: i64, first: bool) -> Option<LeaderEvent> {
-    match (last, now) {
-        (Some(last), Some(now)) if last == now => None,
-        (Some(last), Some(now)) if last.token == now.token && last.key == now.key => {
-            Some(LeaderEvent::Updated(now.clone()))
+/// Returns the event that describes the change from `last` to `current`, if any. With `is_first_event`, an election
+/// that has no leader is reported too.
+fn change(
+    last: Option<&Leader>,
+    current: Option<&Leader>,
+    revision: i64,
+    is_first_event: bool,
+) -> Option<LeaderEvent> {
+    match (last, current) {
+        (Some(last), Some(current)) if last == current => None,
+        (Some(last), Some(current)) if last.token == current.token && last.key == current.key => {
+            Some(LeaderEvent::Updated(current.clone()))
         }
-        (_, Some(now)) => Some(LeaderEvent::Elected(now.clone())),
+        (_, Some(current)) => Some(LeaderEvent::Elected(current.clone())),
         (Some(_), None) => Some(LeaderEvent::Vacant { revision }),
-        (None, None) => first.then_some(LeaderEvent::Vacant { revision }),
+        (None, None) => is_first_event.then_some(LeaderEvent::Vacant { revision }),
     }
 }
 
 impl Observer {
-    fn refresh(&mut self, first: bool) {
-        let now = self.view.values().min_by_key(|kv| kv.create_revision).map(Leader::from);
-        self.ready.extend(change(self.last.as_ref(), now.as_ref(), self.view.revision(), first));
-        self.last = now;
+    /// Finds the leader, which has the oldest key in the view, and queues an event if it has changed. With
+    /// `is_first_event`, also reports an election without a leader.
+    fn refresh(&mut self, is_first_event: bool) {
+        let current = self.view.values().min_by_key(|kv| kv.create_revision).map(Leader::from);
+        self.ready.extend(change(self.last.as_ref(), current.as_ref(), self.view.revision(), is_first_event));
+        self.last = current;
     }
 
     /// Waits for the next event. The first one is the current state.
@@ -401,7 +411,8 @@ impl Observer {
                 return Ok(event);
             }
             if let ViewEvent::Change(_) = self.view.next().await? {
-                self.refresh(false);
+                let is_first_event = false;
+                self.refresh(is_first_event);
             }
         }
     }

@@ -44,6 +44,7 @@ pub struct FencedTxn {
 }
 
 impl FencedTxn {
+    /// Starts a transaction that requires the key of `waiter`. `kind` is that of the error if the key is gone.
     pub(crate) fn new(waiter: &Waiter, kind: ErrorKind) -> Self {
         Self { waiter: waiter.clone(), txn: Txn::new(), kind }
     }

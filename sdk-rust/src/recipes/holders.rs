@@ -46,6 +46,7 @@ pub struct LockStatus {
     pub kind: String,
 }
 
+/// Returns one row of the list, without a start time. A missing holder becomes an empty one with lease 0.
 fn status(kind: &str, name: &str, holder: Option<Contender>, waiters: &[Contender]) -> LockStatus {
     let holder =
         holder.unwrap_or(Contender { key: Bytes::new(), owner: Bytes::new(), lease: 0, revision: 0 });
@@ -71,6 +72,7 @@ fn split(key: &[u8]) -> Option<(&str, &str)> {
     std::str::from_utf8(key).ok()?.rsplit_once('/')
 }
 
+/// Returns the lease that the last segment of a key names in hex; `None` if it is not a lease id.
 fn lease_in(key: &[u8]) -> Option<i64> {
     i64::from_str_radix(split(key)?.1, 16).ok().filter(|lease| *lease != 0)
 }
@@ -95,16 +97,20 @@ fn is_schedule(value: &str) -> bool {
     begins_like_schedule && !word.contains(':')
 }
 
-fn is_admitted(name: &str, own: &Contender, ahead: &[Contender]) -> bool {
-    let limit = |one: &Contender| limit_of(&one.key[name.len() + 1..]);
-    admits(limit(own), ahead.iter().map(limit))
+/// Returns whether `contender` holds the lock `name`, given the keys `ahead` of it. Each key states its limit of
+/// holders after `<name>/`.
+fn is_admitted(name: &str, contender: &Contender, ahead: &[Contender]) -> bool {
+    let limit = |entry: &Contender| limit_of(&entry.key[name.len() + 1..]);
+    admits(limit(contender), ahead.iter().map(limit))
 }
 
+/// Returns a row for each holder in `queue`, which is sorted oldest first. Each row lists the waiters, until their
+/// copies reach [`REPEATED_BYTES_MAX`].
 fn admitted(name: &str, queue: &[Contender]) -> Vec<LockStatus> {
     // A contender behind one that waits also waits.
     let positions = Vec::from_iter(0..queue.len());
-    let count = positions.partition_point(|&at| is_admitted(name, &queue[at], &queue[..at]));
-    let (holders, waiters) = queue.split_at(count);
+    let holder_count = positions.partition_point(|&at| is_admitted(name, &queue[at], &queue[..at]));
+    let (holders, waiters) = queue.split_at(holder_count);
 
     let waiters_bytes: usize = waiters.iter().map(contender_bytes).sum();
     let repeats_max = REPEATED_BYTES_MAX / waiters_bytes.max(1);
@@ -117,6 +123,8 @@ fn admitted(name: &str, queue: &[Contender]) -> Vec<LockStatus> {
 }
 
 /// Reports a queue whose first contender waits for one of the `others`, the keys that are no contenders.
+///
+/// Returns `None` if the queue is empty, or if none of them blocks it. Both lists are sorted oldest first.
 fn blocked(name: &str, queue: &[Contender], others: &[Contender]) -> Option<LockStatus> {
     let first = queue.first()?;
     let count_ahead = others.partition_point(|other| other.revision < first.revision);
@@ -200,15 +208,16 @@ impl Client {
             stream::iter(folders).map(|folder| self.holders_within_limit(folder)).buffered(CONCURRENT_READS);
         let mut locks = Vec::new();
         let mut bytes = 0;
-        while let Some(found) = reads.try_next().await? {
-            for lock in &found {
+        while let Some(holders) = reads.try_next().await? {
+            for lock in &holders {
                 self.count_listed(&mut bytes, status_bytes(lock), lock.name.as_bytes())?;
             }
-            locks.extend(found);
+            locks.extend(holders);
             if locks.len() >= limit {
                 break;
             }
         }
+        // Cancels the reads that are still running after the limit was reached.
         drop(reads);
 
         locks.truncate(limit);
@@ -223,6 +232,7 @@ impl Client {
         if *total > bytes_max { Err(too_large(key, bytes_max)) } else { Ok(()) }
     }
 
+    /// As [`Self::holders_in`], but a folder beyond [`QUEUE_BYTES_MAX`] gives one row of the kind `oversized`.
     async fn holders_within_limit(&self, folder: String) -> Result<Vec<LockStatus>> {
         match limit_reads(QUEUE_BYTES_MAX, self.holders_in(folder.clone())).await {
             Err(error) if is_over_limit(&error) => Ok(vec![status("oversized", &folder, None, &[])]),
@@ -233,18 +243,20 @@ impl Client {
     /// Adds the start of a holder, and recognises an election by its record.
     async fn complete(&self, mut lock: LockStatus, elections: &HashMap<String, Bytes>) -> LockStatus {
         lock.since_ms = limit_reads(QUEUE_BYTES_MAX, self.held_since(&lock)).await;
+        // A leader has the same key as the holder of a mutex. Only the record on its lease distinguishes them.
         if lock.holder.key == keys::key_of(&lock.name, lock.holder.lease) {
             let record = elections.get(&lock.name).cloned();
             let record = record.unwrap_or_else(|| RecipeKind::Election.key(&lock.name).into());
             // Without the right to read the record, an election remains a lock.
-            let found = self.leased_keys(Get::new(record)).await.unwrap_or_default();
-            if found.iter().any(|record| record.lease == lock.holder.lease) {
+            let records = self.leased_keys(Get::new(record)).await.unwrap_or_default();
+            if records.iter().any(|record| record.lease == lock.holder.lease) {
                 lock.kind = "election".to_owned();
             }
         }
         lock
     }
 
+    /// Reads the names of all keys in `ranges`, and returns the folders and elections that they show.
     async fn scan(&self, ranges: Vec<Keys>) -> Result<Scan> {
         // Newer stores omit the leases from a list of keys. Without the right to list leases, each name is a candidate.
         let leases = self.leases().await.ok().map(HashSet::<i64>::from_iter);
@@ -273,18 +285,23 @@ impl Client {
         Ok(kvs.into_iter().filter(|kv| kv.lease != 0).map(contender).collect())
     }
 
+    /// Reads a folder, and returns a row for each holder. The folder's last segment and its oldest value show the
+    /// recipe.
     async fn holders_in(&self, folder: String) -> Result<Vec<LockStatus>> {
         let mut kvs = self.get(Get::prefix(keys::prefix(&folder))).await?.kvs;
         kvs.sort_by_key(|kv| kv.create_revision);
+        // The key of a contender ends with its own lease.
         let (queue, others): (Vec<_>, Vec<_>) =
             kvs.into_iter().map(contender).partition(|entry| lease_in(&entry.key) == Some(entry.lease));
 
         let value =
             queue.first().map(|first| String::from_utf8_lossy(&first.owner).into_owned()).unwrap_or_default();
         match folder.rsplit_once('/') {
+            // Members of a group and participants of a barrier store a count, and replicas of a job their schedule.
             Some((name, "members")) if is_count(&value) => self.partition_owners(name).await,
             Some((name, "members")) if is_schedule(&value) => self.job_runner(name, queue).await,
             Some((name, "waiters")) if is_count(&value) => self.barrier_participants(name, queue).await,
+            // The key of a claim ends with the id of its message, so it is among the others.
             Some((name, "claims")) if queue.is_empty() => {
                 let claims = others.into_iter().filter(|claim| claim.lease != 0);
                 Ok(claims.map(|claim| status("message", name, Some(claim), &[])).collect())
@@ -326,6 +343,7 @@ impl Client {
             .collect())
     }
 
+    /// Returns a row for each owned partition, in the order of their indexes.
     async fn partition_owners(&self, name: &str) -> Result<Vec<LockStatus>> {
         let owners = self.leased_keys(Get::prefix(format!("{name}/partitions/"))).await?;
         let index_of = |owner: &Contender| split(&owner.key)?.1.parse::<u32>().ok();
@@ -333,16 +351,19 @@ impl Client {
             owners.into_iter().filter_map(|owner| Some((index_of(&owner)?, owner))).collect();
         owners.sort_by_key(|(index, _)| *index);
 
-        let describe = |(index, one)| status("partition", &format!("{name}/{index}"), Some(one), &[]);
+        let describe = |(index, owner)| status("partition", &format!("{name}/{index}"), Some(owner), &[]);
         Ok(owners.into_iter().map(describe).collect())
     }
 
     /// Returns the time at which a holder joined, or the time of the later departure that admitted it.
+    ///
+    /// The time is in milliseconds since 1970; `None` without a holder, or if the history cannot be read.
     async fn held_since(&self, LockStatus { name, holder, kind, .. }: &LockStatus) -> Option<i64> {
         if holder.lease == 0 {
             return None;
         }
         let mut since = self.history_at(&holder.key, holder.revision, 1).await.ok()?.first()?.time_ms;
+        // Only these recipes have a wait queue. The others hold from the creation of their key.
         if !matches!(&kind[..], "lock" | "read" | "write" | "semaphore") {
             return since;
         }
@@ -354,16 +375,17 @@ impl Client {
             return since;
         }
 
+        // The holder had to wait. Find when each key ahead of it was deleted, and replay that until it is admitted.
         let mut departures = Vec::new();
         for earlier in ahead.iter().rev().take(LOOKUPS_MAX as usize) {
             let versions = self.history_without_values(&earlier.key, LOOKUPS_MAX).await.ok()?;
-            let left = versions
+            let deletion = versions
                 .iter()
                 .rfind(|version| version.revision > holder.revision && version.value.is_none());
-            if let Some(left) = left {
+            if let Some(deletion) = deletion {
                 departures.push(Departure {
-                    revision: left.revision,
-                    time_ms: left.time_ms,
+                    revision: deletion.revision,
+                    time_ms: deletion.time_ms,
                     lease: earlier.lease,
                 });
             }

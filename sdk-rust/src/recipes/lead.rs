@@ -60,6 +60,7 @@ impl Client {
             let run = LeaderRun::of(&leadership);
             let mut was_lost = false;
             let error = match leadership.run(&mut work).await {
+                // The outer result is that of the leadership, and the inner one that of the work.
                 Ok(Ok(done)) => return Ok(done),
                 Ok(Err(error)) => error,
                 Err(error) => {
@@ -149,6 +150,7 @@ impl Candidate {
     /// Ends a cancelled campaign now, for a process that would exit before the cleanup in the background.
     pub async fn withdraw(self) -> Result<()> {
         match self.lease.into_inner() {
+            // No campaign has opened a session yet.
             0 => Ok(()),
             lease => self.open.client().lease_revoke(lease).await.map(drop),
         }

@@ -42,7 +42,8 @@ pub(super) struct Group {
 }
 
 impl Group {
-    /// Joins with `value`. If `agreed` names that value, all members must have the same.
+    /// Puts the key of this member with `value`, and opens the view. With `agreed`, fails if another member has a
+    /// different value; `agreed` is the name of that value in the error.
     async fn join(session: Session, name: &str, value: &str, agreed: Option<&str>) -> Result<Self> {
         let folder = format!("{name}/members");
         let key = key_of(&folder, session.lease());
@@ -56,6 +57,8 @@ impl Group {
                 if let Some(other) = others.iter().find(|other| other.value != value) {
                     return Err(disagreement(what, name, value, other));
                 }
+                // Another member may join between the read and the put. The transaction then fails, and the loop reads
+                // again.
                 let still_agreed = if others.is_empty() {
                     Compare::absent(members.clone())
                 } else {
@@ -146,6 +149,7 @@ impl Membership {
 
     /// Waits for the next claim, also through outages and losses.
     pub async fn claim(&mut self, client: &Client, name: &str, working: &Working) -> Result<Claim> {
+        // A replica runs one tick at a time. Shards wait for each partition separately.
         if matches!(self.recipe, Recipe::Job(_)) {
             working.all_ended().await;
         }
@@ -170,6 +174,7 @@ impl Membership {
         }
     }
 
+    /// Joins the group unless this is a member already, and waits for a claim. Fails when the session is over.
     async fn claim_once(&mut self, client: &Client, name: &str, working: &Working) -> Result<Claim> {
         let group = match &mut self.group {
             Some(group) => group,

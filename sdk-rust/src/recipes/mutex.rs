@@ -67,6 +67,7 @@ impl From<KeyValue> for Contender {
     }
 }
 
+/// Returns `owner`, or `host:pid` if it is empty.
 pub(super) fn owner_or_default(owner: Bytes) -> Bytes {
     if owner.is_empty() { environment::process().into() } else { owner }
 }
@@ -152,6 +153,7 @@ impl Mutex {
         keys::check_name(&self.name)?;
         self.session.check()?;
         self.withdrawn().await;
+        // The tasks of a session share one key. If another one has the gate, it holds the lock or waits for it.
         let gate = self.session.gate(&self.name).try_lock_owned().map_err(|_| lock_taken(&self.name))?;
 
         // Run on this crate's own runtime, so that no key is left behind if the caller drops the future.
@@ -189,6 +191,7 @@ impl Mutex {
         Ok(response.kvs.into_iter().map(Contender::from).collect())
     }
 
+    /// Waits, for at most the request timeout, until a cancelled call of this session has deleted its key in the queue.
     async fn withdrawn(&self) {
         self.session.withdrawn(&self.name, self.session.connections().options.request_timeout).await;
     }
@@ -208,6 +211,7 @@ async fn take_if_free(session: Session, name: String, value: Bytes, gate: Gate) 
     let response = match session.client().commit_idempotent(txn).await {
         Ok(response) => response,
         Err(error) => {
+            // The put may have been applied, or may yet arrive. Delete the key before the gate admits another task.
             if error.maybe_applied() || session.connections().lost_responses() != lost_before {
                 orphan_cleanup::withdraw(&session, &name).await;
             }
@@ -219,9 +223,9 @@ async fn take_if_free(session: Session, name: String, value: Bytes, gate: Gate) 
     let maybe_in_flight = session.connections().lost_responses() != lost_before;
 
     // Only the branch for a queue that is not empty reads keys.
-    let read = |index| if response.succeeded { None } else { response.get(index)?.first() };
-    let existing = read(0).filter(|kv| kv.lease == session.lease());
-    let first = read(1);
+    let key_read_by = |index| if response.succeeded { None } else { response.get(index)?.first() };
+    let existing = key_read_by(0).filter(|kv| kv.lease == session.lease());
+    let first = key_read_by(1);
 
     let created = match existing {
         Some(existing) => existing.create_revision,
@@ -269,6 +273,7 @@ async fn take_if_free(session: Session, name: String, value: Bytes, gate: Gate) 
 pub struct Guard(pub(super) HeldLock);
 
 impl Guard {
+    /// Runs `work`, and unlocks. A loss drops `work`.
     pub(super) async fn run<F: Future>(self, work: impl FnOnce(FencingToken) -> F) -> Result<F::Output> {
         let work = work(self.token());
         self.0.run("lock", work).await

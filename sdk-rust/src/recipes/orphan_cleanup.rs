@@ -53,6 +53,7 @@ async fn delete_own(session: &Session, key: &Bytes) -> Result<i64> {
 /// when the network or a member delays a put until after the caller has left the queue.
 pub(crate) fn start(session: &Session, name: &str, from: i64) {
     let until = Instant::now() + CLEANUP_TIME;
+    // If a cleanup already runs for this queue, the call has only extended its time.
     if !session.begin_orphan_cleanup(name, until) {
         return;
     }
@@ -94,7 +95,8 @@ impl OrphanCleanup {
         }
     }
 
-    /// Runs until the client is closed.
+    /// Deletes orphaned keys that are put after the revision `from`, also through errors. Ends only when the client is
+    /// closed.
     async fn run(&self, mut from: i64) -> Result<Infallible> {
         let mut backoff = Backoff::default();
         loop {
@@ -110,6 +112,7 @@ impl OrphanCleanup {
 
             // Retry after any error, because even a permission error may be temporary.
             tracing::debug!(%error, name = self.name, "orphan cleanup failed, will retry");
+            // Fails once the client is closed, which ends the loop.
             self.client.connections()?;
             backoff.wait().await;
         }
@@ -130,6 +133,8 @@ impl OrphanCleanup {
         Err(Error::closed("the watch"))
     }
 
+    /// Catches up after a compaction: deletes the key if it is an orphan now, and advances `from` to the read's
+    /// revision.
     async fn read(&self, from: &mut i64) -> Result<()> {
         let response = self.client.get(Get::new(self.key.clone())).await?;
         if let Some(kv) = response.first() {

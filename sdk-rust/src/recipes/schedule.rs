@@ -46,6 +46,7 @@ impl Schedule {
         match self {
             Self::Interval(length) => (time.div_euclid(*length) + 1).checked_mul(*length),
             Self::Cron { cron, zone, .. } => {
+                // `false` excludes the given second itself.
                 cron.find_next_occurrence(&second(time, zone)?, false).ok().map(|at| millis(&at))
             }
         }
@@ -56,6 +57,7 @@ impl Schedule {
         match self {
             Self::Interval(length) => time.div_euclid(*length).checked_mul(*length),
             Self::Cron { cron, zone, .. } => {
+                // `true` includes the given second itself.
                 cron.find_previous_occurrence(&second(time, zone)?, true).ok().map(|at| millis(&at))
             }
         }

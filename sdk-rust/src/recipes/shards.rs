@@ -49,6 +49,7 @@ impl Partition {
 /// Owners keep partitions up to their share. The oldest members have the larger shares, so that a join raises no share
 /// and a departure lowers none.
 fn assign(members: &[i64], owners: &[Option<i64>]) -> Vec<Option<i64>> {
+    // Dealing the partitions out in turn gives the member at `rank` this many.
     let share = |rank| owners.len().saturating_sub(rank).div_ceil(members.len());
     let mut room: BTreeMap<_, _> =
         members.iter().enumerate().map(|(rank, member)| (*member, share(rank))).collect();
@@ -64,6 +65,7 @@ fn assign(members: &[i64], owners: &[Option<i64>]) -> Vec<Option<i64>> {
         }
     }
 
+    // The other partitions go to the members that still have room.
     let mut vacancies = room.into_iter().flat_map(|(member, room)| std::iter::repeat_n(member, room));
     for assignee in &mut assignees {
         if assignee.is_none() {
@@ -92,11 +94,14 @@ pub(super) struct Shards {
 }
 
 impl Shards {
+    /// Signals the work of all partitions to stop, by dropping their senders, and releases the undelivered claims.
     pub fn revoke_all(&mut self) {
         self.owned.clear();
         self.undelivered.clear();
     }
 
+    /// Waits until this member owns a partition whose work can start. Meanwhile, it claims its free partitions and
+    /// stops the work of those that must move.
     pub async fn claim(&mut self, group: &mut Group, working: &Working) -> Result<Claim> {
         loop {
             if let Some(claim) = self.deliver(working) {
@@ -123,6 +128,7 @@ impl Shards {
 
     /// Returns a new claim, unless the work of a lost claim on the same partition still runs.
     fn deliver(&mut self, working: &Working) -> Option<Claim> {
+        // A claim leaves the list if it is no longer valid, or if its work can start.
         let may_go = |claim: &Claim| claim.check().is_err() || !working.contains(claim.info().index);
         while let Some(position) = self.undelivered.iter().rposition(may_go) {
             // Dropping a claim that must move already releases it.
@@ -147,6 +153,7 @@ impl Shards {
         let owners: Vec<_> = kvs.iter().map(|kv| kv.map(|kv| kv.lease)).collect();
         let assignees = assign(&members, &owners);
 
+        // Forgetting a partition whose key was deleted or created again stops its work.
         self.owned
             .retain(|index, owned| kvs[*index as usize].is_some_and(|kv| kv.create_revision == owned.token));
 
@@ -169,6 +176,7 @@ impl Shards {
                 Owned { token: kv.create_revision, assigned: Some(sender) }
             });
             if !is_assigned {
+                // Dropping the sender stops the work, and its claim then releases the key.
                 owned.assigned = None;
             }
         }

@@ -61,6 +61,7 @@ impl Stm {
             return Ok(value.clone());
         }
 
+        // The first read is at the latest revision, and fixes that for all later ones.
         let revision = *self.0.revision.get_or_try_init(|| self.read(&key, 0)).await?;
         if !self.0.reads.lock().contains_key(&key) {
             self.read(&key, revision).await?;
@@ -87,6 +88,8 @@ impl Stm {
         self.0.writes.lock().insert(Bytes::copy_from_slice(key.as_ref()), None);
     }
 
+    /// Returns the transaction that applies the writes, if no key that was read or written has changed since the first
+    /// read.
     fn txn(&self) -> Txn {
         let reads = self.0.reads.lock();
         let mut txn = Txn::new();
@@ -96,6 +99,7 @@ impl Stm {
         }
 
         for (key, value) in self.0.writes.lock().iter() {
+            // A key that was only written has no known revision, so it must not be newer than the first read.
             if let Some(revision) = self.0.revision.get()
                 && !reads.contains_key(key)
             {
@@ -109,7 +113,7 @@ impl Stm {
         txn
     }
 
-    /// Commits. After a conflict, backs off and returns the next run.
+    /// Commits, and returns `None`. After a conflict, backs off and returns the next run.
     #[doc(hidden)]
     pub async fn commit(&self) -> Result<Option<Self>> {
         let txn = self.txn();

@@ -61,6 +61,7 @@ impl Client {
     }
 }
 
+/// Copies the changes of `source` to `state`, until the view is closed or has failed.
 async fn follow(mut source: PrefixView, state: watch::Sender<State>) {
     let mut changes = state.subscribe();
     loop {
@@ -90,6 +91,7 @@ async fn follow(mut source: PrefixView, state: watch::Sender<State>) {
                     }
                     state.kvs.extend(change.put.into_iter().map(|kv| (kv.key.clone(), kv)));
                 }
+                // A change with the differences follows.
                 Ok(ViewEvent::Reset) => {}
                 Ok(event) => state.stale = event == ViewEvent::Stale,
                 Err(error) => state.end = Some(error),
@@ -99,6 +101,7 @@ async fn follow(mut source: PrefixView, state: watch::Sender<State>) {
 }
 
 impl View {
+    /// Borrows the state. Fails after the view has ended, and in a forked child.
     fn read(&self) -> Result<watch::Ref<'_, State>> {
         if self.pid != runtime::pid() {
             return Err(Error::forked());
@@ -134,10 +137,12 @@ impl View {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn wait_for(&self, revision: i64) -> Result<()> {
+        // A revision above this range has reached the goal. One below it shows a restored store.
         let too_old = self.read()?.revision..revision;
         let is_over = |state: &State| state.end.is_some() || !too_old.contains(&state.revision);
 
         let mut changes = self.state.subscribe();
+        // The result borrows the state. `read` then reports whether the view has ended.
         drop(changes.wait_for(is_over).await);
         self.read().map(drop)
     }

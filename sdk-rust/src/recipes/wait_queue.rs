@@ -35,6 +35,7 @@ tokio::task_local! {
 fn check_not_held(session: &Session, name: &str) -> Result<()> {
     let is_own = |holder: &Waiter| {
         let other = &holder.session;
+        // Each `Client::lock` has a private session of its own, so all of one client's count as the same.
         let are_private = other.is_private() && session.is_private();
         let is_same_client = Arc::ptr_eq(other.connections(), session.connections());
         let is_same_session = is_same_client && (are_private || other.lease() == session.lease());
@@ -127,6 +128,7 @@ impl HeldLock {
             }
         };
 
+        // The key is deleted, or ends with the private session. Otherwise, dropping `self` tries to delete it.
         if response.succeeded || waiter.session.is_private() {
             close_if_private(self.into_waiter().session).await;
         }
@@ -173,6 +175,7 @@ impl HeldLock {
     pub fn forget(mut self) {
         if let (Some(waiter), Some(gate)) = (self.waiter.take(), self.gate.take()) {
             waiter.session.keep_gate(gate.guard);
+            // No caller holds a private session, so this task keeps it alive until the key is lost.
             if waiter.session.is_private() {
                 waiter.session.connections().handle.clone().spawn(async move { waiter.lost().await });
             }
@@ -294,12 +297,14 @@ async fn wait_until_admitted(
         }
         Ok(Some(Joined { mut waiter, is_first, other_lease, behind })) => {
             let wait = async {
+                // An exclusive waiter needs to watch only its predecessor.
                 if *limit == 1 && *when_taken == WhenTaken::Wait {
                     waiter.wait(options.lock_delay, other_lease, behind).await
                 } else {
                     session.unless_lost(waiter.wait_for_admission(*limit, *when_taken)).await
                 }
             };
+            // `None` means that the caller is gone.
             let waited = tokio::select! {
                 biased;
                 () = deliver.closed() => None,
@@ -316,10 +321,12 @@ async fn wait_until_admitted(
                     tracing::debug!(?released, name, "left the queue after an error");
                     Err(error)
                 }
+                // Dropping `held` deletes the key.
                 None => return,
             }
         }
         Err(error) => {
+            // The put may have been applied, or may yet arrive, and its key would block the queue.
             let has_lost_response = || session.connections().lost_responses() != lost_before;
             if session.check().is_ok() && (error.maybe_applied() || has_lost_response()) {
                 withdraw(&session, folder).await;
@@ -360,7 +367,7 @@ fn join_txn(name: &str, key: &Bytes, lease: i64, options: &WaiterOptions) -> Txn
         .or_else(others)
 }
 
-/// Returns the key just ahead of `own`, if there is one and `queue` holds the whole queue.
+/// Returns the key just ahead of `own_key`, if there is one and `queue` holds the whole queue.
 fn predecessor<'a>(own_key: &KeyValue, queue: &'a GetResponse) -> Option<&'a KeyValue> {
     if queue.more {
         return None;
@@ -405,7 +412,8 @@ async fn join(
         }
 
         let other_lease = others.kvs.iter().find(|other| other.key != key).map(|other| other.lease);
-        let behind = predecessor(kv, others).map(|other| position(true, Some(other)));
+        let own_key_exists = true;
+        let behind = predecessor(kv, others).map(|other| position(own_key_exists, Some(other)));
         let has_value = kv.value == options.value;
 
         let mut waiter = Waiter {
@@ -418,6 +426,7 @@ async fn join(
             maybe_in_flight: session.connections().lost_responses() != lost_before,
         };
 
+        // An earlier attempt of this session has left the key, with another value.
         if !has_value && let Err(error) = waiter.set_value(kv.mod_revision, &options.value).await {
             let left = waiter.leave().await;
             tracing::debug!(?left, name, "existing queue key could not be updated");

@@ -154,6 +154,7 @@ impl Waiter {
 
     /// Waits until the key is deleted.
     pub async fn deleted(&self) -> Result<()> {
+        // Most locks are gone within this delay, and then need neither a read nor a watch.
         let delay = async { tokio::time::sleep_until(self.read_at + OWN_WATCH_DELAY).await };
         runtime::within(&self.session.connections().handle, delay).await;
 
@@ -176,6 +177,7 @@ impl Waiter {
         }
     }
 
+    /// Watches for deletions of `key` after this waiter's last read.
     fn watch(&self, key: &Bytes) -> Result<Watcher> {
         let keys = Keys::from(key.clone());
         self.session.client().watch(keys).no_puts().open_at(self.read_revision + 1)
@@ -185,19 +187,19 @@ impl Waiter {
     ///
     /// `predecessor_lease` identifies the lock holder at the time this waiter joined. That holder's key may disappear
     /// before this method first reads the queue, and the lock delay must apply in that case too.
-    /// `known` is the position at the last read, if that read has shown it.
+    /// `known_position` is the position at the last read, if that read has shown it.
     pub async fn wait(
         &mut self,
         lock_delay: Duration,
         mut predecessor_lease: Option<i64>,
-        mut known: Option<Position>,
+        mut known_position: Option<Position>,
     ) -> Result<()> {
         let waiter = self.clone();
         let mut lost = std::pin::pin!(waiter.lost());
         let session = self.session.clone();
 
         loop {
-            let position = match known.take() {
+            let position = match known_position.take() {
                 Some(position) => position,
                 None => self.read_position().await?,
             };
@@ -205,6 +207,7 @@ impl Waiter {
                 (Position::Deleted, _) => return Err(self.missing_key()),
                 (Position::First, Some(lease)) if !lock_delay.is_zero() => {
                     self.wait_lock_delay(lock_delay, lease).await?;
+                    // The delay applies once. The key may have been deleted during it, so read the position again.
                     predecessor_lease = None;
                     continue;
                 }
@@ -242,6 +245,7 @@ impl Waiter {
         loop {
             let reading = commit_with_retry(&self.session, &read);
             let response = self.session.client().bounded(self.name.as_bytes(), reading).await?;
+            // The queue is read only if the fence holds, so a missing response means that this waiter's key is gone.
             let ahead = &response.get(0).ok_or_else(|| self.missing_key())?.kvs;
             if let Some(kv) = ahead.iter().find(|kv| kv.lease == 0) {
                 return Err(blocked_by(&kv.key));
@@ -258,6 +262,8 @@ impl Waiter {
 
             let watch = self.session.client().watch(Keys::prefix(&prefix)).no_puts();
             let mut deletions = watch.open_at(response.header.revision + 1)?;
+            // Follow the deletions until they would admit this waiter. The next read confirms that, and also replaces
+            // the deletions that a compaction has hidden.
             while !admits(limit, limits.values().copied()) {
                 let batch = match deletions.next().await.ok_or_else(|| Error::closed("the watch"))? {
                     Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => break,
@@ -277,6 +283,7 @@ impl Waiter {
         loop {
             self.session.check()?;
             match self.session.client().lease_ttl(lease, false).await {
+                // The lease is alive, so the predecessor has unlocked, and needs no delay.
                 Ok(Some(_)) => return Ok(()),
                 Ok(None) => break,
                 Err(error) if is_transient(&error) => backoff.wait().await,

@@ -110,6 +110,7 @@ impl Certificates {
         Ok(Some(LoadedConfig { config: texts.config(&self.tls)?, digest, complaint: None }))
     }
 
+    /// Reads the files, and replaces the configuration if they have changed and are valid. Blocks the thread.
     fn refresh(&self) {
         let loaded = self.load_changed();
         let mut current = self.current.lock();
@@ -131,6 +132,7 @@ impl Certificates {
 }
 
 impl Tls {
+    /// Returns whether any certificate or key comes from a file, and so can change.
     fn has_files(&self) -> bool {
         let authorities = matches!(&self.trust, Trust::Authorities(pem) if pem.is_file());
         let identity = self.identity.as_ref();
@@ -157,6 +159,7 @@ impl Texts {
         Ok(Self { authorities, certificate: certificate.read()?, key: key.read()? })
     }
 
+    /// Returns a hash of all three texts. Their lengths are included, so that their boundaries count too.
     fn digest(&self) -> [u8; 32] {
         let mut digest = Sha256::new();
         for text in [&self.authorities, &self.certificate, &self.key] {
@@ -166,6 +169,7 @@ impl Texts {
         digest.finalize().into()
     }
 
+    /// Builds the rustls configuration from these texts. Fails if a certificate or key is invalid.
     fn config(&self, tls: &Tls) -> Result<Arc<ClientConfig>> {
         // A program may have set a provider for all its TLS connections. Otherwise ring is used.
         let provider = CryptoProvider::get_default().cloned();
@@ -203,9 +207,10 @@ impl Texts {
                 })
             }
             Trust::System => {
-                let found = rustls_native_certs::load_native_certs();
-                trusting(found.certs, provider).ok_or_else(|| {
-                    let text = format!("no usable CA certificate on this system errors={:?}", found.errors);
+                let system_roots = rustls_native_certs::load_native_certs();
+                trusting(system_roots.certs, provider).ok_or_else(|| {
+                    let text =
+                        format!("no usable CA certificate on this system errors={:?}", system_roots.errors);
                     Error::invalid(text)
                 })
             }

@@ -66,6 +66,7 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
+    /// Creates the connections, which open when first needed, and spawns the DNS lookups and member updates.
     pub fn start(options: Options) -> Result<Arc<Self>> {
         let handle = match &options.runtime {
             Some(handle) => handle.clone(),
@@ -291,6 +292,7 @@ impl Connections {
         index.ok_or_else(|| Error::invalid(format!("not an endpoint of this client endpoint={endpoint:?}")))
     }
 
+    /// Records that a member has responded, even with an error.
     pub fn succeeded(&self, index: usize) {
         self.pool.lock().succeeded(index);
     }
@@ -310,10 +312,13 @@ impl Connections {
         self.record_failure(index, Failure::Silent);
     }
 
+    /// Counts a failure of a member, and starts to probe it if it has become a suspect. With DNS endpoints, also
+    /// triggers a lookup, and falls back to the members from DNS if all others fail.
     fn record_failure(&self, index: usize, failure: Failure) {
         let mut pool = self.pool.lock();
         let is_new_suspect = pool.failed(index, failure);
         let all_fail = pool.all_fail();
+        // `roster` must be locked before `pool`.
         drop(pool);
 
         if is_new_suspect {
@@ -409,6 +414,7 @@ impl Connections {
 
     /// Converts a status. A TLS port closes a plain connection without a reason, so the message adds that cause.
     pub(super) fn explain(&self, status: Status, link: &Link) -> Error {
+        // A cluster id of 0 means that no member has ever responded to this client.
         let may_need_tls = status::was_connected(&status)
             && link.target.origin.starts_with("http://")
             && self.seen.cluster_id() == 0;
@@ -447,22 +453,22 @@ impl Connections {
             };
             let link = self.link(index);
             let token = self.token.current();
-            let mark = self.seen.mark();
-            let left = retries.until - now;
-            let attempt_timeout = self.attempt_timeout(call, left);
-            let first_attempt = link.mark(kind);
+            let revision_mark = self.seen.mark();
+            let time_left = retries.until - now;
+            let attempt_timeout = self.attempt_timeout(call, time_left);
+            let connection_mark = link.mark(kind);
 
-            let waiting = AttemptGuard { connections: self, index, since: Instant::now() };
+            let attempt_guard = AttemptGuard { connections: self, index, since: Instant::now() };
             let reply = send(link.clone(), token.clone(), attempt_timeout).await;
             // Skip the guard's `Drop`, which could mark the member as unresponsive. The outcome is handled below.
-            std::mem::forget(waiting);
+            std::mem::forget(attempt_guard);
 
             let fault;
             let error;
             match reply {
                 Ok(Ok(response)) => {
                     self.succeeded(index);
-                    match self.check_header(response.header(), mark, call.consistency) {
+                    match self.check_header(response.header(), revision_mark, call.consistency) {
                         Freshness::Fresh => return Ok(response),
                         Freshness::Stale => {
                             retries.stale_responses += 1;
@@ -490,7 +496,8 @@ impl Connections {
                         self.succeeded(index);
                     }
 
-                    if has_connection_failed && let Some(refusal) = link.refusal_since(kind, first_attempt) {
+                    if has_connection_failed && let Some(refusal) = link.refusal_since(kind, connection_mark)
+                    {
                         let refusal = refusal.with_maybe_applied(retries.is_in_doubt).caused_by(status);
                         // Retrying this member would fail the same way, but another member may trust the
                         // certificate's issuer.
@@ -505,7 +512,7 @@ impl Connections {
                 }
                 Err(TimedOut { was_sent }) => {
                     // An attempt that started just before the deadline does not count against the member.
-                    let is_late_retry = retries.last_error.is_some() && left < ATTEMPT_MIN;
+                    let is_late_retry = retries.last_error.is_some() && time_left < ATTEMPT_MIN;
                     let has_no_effect = !was_sent || call.safety == Safety::Read;
                     if is_late_retry && has_no_effect {
                         return Err(out_of_time(retries.is_in_doubt, retries.last_error));
@@ -529,10 +536,12 @@ impl Connections {
 
             match (fault, call.safety) {
                 (Fault::Refused, _) => return Err(error),
+                // A denial is final, unless the call was sent without a token although the client has credentials.
                 (Fault::Denied, _) if !self.lacks_login(&token) => return Err(error),
                 (Fault::Denied | Fault::Token, _) => {
                     self.log_in_for_retry(&mut retries, &token, fault, error).await?;
                 }
+                // The write may have been applied, and must not be applied twice.
                 (Fault::Broken | Fault::Ambiguous, Safety::Once) => return Err(ambiguous(error)),
                 (Fault::NotSent | Fault::Busy, _)
                 | (Fault::Broken | Fault::Ambiguous, Safety::Read | Safety::Idempotent) => {

@@ -220,6 +220,7 @@ impl Attempts {
     /// Returns the number of the earliest connection attempt that could carry a call sent now.
     pub fn mark(&self) -> u64 {
         let state = self.0.lock();
+        // Without a live connection, the call needs the next attempt.
         if state.latest == 0 || state.is_over { state.latest + 1 } else { state.latest }
     }
 
@@ -259,6 +260,7 @@ impl Attempt {
 impl Drop for Attempt {
     fn drop(&mut self) {
         let mut state = self.of.0.lock();
+        // The end of an older attempt does not end the latest one.
         state.is_over |= state.latest == self.number;
     }
 }

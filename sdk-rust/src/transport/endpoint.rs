@@ -67,6 +67,7 @@ pub(crate) struct Service {
 }
 
 impl ConfiguredEndpoint {
+    /// Parses an endpoint in any of its formats. `tls` selects the scheme if the endpoint has none.
     pub fn parse(endpoint: &str, tls: bool) -> Result<Self> {
         let endpoint = endpoint.trim();
         match endpoint.split_once("://") {
@@ -101,6 +102,7 @@ impl ConfiguredEndpoint {
         }
     }
 
+    /// Returns whether this is a DNS name that stands for several members.
     pub fn is_name(&self) -> bool {
         !matches!(self, Self::Member(_))
     }
@@ -128,6 +130,7 @@ impl ConfiguredEndpoint {
 }
 
 impl Service {
+    /// Parses `name`, the part of `endpoint` after `dns+srv://`: a domain, or the full name of SRV records.
     fn parse(endpoint: &str, name: &str, tls: bool) -> Result<Self> {
         if !HAS_SRV {
             return refuse(
@@ -190,6 +193,7 @@ pub(crate) struct Target {
 }
 
 impl Target {
+    /// Creates the target of a member that was given by its URL.
     pub fn at(url: &str) -> Self {
         let origin = UnixEndpoint::parse(url).map_or_else(|| url.to_owned(), |unix| unix.origin());
         Self { name: url.to_owned(), url: url.to_owned(), origin }
@@ -286,6 +290,7 @@ pub(crate) fn check_no_credentials(endpoint: &str) -> Result<()> {
     };
     let Some((_, after_host)) = after_ipv6.split_once(':') else { return Ok(()) };
     let port = after_host.split('/').next().unwrap_or_default();
+    // A text after the colon that is not a port may be a password, so the error does not repeat it.
     if !port.is_empty() && port.parse::<u16>().is_err() {
         return Err(Error::invalid("invalid endpoint, expected host:port with a port up to 65535"));
     }
@@ -386,6 +391,7 @@ impl Dialer {
         Ok(Self { sockets: None, connect_timeout })
     }
 
+    /// Returns the HTTP/2 settings for a connection to `url`, whose requests name `origin`.
     fn endpoint(&self, url: &str, origin: &str) -> Result<Endpoint> {
         let origin = parse(origin)?;
         let endpoint = Endpoint::from_shared(url.to_owned())
@@ -404,6 +410,7 @@ impl Dialer {
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES))
     }
 
+    /// Returns the settings for a TCP connection without TLS.
     fn plain(&self, target: &Target) -> Result<Endpoint> {
         Ok(self
             .endpoint(&target.url, &target.origin)?
@@ -456,9 +463,9 @@ impl Dialer {
         #[cfg(feature = "tls")]
         if let Some((endpoint, connector)) = self.encrypted(target, None)? {
             // A second connector, so that the attempts of the two connections are recorded separately.
-            let (_, second) = self.encrypted(target, None)?.expect("is encrypted as before");
-            let attempts = Some([connector.attempts().clone(), second.attempts().clone()]);
-            let kv_channel = UnaryChannel::new(&origin, second, origin.clone(), self.connect_timeout);
+            let (_, kv_connector) = self.encrypted(target, None)?.expect("is encrypted as before");
+            let attempts = Some([connector.attempts().clone(), kv_connector.attempts().clone()]);
+            let kv_channel = UnaryChannel::new(&origin, kv_connector, origin.clone(), self.connect_timeout);
             let channel = endpoint.connect_with_connector_lazy(connector);
             return Ok(Link { name, target: target.clone(), channel, kv_channel, attempts });
         }
@@ -495,6 +502,7 @@ impl Dialer {
         let socket = tcp.call(parse(&target.url)?).await?.into_inner();
         let address = socket.local_addr()?;
 
+        // The source hands this socket out once, so that an attempt to reconnect fails.
         let socket = Mutex::new(Some(Box::new(socket) as Box<dyn Socket>));
         let take = move || socket.lock().take().ok_or_else(|| std::io::Error::other("connection was closed"));
         let sockets = Sockets::Supplied(SocketSource(Arc::new(take)));
@@ -508,6 +516,7 @@ impl Dialer {
         Ok((endpoint.connect_with_connector_lazy(sockets), address))
     }
 
+    /// Opens a channel to a member now, by TLS, Unix socket or plain TCP.
     async fn connect(&self, target: &Target) -> Result<Channel> {
         let unreachable = |error: tonic::transport::Error| {
             let cause = super::status::innermost(&error).to_string();

@@ -61,7 +61,7 @@ impl Connections {
             return Err(Error::new(ErrorKind::AuthFailed, "authentication required, set user and password"));
         };
 
-        let _only_one = self.token.renewing.lock().await;
+        let _renewing = self.token.renewing.lock().await;
         if !self.token.is_still(refused) {
             return Ok(());
         }
@@ -75,7 +75,8 @@ impl Connections {
         loop {
             let (index, link) = self.pick(avoid);
             let mut client = AuthClient::new(link.channel.clone());
-            let first_attempt = link.mark(ChannelKind::General);
+            let connection_mark = link.mark(ChannelKind::General);
+            // One silent member must not use up the whole timeout.
             let attempt_timeout = (until - Instant::now()).min(self.options.request_timeout / 2);
 
             let reply = tokio::time::timeout(attempt_timeout, client.authenticate(message.clone())).await;
@@ -105,7 +106,7 @@ impl Connections {
                         Fault::Busy | Fault::Ambiguous | Fault::Token => self.succeeded(index),
                     }
 
-                    match link.refusal_since(ChannelKind::General, first_attempt) {
+                    match link.refusal_since(ChannelKind::General, connection_mark) {
                         Some(refusal) if self.all_refuse(&mut refusers, index) => return Err(refusal),
                         Some(refusal) => refusal,
                         None => error,

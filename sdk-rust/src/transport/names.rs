@@ -31,6 +31,7 @@ pub(crate) async fn follow(connections: Weak<Connections>) {
         // Do not keep the connections alive during the pause.
         drop(strong);
 
+        // A failed member triggers the lookup early, but never before the pause has passed.
         let due = async {
             tokio::time::sleep(PAUSE).await;
             tokio::time::timeout(INTERVAL - PAUSE, trigger.notified()).await

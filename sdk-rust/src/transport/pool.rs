@@ -58,6 +58,7 @@ impl Pool {
             None => !self.preferred.contains(&index),
         };
 
+        // `false` sorts first, and among equals the first in the round robin wins.
         let chosen = round_robin
             .filter(|index| !self.slots[*index].retired)
             .min_by_key(|index| (self.slots[*index].is_suspect, is_second_choice(*index)))

@@ -106,7 +106,11 @@ impl RevisionTracker {
     }
 
     /// Compares a response with the state at `mark`, and records it.
+    ///
+    /// Returns `Reset` for another cluster id, or for a linearizable response behind `mark`. Returns `Stale` for a
+    /// serializable response behind it.
     pub fn check_header(&self, header: &ResponseHeader, mark: Mark, consistency: Consistency) -> Freshness {
+        // Without a cluster id, there is nothing to compare.
         if header.cluster_id == 0 {
             return Freshness::Fresh;
         }

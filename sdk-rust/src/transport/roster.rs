@@ -67,6 +67,7 @@ impl Roster {
 
     /// Returns the members to use. There is always at least one.
     pub fn wanted(&self) -> impl Iterator<Item = &Target> {
+        // While the cluster's list is trusted, it replaces the members found by DNS.
         let given = self.given.iter().filter(|entry| !(entry.is_name && self.trusts_list));
         given.flat_map(|entry| &entry.targets).chain(&self.listed)
     }

@@ -36,6 +36,7 @@ pub(crate) fn innermost<'a>(error: &'a (dyn StdError + 'static)) -> &'a (dyn Std
     cause
 }
 
+/// Returns an error and all its sources, from the outermost.
 fn chain<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
     std::iter::successors(Some(error), |&cause| cause.source())
 }
@@ -62,6 +63,7 @@ pub(super) fn was_connected(status: &Status) -> bool {
     has_reached_http2 || (is_local && !has_failed_to_connect)
 }
 
+/// Returns whether a local error proves that the member has not processed the request.
 fn was_not_sent(status: &Status) -> bool {
     chain(status).any(|cause| {
         cause.is::<tonic::ConnectError>()
@@ -135,6 +137,7 @@ pub(crate) fn fault(status: &Status) -> Fault {
     }
 }
 
+/// Returns the kind of error for a status that a member has sent.
 fn kind(status: &Status) -> ErrorKind {
     let message = status.message();
     match status.code() {

@@ -26,6 +26,7 @@ pub(crate) async fn follow(connections: Weak<Connections>, interval: Duration) {
         };
         let mut closing = strong.closing();
         match members(&strong).await {
+            // No member has a usable URL, so the known ones stay in use.
             Ok(members) if members.is_empty() => {}
             Ok(members) => {
                 let urls: Vec<_> = members.iter().map(|member| member.url.clone()).collect();

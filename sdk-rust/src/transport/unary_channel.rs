@@ -80,6 +80,7 @@ impl Method {
 pub(crate) fn framed(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut buffer = BytesMut::with_capacity(PREFIX_BYTES + length);
+    // The message is not compressed.
     buffer.put_u8(0);
     // Saturate the length at 4 GiB, so that the member rejects the message as too large rather than misreading it.
     buffer.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
@@ -111,6 +112,7 @@ impl Http2Connection {
         }
     }
 
+    /// Marks the connection as ended, and fails the calls that wait for a permit.
     fn end(&self) {
         self.is_over.store(true, Ordering::Release);
         self.permits.close();
@@ -212,6 +214,8 @@ impl UnaryChannel {
         response.map_err(|_| TimedOut { was_sent })
     }
 
+    /// Sends the request, and waits for its response. Sets `was_sent` once the request is handed to `h2`, so that the
+    /// caller can still read it after a timeout has dropped this future.
     async fn await_response<R: Message + Default>(
         &self,
         method: Method,
@@ -221,11 +225,12 @@ impl UnaryChannel {
     ) -> Result<R, Status> {
         // The connection may have ended unnoticed. In that case nothing is sent, so retry on a new connection.
         loop {
-            let (wire, is_new) = self.wire().await.map_err(failed)?;
+            let (http2, is_new) = self.connection().await.map_err(failed)?;
             let sent = async {
-                let permit = wire.permit().await?;
-                let mut requests = wire.requests.clone();
+                let permit = http2.permit().await?;
+                let mut requests = http2.requests.clone();
                 poll_fn(|cx| requests.poll_ready(cx)).await?;
+                // The flags mean "end of stream": false for the headers, true for the only message.
                 let (response, mut body) = requests.send_request(self.request(method, token), false)?;
                 // h2 buffers the data until flow control allows sending it. If the stream has already ended, the
                 // response future reports the error.
@@ -236,11 +241,12 @@ impl UnaryChannel {
             match sent.await {
                 Ok((_permit, response)) => {
                     *was_sent = true;
-                    wire.is_used.store(true, Ordering::Relaxed);
+                    http2.is_used.store(true, Ordering::Relaxed);
                     return receive(response).await;
                 }
                 Err(error) => {
-                    wire.end();
+                    http2.end();
+                    // Only an old connection is worth a retry. A new one that fails at once would loop.
                     if is_new {
                         return Err(failed(Arc::new(ConnectError(error))));
                     }
@@ -249,6 +255,7 @@ impl UnaryChannel {
         }
     }
 
+    /// Returns the HTTP/2 head of a call, with the token if there is one.
     fn request(&self, method: Method, token: &UsedToken) -> http::Request<()> {
         let mut request = http::Request::new(());
         *request.method_mut() = http::Method::POST;
@@ -269,13 +276,13 @@ impl UnaryChannel {
     }
 
     /// Returns the connection, and whether the caller had to wait for it.
-    async fn wire(&self) -> Result<(Arc<Http2Connection>, bool), Arc<ConnectError>> {
+    async fn connection(&self) -> Result<(Arc<Http2Connection>, bool), Arc<ConnectError>> {
         let dialing = {
             let mut latest = self.latest.lock();
             match &*latest {
                 Some(dialing) => match dialing.peek() {
-                    Some(Ok(wire)) if !wire.is_over.load(Ordering::Acquire) => {
-                        return Ok((wire.clone(), false));
+                    Some(Ok(http2)) if !http2.is_over.load(Ordering::Acquire) => {
+                        return Ok((http2.clone(), false));
                     }
                     // The attempt has failed, or its connection has ended.
                     Some(_) => latest.insert(self.connect()).clone(),
@@ -287,6 +294,7 @@ impl UnaryChannel {
         Ok((dialing.await?, true))
     }
 
+    /// Starts a connection attempt, and returns its result as a future that several calls can share.
     fn connect(&self) -> Dialing {
         let dialing = (self.dial)();
         // Connect on a separate task, because the call that triggered the connection may be cancelled.
@@ -302,9 +310,9 @@ impl UnaryChannel {
                 .max_local_error_reset_streams(None)
                 .handshake(socket)
                 .await?;
-            let wire = Arc::new(Http2Connection::new(requests));
-            tokio::spawn(keep(connection, Arc::downgrade(&wire)));
-            Ok(wire)
+            let http2 = Arc::new(Http2Connection::new(requests));
+            tokio::spawn(keep(connection, Arc::downgrade(&http2)));
+            Ok(http2)
         });
 
         let outcome = async move {
@@ -338,27 +346,27 @@ where
 }
 
 /// Runs a connection until it ends or the member no longer answers pings. Open calls end with it.
-async fn keep(mut connection: Connection<Box<dyn Socket>, Bytes>, wire: Weak<Http2Connection>) {
+async fn keep(mut connection: Connection<Box<dyn Socket>, Bytes>, http2: Weak<Http2Connection>) {
     let pings = connection.ping_pong().expect("taken only once");
     tokio::select! {
         biased;
         outcome = &mut connection => tracing::debug!(?outcome, "connection ended"),
-        () = silence(pings, &wire) => tracing::debug!("member no longer answers pings"),
+        () = silence(pings, &http2) => tracing::debug!("member no longer answers pings"),
     }
 
-    if let Some(wire) = wire.upgrade() {
-        wire.end();
+    if let Some(http2) = http2.upgrade() {
+        http2.end();
     }
 }
 
 /// Returns when a ping times out. Pings only if a call is open or was sent since the last ping, because servers may
 /// close a connection that is pinged while idle.
-async fn silence(mut pings: h2::PingPong, wire: &Weak<Http2Connection>) {
+async fn silence(mut pings: h2::PingPong, http2: &Weak<Http2Connection>) {
     loop {
         tokio::time::sleep(PING_INTERVAL).await;
-        let is_used = wire.upgrade().is_some_and(|wire| wire.is_used.swap(false, Ordering::Relaxed));
+        let is_used = http2.upgrade().is_some_and(|http2| http2.is_used.swap(false, Ordering::Relaxed));
         // The channel holds one reference, and each open call another.
-        if !is_used && wire.strong_count() <= 1 {
+        if !is_used && http2.strong_count() <= 1 {
             continue;
         }
 
@@ -378,6 +386,7 @@ fn failed(cause: Arc<impl StdError + Send + Sync + 'static>) -> Status {
     status
 }
 
+/// Returns the status of a call whose stream or connection has failed after it was sent.
 fn lost(error: h2::Error) -> Status {
     failed(Arc::new(error))
 }
@@ -415,8 +424,10 @@ fn from_http_status(status: StatusCode) -> Status {
     Status::new(code, format!("response is not gRPC http_status={}", status.as_u16()))
 }
 
+/// Reads a response: its headers, its one message and the gRPC status in its trailers.
 async fn receive<R: Message + Default>(response: ResponseFuture) -> Result<R, Status> {
     let (head, mut body) = response.await.map_err(lost)?.into_parts();
+    // A call that fails at once has its status in the headers, and no body.
     match outcome(head.headers) {
         Some(Err(status)) => return Err(status),
         None if head.status != StatusCode::OK => return Err(from_http_status(head.status)),
@@ -436,6 +447,8 @@ async fn receive<R: Message + Default>(response: ResponseFuture) -> Result<R, St
 }
 
 /// Returns the single message of a response, without copying it if it arrived in one piece.
+///
+/// Returns `None` if the body is empty.
 async fn message(body: &mut RecvStream) -> Result<Option<Bytes>, Status> {
     let mut whole = Bytes::new();
     let mut pieces = BytesMut::new();
@@ -444,6 +457,7 @@ async fn message(body: &mut RecvStream) -> Result<Option<Bytes>, Status> {
         // Fails only if the stream has ended, which makes flow control irrelevant.
         let _ = body.flow_control().release_capacity(piece.len());
 
+        // The first piece announces the length, so a response beyond the task's limit fails before it is received.
         if whole.is_empty() && pieces.is_empty() {
             if let Some([_, length @ ..]) = piece.first_chunk::<PREFIX_BYTES>() {
                 super::read_limit::count_read(u32::from_be_bytes(*length) as usize)?;

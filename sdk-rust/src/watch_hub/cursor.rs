@@ -66,6 +66,7 @@ impl Cursor {
         let mut batches = Vec::new();
         for event in events {
             let revision = revision_of(&event);
+            // This revision was delivered already.
             if revision < self.next {
                 continue;
             }
@@ -89,6 +90,7 @@ impl Cursor {
         batches
     }
 
+    /// Moves the events of the open revision into a batch, if there are any, and advances past that revision.
     fn finish(&mut self, batches: &mut Vec<RawBatch>) {
         if let Some(first) = self.open.first() {
             let revision = revision_of(first);
@@ -100,6 +102,7 @@ impl Cursor {
 
     /// Records that the store has sent all events up to `revision`. Returns whether that moves the position.
     pub fn on_progress(&mut self, revision: i64) -> bool {
+        // The position must not pass a revision whose events are still arriving, and never moves back.
         if self.in_pieces || !self.open.is_empty() || revision < self.next {
             return false;
         }

@@ -88,10 +88,12 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
+        // In a forked child, the stream belongs to the parent.
         if self.is_foreign() {
             return;
         }
         self.hub.release(self.stream);
+        // Sending fails only if the stream has ended, and the watch with it.
         let _ = self.commands.send(Command::Close(self.id));
     }
 }
@@ -109,7 +111,7 @@ impl Hub {
 
         let mut streams = self.streams.lock();
         let handle = match streams.iter().position(|handle| handle.count < WATCHES_MAX) {
-            Some(found) => &mut streams[found],
+            Some(position) => &mut streams[position],
             None => {
                 let (commands, command_receiver) = mpsc::unbounded_channel();
                 self.connections.handle.spawn(stream::run(
@@ -131,6 +133,7 @@ impl Hub {
         Subscription { id, stream: handle.id, commands: handle.commands.clone(), queue, hub: self.clone() }
     }
 
+    /// Frees the room of one watch on a stream.
     fn release(&self, stream: u64) {
         if let Some(handle) = self.streams.lock().iter_mut().find(|handle| handle.id == stream) {
             handle.count -= 1;

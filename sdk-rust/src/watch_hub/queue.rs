@@ -74,6 +74,7 @@ impl Queue {
         let bytes: usize = batch.events.iter().map(event_bytes).sum();
         let mut state = self.state.lock();
         let fits = state.items.len() < self.batches_max && state.bytes + bytes <= self.bytes_max;
+        // An empty queue accepts any batch, because one above the limit could otherwise never be delivered.
         if !fits && !state.items.is_empty() {
             state.is_paused = true;
             return false;
@@ -86,6 +87,7 @@ impl Queue {
         true
     }
 
+    /// Adds a progress notification, also to a full queue.
     pub fn push_progress(&self, header: ResponseHeader) {
         let mut state = self.state.lock();
         // The latest notification replaces earlier ones.
@@ -98,6 +100,8 @@ impl Queue {
         self.waker.wake();
     }
 
+    /// Reports a change of the connection, if the consumer has requested that. It replaces an unread report at the end
+    /// of the queue.
     pub fn push_connected(&self, connected: bool) {
         let mut state = self.state.lock();
         if !self.reports_connection || state.connected == Some(connected) {
@@ -125,6 +129,7 @@ impl Queue {
         self.waker.wake();
     }
 
+    /// Takes the next item, or the end after the last one. A paused watch must resume once the queue is half empty.
     pub fn poll_pop(&self, cx: &mut Context<'_>) -> Poll<Pop> {
         self.waker.register(cx.waker());
         let mut state = self.state.lock();

@@ -31,7 +31,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 struct Watch {
     entry: Entry,
     /// Id of the watch on the current stream; `None` while it is paused or the stream is closed.
-    wire: Option<i64>,
+    wire_id: Option<i64>,
     /// Whether the watch waits until its consumer drains the queue.
     is_paused: bool,
     /// Whether this watch has received an event on the current stream. Until it has, the member might ignore progress
@@ -63,10 +63,10 @@ struct Stream {
     closing: watch::Receiver<bool>,
     watches: HashMap<u64, Watch>,
     /// The watch for each id on the current stream.
-    wires: HashMap<i64, u64>,
+    watch_by_wire_id: HashMap<i64, u64>,
     /// Ids of pending create requests, oldest first. A rejection carries no id, so it is matched by order.
     unanswered: VecDeque<i64>,
-    next_wire: i64,
+    next_wire_id: i64,
     /// Sender of requests; `None` between connections.
     out: Option<mpsc::UnboundedSender<pb::WatchRequest>>,
     /// Token that the stream was opened with.
@@ -94,9 +94,9 @@ pub(crate) async fn run(
         id,
         commands,
         watches: HashMap::new(),
-        wires: HashMap::new(),
+        watch_by_wire_id: HashMap::new(),
         unanswered: VecDeque::new(),
-        next_wire: 1,
+        next_wire_id: 1,
         out: None,
         token: None,
         backoff: Backoff::default(),
@@ -118,7 +118,8 @@ pub(crate) async fn run(
             continue;
         }
 
-        if stream.watches.values().all(|watch| watch.wire.is_none() && watch.is_paused) {
+        // All watches wait for their consumers, so no connection is needed until one resumes.
+        if stream.watches.values().all(|watch| watch.wire_id.is_none() && watch.is_paused) {
             tokio::select! {
                 command = stream.commands.recv() => stream.handle_command_or_end(command),
                 Ok(()) = stream.epochs.changed() => stream.reset(),
@@ -241,6 +242,8 @@ impl Stream {
                     Err(status) => return self.broken(index, status).await,
                 },
                 () = &mut silence => {
+                    // After a silence, request progress as a sign of life. The timer fires again if no response
+                    // arrives.
                     if !is_progress_requested {
                         is_progress_requested = true;
                         self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
@@ -269,9 +272,11 @@ impl Stream {
     /// the stream has started and caught up. Old etcd versions also require every watch to have had an event.
     fn must_respond(&self) -> bool {
         self.has_responded
-            || self.watches.values().filter(|watch| watch.wire.is_some()).all(|watch| watch.has_event)
+            || self.watches.values().filter(|watch| watch.wire_id.is_some()).all(|watch| watch.has_event)
     }
 
+    /// Handles the failure of the stream at the member `index`: renews the token, marks the member, or ends all
+    /// watches. Returns the reason for the log.
     async fn broken(&mut self, index: usize, status: tonic::Status) -> &'static str {
         self.avoid = Some(index);
         if self.connections.needs_login(&status, &self.token) {
@@ -288,11 +293,14 @@ impl Stream {
                     self.end_all(&status::error(status, &name));
                 }
             }
+            // The member has responded, so it is not marked. The stream reopens at another one.
             Fault::Busy | Fault::Ambiguous | Fault::Token => {}
         }
         "stream failed"
     }
 
+    /// Replaces the `refused` token. A rejected login ends all watches; after any other error, the next stream tries
+    /// again.
     async fn renew(&mut self, refused: &UsedToken) {
         if let Err(error) = self.connections.renew_token(refused).await
             && error.kind() == ErrorKind::AuthFailed
@@ -308,15 +316,17 @@ impl Stream {
         }
     }
 
+    /// Sends the create request of a watch, from its cursor and under a new id on the stream. Does nothing if the watch
+    /// is paused, or was sent on this stream already.
     fn create(&mut self, id: u64) {
         let Some(watch) = self.watches.get_mut(&id) else { return };
-        if watch.is_paused || watch.wire.is_some() {
+        if watch.is_paused || watch.wire_id.is_some() {
             return;
         }
 
-        let wire = self.next_wire;
-        self.next_wire += 1;
-        watch.wire = Some(wire);
+        let wire_id = self.next_wire_id;
+        self.next_wire_id += 1;
+        watch.wire_id = Some(wire_id);
         watch.has_event = false;
         watch.mark_at_create = Some(self.connections.seen.mark_at(watch.reached));
         self.has_responded = false;
@@ -328,7 +338,7 @@ impl Stream {
             start_revision: watch.entry.cursor.next(),
             progress_notify: true,
             prev_kv: spec.prev,
-            watch_id: wire,
+            watch_id: wire_id,
             fragment: true,
             ..Default::default()
         };
@@ -339,15 +349,15 @@ impl Stream {
             request.filters.push(FilterType::Nodelete as i32);
         }
 
-        self.wires.insert(wire, id);
-        self.unanswered.push_back(wire);
+        self.watch_by_wire_id.insert(wire_id, id);
+        self.unanswered.push_back(wire_id);
         self.send(RequestUnion::CreateRequest(request));
     }
 
     /// Cancels the watch at the member.
-    fn cancel_wire(&mut self, wire: i64) {
-        self.wires.remove(&wire);
-        self.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: wire }));
+    fn cancel_wire(&mut self, wire_id: i64) {
+        self.watch_by_wire_id.remove(&wire_id);
+        self.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: wire_id }));
     }
 
     fn handle_command_or_end(&mut self, command: Option<Command>) {
@@ -365,7 +375,7 @@ impl Stream {
                 // since become unreachable, the consumer is notified when this stream fails.
                 let watch = Watch {
                     entry,
-                    wire: None,
+                    wire_id: None,
                     is_paused: false,
                     has_event: false,
                     renewals: 0,
@@ -378,8 +388,8 @@ impl Stream {
                 }
             }
             Command::Close(id) => {
-                if let Some(wire) = self.watches.remove(&id).and_then(|watch| watch.wire) {
-                    self.cancel_wire(wire);
+                if let Some(wire_id) = self.watches.remove(&id).and_then(|watch| watch.wire_id) {
+                    self.cancel_wire(wire_id);
                 }
             }
             Command::Resume(id) => {
@@ -395,12 +405,13 @@ impl Stream {
         }
     }
 
+    /// Forgets the state of the ended connection, and reports the loss to the watches that are not paused.
     fn disconnected(&mut self) {
         self.out = None;
-        self.wires.clear();
+        self.watch_by_wire_id.clear();
         self.unanswered.clear();
         for watch in self.watches.values_mut() {
-            watch.wire = None;
+            watch.wire_id = None;
             if !watch.is_paused {
                 watch.entry.cursor.disconnected();
                 watch.entry.queue.push_connected(false);
@@ -408,11 +419,12 @@ impl Stream {
         }
     }
 
+    /// Ends a watch with `error`, and cancels it at the member.
     fn end(&mut self, id: u64, error: Error) {
         if let Some(watch) = self.watches.remove(&id) {
             watch.entry.queue.end(error);
-            if let Some(wire) = watch.wire {
-                self.cancel_wire(wire);
+            if let Some(wire_id) = watch.wire_id {
+                self.cancel_wire(wire_id);
             }
         }
     }
@@ -424,6 +436,7 @@ impl Stream {
         }
     }
 
+    /// Ends all watches, because the store was replaced or restored.
     fn reset(&mut self) {
         let text = format!("watch ended, read the keys again: {}", self.connections.seen.last_reset());
         self.end_all(&Error::new(ErrorKind::ClusterReset, text));
@@ -457,6 +470,7 @@ impl Stream {
         self.end_all(&Error::closed("the client"));
     }
 
+    /// Dispatches a response by its kind. `mark` is the state that the client had seen when the stream was opened.
     fn on_response(&mut self, response: pb::WatchResponse, mark: Mark) -> Next {
         let freshness = self.connections.check_header(response.header.as_ref(), mark, Consistency::Unordered);
         if freshness == Freshness::Reset {
@@ -472,6 +486,7 @@ impl Stream {
             self.on_created(&response);
             return Next::GoOn;
         }
+        // A negative id marks the response to a progress request.
         if response.watch_id < 0 {
             // Old etcd versions can send this progress response ahead of pending events, so use it only as a sign of
             // life.
@@ -483,8 +498,9 @@ impl Stream {
         Next::GoOn
     }
 
+    /// Handles the confirmation of a watch. If the member is behind this client, checks whether the store was restored.
     fn on_created(&mut self, response: &pb::WatchResponse) {
-        self.unanswered.retain(|wire| *wire != response.watch_id);
+        self.unanswered.retain(|wire_id| *wire_id != response.watch_id);
         let Some(watch) = self.watch_of(response.watch_id) else { return };
 
         // The token was accepted, so allow the full number of renewals again when it expires.
@@ -504,7 +520,7 @@ impl Stream {
     /// Queues the events of a response, or its progress if it has none.
     fn on_events(&mut self, response: pb::WatchResponse) {
         let header = response.header.unwrap_or_default();
-        let Some(id) = self.wires.get(&response.watch_id).copied() else { return };
+        let Some(id) = self.watch_by_wire_id.get(&response.watch_id).copied() else { return };
         let Some(watch) = self.watches.get_mut(&id) else { return };
         let newest = response.events.iter().filter_map(|event| Some(event.kv.as_ref()?.mod_revision)).max();
         watch.reached = watch.reached.max(newest.unwrap_or(0));
@@ -539,17 +555,20 @@ impl Stream {
                 let text = format!("watch consumer is too slow resume_revision={revision}");
                 self.end(id, Error::new(kind, text));
             } else {
+                // The queue is full. Cancel the watch at the member, and restart it here when the consumer has caught
+                // up.
                 watch.entry.cursor.rewind(revision);
                 watch.is_paused = true;
-                watch.wire = None;
+                watch.wire_id = None;
                 self.cancel_wire(response.watch_id);
             }
             break;
         }
     }
 
-    fn watch_of(&mut self, wire: i64) -> Option<&mut Watch> {
-        self.watches.get_mut(self.wires.get(&wire)?)
+    /// Returns the watch that has this id on the current stream.
+    fn watch_of(&mut self, wire_id: i64) -> Option<&mut Watch> {
+        self.watches.get_mut(self.watch_by_wire_id.get(&wire_id)?)
     }
 
     /// Ends a watch that the member has rejected.
@@ -565,19 +584,22 @@ impl Stream {
         self.end(id, error);
     }
 
+    /// Handles a watch that the member has rejected or cancelled. A compaction or a final rejection ends that watch. An
+    /// outdated token is renewed, and any other reason reopens the stream.
     fn on_canceled(&mut self, response: pb::WatchResponse) -> Next {
-        let wire = if response.created && response.watch_id < 0 {
+        // A rejected create request carries no id, so it belongs to the oldest unanswered one.
+        let wire_id = if response.created && response.watch_id < 0 {
             match self.unanswered.pop_front() {
-                Some(wire) => wire,
+                Some(wire_id) => wire_id,
                 None => return Next::Reopen("member rejected an unknown watch"),
             }
         } else {
-            self.unanswered.retain(|wire| *wire != response.watch_id);
+            self.unanswered.retain(|wire_id| *wire_id != response.watch_id);
             response.watch_id
         };
 
         // Ignore the acknowledgement of our own cancel request: that watch id has already been removed.
-        let Some(id) = self.wires.get(&wire).copied() else { return Next::GoOn };
+        let Some(id) = self.watch_by_wire_id.get(&wire_id).copied() else { return Next::GoOn };
         let Some(watch) = self.watches.get_mut(&id) else { return Next::GoOn };
         let reason = response.cancel_reason;
 
@@ -594,6 +616,7 @@ impl Stream {
 
         let denied = reason.contains("permission denied");
         if status::is_token_text(&reason) || denied {
+            // Old etcd versions report an outdated token as a denial, so a denial gets one renewal too.
             let renewals_max = if denied { 1 } else { RENEWALS_MAX };
             if watch.renewals < renewals_max && self.connections.options.credentials.is_some() {
                 watch.renewals += 1;

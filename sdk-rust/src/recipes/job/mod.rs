@@ -149,6 +149,8 @@ impl Job {
     }
 
     /// Returns the time up to which the ticks of this schedule are done.
+    ///
+    /// The record of another schedule counts only from `since`, so a new schedule does not catch up on older ticks.
     fn done(&self, last: Option<&Record>) -> i64 {
         match last {
             Some(last) if last.schedule == self.schedule.to_string() => last.done(),
@@ -157,6 +159,8 @@ impl Job {
         }
     }
 
+    /// Returns the tick to run next, in the past or in the future, by the treatment of missed ticks. Returns `None` if
+    /// the schedule has no further tick.
     fn next_tick(&self, last: Option<&Record>, now: i64) -> Option<i64> {
         let first = self.schedule.after(self.done(last))?;
         if first > now || self.options.missed == MissedTicks::All {
@@ -168,7 +172,8 @@ impl Job {
         if is_skipped { self.schedule.after(now) } else { Some(newest) }
     }
 
-    /// Returns the next run, given that no claim is held.
+    /// Returns the next run, given that no claim is held: the repetition of an interrupted run, else an operator's
+    /// request, else the next tick. Returns `None` if the job is paused without a request, or has no further tick.
     fn next_run(&self, group: &Group, last: Option<&Record>, now: i64) -> Option<NextRun> {
         let request = group.view.get(self.keys.requested.as_bytes()).map(|kv| kv.mod_revision);
         if request.is_none() && group.view.get(self.keys.paused.as_bytes()).is_some() {
@@ -176,6 +181,7 @@ impl Job {
         }
 
         match last {
+            // A run that is still recorded as running, but has no claim, was interrupted.
             Some(Record { run, done_ms, .. }) if run.state == RunState::Running && self.options.repeat => {
                 Some(NextRun {
                     attempt: run.attempt.saturating_add(1),
@@ -190,6 +196,7 @@ impl Job {
         }
     }
 
+    /// Logs why this replica runs nothing, unless that was also the last warning.
     fn warn(&mut self, name: &str, text: String) {
         if self.warning.as_ref() != Some(&text) {
             tracing::warn!(name, "{text}");
@@ -197,12 +204,15 @@ impl Job {
         }
     }
 
+    /// Waits until a run is due and this replica has claimed it. A sent claim is returned by a later iteration, once
+    /// the view shows it.
     pub async fn claim(&mut self, group: &mut Group) -> Result<Claim> {
         let name = group.name.clone();
         let schedule = self.schedule.to_string();
         loop {
             group.catch_up()?;
-            let in_force = group.members()?[0].value_text().into_owned();
+            // The oldest replica decides the schedule. `members` fails unless it includes this one, so it is not empty.
+            let schedule_in_force = group.members()?[0].value_text().into_owned();
 
             // A claim that only required a missing record would repeat a tick after an operator has deleted it.
             let Some(stored) = group.view.get(self.keys.last.as_bytes()) else {
@@ -213,6 +223,8 @@ impl Job {
 
             let last = Record::parse(stored)?;
             let now = now_ms();
+            // The record is new to this replica, or was deleted and created again. Without a run in it, ticks count
+            // from now.
             if self.record_created != stored.create_revision {
                 self.record_created = stored.create_revision;
                 self.since = now;
@@ -226,9 +238,9 @@ impl Job {
             }
 
             let mut wake = now + SLEEP_MAX_MS;
-            if in_force != schedule {
+            if schedule_in_force != schedule {
                 let text = "job stands by until the replicas with another schedule have stopped";
-                self.warn(&name, format!("{text} own={schedule:?} theirs={in_force:?}"));
+                self.warn(&name, format!("{text} own={schedule:?} theirs={schedule_in_force:?}"));
                 self.since = now;
             } else if last.as_ref().is_some_and(|last| last.done() > now + SKEW_MAX_MS) {
                 let text = "last tick of the job is in the future, check the clocks, or delete its record";

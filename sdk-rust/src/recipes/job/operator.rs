@@ -55,6 +55,7 @@ impl Client {
 
         let Some(last) = last.first() else { return Ok(None) };
         let mut last = Record::parse(last)?;
+        // A run that is recorded as running, but has no claim, was interrupted.
         if runner.count == 0 {
             last = last.map(Record::without_claim);
         }
@@ -114,6 +115,7 @@ impl Client {
 
         let keys = JobKeys::of(name);
         // Each key is named, because another recipe may lie below this one.
+        // The ring holds all kept runs except the last.
         let runs = (0..RUNS_KEPT - 1).map(|place| format!("{}{place}", keys.runs));
         let job_keys = runs.chain([keys.last, keys.paused, keys.requested]);
 
@@ -131,6 +133,7 @@ impl Client {
         Ok(())
     }
 
+    /// Returns the state of a job, or fails with `NotFound`.
     async fn existing_job(&self, name: &str) -> Result<JobStatus> {
         let missing =
             || Error::new(ErrorKind::NotFound, format!("job not found, check its name name={name:?}"));

@@ -90,6 +90,7 @@ pub(super) struct Record {
 }
 
 impl Record {
+    /// Parses a stored record; `None` for `null`, the value before the first run. Fails if the key holds other data.
     pub fn parse(kv: &KeyValue) -> Result<Option<Self>> {
         if kv.value.len() <= RECORD_BYTES_MAX
             && let Ok(record) = serde_json::from_slice(&kv.value)
@@ -120,6 +121,7 @@ impl Record {
 
     /// Returns the put that keeps this record when the next run begins.
     pub fn archive(self, keys: &JobKeys) -> Put {
+        // The ring holds all kept runs except the last, which has a key of its own.
         let place = self.number % (RUNS_KEPT - 1);
         self.without_claim().put(&format!("{}{place}", keys.runs))
     }

@@ -34,6 +34,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    /// Starts the task that supervises a claimed run: it warns of passing ticks, and enforces the time limit.
     pub(super) fn start(
         runner: &Waiter,
         record: Record,
@@ -70,6 +71,7 @@ impl Run {
             let error = overdue.wait_for(Option::is_some).await.ok().and_then(|error| error.clone());
             match error {
                 Some(error) => error,
+                // The channel closed without an error: the run has no limit, or has ended before it.
                 None => std::future::pending().await,
             }
         }
@@ -79,6 +81,7 @@ impl Run {
     pub async fn end(self, held: HeldLock, error: Option<String>) {
         // Work that is stopped may return normally, or with an error that hides the reason.
         let overdue = self.check().err().map(|overdue| overdue.message().to_owned());
+        // Ends the supervising task, so that the time limit cannot record a second end.
         drop(self.supervised);
         record_end(held, self.record, overdue.or(error)).await;
     }
@@ -99,6 +102,8 @@ async fn warn_of_passing_ticks(name: String, schedule: Schedule) {
     }
 }
 
+/// Reports an error to `overdue` at the time limit. If the work has still not ended after `limit.stop`, records the run
+/// as failed and releases its claim.
 async fn enforce(
     limit: Option<TimeLimit>,
     runner: Waiter,
@@ -121,6 +126,8 @@ async fn enforce(
     tokio::spawn(record_end(HeldLock::without_gate(runner), record, Some(error)));
 }
 
+/// Stores the end of a run and deletes its claim, in one transaction. The run has failed if there is an `error`.
+/// Problems are only logged.
 async fn record_end(held: HeldLock, mut record: Record, error: Option<String>) {
     let name = held.waiter().name.clone();
     let tick_ms = record.run.tick_ms;

@@ -38,6 +38,7 @@ pub(super) struct RetryPolicy {
 }
 
 impl RetryPolicy {
+    /// Returns the policy of these options, with the defaults filled in. Fails if a value is out of range.
     pub fn of(options: &ReceiveOptions) -> Result<Self> {
         let first_delay = options.retry_delay.unwrap_or(FIRST_DELAY_DEFAULT);
         if first_delay > FIRST_DELAY_MAX {
@@ -89,6 +90,7 @@ pub(super) struct Receiver<'a> {
 }
 
 impl Receiver<'_> {
+    /// Claims the oldest message that is due and free. If there is none, waits for a change and reads the queue again.
     pub async fn receive(self) -> Result<Claim> {
         let mut skipped = HashSet::new();
         'read: loop {
@@ -96,6 +98,7 @@ impl Receiver<'_> {
             for candidate in &head.candidates {
                 match self.take(candidate).await {
                     Ok(Some(claim)) => return Ok(claim),
+                    // Another receiver was faster, or the message is gone or became a dead letter.
                     Ok(None) => {}
                     // One huge key of another producer must not end all receivers.
                     Err(error) if is_too_large(&error) => {
@@ -110,6 +113,8 @@ impl Receiver<'_> {
         }
     }
 
+    /// Claims a message, or makes it a dead letter if it has used up its attempts. Returns `None` if it was not
+    /// claimed.
     async fn take(&self, candidate: &Candidate) -> Result<Option<Claim>> {
         let is_exhausted = candidate.attempts.count >= self.policy.attempts_max;
         if is_exhausted && self.set_aside(candidate).await? {
@@ -118,27 +123,31 @@ impl Receiver<'_> {
         self.try_claim(candidate).await
     }
 
+    /// Reads the oldest new messages and the failed ones that are due soonest. Leaves out claimed and `skipped` ones.
     async fn read_head(&self, skipped: &HashSet<Bytes>) -> Result<Head> {
         let QueueKeys { items, claims, attempts, .. } = self.keys;
         let client = self.session.client();
 
         let [claimed, attempted] =
             client.get_together([claims.all().keys_only(), attempts.all().keys_only()]).await?;
+        // Claimed, skipped and attempted messages are filtered out below, so read that many more.
         let limit = claimed.count + skipped.len() as i64 + CANDIDATES;
         let oldest = items.all().keys_only().sort(SortBy::Mod, Order::Ascending);
+        // The JSON of the attempts begins with `due_ms`, so sorting by value sorts by that time.
         let soonest = attempts.all().sort(SortBy::Value, Order::Ascending);
         let [oldest, soonest] =
             client.get_together([oldest.limit(attempted.count + limit), soonest.limit(limit)]).await?;
 
         let claimed_ids: HashSet<_> = claimed.kvs.iter().map(|kv| claims.id(kv)).collect();
         let attempted_ids: HashSet<_> = attempted.kvs.iter().map(|kv| attempts.id(kv)).collect();
-        let new = oldest.kvs.iter().filter(|kv| !attempted_ids.contains(&items.id(kv))).map(|kv| Candidate {
-            id: items.id(kv),
-            position: kv.mod_revision,
-            attempts: Attempts::default(),
-            attempts_revision: 0,
-        });
-        let failed = soonest.kvs.iter().map(|kv| Candidate {
+        let new_messages =
+            oldest.kvs.iter().filter(|kv| !attempted_ids.contains(&items.id(kv))).map(|kv| Candidate {
+                id: items.id(kv),
+                position: kv.mod_revision,
+                attempts: Attempts::default(),
+                attempts_revision: 0,
+            });
+        let failed_messages = soonest.kvs.iter().map(|kv| Candidate {
             id: attempts.id(kv),
             position: kv.mod_revision,
             attempts: Attempts::parse(kv),
@@ -146,14 +155,14 @@ impl Receiver<'_> {
         });
 
         let now = now_ms();
-        let free = new
-            .chain(failed)
+        let free = new_messages
+            .chain(failed_messages)
             .filter(|message| !claimed_ids.contains(&message.id) && !skipped.contains(&message.id));
-        let (mut candidates, later): (Vec<_>, Vec<_>) =
+        let (mut candidates, not_due): (Vec<_>, Vec<_>) =
             free.partition(|message| message.attempts.due_ms <= now);
 
         candidates.sort_by_key(|message| message.position);
-        let next_due_ms = later.iter().map(|message| message.attempts.due_ms).min();
+        let next_due_ms = not_due.iter().map(|message| message.attempts.due_ms).min();
         Ok(Head { candidates, next_due_ms, revision: claimed.header.revision })
     }
 
@@ -171,6 +180,7 @@ impl Receiver<'_> {
         };
 
         match tokio::time::timeout(until_due, changes.next()).await {
+            // A compaction may hide a change, so it ends the wait as a change or the timeout does.
             Ok(Some(Err(error))) if !matches!(error.kind(), ErrorKind::Compacted { .. }) => Err(error),
             _ => Ok(()),
         }
@@ -184,16 +194,18 @@ impl Receiver<'_> {
         Txn::new().when(is_unclaimed).when(has_no_new_attempt)
     }
 
+    /// Claims a message and counts the attempt. Returns `None` if another receiver was faster, or the message is gone.
     async fn try_claim(&self, candidate: &Candidate) -> Result<Option<Claim>> {
         let Self { session, keys, policy } = *self;
-        let Candidate { id, attempts: before, .. } = candidate;
+        let Candidate { id, attempts: earlier_attempts, .. } = candidate;
 
         // The claim already stores the delay, because a receiver that dies cannot.
         let now = now_ms();
-        let count = before.count.saturating_add(1);
+        let count = earlier_attempts.count.saturating_add(1);
         let delay_ms = policy.delay_ms(count);
-        let since_ms = if before.count == 0 { now } else { before.since_ms };
-        let attempts = Attempts { due_ms: now + delay_ms, count, since_ms, error: before.error.clone() };
+        let since_ms = if earlier_attempts.count == 0 { now } else { earlier_attempts.since_ms };
+        let attempts =
+            Attempts { due_ms: now + delay_ms, count, since_ms, error: earlier_attempts.error.clone() };
 
         let put_claim = Put::new(keys.claims.key(id), environment::process()).lease(session.lease());
         let claim =
@@ -202,9 +214,12 @@ impl Receiver<'_> {
         let txn = Txn::new().and_then(claim).and_then(keys.claims.get(id)).and_then(keys.items.get(id));
         let response = commit_with_retry(session, &txn).await?;
 
-        let found = |at| response.get(at)?.first();
-        let Some(claim) = found(1).filter(|claim| claim.lease == session.lease()) else { return Ok(None) };
-        let Some(item) = found(2) else { return Ok(None) };
+        // Operation 0 is the nested claim, 1 reads the claim's key, and 2 the message.
+        let key_read_by = |operation| response.get(operation)?.first();
+        let Some(claim) = key_read_by(1).filter(|claim| claim.lease == session.lease()) else {
+            return Ok(None);
+        };
+        let Some(item) = key_read_by(2) else { return Ok(None) };
         let info = ClaimInfo { attempt: count, value: item.value.clone(), ..ClaimInfo::default() };
         let delivery = Delivery { keys: keys.clone(), id: id.clone(), attempts, delay_ms };
         Ok(Some(Claim::new(Waiter::of(session, &keys.name, claim), Kind::Message(delivery), info)))
@@ -237,6 +252,7 @@ impl Receiver<'_> {
                 tracing::error!(name, id = %dead_id.escape_ascii(), attempts = attempts.count, "{text}");
                 Ok(true)
             }
+            // Another client has changed the message since it was read, so this candidate is outdated.
             Ok(_) => Ok(true),
             // The copy may exceed a quota or the largest request, or lack the right to the producer's lease.
             Err(error)
@@ -251,6 +267,7 @@ impl Receiver<'_> {
     }
 }
 
+/// Returns whether the error is one that an oversized request or response causes, and that a retry would repeat.
 fn is_too_large(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::ResourceExhausted) && !is_outage(error)
 }
@@ -287,6 +304,8 @@ impl Delivery {
             .or_else(keys.items.get(&id).count_only());
         let response = held.release_with(remove).await?;
 
+        // The message is read only if the transaction failed. If it is gone after a lost response, an earlier attempt
+        // of this call has most likely deleted it.
         let is_gone = response.get(0).is_some_and(|item| item.count == 0);
         let has_lost_response = connections.lost_responses() != lost_before;
         if response.succeeded || (is_gone && has_lost_response) {

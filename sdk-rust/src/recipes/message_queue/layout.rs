@@ -78,6 +78,8 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
+    /// Parses the stored attempts of a message.
+    ///
     /// A damaged record counts as no attempt, so that its message is delivered.
     pub fn parse(kv: &KeyValue) -> Self {
         serde_json::from_slice(&kv.value).unwrap_or_default()

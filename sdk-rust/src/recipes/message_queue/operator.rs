@@ -86,6 +86,7 @@ impl Client {
             [keys.items, keys.claims, keys.attempts, keys.dead].map(|folder| folder.all().count_only());
         let [messages, held, attempted, dead] =
             self.get_together(reads).await?.map(|range| range.count.unsigned_abs());
+        // A held message has attempts too. Attempts can outlive a message that another client has deleted.
         let retrying = attempted.min(messages).saturating_sub(held);
         Ok(QueueStatus { messages, held, retrying, dead })
     }
@@ -143,6 +144,8 @@ impl Client {
         self.change_message(&QueueKeys::of(name)?, id, Stored::delete).await
     }
 
+    /// Reads a message, and commits the transaction that `change` builds for it. Fails with `Conflict` if a receiver
+    /// holds the message, or the transaction's conditions fail.
     async fn change_message(
         &self,
         keys: &QueueKeys,
@@ -163,6 +166,7 @@ impl Client {
         Ok(self.get_bounded(oldest).await?.kvs.iter().map(|kv| folder.id(kv)).collect())
     }
 
+    /// Reads all keys of a message at one revision, and derives its state. A dead letter with this id takes precedence.
     async fn stored_message(&self, keys: &QueueKeys, id: &[u8]) -> Result<Stored> {
         let folders = [&keys.items, &keys.claims, &keys.attempts, &keys.dead, &keys.dead_attempts];
         let ranges = self.get_together(folders.map(|folder| folder.get(id))).await?;

@@ -12,6 +12,7 @@ pub(super) fn split(address: &str) -> (String, u16) {
     (host.to_owned(), port)
 }
 
+/// Parses `host:port` or `[IPv6]:port`; `None` for any other text, and for the port 0.
 fn host_and_port(address: &str) -> Option<(&str, u16)> {
     let (host, digits) = address.rsplit_once(':')?;
     let port = digits.parse().ok()?;
@@ -20,6 +21,7 @@ fn host_and_port(address: &str) -> Option<(&str, u16)> {
     }
 
     let is_ipv6 = host.contains(':');
+    // An IPv6 address must have brackets, and no other host may.
     match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
         Some(bracketed) if is_ipv6 => Some((bracketed, port)),
         None if !is_ipv6 => Some((host, port)),
@@ -40,12 +42,15 @@ pub(super) fn is_callable(host: &str) -> bool {
     name.len() <= NAME_BYTES_MAX && name.split('.').all(is_label) && !ends_with_number(name)
 }
 
+/// Returns whether this is a valid part between the dots of a host name. It must not begin or end with a hyphen.
 fn is_label(label: &str) -> bool {
     (1..=LABEL_BYTES_MAX).contains(&label.len())
         && label.trim_matches('-') == label
         && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
+/// Returns whether the last label of a name is a decimal or hexadecimal number.
+///
 /// Resolvers read `0`, `10.1` and `0x0` as IP addresses. The id of a container can have twelve digits, so only numbers
 /// of 32 bits count.
 fn ends_with_number(name: &str) -> bool {

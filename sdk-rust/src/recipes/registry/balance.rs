@@ -126,6 +126,8 @@ impl InstanceStats {
         (-since / FADES_IN.as_secs_f64()).exp()
     }
 
+    /// Estimates the cost of one more call: the open calls and this one, times the latency, divided by the weight.
+    /// Recent failures multiply it.
     fn load(&self, now: BootInstant) -> f64 {
         let latency = (self.latency * self.freshness(now)).max(LATENCY_MIN_SECONDS);
         let load = (f64::from(self.inflight) + 1.0) * latency;
@@ -134,7 +136,9 @@ impl InstanceStats {
         load * penalty / f64::from(self.instance.weight.max(1))
     }
 
+    /// Counts a success, and moves the smoothed latency towards the measured one.
     fn record_success(&mut self, latency: Duration, now: BootInstant) {
+        // The first measurement stands alone. Later, the old latency counts less the older it is.
         let old_weight =
             if self.latency == 0.0 { 0.0 } else { self.freshness(now).min(OLD_LATENCY_WEIGHT_MAX) };
         self.latency = self.latency * old_weight + latency.as_secs_f64() * (1.0 - old_weight);
@@ -180,6 +184,7 @@ impl Picker {
 
         let mut added = Vec::new();
         for instance in put {
+            // The same incarnation keeps its statistics. A restarted instance begins with new ones.
             match self.hosts.binary_search_by(|host| host.instance.id.cmp(&instance.id)) {
                 Ok(at) if self.hosts[at].instance.incarnation == instance.incarnation => {
                     self.hosts[at].instance = instance;
@@ -201,6 +206,8 @@ impl Picker {
         (0..self.hosts.len()).filter(|index| is_wanted(&self.hosts[*index].instance)).collect()
     }
 
+    /// Returns the indexes of the instances that are up, or else of the degraded ones. If those are fewer than half,
+    /// also returns the unhealthy ones, so that the few healthy ones are not overloaded.
     fn by_health(&self) -> Vec<usize> {
         let mut usable = self.with_health(&[Health::Up]);
         if usable.is_empty() {
@@ -219,9 +226,9 @@ impl Picker {
             return usable;
         }
 
-        let (own, other): (Vec<usize>, Vec<usize>) =
+        let (in_own_zone, in_other_zones): (Vec<usize>, Vec<usize>) =
             usable.iter().partition(|index| self.hosts[**index].instance.zone == self.zone);
-        if own.len() < ZONE_OWN_MIN || other.is_empty() {
+        if in_own_zone.len() < ZONE_OWN_MIN || in_other_zones.is_empty() {
             return usable;
         }
 
@@ -229,22 +236,22 @@ impl Picker {
             usable.iter().map(|index| self.hosts[*index].instance.zone.as_str()).collect();
         zones.sort_unstable();
         zones.dedup();
-        let fair = usable.len() as f64 / zones.len() as f64;
-        let share = own.len() as f64 / fair;
+        let average_per_zone = usable.len() as f64 / zones.len() as f64;
+        let share = in_own_zone.len() as f64 / average_per_zone;
         if share >= ZONE_SHARE_MIN {
-            return own;
+            return in_own_zone;
         }
         // The client's zone is too small, so the excess calls spill over to the other zones.
-        if rng.random_bool(share.clamp(0.0, 1.0)) { own } else { other }
+        if rng.random_bool(share.clamp(0.0, 1.0)) { in_own_zone } else { in_other_zones }
     }
 
     /// Picks an instance, and counts the call as started. The key is used only by [`Policy::RingHash`].
     pub fn pick(&mut self, now: BootInstant, key: &[u8], rng: &mut impl Rng) -> Option<Instance> {
         let usable = self.by_health();
         let usable = self.by_zone(usable, rng);
-        let kept: Vec<usize> =
+        let not_ejected: Vec<usize> =
             usable.iter().copied().filter(|index| !self.hosts[*index].is_ejected(now)).collect();
-        let candidates = if kept.is_empty() { usable } else { kept };
+        let candidates = if not_ejected.is_empty() { usable } else { not_ejected };
 
         let chosen = self.choose(&candidates, key, now, rng)?;
         self.hosts[chosen].inflight += 1;
@@ -287,6 +294,7 @@ impl Picker {
                 [only] => Some(*only),
                 _ => {
                     let first = rng.random_range(0..candidates.len());
+                    // An offset from 1 makes the second differ from the first.
                     let second = (first + rng.random_range(1..candidates.len())) % candidates.len();
                     let first = candidates[first];
                     let second = candidates[second];
@@ -304,10 +312,10 @@ impl Picker {
     /// Records the end of a call to the instance. If the instance has restarted since, the result is ignored.
     pub fn done(&mut self, instance: &Instance, outcome: Outcome, latency: Duration, now: BootInstant) {
         let may_eject = self.ejections_left(now) > 0 && self.hosts.len() > 1;
-        let same = |host: &&mut InstanceStats| {
+        let is_same_instance = |host: &&mut InstanceStats| {
             host.instance.id == instance.id && host.instance.incarnation == instance.incarnation
         };
-        let Some(host) = self.hosts.iter_mut().find(same) else { return };
+        let Some(host) = self.hosts.iter_mut().find(is_same_instance) else { return };
 
         host.inflight = host.inflight.saturating_sub(1);
         host.window.calls += 1;
@@ -371,6 +379,7 @@ fn least_normal_rate(rates: &[f64]) -> f64 {
     mean - DEVIATIONS * variance.sqrt()
 }
 
+/// Takes an instance out of the balancing, for longer with each ejection.
 fn eject(host: &mut InstanceStats, now: BootInstant) {
     host.ejections += 1;
     host.failures = 0;
@@ -387,6 +396,8 @@ fn score(key: &[u8], instance: &Instance) -> f64 {
     // A number from 0 to 1, with as many bits as a float holds exactly.
     let mantissa = u64::from_be_bytes(head) >> (u64::BITS - f64::MANTISSA_DIGITS);
     let unit = mantissa as f64 / (1_u64 << f64::MANTISSA_DIGITS) as f64;
+    // `-ln(unit) / weight` is exponentially distributed, so it is the least with a probability proportional to the
+    // weight. The score is its inverse.
     -f64::from(instance.weight) / unit.max(f64::MIN_POSITIVE).ln()
 }
 

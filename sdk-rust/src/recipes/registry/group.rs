@@ -80,6 +80,7 @@ impl RegistrationGroup {
         instance.ttl = self.ttl.as_secs();
 
         let mut record = json!({"Op": 0, "Addr": instance.addr(), "Metadata": instance});
+        // An operator changes only `health`, so this copy shows later whether the record was edited.
         record["Metadata"]["reported"] = json!(instance.health);
         let record = record.to_string().into_bytes().into_boxed_slice();
 
@@ -92,6 +93,7 @@ impl RegistrationGroup {
         self.queue(self.key(service, id), None)
     }
 
+    /// Returns the key of an instance. Fails if a name is invalid, or in a forked child.
     fn key(&self, service: &str, id: &str) -> Result<Bytes> {
         if self.pid != runtime::pid() {
             return Err(Error::forked());
@@ -99,6 +101,8 @@ impl RegistrationGroup {
         Ok(format!("{}{}", self.registry.writable_prefix(service)?, segment("id", id)?).into())
     }
 
+    /// Sends a change to the task now, and returns the future of its outcome. Without a `record`, it is a removal. An
+    /// error in `key` is returned by that future.
     fn queue(&self, key: Result<Bytes>, record: Option<Bytes>) -> impl Future<Output = Result<()>> + use<> {
         let (outcome, receiver) = oneshot::channel();
         let queued = match key {
@@ -131,6 +135,8 @@ struct Entry {
 }
 
 impl Entry {
+    /// Returns the value to store: the wanted record, with the operator's health if there is one. `None` deletes the
+    /// key.
     fn value(&self) -> Option<Bytes> {
         let record = self.record.as_ref()?;
         let edited = self.operator_health.and_then(|health| Instance::with_health(record, health));
@@ -138,6 +144,9 @@ impl Entry {
     }
 
     /// Makes the stored record match. `leases` are those that records of this group may have.
+    ///
+    /// Each write requires the last known revision. After a mismatch, the stored record decides whether to try again.
+    /// Fails with `AlreadyRegistered` if it belongs to another process.
     async fn store(&mut self, key: &Bytes, session: &Session, leases: &[i64]) -> Result<()> {
         for _ in 0..WRITE_ATTEMPTS_MAX {
             let write: Op = match self.value() {
@@ -157,9 +166,11 @@ impl Entry {
                 self.revision = 0;
                 continue;
             };
+            // A `put` by another client removes the lease, but the record still belongs to this group.
             let has_lost_lease = kv.lease == 0 && (self.revision != 0 || self.record.is_some());
             let may_replace = self.is_new || has_lost_lease || leases.contains(&kv.lease);
             if !may_replace {
+                // This group's record is gone already, and that of the other process must stay.
                 if self.record.is_none() {
                     return Ok(());
                 }
@@ -169,6 +180,7 @@ impl Entry {
 
             self.revision = kv.mod_revision;
             self.operator_health = operator_health(&kv.value);
+            // The stored record already matches, for example after a write whose response was lost.
             if kv.lease == session.lease() && self.value().as_ref() == Some(&kv.value) {
                 return Ok(());
             }
@@ -183,6 +195,8 @@ pub(super) fn reported_health(record: &[u8]) -> Option<Health> {
     serde::Deserialize::deserialize(&record["Metadata"]["reported"]).ok()
 }
 
+/// Returns `Draining` or `Maintenance` if an operator has set it in this record.
+///
 /// An operator changes `health` but not `reported`, so a later process can still tell which of them drained a record.
 fn operator_health(record: &[u8]) -> Option<Health> {
     let stated = Instance::stated_health(record)?;
@@ -206,10 +220,12 @@ struct GroupTask {
 }
 
 impl GroupTask {
+    /// Applies the caller's changes and repairs those of other clients, until the group is dropped or the client
+    /// closed.
     async fn run(mut self, mut changes: mpsc::UnboundedReceiver<Change>) {
         let mut backoff = Backoff::within_ttl(self.ttl);
         let mut retry_at = None;
-        let mut reported = None;
+        let mut logged_error_kind = None;
         let mut received = Vec::new();
 
         loop {
@@ -224,6 +240,7 @@ impl GroupTask {
             let mut is_due = false;
             tokio::select! {
                 count = changes.recv_many(&mut received, usize::MAX) => match count {
+                    // The group was dropped.
                     0 => break,
                     _ => received.drain(..).for_each(|change| self.accept(change)),
                 },
@@ -233,6 +250,7 @@ impl GroupTask {
                     self.dirty.append(&mut self.failed);
                     retry_at = None;
                 }
+                // Ready at once, so that dirty keys are written without a wait.
                 () = async {}, if !self.dirty.is_empty() => is_due = true,
             }
 
@@ -240,8 +258,8 @@ impl GroupTask {
                 if error.kind() == ErrorKind::Closed {
                     break;
                 }
-                if reported != Some(error.kind()) {
-                    reported = Some(error.kind());
+                if logged_error_kind != Some(error.kind()) {
+                    logged_error_kind = Some(error.kind());
                     tracing::warn!(%error, "registration failed, will retry");
                 }
             }
@@ -252,7 +270,7 @@ impl GroupTask {
                 // All records have the newest lease now.
                 self.leases.drain(..self.leases.len().saturating_sub(1));
                 backoff.reset();
-                reported = None;
+                logged_error_kind = None;
             }
         }
     }
@@ -267,6 +285,8 @@ impl GroupTask {
         self.dirty.extend(self.entries.keys().cloned());
     }
 
+    /// Records the caller's change, and marks its key for a write. Responds at once if the store has that state
+    /// already.
     fn accept(&mut self, Change { key, record, outcome }: Change) {
         let is_pending = self.dirty.contains(&key) || self.failed.contains(&key);
         let wanted = self.entries.get(&key).and_then(|entry| entry.record.as_ref());
@@ -305,6 +325,7 @@ impl GroupTask {
         }
     }
 
+    /// Opens the watch and the session, unless they are open, and returns the session.
     async fn connect(&mut self) -> Result<Session> {
         if self.watcher.is_none() {
             let revision = self.client.get(Get::new(&self.prefix)).await?.header.revision;
@@ -324,12 +345,13 @@ impl GroupTask {
     /// Writes some of the dirty records. Returns the first error.
     async fn write(&mut self) -> Result<()> {
         let session = self.connect().await;
-        let count = if session.is_ok() { WRITES_MAX } else { usize::MAX };
+        // Without a session nothing is sent, so all dirty keys fail at once.
+        let writes_max = if session.is_ok() { WRITES_MAX } else { usize::MAX };
         let session = &session;
         let leases = &self.leases;
 
         let mut writes = Vec::new();
-        while writes.len() < count
+        while writes.len() < writes_max
             && let Some(key) = self.dirty.pop_first()
         {
             let mut entry = self.entries.remove(&key).unwrap_or_default();
@@ -345,17 +367,18 @@ impl GroupTask {
         }
         let written = join_all(writes).await;
 
-        let mut first = Ok(());
+        let mut first_failure = Ok(());
         for (key, entry, outcome) in written {
             self.settle(key, entry, &outcome);
-            first = first.and(outcome);
+            first_failure = first_failure.and(outcome);
         }
-        first
+        first_failure
     }
 
     /// Reports the outcome of a write to its callers. Keeps the entry if it has a record, or must be written again.
     fn settle(&mut self, key: Bytes, mut entry: Entry, outcome: &Result<()>) {
         for waiter in std::mem::take(&mut entry.waiters) {
+            // A caller may have dropped its future.
             let _ = waiter.send(outcome.clone());
         }
         if outcome.is_ok() {
@@ -366,14 +389,14 @@ impl GroupTask {
         let is_refused = entry.is_new
             && entry.record.is_none()
             && outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
-        let retries = outcome.is_err() && !is_refused;
-        if retries {
+        let must_retry = outcome.is_err() && !is_refused;
+        if must_retry {
             self.failed.insert(key.clone());
         } else {
             self.failed.remove(&key);
         }
 
-        if retries || entry.record.is_some() {
+        if must_retry || entry.record.is_some() {
             self.entries.insert(key, entry);
         }
     }
@@ -381,6 +404,7 @@ impl GroupTask {
 
 impl Drop for GroupTask {
     fn drop(&mut self) {
+        // The lease is not revoked: the records stay until the TTL ends, so that a quick restart is not noticed.
         if let Some(session) = self.session.take() {
             session.detach();
         }

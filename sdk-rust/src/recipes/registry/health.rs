@@ -44,6 +44,7 @@ struct Hysteresis {
 }
 
 impl Hysteresis {
+    /// Counts the result of one check. Returns the new health if enough consecutive results confirm a change.
     fn on(&mut self, result: Health) -> Option<Health> {
         if result == Health::Up {
             self.bad = 0;
@@ -62,7 +63,7 @@ impl Hysteresis {
     }
 }
 
-/// Waits for the result of one check.
+/// Waits for the result of one check. A timeout counts as `Down`.
 pub(super) async fn result_of(check: impl Future<Output = Health>) -> Health {
     tokio::time::timeout(CHECK_TIMEOUT, check).await.unwrap_or(Health::Down)
 }

@@ -175,6 +175,7 @@ impl Instance {
 
     /// Returns `host:port`, or the host alone if there is no port.
     pub fn addr(&self) -> String {
+        // A host with a colon is an IPv6 address, which needs brackets before a port.
         match (self.host.contains(':'), self.port) {
             (_, 0) => self.host.clone(),
             (true, port) => format!("[{}]:{port}", self.host),
@@ -182,6 +183,7 @@ impl Instance {
         }
     }
 
+    /// Fails if the instance cannot be registered: for an invalid name, address or port, or for its size.
     pub(crate) fn check(&self) -> Result<()> {
         for (what, text) in [("service", &self.service), ("id", &self.id)] {
             if text.is_empty() || text.contains('/') || text.contains(char::is_control) {
@@ -213,6 +215,7 @@ impl Instance {
         Self { port: self.port.max(1), ..self.clone() }.check()
     }
 
+    /// Returns the value of the instance's key, in the format of etcd's naming package.
     pub(crate) fn encode(&self) -> Vec<u8> {
         format!(r#"{{"Op":0,"Addr":{},"Metadata":{}}}"#, json!(self.addr()), json!(self)).into_bytes()
     }
@@ -263,6 +266,8 @@ impl Instance {
     }
 
     /// Decodes a key for the callers of a service. An orphaned record is never healthy.
+    ///
+    /// Returns `None` if the record is invalid or exceeds the limits.
     pub(crate) fn read(namespace: &str, service: &str, id: &str, kv: &KeyValue) -> Option<Self> {
         if !limits::is_readable(kv) {
             return None;
@@ -311,6 +316,7 @@ fn weight(value: &Value) -> u32 {
     number.map_or(0, |number| number.ceil() as u32)
 }
 
+/// Returns a JSON value as text: a string without its quotes, `null` as empty, and any other value as JSON.
 pub(super) fn text(value: &Value) -> String {
     match value {
         Value::Null => String::new(),

@@ -181,6 +181,8 @@ fn go_zero(service: &str, id: &str, kv: &KeyValue) -> Option<Instance> {
     Some(Instance::new(service, address).attr("protocol", "grpc"))
 }
 
+/// Parses a record of Kratos; `None` if the value is not one of `service`, or has no endpoint for `protocol`.
+///
 /// Kratos stores JSON with `id`, `name`, `version`, `metadata`, and one URL for each server in `endpoints`.
 fn kratos(service: &str, protocol: &str, value: &[u8]) -> Option<Instance> {
     let record = limits::parse(value).filter(|record| record["name"] == service)?;
@@ -189,6 +191,7 @@ fn kratos(service: &str, protocol: &str, value: &[u8]) -> Option<Instance> {
         addresses.entry(scheme).or_insert(address);
     }
 
+    // Prefer the endpoint without TLS. The scheme of the other one ends with `s`.
     let plain = addresses.get(protocol);
     let address = plain.or_else(|| addresses.get(&format!("{protocol}s")))?;
     let mut instance = Instance::new(service, address).version(text(&record["version"]));

@@ -35,7 +35,7 @@ pub(super) fn parse(record: &[u8]) -> Option<Value> {
     serde_json::from_slice(record).ok()
 }
 
-/// Counts the parts of JSON, which is far faster than building them.
+/// Returns whether JSON has too many objects, lists or elements. Counting them is far faster than building them.
 fn has_too_many_parts(json: &[u8]) -> bool {
     let mut containers = 0;
     let mut commas = 0;
@@ -44,6 +44,7 @@ fn has_too_many_parts(json: &[u8]) -> bool {
 
     while let Some(byte) = bytes.next() {
         match byte {
+            // Skips the escaped byte, which may be a quote.
             b'\\' => _ = bytes.next(),
             b'"' => is_in_string = !is_in_string,
             b'{' | b'[' if !is_in_string => containers += 1,
@@ -51,9 +52,11 @@ fn has_too_many_parts(json: &[u8]) -> bool {
             _ => {}
         }
     }
+    // A container has one more element than commas.
     containers > CONTAINERS_MAX || containers + commas > ELEMENTS_MAX
 }
 
+/// Fails if `size` exceeds `limit`. `what` names the size in the error.
 fn at_most(what: &str, size: usize, limit: usize) -> Result<()> {
     if size > limit {
         return Err(Error::invalid(format!("instance is too large, shorten it {what}={size} limit={limit}")));

@@ -75,6 +75,7 @@ impl Client {
     }
 }
 
+/// Returns `text` if it can be one segment of a key. `what` names it in the error.
 fn segment<'a>(what: &str, text: &'a str) -> Result<&'a str> {
     if text.is_empty() || text.contains('/') {
         return Err(Error::invalid(format!("{what} must not be empty or contain a slash {what}={text:?}")));
@@ -109,6 +110,7 @@ impl Registry {
         self.filters.iter().all(|filter| filter.accepts(instance))
     }
 
+    /// Returns the prefix of a service's records. Fails if a name is invalid, or the namespace is read-only.
     fn writable_prefix(&self, service: &str) -> Result<String> {
         Ok(format!("{}{}/", self.layout.writable_prefix()?, segment("service", service)?))
     }
@@ -175,6 +177,7 @@ impl Registry {
             };
             let has_health = |kv: &KeyValue| self.layout.read(kv).is_some_and(|read| read.health == health);
             let record = Instance::with_health(&kv.value, health).unwrap_or_default();
+            // Decode the edited record as a subscriber would, to check that the edit has the requested effect.
             if !has_health(&KeyValue { value: record.clone().into(), ..kv.clone() }) {
                 let text = "health not supported by the record, which is invalid or has lost its lease; register \
                             the instance again";

@@ -148,6 +148,7 @@ impl RegisterBuilder {
         }
         instance.ttl = ttl.as_secs();
         instance.check()?;
+        // Fails if the namespace is invalid or read-only.
         registry.writable_prefix(&instance.service)?;
 
         let connections = registry.client.connections()?;
@@ -158,7 +159,7 @@ impl RegisterBuilder {
         });
         let (stop, stopped) = mpsc::channel(1);
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
-        let (begun, begins) = oneshot::channel();
+        let (begun, first_outcome) = oneshot::channel();
         let health = Arc::new(health);
         let (written, written_receiver) = watch::channel(None);
 
@@ -178,7 +179,7 @@ impl RegisterBuilder {
             task.end_sessions();
         });
 
-        let id = begins
+        let id = first_outcome
             .await
             .unwrap_or_else(|_| Err(Error::internal("registration task ended without a result")))?;
         Ok(Registration {
@@ -248,8 +249,8 @@ impl Registration {
     ///
     /// Afterwards, [`Registration::event`] returns `None`.
     pub fn events(&mut self) -> RegistrationEvents {
-        let (_, none) = mpsc::channel(1);
-        RegistrationEvents { receiver: std::mem::replace(&mut self.events, none) }
+        let (_, closed_receiver) = mpsc::channel(1);
+        RegistrationEvents { receiver: std::mem::replace(&mut self.events, closed_receiver) }
     }
 
     /// Sets the health to [`Health::Draining`], and waits for `grace` so that clients stop sending calls.
@@ -294,6 +295,7 @@ impl Registration {
         }
 
         let (response, answered) = oneshot::channel();
+        // The task has ended already, after a conflict or with its client.
         if self.stop.send(response).await.is_err() {
             return Ok(());
         }

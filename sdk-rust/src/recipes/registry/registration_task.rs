@@ -94,12 +94,15 @@ impl RegistrationTask {
         }
     }
 
+    /// Registers the instance, and again after each lost session, until it is deregistered, another instance takes its
+    /// id, or the client is closed. `begun` receives the id, or the error of the first attempt.
     pub async fn run(&mut self, begun: oneshot::Sender<Result<String>>, mut stop: mpsc::Receiver<Stop>) {
         let mut begun = Some(begun);
         // After an outage of the store, the record must move before its old lease expires.
         let mut backoff = Backoff::within_ttl(self.ttl);
+        // Number of successful registrations so far.
         let mut epoch = 0;
-        let mut reported = None;
+        let mut logged_error_kind = None;
 
         loop {
             let attempt = if begun.is_some() { Attempt::First } else { Attempt::Later };
@@ -120,8 +123,8 @@ impl RegistrationTask {
                         return;
                     }
 
-                    if reported != Some(error.kind()) {
-                        reported = Some(error.kind());
+                    if logged_error_kind != Some(error.kind()) {
+                        logged_error_kind = Some(error.kind());
                         tracing::warn!(%error, service = self.instance.service, "registration failed, will retry");
                     }
                     tokio::select! {
@@ -137,7 +140,7 @@ impl RegistrationTask {
             };
 
             backoff.reset();
-            reported = None;
+            logged_error_kind = None;
             epoch += 1;
             match begun.take() {
                 Some(begun) => {
@@ -220,6 +223,7 @@ impl RegistrationTask {
             if is_own {
                 let has_new_fields = self.adopt_operator_fields(&kv.value);
                 let has_new_health = self.adopt_operator_health(&kv.value);
+                // `put` has the old values, so encode the instance again.
                 if has_new_fields || has_new_health {
                     continue;
                 }
@@ -261,6 +265,7 @@ impl RegistrationTask {
             return true;
         }
 
+        // Without a lease, the record was put by an operator. It is this instance's unless it has another address.
         let is_edited = kv.lease == 0 && attempt == Attempt::Later;
         let Some(record) = self.decode(&kv.value) else { return is_edited };
         record.incarnation == self.instance.incarnation
@@ -315,9 +320,10 @@ impl RegistrationTask {
         let mut was_deleted = false;
         let mut watcher = self.client.watch(Keys::from(self.key())).open_at(revision + 1).ok();
         let mut retry = Backoff::default();
+        // Whether the record must be put again.
         let mut dirty = false;
         // Whether the record must be re-read, because the watch ended and may have missed changes.
-        let mut unseen = false;
+        let mut must_reread = false;
 
         loop {
             let mut change = None;
@@ -332,11 +338,11 @@ impl RegistrationTask {
                 response = stop.recv() => return End::Stopped(response),
                 _ = session.lost() => return End::Lost,
                 Ok(()) = self.wanted.changed() => dirty = true,
-                () = retry.wait(), if dirty || unseen => {}
+                () = retry.wait(), if dirty || must_reread => {}
                 event = event => match event {
                     Some(Ok(batch)) => {
-                        let later = batch.events.into_iter().rfind(|event| event.kv.mod_revision > revision);
-                        change = later.map(|event| match event.kind {
+                        let newest_event = batch.events.into_iter().rfind(|event| event.kv.mod_revision > revision);
+                        change = newest_event.map(|event| match event.kind {
                             EventKind::Put => Change::Put(event.kv),
                             EventKind::Delete => Change::Deleted,
                         });
@@ -344,20 +350,20 @@ impl RegistrationTask {
                     Some(Err(error)) if error.kind() != ErrorKind::Closed => {
                         tracing::debug!(%error, "record watch ended");
                         watcher = None;
-                        unseen = true;
+                        must_reread = true;
                         continue;
                     }
                     Some(Err(_)) | None => return End::Lost,
                 },
             }
 
-            if unseen {
+            if must_reread {
                 match self.client.get(Get::new(self.key())).await {
                     Ok(response) => {
                         change = Some(response.first().cloned().map_or(Change::Deleted, Change::Put));
                         let keys = Keys::from(self.key());
                         watcher = self.client.watch(keys).open_at(response.header.revision + 1).ok();
-                        unseen = false;
+                        must_reread = false;
                         if watcher.is_none() {
                             return End::Lost;
                         }
@@ -376,6 +382,7 @@ impl RegistrationTask {
                         || self.decode(&kv.value).as_ref() != Some(&self.instance);
                 }
                 Some(Change::Deleted) => {
+                    // The first deletion is repaired, and a second one ends the registration.
                     // The end of the lease deletes the record too, and is no conflict.
                     if was_deleted && self.is_lease_alive(session).await {
                         return End::Taken;
@@ -388,8 +395,8 @@ impl RegistrationTask {
 
             if dirty {
                 match self.register(session, Attempt::Later).await.map_err(|error| or_lost(session, error)) {
-                    Ok(now) => {
-                        revision = now;
+                    Ok(put_revision) => {
+                        revision = put_revision;
                         dirty = false;
                         retry.reset();
                     }
@@ -400,10 +407,12 @@ impl RegistrationTask {
         }
     }
 
+    /// Returns whether the store confirms that the session's lease exists. An error counts as false.
     async fn is_lease_alive(&self, session: &Session) -> bool {
         matches!(self.client.lease_ttl(session.lease(), false).await, Ok(Some(_)))
     }
 
+    /// Deletes the record if it still has this session's lease, and closes the session. Returns the first error.
     async fn deregister(&self, session: Session) -> Result<()> {
         let key = self.key();
         let has_own_lease = Compare::lease(key.clone(), Is::Equal, session.lease());

@@ -70,6 +70,7 @@ pub struct Subscription {
 }
 
 impl Subscription {
+    /// Decodes the records of `view`, and queues them as the first event.
     pub(crate) fn new(
         view: PrefixView,
         layout: Layout,
@@ -130,6 +131,7 @@ impl Subscription {
                 ViewEvent::Change(change) => change,
                 ViewEvent::Stale => return Ok(ServiceEvent::Stale),
                 ViewEvent::Fresh => return Ok(ServiceEvent::Fresh),
+                // A change with the differences follows.
                 ViewEvent::Reset => continue,
             };
 
@@ -145,6 +147,7 @@ impl Subscription {
                 match self.known.insert(kv.key.clone(), Box::new(instance.clone())) {
                     None => added.push(instance),
                     Some(old) if *old != instance => updated.push(instance),
+                    // The key was put again, but the instance is the same.
                     Some(_) => {}
                 }
             }
@@ -236,6 +239,7 @@ async fn follow(mut subscription: Subscription, shared: Arc<Shared>) {
 }
 
 impl Balancer {
+    /// Creates a balancer with the current instances of `subscription`, and spawns the task that follows it.
     pub(crate) fn start(
         subscription: Subscription,
         service: &str,
@@ -327,6 +331,7 @@ impl Pick {
         self.finish(outcome, latency);
     }
 
+    /// Reports the call to the balancer, only once: `Drop` also calls this after [`Pick::done_with`].
     fn finish(&mut self, outcome: Outcome, latency: Duration) {
         if self.done {
             return;

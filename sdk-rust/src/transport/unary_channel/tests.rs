@@ -412,7 +412,7 @@ async fn the_connection_to_an_unresponsive_member_is_closed() {
         let _ = socket.read_to_end(&mut Vec::new()).await;
     })
     .await;
-    channel.wire().await.unwrap();
+    channel.connection().await.unwrap();
     let status = echo_put(&channel, &request("")).await.unwrap_err();
     assert_eq!(fault(&status), Fault::Broken);
 }
