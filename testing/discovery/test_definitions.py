@@ -128,6 +128,7 @@ def test_each_file_of_a_directory_is_used_reported_once_or_refused(stage):
         ('check { name = "c" service_id = "db" ttl = "1h" }', "no file defines"),
         ('service { name = "db" prot = 1 }', "prot"),
         ('name = "db"', "top level"),
+        ('servce { name = "db" }', "servce"),
         ("\ntoken = SECRET", "line=2"),
         ("a = " + "[" * 100_000, "nest at most"),
         (" " * 3_000_000, "too large"),

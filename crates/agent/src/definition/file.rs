@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::fields::{Fields, Ignored};
+use super::settings::is_setting_of_consul;
 use super::{Check, Definition, Origin, hcl};
 use crate::{Error, Result};
 
@@ -39,7 +40,7 @@ impl ServiceFile {
     /// Parses a file. It may be empty, or have only settings of Consul itself.
     ///
     /// # Errors
-    /// The syntax is invalid, or a field of a service or a check is invalid or not supported.
+    /// The syntax is invalid, a key is unknown, or a field of a service or a check is invalid or not supported.
     pub fn parse(text: &str, syntax: Syntax) -> Result<Self> {
         let mut file = Self::default();
         if text.trim().is_empty() {
@@ -62,7 +63,55 @@ impl ServiceFile {
         for check in fields.objects(["check", "checks"])? {
             file.checks.push(Check::read_separate(check, Origin::File, &mut file.ignored)?);
         }
+
+        // A mistyped `service` or `check` must not pass as a setting: a reload would remove what it has defined.
+        if let Some(key) = fields.0.keys().find(|key| !is_setting_of_consul(key)) {
+            return Err(Error::invalid(format!(
+                "unknown key at the top level, expected service, check or a setting of Consul; correct or remove \
+                 it key={key:?}"
+            )));
+        }
         file.ignored.extend(fields.0.keys().cloned());
         Ok(file)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the word with one letter left out, doubled, or swapped with the next.
+    fn typing_errors(word: &str) -> Vec<String> {
+        let mut errors = Vec::new();
+        for at in 0..word.len() {
+            let (before, rest) = word.split_at(at);
+            let (letter, after) = rest.split_at(1);
+            errors.push(format!("{before}{after}"));
+            errors.push(format!("{before}{letter}{rest}"));
+            if let Some((next, tail)) = after.split_at_checked(1) {
+                errors.push(format!("{before}{next}{letter}{tail}"));
+            }
+        }
+        errors
+    }
+
+    #[test]
+    fn no_typing_error_turns_a_service_or_a_check_into_a_setting() {
+        let words = ["service", "services", "check", "checks"];
+        let errors = words.into_iter().flat_map(typing_errors);
+        for key in errors.filter(|key| !words.contains(&key.as_str())) {
+            let hcl = (format!(r#"{key} {{ name = "web" }}"#), Syntax::Hcl);
+            let json = (format!(r#"{{"{key}": {{"name": "web"}}}}"#), Syntax::Json);
+            for (text, syntax) in [hcl, json] {
+                let error = ServiceFile::parse(&text, syntax).unwrap_err().to_string();
+                assert!(error.contains(&format!("key={key:?}")), "{error}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_settings_of_consul_are_reported() {
+        let file = ServiceFile::parse(r#"{"Datacenter": "a", "retry_join": ["b"]}"#, Syntax::Json).unwrap();
+        assert_eq!(Vec::from_iter(file.ignored), ["Datacenter", "retry_join"]);
     }
 }

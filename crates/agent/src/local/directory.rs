@@ -53,7 +53,10 @@ impl ServiceDirectory {
             checks.extend(file.checks.into_iter().map(|(id, check)| (path, id, check)));
             for service in file.services {
                 if let Some(other) = services.insert(service.instance.id.clone(), service) {
-                    let text = format!("two services have the same id={:?}", other.instance.id);
+                    let text = format!(
+                        "this or an earlier file already has a service with this id={:?}",
+                        other.instance.id
+                    );
                     return Err(invalid(path, text));
                 }
             }
