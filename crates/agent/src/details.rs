@@ -40,6 +40,9 @@ pub struct ServiceDetails {
     pub warning_weight: Option<u32>,
     #[serde(skip_serializing_if = "is_default")]
     pub enable_tag_override: bool,
+    /// Whether the registration has `Meta: {}`, which Consul distinguishes from an omitted `Meta`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_empty_meta: bool,
 }
 
 /// A further address of an instance. It is only given back, and can be any text: Kratos stores URLs.

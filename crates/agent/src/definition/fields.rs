@@ -38,14 +38,25 @@ impl Fields {
         }
     }
 
-    /// Removes a field, and returns it with its spelling.
-    fn remove(&mut self, name: &str) -> Option<(String, Value)> {
+    /// Returns the spelling of a field that is present.
+    fn spelling(&self, name: &str) -> Option<&String> {
         let matches = |key: &&String| {
             let letters = key.bytes().filter(|byte| *byte != b'_').map(|byte| byte.to_ascii_lowercase());
             letters.eq(name.bytes().map(|byte| byte.to_ascii_lowercase()))
         };
-        let key = self.0.keys().find(matches)?.clone();
+        self.0.keys().find(matches)
+    }
+
+    /// Removes a field, and returns it with its spelling.
+    fn remove(&mut self, name: &str) -> Option<(String, Value)> {
+        let key = self.spelling(name)?.clone();
         self.0.remove_entry(&key)
+    }
+
+    /// Returns whether a field is present as `{}`.
+    pub fn is_empty_object(&self, name: &str) -> bool {
+        let object = self.spelling(name).and_then(|key| self.0[key].as_object());
+        object.is_some_and(Map::is_empty)
     }
 
     /// Takes a field. `null` and the empty string count as missing. `expected` describes a valid value, for the error.

@@ -7,6 +7,7 @@ mod check;
 mod fields;
 mod file;
 mod hcl;
+mod settings;
 
 use std::collections::BTreeMap;
 
@@ -67,6 +68,7 @@ impl Definition {
     /// Reads a service with its checks, and rejects the fields that are not supported. Adds those without an effect to
     /// `ignored`.
     fn read(mut fields: Fields, origin: Origin, ignored: &mut Ignored) -> Result<Self> {
+        let has_empty_meta = fields.is_empty_object("Meta");
         let mut instance = read_instance(&mut fields)?;
         let (weight, warning_weight) = read_weights(&mut fields, origin)?;
         instance.weight = weight.into();
@@ -74,6 +76,7 @@ impl Definition {
             tagged_addresses: read_tagged_addresses(&mut fields)?,
             warning_weight: warning_weight.map(u32::from),
             enable_tag_override: fields.flag("EnableTagOverride")?,
+            has_empty_meta,
         };
 
         // A service in a mesh is also discovered without it. But a program that requests a sidecar reads no warning.

@@ -70,7 +70,8 @@ pub struct Service<'a> {
     pub address: &'a str,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     tagged_addresses: BTreeMap<String, TaggedAddress>,
-    meta: BTreeMap<&'a str, &'a str>,
+    /// `None` only in the responses of `health/service/S`.
+    meta: Option<BTreeMap<&'a str, &'a str>>,
     port: u16,
     weights: Weights,
     enable_tag_override: bool,
@@ -228,7 +229,7 @@ impl<'a> Rows<'a> {
             tags: Cow::from(&instance.tags),
             address: &instance.host,
             tagged_addresses,
-            meta,
+            meta: Some(meta),
             port: instance.port,
             weights: Weights {
                 passing: instance.weight.min(WEIGHT_MAX),
@@ -288,7 +289,12 @@ impl<'a> Rows<'a> {
     }
 
     /// Returns the element of `health/service/S`. Its first check is that of the node.
-    pub fn health(&self, service: Service<'a>, list: CheckList) -> HealthRow<'a> {
+    pub fn health(&self, mut service: Service<'a>, list: CheckList) -> HealthRow<'a> {
+        // Only this endpoint of Consul gives back an omitted `Meta` as null.
+        if is_from_agent(self.instance) && !self.details.service.has_empty_meta {
+            service.meta.take_if(|meta| meta.is_empty());
+        }
+
         let mut checks = vec![node_check(node_name(self.instance))];
         checks.extend(self.checks(list));
         HealthRow {
@@ -314,7 +320,7 @@ impl<'a> Rows<'a> {
             service_address: service.address,
             service_tagged_addresses: service.tagged_addresses,
             service_weights: service.weights,
-            service_meta: service.meta,
+            service_meta: service.meta.unwrap_or_default(),
             service_port: service.port,
             service_enable_tag_override: service.enable_tag_override,
             service_proxy: Proxy::default(),
