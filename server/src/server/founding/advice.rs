@@ -6,7 +6,7 @@ use folkmoot_core::cluster::auto::Standing;
 use folkmoot_core::types::ClusterId;
 
 use super::backups::{Choice, Listing, restore_command};
-use super::rules::{Awaited, Evidence, Founder, UNDECIDED};
+use super::rules::{Awaited, Evidence, Founder, SEES_BACKUPS, UNDECIDED};
 use crate::member::peer::Response;
 
 /// Returns the state and the advice. They contain no address or path, because health checks need no login.
@@ -17,6 +17,9 @@ pub fn summary(awaited: &Awaited) -> String {
         Awaited::Destination(_) => {
             "the destination of its backups, which may hold the data of this cluster: check --backup-to"
         }
+        Awaited::BackupsOf(name) => &format!(
+            "the backups that {name} has found: see its log, and check that --backup-to is set and mounted here"
+        ),
         Awaited::Operator => {
             "a restore of its backups: if a member still has data, start it; otherwise run the logged command on one \
              member, or start all with --restore-if-empty; to start empty instead, add the logged flag"
@@ -95,6 +98,7 @@ fn describe((member, response): &Response<'_>, cluster_id: ClusterId) -> String 
             Standing::Used => "has data, but no leader",
             _ if info.cluster_id != cluster_id => "has another --initial-cluster or --initial-cluster-token",
             UNDECIDED => "is empty and waits, see its log",
+            SEES_BACKUPS => "is empty and has found backups, see its log",
             Standing::Blank(_) => "is empty",
             Standing::Replacing { .. } => "waits for an existing cluster",
         },

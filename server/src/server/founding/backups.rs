@@ -21,8 +21,10 @@ const CHOICES_MAX: usize = 8;
 pub enum Listing {
     /// The destination has not been listed, for this reason.
     Unknown(String),
-    /// There is no destination, it has no backup, or its backups are abandoned.
+    /// There is no destination, or it has no backup.
     Clear,
+    /// There are backups, and `--abandon-history` covers them.
+    Abandoned,
     /// There are backups.
     Found {
         /// See [`competing`].
@@ -66,7 +68,10 @@ fn list(settings: &Backups, cluster: &InitialCluster) -> Listing {
         Ok(histories) => histories,
         Err(error) => return Listing::Unknown(error.to_string()),
     };
-    let Some(consent) = missing_consent(settings, &histories) else { return Listing::Clear };
+    if !histories.iter().any(History::is_written) {
+        return Listing::Clear;
+    }
+    let Some(consent) = missing_consent(settings, &histories) else { return Listing::Abandoned };
 
     let choices = competing(&histories, cluster).into_iter().map(|history| Choice {
         name: history.name.clone(),

@@ -13,6 +13,9 @@ use crate::member::peer::{self, Admission, JoinError, Response};
 /// Standing of an empty process that has not ruled out existing data. No member has this id, so no other process
 /// counts it towards a bootstrap.
 pub const UNDECIDED: Standing = Standing::Blank(MemberId(0));
+/// Standing of an empty process that has found backups. The others may lack the destination, as when it is not mounted.
+/// No member has this id either.
+pub const SEES_BACKUPS: Standing = Standing::Blank(MemberId(u64::MAX));
 
 /// The observations of one round.
 pub struct Evidence<'a> {
@@ -30,6 +33,15 @@ impl Evidence<'_> {
     /// Returns the descriptions from the processes that have responded.
     pub fn known(&self) -> impl Iterator<Item = &ClusterInfo> {
         self.responses.iter().flat_map(|(_, response)| response)
+    }
+
+    /// Returns the name of an initial member that reports backups.
+    fn witness_of_backups(&self) -> Option<&str> {
+        let (member, _) = self
+            .responses
+            .iter()
+            .find(|(_, response)| response.as_ref().is_ok_and(|info| info.standing == SEES_BACKUPS))?;
+        Some(&member.name)
     }
 
     /// Returns the diallers that no response describes, which may therefore have data.
@@ -73,6 +85,8 @@ pub enum Awaited {
     Description,
     /// A listing of the backups, which has failed for this reason.
     Destination(String),
+    /// The backups that the member with this name has found, and this one has not.
+    BackupsOf(String),
     /// A decision of the operator about the backups.
     Operator,
     /// A decision of the operator about backups that other members wrote.
@@ -102,12 +116,14 @@ pub struct Founder<'a> {
 }
 
 impl Founder<'_> {
-    /// Returns the standing to report after a round. It is [`UNDECIDED`] without `auto`, and until existing data is
-    /// either found or ruled out.
+    /// Returns the standing to report after a round. Without `auto`, and until a cluster is either found or ruled out, it
+    /// is [`SEES_BACKUPS`] or [`UNDECIDED`].
     pub fn standing(&self, evidence: &Evidence<'_>) -> Standing {
-        let is_clear = evidence.has_listened && matches!(evidence.backups, Listing::Clear);
+        let is_clear =
+            evidence.has_listened && matches!(evidence.backups, Listing::Clear | Listing::Abandoned);
         match &self.newcomer {
             Some(newcomer) if newcomer.cluster_exists || is_clear => newcomer.standing(),
+            _ if matches!(evidence.backups, Listing::Found { .. }) => SEES_BACKUPS,
             _ => UNDECIDED,
         }
     }
@@ -141,7 +157,11 @@ impl Founder<'_> {
                 [only] => self.recover(only, evidence),
                 _ => Step::Wait(Awaited::Choice),
             }),
-            Listing::Clear => self.follow_flags(evidence),
+            Listing::Clear => match evidence.witness_of_backups() {
+                Some(name) => Ok(Step::Wait(Awaited::BackupsOf(name.to_owned()))),
+                None => self.follow_flags(evidence),
+            },
+            Listing::Abandoned => self.follow_flags(evidence),
         }
     }
 
