@@ -126,6 +126,27 @@ def test_empty_members_wait_beside_their_backups_until_the_logged_command_has_ru
     assert all(values(member.ready()) == data for member in members)
 
 
+@pytest.mark.parametrize("state", ["new", "auto"])
+def test_members_without_the_destination_wait_beside_one_that_has_found_backups(site, state):
+    (witness, *blind), data = lost_with_backups(site, 3)
+    command = waits(witness.launch(), "a restore of its backups")["restore"]
+    for member in blind:
+        member.launch(f"--initial-cluster-state={state}", f"--backup-to=file://{site.folder}/unmounted")
+        waits(member, f"the backups that {witness.name} has found")
+
+    site.run(*shlex.split(command)[1:])
+    assert all(values(member.ready()) == data for member in (witness, *blind))
+
+
+def test_a_write_passes_a_waiting_member_on_its_way_to_one_that_serves(site):
+    (waiting,), _ = lost_with_backups(site, 1)
+    waits(waiting.launch(), "a restore of its backups")
+    serving = site.member().start()
+    # Each command draws its first endpoint.
+    for _ in range(10):
+        site.run("put", "key", "value", f"--endpoints={waiting.endpoint},{serving.endpoint}")
+
+
 @pytest.mark.parametrize("state", ["new", "existing", "auto"])
 def test_members_restore_by_themselves_only_when_all_are_empty(site, state):
     members, data = lost_with_backups(site, 3)

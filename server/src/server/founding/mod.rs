@@ -248,6 +248,7 @@ struct Reporter<'a> {
     listeners: &'a [Listener],
     certificates: &'a Certificates,
     reason: watch::Sender<String>,
+    turns_clients_away: bool,
     began: Instant,
     logged_at: Instant,
 }
@@ -255,7 +256,14 @@ struct Reporter<'a> {
 impl<'a> Reporter<'a> {
     fn new(listeners: &'a [Listener], certificates: &'a Certificates) -> Self {
         let began = Instant::now();
-        Self { listeners, certificates, reason: watch::Sender::default(), began, logged_at: began }
+        Self {
+            listeners,
+            certificates,
+            reason: watch::Sender::default(),
+            turns_clients_away: false,
+            began,
+            logged_at: began,
+        }
     }
 
     /// Logs the wait, and shows it in health checks. A new reason needs a pause of [`QUIET`], and an unchanged one of
@@ -274,7 +282,14 @@ impl<'a> Reporter<'a> {
 
         self.logged_at = Instant::now();
         advice::log(founder, awaited, evidence, self.began.elapsed());
-        self.fail_health_checks(summary)
+        self.fail_health_checks(summary)?;
+
+        // Every first start has the silence, and early clients can wait for its end.
+        if *awaited != Awaited::Silence && !self.turns_clients_away {
+            self.turns_clients_away = true;
+            waiting::turn_clients_away(self.listeners).map_err(StartError::Thread)?;
+        }
+        Ok(())
     }
 
     /// Sets the reason that health checks report. The first call starts to answer them.
