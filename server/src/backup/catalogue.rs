@@ -30,6 +30,8 @@ const COMMIT_MS_MAX: i64 = 10_000;
 const MEMBERS_BYTES_MAX: usize = 180;
 /// No cluster reaches this revision. A name with a higher one must not use up the revisions of a restored cluster.
 const REVISION_MAX: i64 = 1 << 61;
+/// Revision of a store in which no key was ever written.
+const EMPTY_REVISION: i64 = 1;
 /// Start of a name that records a mark.
 const MARK_PREFIX: &str = "member-";
 /// Start of a name that records a revision.
@@ -403,7 +405,8 @@ impl History {
     }
 
     /// Returns the other histories with backups that began after this one's cluster did, or that were ahead of it when
-    /// it began. They supersede it, unless an operator decides otherwise.
+    /// it began. They supersede it, unless an operator decides otherwise. A history without any key supersedes none: its
+    /// cluster was founded by mistake, or has nothing to lose.
     pub(crate) fn successors<'a>(&self, all: &'a [Self]) -> Vec<&'a Self> {
         // A disk that was put back begins a history, but its marks show the age of its cluster.
         let related =
@@ -417,7 +420,7 @@ impl History {
             let is_later_cluster = other.name > *first_of_cluster && other.marks.is_disjoint(&self.marks);
             was_ahead || other.name > self.name || is_later_cluster
         };
-        all.iter().filter(|other| !other.objects.is_empty()).filter(is_successor).collect()
+        all.iter().filter(|other| other.exceeds(EMPTY_REVISION)).filter(is_successor).collect()
     }
 
     /// Keeps only the object with this name, and those that a restore of it needs.

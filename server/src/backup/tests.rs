@@ -66,6 +66,16 @@ fn retention_keeps_every_moment_of_a_day_and_thins_older_backups() {
 }
 
 #[test]
+fn a_later_history_supersedes_only_from_its_first_key_on() {
+    for (revision, successors) in [(1, 0), (2, 1)] {
+        let real = History::new(0, 1).path(object(None, 1));
+        let later = History::new(1, 1).path(Object { revision, ..object(None, 2) });
+        let all = History::all(&[(real, 1), (later, 1)]);
+        assert_eq!(all[0].successors(&all).len(), successors);
+    }
+}
+
+#[test]
 fn the_backup_of_a_deposed_leader_does_not_expire_the_newest_chain() {
     let all = [object(None, 1), object(None, 2), object(Some(1), 3)];
     assert_eq!(history(&all).expired(&"1".parse().unwrap(), &all[1]), []);

@@ -92,8 +92,8 @@ struct Cursor {
     tables: Option<WriteBatch>,
     /// Time of the newest full backup.
     full_ms: i64,
-    /// Name of the newest history that supersedes this one.
-    successor: Option<String>,
+    /// The newest history that supersedes this one.
+    successor: Option<Successor>,
 }
 
 /// A full backup in progress.
@@ -307,10 +307,12 @@ impl Schedule {
             node.counters().backups.failures.increment();
             tracing::warn!(
                 history = cursor.history.name,
-                successor = self.repository.url(successor),
-                "this cluster continues a superseded history of backups, and may lack the writes of its successor: if it \
-                 runs on old volumes or a repeated import, stop it, and restore the successor; otherwise \
-                 move the successor out of the destination, and run folkmoot backup now"
+                successor = self.repository.url(&successor.name),
+                successor_data = successor.summary,
+                "this cluster continues a superseded history of backups, and may lack the writes of its successor: if \
+                 this cluster has the right data, as after empty members had founded another by mistake, move the \
+                 successor out of the destination, and run folkmoot backup now; if it runs on old volumes or a \
+                 repeated import, stop it, and restore the successor"
             );
         }
         if full.is_some() {
@@ -378,8 +380,16 @@ impl Schedule {
     }
 }
 
-fn newest_successor(history: &History, listing: &[History]) -> Option<String> {
-    history.successors(listing).last().map(|successor| successor.name.clone())
+/// A history that supersedes the cluster's own.
+struct Successor {
+    name: String,
+    /// Its cluster and revisions, by which an operator tells which side has the right data.
+    summary: String,
+}
+
+fn newest_successor(history: &History, listing: &[History]) -> Option<Successor> {
+    let newest = history.successors(listing).pop()?;
+    Some(Successor { name: newest.name.clone(), summary: newest.summary() })
 }
 
 /// Waits for a round, and reports a failure after each [`ROUND_TIME_MAX`] that it takes.
