@@ -115,7 +115,7 @@ impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Connection")
             .field("attempt", &self.attempt)
-            .field("is_heard", &self.has_received)
+            .field("has_received", &self.has_received)
             .finish_non_exhaustive()
     }
 }
