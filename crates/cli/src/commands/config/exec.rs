@@ -47,8 +47,8 @@ pub(super) struct ExecArgs {
     /// Send this signal instead of restarting; the variables of a running command keep their values
     #[arg(long, ignore_case = true)]
     signal: Option<ReloadSignal>,
-    /// Run the command once, and ignore later changes
-    #[arg(long, conflicts_with = "signal")]
+    /// Run the command once, without a trial, and ignore later changes
+    #[arg(long, conflicts_with_all = ["signal", "probe", "min_uptime"])]
     once: bool,
     /// Keep the last accepted configuration here, to start despite an outage or a rejected release
     #[arg(long, value_name = "DIR")]

@@ -25,6 +25,8 @@ const LINKS_MAX: usize = 40;
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 /// Such a name matches no pattern like `*.conf`, so no program includes the file before its check.
 const TEMPORARY_PREFIX: &str = ".folkmoot-";
+/// These paths can lead to a regular file, such as a log, which the user does not mean to replace.
+const STREAMS: [&str; 4] = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc/self/fd"];
 
 /// Selects how files are written.
 #[derive(Args, Clone, Copy, Default)]
@@ -128,9 +130,10 @@ impl FileArgs {
 
     /// Prepares to write a file. Returns `None` if it already has the content, the owner and the mode.
     pub fn stage<'a>(self, file: &Path, content: &'a [u8]) -> io::Result<Option<Staged<'a>>> {
+        let is_stream = STREAMS.iter().any(|stream| file.starts_with(stream));
         // The kernel follows the links first, because it refuses those of other users in folders such as /tmp.
         let old = match fs::metadata(file) {
-            Ok(old) if old.is_file() => Some(old),
+            Ok(old) if old.is_file() && !is_stream => Some(old),
             Ok(_) => return Err(io::Error::other("not a regular file, print the text with --dry-run")),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => return Err(error),
