@@ -102,6 +102,90 @@ def test_cf_22_a_failed_health_check_reaches_one_instance_and_a_new_one_falls_ba
     stage.cli("config", "rollback", "shop", "--wait")
 
 
+def start_in_turns(stage, name, *flags):
+    """Starts an instance that is healthy while the file `NAME.MODE` exists, and crashes once `NAME.crash` does."""
+    path = stage.folder / name
+    script = (
+        f"trap 'rm -f {path}.ready; exit' TERM; echo mode=$MODE; until rm {path}.crash 2>/dev/null; "
+        f"do test -e {path}.$MODE && touch {path}.ready; sleep 0.1; done; rm -f {path}.ready; exit 1"
+    )
+    trial = ["--min-uptime=0", "--start-timeout=10m", f"--check-command=ls {path}.ready"]
+    return start(stage, name, "config", "exec", "shop", "--only=MODE", *trial, *flags, "--", "sh", "-c", script)
+
+
+def until_releases(stage, *expected):
+    def releases():
+        return sorted((one["state"], one["release"]) for one in read(stage, "config", "readers", "shop"))
+
+    until(lambda: releases() == sorted(expected))
+
+
+def test_cf_22_an_instance_that_restarts_during_the_trial_of_another_waits_for_its_turn(stage):
+    cache = f"--cache-dir={stage.folder}/cache"
+    stage.cli("config", "set", "shop", "mode", "old")
+    for name in "before", "after":
+        stage.write(f"{name}.old", "")
+    before = start_in_turns(stage, "before", cache)
+    until_releases(stage, ("current", 1))
+    before.terminate()
+    until_releases(stage)
+
+    stage.cli("config", "set", "shop", "mode", "new")
+    start_in_turns(stage, "first")
+    until_releases(stage, ("lagging", 0))
+    start_in_turns(stage, "after", cache)
+    until_releases(stage, ("lagging", 0), ("lagging", 1))
+    assert "mode=new" not in stage.log("after")
+
+    for name in "first", "after":
+        stage.write(f"{name}.new", "")
+    until_releases(stage, ("current", 2), ("current", 2))
+
+
+def test_cf_22_a_stop_holds_after_a_trial_with_the_same_id_until_the_release_is_published_again(stage):
+    stage.cli("config", "set", "shop", "mode", "old")
+    for name in "waiting", "crashing", "successor":
+        stage.write(f"{name}.old", "")
+        stage.write(f"{name}.new", "")
+    start_in_turns(stage, "waiting", "--id=same")
+    until_releases(stage, ("current", 1))
+    # Its unfinished trial holds the turn.
+    holder = start_in_turns(stage, "holder", "--id=same")
+    until_releases(stage, ("current", 1), ("lagging", 0))
+
+    stage.cli("config", "set", "shop", "mode", "new")
+    until(lambda: "waits for this reader's turn" in stage.log("waiting"))
+    start_in_turns(stage, "crashing", "--id=same")
+    until_releases(stage, ("lagging", 1), ("lagging", 0), ("current", 2))
+    stage.write("crashing.crash", "")
+    until(lambda: "release stopped" in stage.log("waiting"))
+
+    holder.terminate()
+    start_in_turns(stage, "successor", "--id=same")
+    until_releases(stage, ("rejected", 1), ("current", 2))
+    assert "stopped" in refusal(stage, "config", "set", "shop", "mode", "new", "--wait")
+    assert "mode=new" not in stage.log("waiting")
+
+    for _ in range(2):
+        stage.cli("config", "rollback", "shop")
+    until_releases(stage, ("current", 4), ("current", 4))
+
+
+def test_exec_once_refuses_the_options_of_a_trial(stage):
+    for flag in "--check-http=http://127.0.0.1:1/", "--min-uptime=1s":
+        assert "--once" in refusal(stage, "config", "exec", "shop", "--only=A", "--once", flag, "--", "true")
+
+
+def test_render_does_not_replace_the_file_behind_its_standard_output(stage):
+    template = stage.write("t.j2", "text")
+    stage.write("appended", "earlier\n")
+    with (stage.folder / "appended").open("a") as output:
+        command = [*stage.client, "render", "--once", f"{template}:/dev/stdout"]
+        result = subprocess.run(command, stdout=output, stderr=subprocess.PIPE, text=True, check=False)
+    assert "--dry-run" in result.stderr
+    assert (stage.folder / "appended").read_text() == "earlier\n"
+
+
 def test_cf_4_exec_searches_again_while_it_has_no_fallback(stage):
     def start_instance(name, limit):
         ready = stage.folder / f"{name}.ready"

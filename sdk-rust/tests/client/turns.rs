@@ -82,6 +82,43 @@ on_each! {
         assert_eq!(accept(&mut watch, "new").await, Source::Live);
     }
 
+    async fn cf_22_a_restart_skips_the_turn_only_if_all_other_readers_run_the_release(server) {
+        let config = server.client().await.config("c");
+        let dir = tempfile::tempdir().unwrap();
+        let restart = async || reader(&config, "b").cache_dir(dir.path()).open().await.unwrap();
+        let until_readers = async |count: usize| {
+            eventually("the reports", async || (config.readers().await.unwrap().len() == count).then_some(())).await;
+        };
+        publish(&config, "old").await;
+        config.typed::<Value>().cache_dir(dir.path()).once().open().await.unwrap();
+        publish(&config, "new").await;
+
+        // No reader confirms the new release with this cache, which therefore keeps the old one.
+        let mut alone = restart().await;
+        next(&mut alone, "new").await;
+        alone.withdraw().await;
+        until_readers(0).await;
+
+        let mut peer = reader(&config, "a").open().await.unwrap();
+        let on_trial = next(&mut peer, "new").await;
+        until_readers(1).await;
+        let mut job = reader(&config, "job").cache_dir(dir.path()).once().open().await.unwrap();
+        next(&mut job, "new").await;
+
+        let mut newer_program = restart().await;
+        assert!(reject(&mut newer_program, "old").await);
+        next(&mut newer_program, "new").await;
+        newer_program.withdraw().await;
+        until_readers(1).await;
+
+        peer.confirm(&on_trial, Ok(())).await;
+        eventually("the report of the peer", async || {
+            config.readers().await.unwrap().into_iter().find(|reader| reader.release > 0)
+        })
+        .await;
+        next(&mut restart().await, "new").await;
+    }
+
     async fn cf_4_a_search_that_finds_no_fallback_is_repeated_after_the_next_failure(server) {
         let config = server.client().await.config("c");
         publish(&config, "good").await;

@@ -104,6 +104,12 @@ pub(super) struct Report {
     pub proven: Option<Proven>,
 }
 
+impl Report {
+    pub fn has_accepted(&self, version: &str) -> bool {
+        self.version == version && self.revision > 0 && self.rejection.is_none()
+    }
+}
+
 /// Releases that have passed a trial together, also of the namespaces in which the reader may not report.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Proven {
@@ -323,7 +329,7 @@ impl Reporter {
             self.stop.send_replace(now.version.clone());
             (self.notice)(&format!(
                 "release stopped, because another reader rejected it; publish another release, \
-                 or repair and restart that reader; reader={id:?} reason={reason:?}"
+                 or roll back twice to try it again; reader={id:?} reason={reason:?}"
             ));
         }
         self.standing = standing;

@@ -8,14 +8,14 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::cache::{Cache, Cached, RejectedRelease};
-use super::fallback;
 use super::feed::{Feed, Received};
 use super::model::{self, Validate};
 use super::reader::Loaded;
-use super::report::Identity;
+use super::report::{Identity, Report};
 use super::tree::{self, Items};
 use super::turns::Turns;
 use super::watcher::Source;
+use super::{fallback, is_plain, ledger};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
@@ -94,7 +94,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         Start { feed: self.feed(), received: None, first, rejection: None }
     }
 
-    /// Finds the first configuration: the newest one, or else the cached one, or else that of another reader.
+    /// Finds the first configuration: the newest one, or else the cached one, or else that of another reader. The
+    /// cached one comes first if the newest was rejected before, or needs a turn.
     pub async fn start(&self, initial_timeout: Duration) -> Result<Start<T>> {
         let mut feed = self.feed();
         let endpoints = self.client.connections()?.endpoints().join(",");
@@ -115,9 +116,9 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         }
 
         if let Ok(received) = &connected
-            && (self.begins_with_cache || self.was_stopped(received))
+            && self.cached().is_some_and(|cached| cached.layers != received.layers)
+            && self.needs_turn(&received.version, initial_timeout).await
             && let Some(first) = self.load_cached().await
-            && first.loaded.layers != received.layers
         {
             return Ok(Start { feed, received: connected.ok(), first, rejection: None });
         }
@@ -136,6 +137,37 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             self.store(&first, None);
         }
         Ok(Start { feed, received, first, rejection: None })
+    }
+
+    /// Returns whether a new process with other values in its cache must wait for a turn to apply `version` (CF-22).
+    async fn needs_turn(&self, version: &str, time_limit: Duration) -> bool {
+        if self.begins_with_cache {
+            return true;
+        }
+        if self.turns.is_none() || self.is_once {
+            return false;
+        }
+        if self.has_cached_rejection(version) {
+            return true;
+        }
+
+        // If the reports are unreadable, a needless restart is the smaller harm.
+        let is_proven = timeout(time_limit, Box::pin(self.do_all_readers_run(version))).await;
+        !matches!(is_proven, Ok(Ok(true)))
+    }
+
+    /// Returns whether all readers of this reader's own namespace have accepted `version`; also if there are none.
+    async fn do_all_readers_run(&self, version: &str) -> Result<bool> {
+        let Some(namespace) = self.namespaces.iter().rfind(|name| !is_plain(name)) else { return Ok(true) };
+        let config = self.client.config(namespace);
+        for (kv, _) in config.reports().await? {
+            let report: Report = ledger::decode(&kv)?;
+            // A reader without a version only extends this namespace.
+            if !report.version.is_empty() && !report.has_accepted(version) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Returns another first configuration, if the store is unavailable or has no valid one.
@@ -314,11 +346,6 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         if !self.has_cached_rejection(&version) {
             self.remember(Some(RejectedRelease { version, reason: None }));
         }
-    }
-
-    /// Returns whether this reader takes turns, and the cache records that the received version was rejected.
-    fn was_stopped(&self, received: &Received) -> bool {
-        self.turns.is_some() && !self.is_once && self.has_cached_rejection(&received.version)
     }
 
     fn has_cached_rejection(&self, version: &str) -> bool {

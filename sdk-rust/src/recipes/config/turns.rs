@@ -90,6 +90,12 @@ struct Peer {
     is_starting: bool,
 }
 
+/// The report that has stopped a release. It outlasts its key, because the release may have ended that reader.
+struct Stop {
+    key: Bytes,
+    report: Report,
+}
+
 fn instance_of(report: &Report) -> (&str, &str) {
     (&report.identity.id, &report.process)
 }
@@ -98,8 +104,7 @@ fn instance_of(report: &Report) -> (&str, &str) {
 #[derive(Default)]
 pub(super) struct TurnQueue {
     peers: BTreeMap<Bytes, Peer>,
-    /// The report that has stopped a release. It outlasts its key, because the release may have ended that reader.
-    stop: Option<Report>,
+    stop: Option<Stop>,
     /// Time until which new processes delay the next turn. They share it, or else a crash loop would block all releases.
     starts_deadline: Option<Instant>,
 }
@@ -116,11 +121,11 @@ impl TurnQueue {
 
         // A reader that reports again no longer counts as vanished.
         self.peers.retain(|_, peer| !peer.has_vanished || instance_of(&peer.report) != instance_of(&report));
-        // The stop ends once the reader that caused it accepts the same version.
-        let has_accepted = report.revision > 0 && report.rejection.is_none();
-        if has_accepted {
-            self.stop
-                .take_if(|stop| stop.identity.id == report.identity.id && stop.version == report.version);
+        // Only a successful retry of the rejecting reader ends a stop. The key identifies it: a successor or a sibling
+        // with its id would also pass a trial with a release that fails later.
+        let was_on_trial = before.as_ref().is_some_and(|peer| peer.report.phase == Phase::Trial);
+        if was_on_trial {
+            self.stop.take_if(|stop| stop.key == kv.key && report.has_accepted(&stop.report.version));
         }
 
         let is_on_trial = report.phase == Phase::Trial;
@@ -155,7 +160,7 @@ impl TurnQueue {
 
     /// Returns the key and revision of a report that would stop this version, unless one already has.
     pub fn objection(&self, version: &str) -> Option<(Bytes, i64)> {
-        if self.stop.as_ref().is_some_and(|stop| stop.version == version) {
+        if self.stop_of(version).is_some() {
             return None;
         }
         let objects =
@@ -163,9 +168,15 @@ impl TurnQueue {
         self.peers.iter().find(|(_, peer)| objects(peer)).map(|(key, peer)| (key.clone(), peer.written_at))
     }
 
+    /// Returns the report that has stopped this version.
+    fn stop_of(&self, version: &str) -> Option<&Report> {
+        let stop = self.stop.as_ref()?;
+        (stop.report.version == version).then_some(&stop.report)
+    }
+
     /// Stops the release that the report at `key` rejects.
     pub fn uphold(&mut self, key: &Bytes) {
-        self.stop = self.peers.get(key).map(|peer| peer.report.clone());
+        self.stop = self.peers.get(key).map(|peer| Stop { key: key.clone(), report: peer.report.clone() });
     }
 
     /// Ignores the report at `key`.
@@ -189,13 +200,15 @@ impl TurnQueue {
             peer.deadline = has_turn.then(|| peer.deadline.unwrap_or(now + limit));
         }
 
+        let has_free_slot = ahead.len() < slots || percent >= ALL_PERCENT;
+
         // This comes last, because the limits must also run while a release is stopped.
-        if let Some(stop) = self.stop.as_ref().filter(|stop| stop.version == version) {
+        if let Some(stop) = self.stop_of(version) {
             let reason = stop.rejection.clone().unwrap_or_default();
             return Standing::Stopped { id: stop.identity.id.clone(), reason };
         }
 
-        if ahead.len() < slots || percent >= ALL_PERCENT { Standing::Granted } else { Standing::Waiting }
+        if has_free_slot { Standing::Granted } else { Standing::Waiting }
     }
 
     /// Returns the number of readers that take turns.
@@ -325,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn cf_22_a_stop_outlasts_its_reader_until_that_id_accepts_the_release() {
+    fn cf_22_a_stop_outlasts_its_reader_until_the_next_release() {
         let now = Instant::now();
         let accepted = |id| Report { revision: 1, ..report(id, Phase::Settled) };
         let rejected =
@@ -346,8 +359,30 @@ mod tests {
             Standing::Stopped { id: "0".into(), reason: "no".into() }
         );
         assert_eq!(queue.standing("next", LAST, 25, now + TERMS.limit() * 2), Standing::Granted);
+    }
 
-        queue.put(&stored(&accepted(0), 4));
-        assert_eq!(queue.standing("v", LAST, 25, now), Standing::Granted);
+    #[test]
+    fn cf_22_only_a_retry_of_the_rejecting_reader_ends_a_stop() {
+        let now = Instant::now();
+        let on_trial = report(0, Phase::Trial);
+        let accepted = Report { revision: 1, ..report(0, Phase::Settled) };
+        let rejected = Report { rejection: Some("no".into()), stops_release: true, ..accepted.clone() };
+        let is_stopped = |queue: &mut TurnQueue| queue.standing("v", LAST, 25, now) != Standing::Granted;
+        let mut queue = TurnQueue::default();
+        queue.put(&stored(&rejected, 2));
+        queue.uphold(&"0".into());
+
+        // A sibling or a successor has the same id, and in a container even the same host name and process id.
+        queue.put(&KeyValue { key: "other".into(), ..stored(&on_trial, 3) });
+        queue.put(&KeyValue { key: "other".into(), ..stored(&accepted, 4) });
+        assert!(is_stopped(&mut queue));
+
+        // A health check recovers without a new trial.
+        queue.put(&stored(&accepted, 5));
+        assert!(is_stopped(&mut queue));
+
+        queue.put(&stored(&on_trial, 6));
+        queue.put(&stored(&accepted, 7));
+        assert!(!is_stopped(&mut queue));
     }
 }

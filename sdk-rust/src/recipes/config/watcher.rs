@@ -292,7 +292,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     /// Delivers a release only in this reader's turn, and not at all if another reader has rejected it (CF-22). Implies
     /// [`confirm_manually`](Self::confirm_manually): the confirmation ends the turn.
     ///
-    /// A reader that may not report takes a random delay instead, and logs a warning.
+    /// A new reader with a cache begins with that, unless all other readers run the newest release. A reader that may
+    /// not report takes a random delay instead of a turn, and logs a warning.
     pub fn in_turns(mut self, turns: Turns) -> Self {
         self.turns = Some(turns);
         self.confirm_manually()
