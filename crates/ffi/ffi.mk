@@ -13,7 +13,7 @@ BINDINGS := $(abspath $(TARGET))/bindings
 # The generator reads the symbols of a library, which a package's library lacks. The tests have that of `release`
 # already. That of `debug` needs no RocksDB.
 BINDINGS_FROM ?= release
-jar gem docs docs-java docs-kotlin: BINDINGS_FROM = debug
+jar gem docs docs-java docs-kotlin: BINDINGS_FROM = $(if $(filter release,$(PROFILE)),release,debug)
 BUILD_LIBRARY_release = $(MAKE) ffi-dev
 BUILD_LIBRARY_debug = CARGO_PROFILE_DEV_DEBUG=false $(CARGO) build --locked -p folkmoot-ffi
 BINDINGS_LIBRARY = $(TARGET)/$(BINDINGS_FROM)/$(notdir $(LIBRARY))
