@@ -6510,7 +6510,7 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativesession_lost() != 33257) {
         return InitializationResult.apiChecksumMismatch
     }
-    if (uniffi_folkmoot_ffi_checksum_method_nativesession_mutex() != 6160) {
+    if (uniffi_folkmoot_ffi_checksum_method_nativesession_mutex() != 32431) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativesession_remaining() != 50013) {
@@ -6519,7 +6519,7 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativesession_revoke() != 30195) {
         return InitializationResult.apiChecksumMismatch
     }
-    if (uniffi_folkmoot_ffi_checksum_method_nativesession_state() != 8283) {
+    if (uniffi_folkmoot_ffi_checksum_method_nativesession_state() != 37373) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativesession_states() != 4251) {
