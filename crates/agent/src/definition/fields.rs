@@ -14,6 +14,8 @@ const NAME_BYTES_MAX: usize = 255;
 /// Go's limit, about 292 years.
 const NANOSECONDS_MAX: f64 = i64::MAX as f64;
 
+const DEFINITION_KEYS: [&str; 4] = ["service", "services", "check", "checks"];
+
 /// The names of settings that have an effect in Consul, but none here.
 pub(crate) type Ignored = BTreeSet<String>;
 
@@ -27,6 +29,12 @@ fn is_unset(value: &Value) -> bool {
         Value::Array(items) => items.is_empty(),
         _ => value.is_null() || *value == false || *value == 0 || *value == "",
     }
+}
+
+/// Returns the value if it is an object, or the objects in it if it is a list. Blocks of HCL stand for both.
+pub(super) fn blocks(value: &Value) -> impl Iterator<Item = &Map<String, Value>> {
+    let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+    items.iter().filter_map(Value::as_object)
 }
 
 impl Fields {
@@ -146,6 +154,21 @@ impl Fields {
     /// Returns whether no field has a value.
     pub fn is_blank(&self) -> bool {
         self.0.values().all(is_unset)
+    }
+
+    /// Fails if a field without an effect has a service or a check directly inside, as after a misplaced brace.
+    pub fn refuse_definitions_in(&self, name: &str) -> Result<()> {
+        let Some(key) = self.spelling(name) else { return Ok(()) };
+        for (inner, value) in blocks(&self.0[key]).flatten() {
+            let is_definition = DEFINITION_KEYS.iter().any(|known| known.eq_ignore_ascii_case(inner));
+            if is_definition && blocks(value).next().is_some() {
+                return Err(Error::invalid(format!(
+                    "a definition inside another field would have no effect, check the braces field={key:?} \
+                     definition={inner:?}"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Removes fields that have no effect in Consul either.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::fields::{Fields, Ignored};
+use super::fields::{Fields, Ignored, blocks};
 use super::settings::is_setting_of_consul;
 use super::{Check, Definition, Origin, hcl};
 use crate::{Error, Result};
@@ -65,11 +65,16 @@ impl ServiceFile {
         }
 
         // A mistyped `service` or `check` must not pass as a setting: a reload would remove what it has defined.
-        if let Some(key) = fields.0.keys().find(|key| !is_setting_of_consul(key)) {
-            return Err(Error::invalid(format!(
-                "unknown key at the top level, expected service, check or a setting of Consul; correct or remove \
-                 it key={key:?}"
-            )));
+        for (key, value) in &fields.0 {
+            // The setting `server` is a boolean.
+            let is_mistyped_service = key.eq_ignore_ascii_case("server") && blocks(value).next().is_some();
+            if is_mistyped_service || !is_setting_of_consul(key) {
+                return Err(Error::invalid(format!(
+                    "unknown key at the top level, expected service, check or a setting of Consul; correct or \
+                     remove it key={key:?}"
+                )));
+            }
+            fields.refuse_definitions_in(&key.replace('_', ""))?;
         }
         file.ignored.extend(fields.0.keys().cloned());
         Ok(file)
@@ -106,6 +111,27 @@ mod tests {
                 let error = ServiceFile::parse(&text, syntax).unwrap_err().to_string();
                 assert!(error.contains(&format!("key={key:?}")), "{error}");
             }
+        }
+    }
+
+    #[test]
+    fn a_definition_that_would_have_no_effect_is_refused() {
+        for text in [
+            r#"server { name = "web" }"#,
+            r#"dns_config { service { name = "web" } }"#,
+            r#"service { name = "web" connect { sidecar_service {} check { ttl = "1h" } } }"#,
+            r#"service { name = "web" locality { checks = [{ ttl = "1h" }] } }"#,
+            r#"service { name = "web" check {} }"#,
+        ] {
+            let error = ServiceFile::parse(text, Syntax::Hcl).unwrap_err().to_string();
+            assert!(error.contains("field=") || error.contains("key="), "{text}: {error}");
+        }
+        for text in [
+            "server = true",
+            r#"watches = [{ type = "service", service = "web" }]"#,
+            r#"service { name = "web" connect { sidecar_service { check { ttl = "1h" } } } }"#,
+        ] {
+            ServiceFile::parse(text, Syntax::Hcl).unwrap();
         }
     }
 

@@ -79,6 +79,9 @@ impl Definition {
             has_empty_meta,
         };
 
+        fields.refuse_definitions_in("Connect")?;
+        fields.refuse_definitions_in("Locality")?;
+
         // A service in a mesh is also discovered without it. But a program that requests a sidecar reads no warning.
         if uses_mesh(&mut fields)? {
             if origin == Origin::Api {
@@ -90,6 +93,10 @@ impl Definition {
         fields.ignore(&["Locality"], ignored);
 
         let mut checks = fields.objects(["Check", "Checks"])?;
+        // Clients send an empty check for none. In a file, a check has lost its lines, and the instance would pass.
+        if origin == Origin::File && checks.iter().any(Fields::is_blank) {
+            return Err(wrong("Check", "a target such as http, tcp or ttl, or no check"));
+        }
         checks.retain(|check| !check.is_blank());
         fields.finish_definition(ignored)?;
 
