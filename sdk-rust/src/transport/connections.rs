@@ -416,6 +416,7 @@ impl Connections {
     pub(super) fn explain(&self, status: Status, link: &Link) -> Error {
         // A cluster id of 0 means that no member has ever responded to this client.
         let may_need_tls = status::was_connected(&status)
+            && !status::was_sent_away(&status)
             && link.target.origin.starts_with("http://")
             && self.seen.cluster_id() == 0;
         let error = status::error(status, &link.name);

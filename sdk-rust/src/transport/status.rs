@@ -63,6 +63,11 @@ pub(super) fn was_connected(status: &Status) -> bool {
     has_reached_http2 || (is_local && !has_failed_to_connect)
 }
 
+/// Returns whether the member has declined the call in HTTP/2, as one does that waits for its data.
+pub(super) fn was_sent_away(status: &Status) -> bool {
+    chain(status).any(|cause| cause.downcast_ref::<h2::Error>().is_some_and(is_unprocessed))
+}
+
 /// Returns whether a local error proves that the member has not processed the request.
 fn was_not_sent(status: &Status) -> bool {
     chain(status).any(|cause| {
