@@ -132,10 +132,28 @@ def test_members_without_the_destination_wait_beside_one_that_has_found_backups(
     command = waits(witness.launch(), "a restore of its backups")["restore"]
     for member in blind:
         member.launch(f"--initial-cluster-state={state}", f"--backup-to=file://{site.folder}/unmounted")
-        waits(member, f"the backups that {witness.name} has found")
+        waits(member, f"{witness.name}, which has found backups")
 
+    witness.stop()
+    for member in blind:
+        assert "which has found backups" in waits(member, f"{witness.name}: cannot connect")["msg"]
+
+    waits(witness.launch(), "a restore of its backups")
     site.run(*shlex.split(command)[1:])
     assert all(values(member.ready()) == data for member in (witness, *blind))
+
+
+def test_members_that_see_different_backups_restore_none(site):
+    members, _ = lost_with_backups(site, 3)
+    shutil.copytree(site.folder / "team's backups", site.folder / "local")
+    (history,) = (site.folder / "local").iterdir()
+    shutil.copytree(history, history.with_name("20200101T000000.000Z-00000001"))
+
+    members[0].launch("--restore-if-empty", f"--backup-to=file://{site.folder}/local")
+    for member in members[1:]:
+        member.launch("--restore-if-empty")
+    for member in members[1:]:
+        waits(member, f"{members[0].name}, which has found backups")
 
 
 def test_a_write_passes_a_waiting_member_on_its_way_to_one_that_serves(site):

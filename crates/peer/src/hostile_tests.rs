@@ -60,6 +60,7 @@ impl Victim {
             version: String::new(),
             token: String::new(),
             standing: Default::default(),
+            backups: Default::default(),
         };
         let me = Identity { cluster: ClusterId(9), member: MemberId(1), generation: 1, disk_id: 1 };
         let handle =

@@ -48,7 +48,7 @@ pub use config::{Identity, PeerConfig, StartError};
 pub use dial::DialError;
 pub use event::{Event, Flow, PeerMember, SnapshotToSend};
 pub use handle::PeerHandle;
-pub use handshake::{BlockError, ClusterInfo, MemberInfo, ProbeResponse, Refusal};
+pub use handshake::{BackupReport, BlockError, ClusterInfo, MemberInfo, ProbeResponse, Refusal};
 pub use listener::PeerListener;
 pub use newcomer::{Dialler, serve_description};
 pub use request::{FetchError, fetch_cluster, probe};

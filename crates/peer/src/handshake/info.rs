@@ -47,6 +47,20 @@ pub struct ClusterInfo {
     pub token: String,
     /// Whether the answering process has data.
     pub standing: Standing,
+    /// The backups that the answering process sees, if it is not a member yet.
+    pub backups: BackupReport,
+}
+
+/// The content of the destination of backups, as an empty process has listed it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum BackupReport {
+    /// It has no destination, or no backup that counts.
+    #[default]
+    Clear,
+    /// Its listing has not ended yet, or has failed.
+    Unlisted,
+    /// It has found backups. Processes that see the same ones report the same text.
+    Found(String),
 }
 
 impl MemberInfo {
@@ -59,9 +73,9 @@ impl MemberInfo {
 
 impl ClusterInfo {
     /// Describes a process without data. `cluster_id` is that of the cluster that it would bootstrap.
-    pub fn of_newcomer(cluster_id: ClusterId, standing: Standing) -> Self {
+    pub fn of_newcomer(cluster_id: ClusterId, standing: Standing, backups: BackupReport) -> Self {
         let (members, removed, leader, version, token) = Default::default();
-        Self { cluster_id, members, removed, leader, version, token, standing }
+        Self { cluster_id, members, removed, leader, version, token, standing, backups }
     }
 
     /// Returns whether the answering process is not a member yet.
@@ -101,6 +115,11 @@ impl ClusterInfo {
                 put_optional(&mut out, Some(offered.0));
             }
         }
+
+        // A process with data ends its description before the standing.
+        if self.standing != Standing::Used {
+            put_backups(&mut out, &self.backups);
+        }
         (out.len() <= INFO_BYTES_MAX).then_some(out)
     }
 
@@ -116,8 +135,9 @@ impl ClusterInfo {
         let version = body.text(MemberInfo::TEXT_BYTES_MAX, "version")?;
         let token = body.text(MemberInfo::TEXT_BYTES_MAX, "token")?;
         let standing = if body.is_empty() { Standing::Used } else { standing(&mut body)? };
+        let backups = if body.is_empty() { BackupReport::Clear } else { backups(&mut body)? };
         body.end()?;
-        Ok(Self { cluster_id, members, removed, leader, version, token, standing })
+        Ok(Self { cluster_id, members, removed, leader, version, token, standing, backups })
     }
 }
 
@@ -178,6 +198,25 @@ fn standing(body: &mut Reader<'_>) -> Result<Standing, Malformed> {
     Ok(offered.map_or(Standing::Blank(initial), |offered| Standing::Replacing { initial, offered }))
 }
 
+/// Appends nothing for `Clear`. The others have a flag that is set for `Found`, and then its text.
+fn put_backups(out: &mut Vec<u8>, backups: &BackupReport) {
+    match backups {
+        BackupReport::Clear => {}
+        BackupReport::Unlisted => out.put_u8(0),
+        BackupReport::Found(text) => {
+            out.put_u8(1);
+            put_bytes(out, text.as_bytes());
+        }
+    }
+}
+
+fn backups(body: &mut Reader<'_>) -> Result<BackupReport, Malformed> {
+    if !body.flag("backups")? {
+        return Ok(BackupReport::Unlisted);
+    }
+    body.text(MemberInfo::TEXT_BYTES_MAX, "backups").map(BackupReport::Found)
+}
+
 fn put_optional(out: &mut Vec<u8>, number: Option<u64>) {
     out.put_u8(u8::from(number.is_some()));
     if let Some(number) = number {
@@ -217,8 +256,17 @@ mod tests {
                 version,
                 token,
                 standing: Standing::Used,
+                backups: BackupReport::Clear,
             },
         )
+    }
+
+    #[test]
+    fn the_backups_of_a_newcomer_round_trip() {
+        for backups in [BackupReport::Clear, BackupReport::Unlisted, BackupReport::Found("a-1".into())] {
+            let info = ClusterInfo::of_newcomer(ClusterId(1), Standing::Blank(MemberId(2)), backups);
+            assert_eq!(ClusterInfo::decode(&info.encode().unwrap()), Ok(info));
+        }
     }
 
     proptest! {

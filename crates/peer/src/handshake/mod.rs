@@ -23,5 +23,5 @@ mod refusal;
 pub use block::{Block, BlockError, Versions};
 pub(crate) use block::{BlockKind, HANDSHAKE_BYTES_MAX, INFO_BYTES_MAX};
 pub use hello::{Hello, Welcome};
-pub use info::{ClusterInfo, MemberInfo, ProbeResponse};
+pub use info::{BackupReport, ClusterInfo, MemberInfo, ProbeResponse};
 pub use refusal::Refusal;

@@ -309,10 +309,10 @@ impl Schedule {
                 history = cursor.history.name,
                 successor = self.repository.url(&successor.name),
                 successor_data = successor.summary,
-                "this cluster continues a superseded history of backups, and may lack the writes of its successor: if \
-                 this cluster has the right data, as after empty members had founded another by mistake, move the \
-                 successor out of the destination, and run folkmoot backup now; if it runs on old volumes or a \
-                 repeated import, stop it, and restore the successor"
+                "this cluster continues a superseded history of backups, and may lack the writes of its successor: \
+                 compare its keys and revision with successor_data; if this cluster has the right data, move the \
+                 successor out of the destination, and run folkmoot backup now; if it was founded empty by mistake, \
+                 or runs on old volumes or a repeated import, stop it, and restore the successor"
             );
         }
         if full.is_some() {

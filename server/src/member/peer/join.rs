@@ -548,6 +548,7 @@ mod tests {
             version: String::new(),
             token: String::new(),
             standing: Default::default(),
+            backups: Default::default(),
         }
     }
 

@@ -246,6 +246,7 @@ fn describe(me: Identity, published: &Published, disks: &KnownDisks, token: Stri
     let members = published.members();
     ClusterInfo {
         standing: standing(me.member, published),
+        backups: folkmoot_peer::BackupReport::Clear,
         cluster_id: me.cluster,
         members: members
             .iter()

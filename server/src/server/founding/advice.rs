@@ -6,7 +6,7 @@ use folkmoot_core::cluster::auto::Standing;
 use folkmoot_core::types::ClusterId;
 
 use super::backups::{Choice, Listing, restore_command};
-use super::rules::{Awaited, Evidence, Founder, SEES_BACKUPS, UNDECIDED};
+use super::rules::{Awaited, Evidence, Founder, UNDECIDED};
 use crate::member::peer::Response;
 
 /// Returns the state and the advice. They contain no address or path, because health checks need no login.
@@ -18,7 +18,8 @@ pub fn summary(awaited: &Awaited) -> String {
             "the destination of its backups, which may hold the data of this cluster: check --backup-to"
         }
         Awaited::BackupsOf(name) => &format!(
-            "the backups that {name} has found: see its log, and check that --backup-to is set and mounted here"
+            "{name}, which has found backups that this member does not see, or cannot list its own: start it if it \
+             is down, see its log, and check that all members have the same --backup-to, and have mounted it"
         ),
         Awaited::Operator => {
             "a restore of its backups: if a member still has data, start it; otherwise run the logged command on one \
@@ -34,7 +35,8 @@ pub fn summary(awaited: &Awaited) -> String {
              has data, start it; otherwise run one of the logged commands on one member"
         }
         Awaited::Restorer(name) => &format!(
-            "{name} to restore the newest backup; see its log, and check that it has --restore-if-empty"
+            "{name} to restore the newest backup; see its log, and check that it has --restore-if-empty; if it has \
+             logged the creation of a new cluster, as without its backups, move its data directory away and restart it"
         ),
         Awaited::Directory => "the restore or import into its data directory; repeat it if it has failed",
         Awaited::InitialMembers => {
@@ -79,7 +81,10 @@ pub fn log(founder: &Founder<'_>, awaited: &Awaited, evidence: &Evidence<'_>, wa
     };
 
     match (awaited, &evidence.backups) {
-        (Awaited::Operator | Awaited::Adoption | Awaited::Choice, Listing::Found { choices, consent }) => {
+        (
+            Awaited::Operator | Awaited::Adoption | Awaited::Choice | Awaited::BackupsOf(_),
+            Listing::Found { choices, consent },
+        ) => {
             for choice in choices {
                 warn(Some(choice), Some(consent));
             }
@@ -98,7 +103,6 @@ fn describe((member, response): &Response<'_>, cluster_id: ClusterId) -> String 
             Standing::Used => "has data, but no leader",
             _ if info.cluster_id != cluster_id => "has another --initial-cluster or --initial-cluster-token",
             UNDECIDED => "is empty and waits, see its log",
-            SEES_BACKUPS => "is empty and has found backups, see its log",
             Standing::Blank(_) => "is empty",
             Standing::Replacing { .. } => "waits for an existing cluster",
         },

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use folkmoot_core::apply::meta::Applied;
+use folkmoot_peer::BackupReport;
 use tokio::sync::{oneshot, watch};
 
 use crate::backup::{History, Repository, Target, consent};
@@ -32,6 +33,17 @@ pub enum Listing {
         /// The value of `--abandon-history` that covers exactly these backups.
         consent: String,
     },
+}
+
+impl Listing {
+    /// Returns the report for the other members, which may lack the destination, as when it is not mounted.
+    pub fn report(&self) -> BackupReport {
+        match self {
+            Self::Unknown(_) => BackupReport::Unlisted,
+            Self::Clear | Self::Abandoned => BackupReport::Clear,
+            Self::Found { consent, .. } => BackupReport::Found(consent.clone()),
+        }
+    }
 }
 
 /// A history that may have the current data.

@@ -8,6 +8,7 @@ mod advice;
 mod backups;
 mod rules;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,6 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use self::backups::Listing;
 pub use self::backups::check_not_behind;
 use self::rules::{Awaited, Evidence, Founder, Step, UNDECIDED};
 use crate::config::{ClusterState, InitialCluster, ServiceUrl, Settings};
@@ -83,7 +85,8 @@ pub fn wait(
     }
 
     certificates.add_self_signed(settings, &config.data_dir)?;
-    let founder = Founder { config, state, cluster: &cluster, new: &new, newcomer };
+    let founder =
+        Founder { config, state, cluster: &cluster, new: &new, newcomer, witnesses: BTreeSet::new() };
     let directory = Directory { path: config.data_dir.clone(), was_used };
     let rounds = run_rounds(founder, settings, &directory, ports, certificates);
     peer::block_on(rounds).map_err(StartError::Thread)?
@@ -111,7 +114,8 @@ async fn run_rounds(
     let new = founder.new;
     let listing =
         backups::keep_listing(&founder.config.backups, founder.cluster).map_err(StartError::Thread)?;
-    let port = PeerPort::open(new.identity.cluster_id, directory, ports.peers, certificates)?;
+    let port =
+        PeerPort::open(new.identity.cluster_id, directory, listing.clone(), ports.peers, certificates)?;
     let mut reporter = Reporter::new(ports.clients, certificates);
     let listen_until = Instant::now() + listen_time(settings);
 
@@ -209,6 +213,7 @@ impl PeerPort {
     fn open(
         cluster_id: ClusterId,
         directory: &Directory,
+        listing: watch::Receiver<Listing>,
         sockets: &[PeerSocket],
         certificates: &Certificates,
     ) -> Result<Arc<Self>, StartError> {
@@ -218,7 +223,7 @@ impl PeerPort {
         let describe = move || {
             // The others act on the report that this directory is empty, so each report checks it again.
             let standing = if directory.has_changed() { Standing::Used } else { *described.standing.lock() };
-            ClusterInfo::of_newcomer(cluster_id, standing)
+            ClusterInfo::of_newcomer(cluster_id, standing, listing.borrow().report())
         };
 
         let dialled = Arc::clone(&port);

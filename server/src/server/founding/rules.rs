@@ -1,8 +1,10 @@
 //! Decides on one round of evidence. Performs no I/O.
 
+use std::collections::BTreeSet;
+
 use folkmoot_core::cluster::auto::{Decision, Newcomer, Report, Standing};
 use folkmoot_core::types::MemberId;
-use folkmoot_peer::{ClusterInfo, DialError, Dialler};
+use folkmoot_peer::{BackupReport, ClusterInfo, DialError, Dialler};
 use folkmoot_storage::DirIdentity;
 
 use super::backups::{Choice, Listing};
@@ -13,9 +15,6 @@ use crate::member::peer::{self, Admission, JoinError, Response};
 /// Standing of an empty process that has not ruled out existing data. No member has this id, so no other process
 /// counts it towards a bootstrap.
 pub const UNDECIDED: Standing = Standing::Blank(MemberId(0));
-/// Standing of an empty process that has found backups. The others may lack the destination, as when it is not mounted.
-/// No member has this id either.
-pub const SEES_BACKUPS: Standing = Standing::Blank(MemberId(u64::MAX));
 
 /// The observations of one round.
 pub struct Evidence<'a> {
@@ -35,12 +34,14 @@ impl Evidence<'_> {
         self.responses.iter().flat_map(|(_, response)| response)
     }
 
-    /// Returns the name of an initial member that reports backups.
-    fn witness_of_backups(&self) -> Option<&str> {
-        let (member, _) = self
-            .responses
-            .iter()
-            .find(|(_, response)| response.as_ref().is_ok_and(|info| info.standing == SEES_BACKUPS))?;
+    /// Returns the name of an initial member that sees other backups than those with this consent, or may do so.
+    fn member_with_other_backups(&self, consent: &str) -> Option<&str> {
+        let differs = |info: &ClusterInfo| match &info.backups {
+            BackupReport::Clear => false,
+            BackupReport::Unlisted => true,
+            BackupReport::Found(theirs) => theirs != consent,
+        };
+        let (member, _) = self.responses.iter().find(|(_, response)| response.as_ref().is_ok_and(differs))?;
         Some(&member.name)
     }
 
@@ -85,7 +86,7 @@ pub enum Awaited {
     Description,
     /// A listing of the backups, which has failed for this reason.
     Destination(String),
-    /// The backups that the member with this name has found, and this one has not.
+    /// The member with this name, which has found backups that this one lacks, or has not listed its destination.
     BackupsOf(String),
     /// A decision of the operator about the backups.
     Operator,
@@ -113,17 +114,19 @@ pub struct Founder<'a> {
     pub new: &'a NewCluster,
     /// Present with `auto` and more than one initial member.
     pub newcomer: Option<Newcomer>,
+    /// The names of the members whose latest response has not ruled out backups. They stay while they are down, because
+    /// an operator restarts them to add a flag.
+    pub witnesses: BTreeSet<String>,
 }
 
 impl Founder<'_> {
-    /// Returns the standing to report after a round. Without `auto`, and until a cluster is either found or ruled out, it
-    /// is [`SEES_BACKUPS`] or [`UNDECIDED`].
+    /// Returns the standing to report after a round. It is [`UNDECIDED`] without `auto`, and until existing data is
+    /// either found or ruled out.
     pub fn standing(&self, evidence: &Evidence<'_>) -> Standing {
         let is_clear =
             evidence.has_listened && matches!(evidence.backups, Listing::Clear | Listing::Abandoned);
         match &self.newcomer {
             Some(newcomer) if newcomer.cluster_exists || is_clear => newcomer.standing(),
-            _ if matches!(evidence.backups, Listing::Found { .. }) => SEES_BACKUPS,
             _ => UNDECIDED,
         }
     }
@@ -133,6 +136,7 @@ impl Founder<'_> {
     /// # Errors
     /// A cluster exists that this member cannot enter without an operator.
     pub fn decide(&mut self, evidence: &Evidence<'_>) -> Result<Step, JoinError> {
+        self.update_witnesses(evidence);
         if evidence.known().any(peer::has_data) {
             return self.enter_existing(evidence);
         }
@@ -153,15 +157,26 @@ impl Founder<'_> {
 
         match &evidence.backups {
             Listing::Unknown(reason) => Ok(Step::Wait(Awaited::Destination(reason.clone()))),
-            Listing::Found { choices, .. } => Ok(match choices.as_slice() {
-                [only] => self.recover(only, evidence),
+            Listing::Found { choices, consent } => Ok(match choices.as_slice() {
+                [only] => self.recover(only, consent, evidence),
                 _ => Step::Wait(Awaited::Choice),
             }),
-            Listing::Clear => match evidence.witness_of_backups() {
-                Some(name) => Ok(Step::Wait(Awaited::BackupsOf(name.to_owned()))),
+            Listing::Clear => match self.witnesses.first() {
+                Some(name) => Ok(Step::Wait(Awaited::BackupsOf(name.clone()))),
                 None => self.follow_flags(evidence),
             },
             Listing::Abandoned => self.follow_flags(evidence),
+        }
+    }
+
+    fn update_witnesses(&mut self, evidence: &Evidence<'_>) {
+        for (member, response) in &evidence.responses {
+            let Ok(info) = response else { continue };
+            if info.backups == BackupReport::Clear {
+                self.witnesses.remove(&member.name);
+            } else {
+                self.witnesses.insert(member.name.clone());
+            }
         }
     }
 
@@ -190,7 +205,7 @@ impl Founder<'_> {
     /// Returns this member's next step towards a restore of `history`.
     ///
     /// Only one member restores, and the others join it. Several restores could each choose another state.
-    fn recover(&self, history: &Choice, evidence: &Evidence<'_>) -> Step {
+    fn recover(&self, history: &Choice, consent: &str, evidence: &Evidence<'_>) -> Step {
         // The cluster that wrote it may still run, and would be superseded.
         if !history.is_own {
             return Step::Wait(Awaited::Adoption);
@@ -202,6 +217,11 @@ impl Founder<'_> {
         let empty_members = evidence.known().filter(|info| info.cluster_id == self.new.identity.cluster_id);
         if empty_members.count() < evidence.responses.len() {
             return Step::Wait(Awaited::InitialMembers);
+        }
+
+        // With a directory on each machine, the newest backups are with the last leader.
+        if let Some(name) = evidence.member_with_other_backups(consent) {
+            return Step::Wait(Awaited::BackupsOf(name.to_owned()));
         }
 
         // The members are ordered by id, so all choose the same one.

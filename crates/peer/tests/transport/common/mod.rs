@@ -89,6 +89,7 @@ impl Setup {
             version: "3.6.0".to_owned(),
             token: String::new(),
             standing: Default::default(),
+            backups: Default::default(),
         };
         let staging_dir = self.config.staging_dir.clone();
         let listener = PeerListener { listener: self.listener, acceptor: self.acceptor };
