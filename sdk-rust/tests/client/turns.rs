@@ -82,6 +82,23 @@ on_each! {
         assert_eq!(accept(&mut watch, "new").await, Source::Live);
     }
 
+    async fn cf_22_a_process_that_ends_before_its_turn_gets_the_release_at_its_next_start(server) {
+        let config = server.client().await.config("c");
+        let dir = tempfile::tempdir().unwrap();
+        let cached = || reader(&config, "b").cache_dir(dir.path());
+        publish(&config, "old").await;
+        config.typed::<Value>().cache_dir(dir.path()).once().open().await.unwrap();
+        publish(&config, "new").await;
+
+        let mut peer = reader(&config, "a").open().await.unwrap();
+        next(&mut peer, "new").await;
+        eventually("the report", async || config.readers().await.unwrap().pop()).await;
+
+        next(&mut cached().begin_with_newest().open().await.unwrap(), "new").await;
+        next(&mut cached().open().await.unwrap(), "old").await;
+        next(&mut cached().open().await.unwrap(), "new").await;
+    }
+
     async fn cf_22_a_restart_skips_the_turn_only_if_all_other_readers_run_the_release(server) {
         let config = server.client().await.config("c");
         let dir = tempfile::tempdir().unwrap();

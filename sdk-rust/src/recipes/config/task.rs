@@ -46,6 +46,17 @@ pub(super) struct Start<T> {
     pub rejection: Option<String>,
 }
 
+/// The configuration with which a new reader in turns begins, if its cache differs from the newest release.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Beginning {
+    /// The cached one, because the program may be running with it.
+    Cached,
+    /// The cached one while other readers do not run the newest yet, but only once for each version.
+    CachedOnce,
+    /// The newest one, because a later turn could not apply it.
+    Newest,
+}
+
 /// The settings of a reader.
 pub(super) struct ConfigTask<T> {
     pub client: Client,
@@ -60,7 +71,7 @@ pub(super) struct ConfigTask<T> {
     pub confirms_manually: bool,
     pub turns: Option<Turns>,
     pub is_once: bool,
-    pub begins_with_cache: bool,
+    pub beginning: Beginning,
     /// Shows a line to a person.
     pub notice: fn(&str),
 }
@@ -120,6 +131,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             && self.needs_turn(&received.version, initial_timeout).await
             && let Some(first) = self.load_cached().await
         {
+            self.postpone(&received.version);
             return Ok(Start { feed, received: connected.ok(), first, rejection: None });
         }
 
@@ -141,7 +153,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
 
     /// Returns whether a new process with other values in its cache must wait for a turn to apply `version` (CF-22).
     async fn needs_turn(&self, version: &str, time_limit: Duration) -> bool {
-        if self.begins_with_cache {
+        if self.beginning == Beginning::Cached {
             return true;
         }
         if self.turns.is_none() || self.is_once {
@@ -151,9 +163,25 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             return true;
         }
 
+        // A process that ends before its turn, as in a crash loop, would otherwise never get the correction.
+        let was_postponed = self.cached().is_some_and(|cached| cached.postponed.as_deref() == Some(version));
+        if was_postponed || self.beginning == Beginning::Newest {
+            return false;
+        }
+
         // If the reports are unreadable, a needless restart is the smaller harm.
         let is_proven = timeout(time_limit, Box::pin(self.do_all_readers_run(version))).await;
         !matches!(is_proven, Ok(Ok(true)))
+    }
+
+    /// Records and reports that this process begins with its cache although `version` is newer.
+    fn postpone(&self, version: &str) {
+        if self.beginning == Beginning::CachedOnce
+            && let Some(cached) = self.cached()
+        {
+            (self.notice)("starting with the cached configuration, because the newest release needs a turn");
+            self.write(&Cached { postponed: Some(version.to_owned()), ..cached });
+        }
     }
 
     /// Returns whether all readers of this reader's own namespace have accepted `version`; also if there are none.
@@ -318,6 +346,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             layers: loaded.layers.clone(),
             releases: releases.clone(),
             rejected,
+            postponed: None,
         });
     }
 

@@ -14,7 +14,7 @@ use super::formats::Reading;
 use super::model::{Refusal, Validate};
 use super::reader::{ConfigWatch, Shared};
 use super::report::Identity;
-use super::task::ConfigTask;
+use super::task::{Beginning, ConfigTask};
 use super::tree::Selection;
 use super::turns::Turns;
 use super::{Config, is_plain};
@@ -114,7 +114,7 @@ pub struct ConfigBuilder<T> {
     confirms_manually: bool,
     turns: Option<Turns>,
     is_once: bool,
-    begins_with_cache: bool,
+    beginning: Beginning,
     /// A label that was given two values.
     ambiguous_label: Option<String>,
     notice: fn(&str),
@@ -147,7 +147,7 @@ impl Config {
             confirms_manually: false,
             turns: None,
             is_once: false,
-            begins_with_cache: false,
+            beginning: Beginning::CachedOnce,
             ambiguous_label: None,
             notice: |text| tracing::warn!("{text}"),
         }
@@ -303,7 +303,15 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     /// keeps serving while its reader restarts.
     #[doc(hidden)]
     pub fn begin_with_cache(mut self) -> Self {
-        self.begins_with_cache = true;
+        self.beginning = Beginning::Cached;
+        self
+    }
+
+    /// Begins with the newest release unless it was stopped, for a program that reads some values only at its start.
+    /// Used by the CLI.
+    #[doc(hidden)]
+    pub fn begin_with_newest(mut self) -> Self {
+        self.beginning = Beginning::Newest;
         self
     }
 
@@ -407,7 +415,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
             confirms_manually: self.confirms_manually,
             turns,
             is_once: self.is_once,
-            begins_with_cache: self.begins_with_cache,
+            beginning: self.beginning,
             notice: self.notice,
             client: self.client,
             namespaces,

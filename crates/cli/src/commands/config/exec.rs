@@ -100,6 +100,10 @@ impl ExecArgs {
         if let Some(dir) = &self.cache_dir {
             builder = builder.cache_dir(dir);
         }
+        if self.signal.is_some() {
+            // A signal changes no variables, so those from the cache would stay.
+            builder = builder.begin_with_newest();
+        }
         builder = if self.once { builder.once() } else { builder.in_turns(turns) };
 
         let environment = self.environment.clone();
