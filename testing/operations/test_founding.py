@@ -232,13 +232,14 @@ def test_a_founder_waits_visibly_for_its_destination_but_a_late_member_joins(sit
     obstacle.touch()
     metrics = f"http://{site.address()}"
     first, second, late = site.cluster(flags=[*QUICK, f"--backup-to=file://{obstacle}"])
-    for member in (first.launch(), late.launch("--listen-metrics-urls", metrics)):
-        waits(member, "cannot list the backups")
+    waits(late.launch("--listen-metrics-urls", metrics), "cannot list the backups")
     with pytest.raises(urllib.error.HTTPError) as failure:
         urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"{metrics}/readyz", timeout=60)
     assert failure.value.code == 503 and b"waiting for the destination" in failure.value.read()
     assert late.stop() == -signal.SIGTERM
 
+    # A founder that had seen the late member would wait for its listing.
+    waits(first.launch(), "cannot list the backups")
     obstacle.unlink()
     second.start()
     until(lambda: second.put("key", "value"))
