@@ -37,6 +37,17 @@ pub(super) fn blocks(value: &Value) -> impl Iterator<Item = &Map<String, Value>>
     items.iter().filter_map(Value::as_object)
 }
 
+fn is_definition(key: &str, value: &Value) -> bool {
+    DEFINITION_KEYS.iter().any(|known| known.eq_ignore_ascii_case(key)) && blocks(value).next().is_some()
+}
+
+/// Returns the key of a service or a check at any depth.
+fn find_definition(fields: &Map<String, Value>) -> Option<&String> {
+    fields.iter().find_map(|(key, value)| {
+        if is_definition(key, value) { Some(key) } else { blocks(value).find_map(find_definition) }
+    })
+}
+
 impl Fields {
     pub fn parse(json: &[u8]) -> Result<Self> {
         match serde_json::from_slice(json) {
@@ -133,7 +144,7 @@ impl Fields {
     }
 
     /// Takes the objects under these names. Each has an object or a list, because blocks of HCL stand for both.
-    pub fn objects(&mut self, names: [&str; 2]) -> Result<Vec<Self>> {
+    pub fn objects<const N: usize>(&mut self, names: [&str; N]) -> Result<Vec<Self>> {
         let mut objects = Vec::new();
         for name in names {
             let items = match self.take(name, "")? {
@@ -156,12 +167,21 @@ impl Fields {
         self.0.values().all(is_unset)
     }
 
+    /// Fails if these fields have a service or a check at any depth. The parsers limit that depth.
+    pub fn refuse_definitions(&self) -> Result<()> {
+        match find_definition(&self.0) {
+            Some(key) => Err(Error::invalid(format!(
+                "a definition inside another field would have no effect, check the braces field={key:?}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// Fails if a field without an effect has a service or a check directly inside, as after a misplaced brace.
     pub fn refuse_definitions_in(&self, name: &str) -> Result<()> {
         let Some(key) = self.spelling(name) else { return Ok(()) };
         for (inner, value) in blocks(&self.0[key]).flatten() {
-            let is_definition = DEFINITION_KEYS.iter().any(|known| known.eq_ignore_ascii_case(inner));
-            if is_definition && blocks(value).next().is_some() {
+            if is_definition(inner, value) {
                 return Err(Error::invalid(format!(
                     "a definition inside another field would have no effect, check the braces field={key:?} \
                      definition={inner:?}"

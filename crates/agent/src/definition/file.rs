@@ -121,6 +121,8 @@ mod tests {
             r#"dns_config { service { name = "web" } }"#,
             r#"service { name = "web" connect { sidecar_service {} check { ttl = "1h" } } }"#,
             r#"service { name = "web" locality { checks = [{ ttl = "1h" }] } }"#,
+            r#"service { name = "web" connect { sidecar_service { proxy { check { ttl = "1h" } } } } }"#,
+            r#"service { name = "web" connect { chek { ttl = "1h" } } }"#,
             r#"service { name = "web" check {} }"#,
         ] {
             let error = ServiceFile::parse(text, Syntax::Hcl).unwrap_err().to_string();
@@ -133,6 +135,15 @@ mod tests {
         ] {
             ServiceFile::parse(text, Syntax::Hcl).unwrap();
         }
+    }
+
+    #[test]
+    fn the_list_of_checks_is_numbered_before_the_single_one() {
+        let text =
+            r#"service { name = "web" check { name = "b" ttl = "1h" } checks { name = "a" ttl = "1h" } }"#;
+        let file = ServiceFile::parse(text, Syntax::Hcl).unwrap();
+        let checks = Vec::from_iter(file.services[0].checks.iter().map(|check| (&*check.id, &*check.name)));
+        assert_eq!(checks, [("service:web:1", "a"), ("service:web:2", "b")]);
     }
 
     #[test]

@@ -79,7 +79,6 @@ impl Definition {
             has_empty_meta,
         };
 
-        fields.refuse_definitions_in("Connect")?;
         fields.refuse_definitions_in("Locality")?;
 
         // A service in a mesh is also discovered without it. But a program that requests a sidecar reads no warning.
@@ -92,7 +91,9 @@ impl Definition {
         fields.expect("Kind", "typical")?;
         fields.ignore(&["Locality"], ignored);
 
-        let mut checks = fields.objects(["Check", "Checks"])?;
+        // The order gives the checks their numbers, and Consul has another one for files.
+        let order = if origin == Origin::File { ["Checks", "Check"] } else { ["Check", "Checks"] };
+        let mut checks = fields.objects(order)?;
         // Clients send an empty check for none. In a file, a check has lost its lines, and the instance would pass.
         if origin == Origin::File && checks.iter().any(Fields::is_blank) {
             return Err(wrong("Check", "a target such as http, tcp or ttl, or no check"));
@@ -212,7 +213,17 @@ fn read_tagged_addresses(fields: &mut Fields) -> Result<BTreeMap<String, TaggedA
 
 /// Takes the field `Connect`, and returns whether it requests anything.
 fn uses_mesh(fields: &mut Fields) -> Result<bool> {
-    let Some(connect) = fields.object("Connect")? else { return Ok(false) };
+    let Some(mut connect) = fields.object("Connect")? else { return Ok(false) };
     // An empty object requests a sidecar or a proxy with all defaults.
-    Ok(connect.0.values().any(Value::is_object) || !connect.is_blank())
+    let is_requested = connect.0.values().any(Value::is_object) || !connect.is_blank();
+
+    // A misplaced brace must not hide a check in here. Only the sidecar has checks of its own.
+    for mut sidecar in connect.objects(["SidecarService"])? {
+        sidecar.discard(&["Check", "Checks"]);
+        sidecar.refuse_definitions()?;
+    }
+    connect.refuse_definitions()?;
+    connect.discard(&["Native", "Proxy"]);
+    connect.finish()?;
+    Ok(is_requested)
 }
