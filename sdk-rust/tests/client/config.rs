@@ -38,7 +38,9 @@ on_each! {
         assert_eq!((read.current().timeout_ms, &*read.current().upstreams.join(" ")), (500, "1.10 007 true"));
         let publish = config.publish().set("timeout_ms", "hunter2");
         publish.clone().commit().await.unwrap();
-        let printed = format!("{read:?} {publish:?} {}", config.typed::<Gateway>().open().await.unwrap_err());
+        // Another kind of reader would start with the release of the first, once that has reported it.
+        let error = config.typed::<Gateway>().once().open().await.unwrap_err();
+        let printed = format!("{read:?} {publish:?} {error}");
         assert!(printed.contains(r#"path="timeout_ms""#) && !printed.contains("hunter2") && !printed.contains("1.10"), "{printed}");
     }
 
