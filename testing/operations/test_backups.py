@@ -303,14 +303,15 @@ def test_backups_that_vanish_are_written_again(site, url):
     assert metric(member, FAILURES) > 0 and restored(site, url).keys() == member.keys()
 
 
-def test_a_restore_to_a_time_does_not_drop_revisions_without_one(site, url):
+def test_a_restore_to_a_time_works_before_all_founders_have_started(site, url):
     members = [member.launch("--backup-to", url, RARELY, "--election-timeout=2500") for member in site.cluster()[:2]]
     member = [member.ready() for member in members][0]
     member.run("backup", "now")
     member.put("key", "value")
     target = datetime.now(timezone.utc)
     member.run("backup", "now")
-    assert "has no time" in refused(site, url, "--to-time", target)
+    output = site.run("snapshot", "restore", url, *site.member().identity(), "--to-time", target)
+    assert "revision 2," in output
 
 
 def test_a_compaction_waits_for_the_change_file_of_its_revisions(site, url):
