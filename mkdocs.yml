@@ -78,7 +78,7 @@ nav:
           - Replace etcd in Kubernetes: kubernetes.md
   - Reference:
       - Server:
-          - Configuration: configuration.md
+          - Settings: server-settings.md
           - Limits: limits.md
           - Compatibility with etcd: compatibility.md
           - Performance: performance.md

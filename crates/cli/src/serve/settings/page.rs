@@ -1,4 +1,4 @@
-//! Generates `docs/configuration.md` from the settings table.
+//! Generates `docs/server-settings.md` from the settings table.
 
 use std::fmt::Write as _;
 
@@ -7,7 +7,7 @@ use super::{FORMER, SETTINGS, Setting, VARIABLE_PREFIXES};
 const HEAD: &str = "\
 <!-- Written from crates/cli/src/serve/settings/table.rs by `WRITE=1 cargo test -p folkmoot page_of_the_settings`. -->
 
-# Configuration
+# Server settings
 
 `folkmoot serve` takes the settings of etcd 3.7 under their names, and a few of its own. Called as `etcd`, or with a flag
 in place of a command, the binary serves, too. Called as `etcdctl` or `etcdutl`, it takes the commands of these
@@ -72,7 +72,7 @@ fn row(setting: &Setting) -> String {
 
 #[test]
 fn the_page_of_the_settings_is_current() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/server-settings.md");
     if std::env::var_os("WRITE").is_some() {
         std::fs::write(path, page()).expect("is writable");
     }
