@@ -155,12 +155,13 @@ def test_cf_22_a_stop_holds_after_a_trial_with_the_same_id_until_the_release_is_
 
     stage.cli("config", "set", "shop", "mode", "new")
     until(lambda: "waits for this reader's turn" in stage.log("waiting"))
-    start_in_turns(stage, "crashing", "--id=same")
+    start_in_turns(stage, "crashing", "--id=same", "--turn-percent=100")
     until_releases(stage, ("lagging", 1), ("lagging", 0), ("current", 2))
     stage.write("crashing.crash", "")
     until(lambda: "release stopped" in stage.log("waiting"))
 
     holder.terminate()
+    until_releases(stage, ("rejected", 1))
     start_in_turns(stage, "successor", "--id=same")
     until_releases(stage, ("rejected", 1), ("current", 2))
     assert "stopped" in refusal(stage, "config", "set", "shop", "mode", "new", "--wait")
@@ -205,15 +206,15 @@ def test_cf_4_exec_searches_again_while_it_has_no_fallback(stage):
     until(lambda: "mode=good" in stage.log("new"))
 
 
-def test_exec_reads_plain_keys_and_signals(stage):
+def test_exec_reads_plain_keys(stage):
     stage.cli("put", "/myapp/db", "")
     stage.cli("put", "/myapp/db/host", "h")
-    script = "trap 'echo signalled' USR1; trap 'exit 7' TERM; echo host=$DB_HOST; while sleep 0.1; do :; done"
-    flags = ["--only=DB_HOST", "--signal=USR1", "--min-uptime=0"]
+    script = "trap 'exit 7' TERM; echo host=$DB_HOST; while :; do sleep 0.1; done"
+    flags = ["--only=DB_HOST", "--turn-percent=100", "--min-uptime=0"]
     process = start(stage, "exec", "config", "exec", "/myapp/", *flags, "--", "sh", "-c", script)
     until(lambda: "host=h" in stage.log("exec"))
     stage.cli("put", "/myapp/db/host", "other")
-    until(lambda: "signalled" in stage.log("exec"))
+    until(lambda: "host=other" in stage.log("exec"))
     process.terminate()
     assert process.wait(PATIENCE) == 7
 

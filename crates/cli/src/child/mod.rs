@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use folkmoot_client::Session;
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
@@ -136,11 +136,6 @@ impl Running {
     /// May be dropped and called again.
     pub async fn wait(&mut self) -> Result<ExitStatus> {
         self.group.wait_for_leader().await.inspect(|_| self.watchdog.dismiss())
-    }
-
-    /// Sends a signal to the child, but not to its children.
-    pub fn signal(&self, signal: Signal) -> Result<()> {
-        Ok(kill_process(self.group.id, signal).map_err(io::Error::from)?)
     }
 
     /// Sends SIGTERM to the process group, and SIGKILL after `kill_after`. Returns when the group has ended.

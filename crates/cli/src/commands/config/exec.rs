@@ -5,9 +5,8 @@ use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use folkmoot_client::recipes::config::{ConfigChange, ConfigEvent, ConfigWatch};
-use rustix::process::Signal;
 use serde_json::{Map, Value};
 
 use super::environment::EnvironmentArgs;
@@ -28,7 +27,8 @@ const TURN_MARGIN: Duration = Duration::from_secs(5);
 /// names with --prefix or --only.
 ///
 /// The instances of a namespace restart in turn. A command that fails its trial returns to the previous
-/// values, and stops the release for the other instances. Exits with the command's exit code.
+/// values, and stops the release for the other instances. Exits with the command's exit code. For a program
+/// that reloads a file after a signal, use render --reload.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -44,11 +44,8 @@ pub(super) struct ExecArgs {
     command: Vec<OsString>,
     #[command(flatten)]
     environment: EnvironmentArgs,
-    /// Send this signal instead of restarting; the variables of a running command keep their values
-    #[arg(long, ignore_case = true)]
-    signal: Option<ReloadSignal>,
     /// Run the command once, without a trial, and ignore later changes
-    #[arg(long, conflicts_with_all = ["signal", "probe", "min_uptime"])]
+    #[arg(long, conflicts_with_all = ["probe", "min_uptime"])]
     once: bool,
     /// Keep the last accepted configuration here, to start despite an outage or a rejected release
     #[arg(long, value_name = "DIR")]
@@ -65,26 +62,6 @@ pub(super) struct ExecArgs {
     trial: TrialArgs,
 }
 
-#[derive(Clone, Copy, ValueEnum)]
-enum ReloadSignal {
-    #[value(alias = "sighup")]
-    Hup,
-    #[value(alias = "sigusr1")]
-    Usr1,
-    #[value(alias = "sigusr2")]
-    Usr2,
-}
-
-impl ReloadSignal {
-    fn signal(self) -> Signal {
-        match self {
-            Self::Hup => Signal::HUP,
-            Self::Usr1 => Signal::USR1,
-            Self::Usr2 => Signal::USR2,
-        }
-    }
-}
-
 impl ExecArgs {
     pub async fn run(self, context: &Context) -> Result<()> {
         let rules = self.trial.rules(self.environment.credentials)?;
@@ -99,10 +76,6 @@ impl ExecArgs {
         }
         if let Some(dir) = &self.cache_dir {
             builder = builder.cache_dir(dir);
-        }
-        if self.signal.is_some() {
-            // A signal changes no variables, so those from the cache would stay.
-            builder = builder.begin_with_newest();
         }
         builder = if self.once { builder.once() } else { builder.in_turns(turns) };
 
@@ -216,7 +189,7 @@ impl Supervisor<'_> {
         is_replaced
     }
 
-    /// Restarts or signals the command for a new configuration, and begins a new trial.
+    /// Restarts the command for a new configuration, and begins a new trial.
     async fn apply(&mut self, change: ConfigChange<Value>) -> Result<()> {
         let environment = &self.args.environment;
         environment.note_omitted(&change.new);
@@ -229,18 +202,11 @@ impl Supervisor<'_> {
             return Ok(());
         }
 
-        // A signal cannot replace the variables with which the command has failed to start.
-        let can_reload = self.has_worked && !self.has_ended;
-        match self.args.signal {
-            Some(reload) if can_reload => self.running.signal(reload.signal())?,
-            _ => {
-                note(&format!("restarting the command; changed={:?}", self.current.changed_paths));
-                // The whole process group ends first, so no old process can pass the new health check.
-                self.running.stop(self.args.child.kill_after).await?;
-                self.running = environment.start(&self.args.command, &self.current.new)?;
-                self.has_ended = false;
-            }
-        }
+        note(&format!("restarting the command; changed={:?}", self.current.changed_paths));
+        // The whole process group ends first, so no old process can pass the new health check.
+        self.running.stop(self.args.child.kill_after).await?;
+        self.running = environment.start(&self.args.command, &self.current.new)?;
+        self.has_ended = false;
 
         self.trial = self.rules.begin();
         Ok(())
