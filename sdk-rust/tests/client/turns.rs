@@ -82,58 +82,73 @@ on_each! {
         assert_eq!(accept(&mut watch, "new").await, Source::Live);
     }
 
-    async fn cf_22_a_process_that_ends_before_its_turn_gets_the_release_at_its_next_start(server) {
+    async fn cf_22_a_start_gets_the_release_only_if_a_turn_is_free(server) {
         let config = server.client().await.config("c");
         let dir = tempfile::tempdir().unwrap();
-        let cached = || reader(&config, "b").cache_dir(dir.path());
+        let cached = |id| reader(&config, id).cache_dir(dir.path());
         publish(&config, "old").await;
         config.typed::<Value>().cache_dir(dir.path()).once().open().await.unwrap();
         publish(&config, "new").await;
 
-        let mut peer = reader(&config, "a").open().await.unwrap();
-        next(&mut peer, "new").await;
-        eventually("the report", async || config.readers().await.unwrap().pop()).await;
-
-        next(&mut cached().begin_with_newest().open().await.unwrap(), "new").await;
-        next(&mut cached().open().await.unwrap(), "old").await;
-        next(&mut cached().open().await.unwrap(), "new").await;
+        // No reader confirms the new release, so the shared cache keeps the old one.
+        let mut first = cached("a").open().await.unwrap();
+        next(&mut first, "new").await;
+        let mut routine_starts = Vec::new();
+        for id in ["b", "b", "c"] {
+            let mut watch = cached(id).open().await.unwrap();
+            next(&mut watch, "old").await;
+            routine_starts.push(watch);
+        }
+        next(&mut cached("job").once().open().await.unwrap(), "new").await;
     }
 
-    async fn cf_22_a_restart_skips_the_turn_only_if_all_other_readers_run_the_release(server) {
+    async fn cf_22_a_worker_that_never_waits_gets_its_turn_at_a_start(server) {
         let config = server.client().await.config("c");
         let dir = tempfile::tempdir().unwrap();
-        let restart = async || reader(&config, "b").cache_dir(dir.path()).open().await.unwrap();
-        let until_readers = async |count: usize| {
-            eventually("the reports", async || (config.readers().await.unwrap().len() == count).then_some(())).await;
-        };
+        let cached = |id| reader(&config, id).cache_dir(dir.path());
         publish(&config, "old").await;
         config.typed::<Value>().cache_dir(dir.path()).once().open().await.unwrap();
+        let mut starting = cached("a").open().await.unwrap();
+        next(&mut starting, "old").await;
+
         publish(&config, "new").await;
+        let mut worker = cached("b").open().await.unwrap();
+        next(&mut worker, "new").await;
 
-        // No reader confirms the new release with this cache, which therefore keeps the old one.
-        let mut alone = restart().await;
-        next(&mut alone, "new").await;
-        alone.withdraw().await;
-        until_readers(0).await;
-
-        let mut peer = reader(&config, "a").open().await.unwrap();
-        let on_trial = next(&mut peer, "new").await;
-        until_readers(1).await;
-        let mut job = reader(&config, "job").cache_dir(dir.path()).once().open().await.unwrap();
-        next(&mut job, "new").await;
-
-        let mut newer_program = restart().await;
+        // A program that fails with its cache may be a newer one, which needs the release.
+        let mut newer_program = cached("c").open().await.unwrap();
         assert!(reject(&mut newer_program, "old").await);
         next(&mut newer_program, "new").await;
-        newer_program.withdraw().await;
-        until_readers(1).await;
+    }
 
-        peer.confirm(&on_trial, Ok(())).await;
-        eventually("the report of the peer", async || {
-            config.readers().await.unwrap().into_iter().find(|reader| reader.release > 0)
-        })
-        .await;
-        next(&mut restart().await, "new").await;
+    async fn cf_22_without_a_turn_and_a_cache_a_start_gets_the_release_of_the_others_until_one_has_passed(server) {
+        let config = server.client().await.config("c");
+        publish(&config, "old").await;
+        let mut first = reader(&config, "a").open().await.unwrap();
+        accept(&mut first, "old").await;
+        publish(&config, "new").await;
+        let on_trial = next(&mut first, "new").await;
+
+        let mut second = reader(&config, "b").open().await.unwrap();
+        assert_eq!(accept(&mut second, "old").await, Source::Fallback);
+
+        first.confirm(&on_trial, Ok(())).await;
+        next(&mut second, "new").await;
+        next(&mut reader(&config, "c").open().await.unwrap(), "new").await;
+    }
+
+    async fn cf_4_a_rollout_is_a_fallback_only_for_the_readers_that_it_selected(server) {
+        let config = server.client().await.config("c");
+        let is_good = |_: Option<&Value>, new: &Value| if new["mode"] == "good" { Ok(()) } else { Err("bad") };
+        let in_zone = |zone| config.typed::<Value>().label("zone", zone).validate(is_good);
+        publish(&config, "bad").await;
+        config.publish().set("mode", "good").label("zone", "eu").commit().await.unwrap();
+        let _peer = in_zone("eu").open().await.unwrap();
+        eventually("its report", async || config.readers().await.unwrap().pop()).await;
+        config.abort("").await.unwrap();
+
+        in_zone("us").open().await.unwrap_err();
+        assert_eq!(next(&mut in_zone("eu").open().await.unwrap(), "good").await.source, Source::Fallback);
     }
 
     async fn cf_4_a_search_that_finds_no_fallback_is_repeated_after_the_next_failure(server) {
@@ -182,7 +197,7 @@ on_each! {
         let client = server.client().await;
         let base = client.config("base");
         let config = client.config("c");
-        let open = async |id| reader(&config, id).extends("base").open().await.unwrap();
+        let open = async |id| config.typed().id(id).confirm_manually().extends("base").open().await.unwrap();
         publish(&base, "good").await;
         let mut old = open("a").await;
         accept(&mut old, "good").await;
@@ -262,7 +277,7 @@ on_each! {
         careful().once().open().await.unwrap_err();
         assert_eq!(next(&mut careful().open().await.unwrap(), "good").await.source, Source::Fallback);
 
-        let mut broken = reader(&config, "b").open().await.unwrap();
+        let mut broken = config.typed().id("b").confirm_manually().open().await.unwrap();
         assert!(reject(&mut broken, "bad").await);
         assert!(!reject(&mut broken, "good").await);
     }

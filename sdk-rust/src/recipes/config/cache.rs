@@ -43,8 +43,6 @@ pub(crate) struct Cached {
     /// The release of each namespace. New readers find their fallback through these numbers.
     pub releases: Vec<i64>,
     pub rejected: Option<RejectedRelease>,
-    /// A later version for which a new process has begun with this content, to wait for its turn.
-    pub postponed: Option<String>,
 }
 
 /// A later release with which the program has failed. The next process does not start with it.
@@ -65,7 +63,6 @@ struct File {
     #[serde(default)]
     releases: Vec<i64>,
     rejected: Option<RejectedRelease>,
-    postponed: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -145,7 +142,6 @@ impl Cache {
             content,
             releases: cached.releases.clone(),
             rejected: cached.rejected.clone(),
-            postponed: cached.postponed.clone(),
         };
 
         let folder = self.dir.join(&file.cluster_id);
@@ -181,7 +177,7 @@ impl Cache {
     fn load(&self, path: &Path) -> Option<Found> {
         let modified = fs::metadata(path).ok()?.modified().ok()?;
         let bytes = fs::read(path).ok()?;
-        let File { format, cluster_id, revision, sha256, content, releases, rejected, postponed } =
+        let File { format, cluster_id, revision, sha256, content, releases, rejected } =
             serde_json::from_slice(&bytes).ok()?;
         if format != FORMAT || sha256 != content.digest() || !self.is_ours(&content) {
             return None;
@@ -197,7 +193,7 @@ impl Cache {
         }
 
         let cluster_id = u64::from_str_radix(&cluster_id, 16).ok()?;
-        let cached = Cached { cluster_id, revision, layers, releases, rejected, postponed };
+        let cached = Cached { cluster_id, revision, layers, releases, rejected };
         let lists_own_endpoint = content.endpoints.iter().any(|endpoint| self.endpoints.contains(endpoint));
         Some(Found { cached, modified, lists_own_endpoint })
     }
@@ -223,7 +219,6 @@ mod tests {
             layers: BTreeMap::from([("gw".to_owned(), items)]),
             releases: vec![3],
             rejected: None,
-            postponed: None,
         }
     }
 

@@ -16,8 +16,8 @@ use super::cache::RejectedRelease;
 use super::fallback::UNPUBLISHED;
 use super::feed::{Feed, Received, Update};
 use super::reader::{Follower, Loaded, State};
-use super::report::{Phase, Progress, Reporter, Response};
-use super::task::{Candidate, ConfigTask, Start};
+use super::report::{Phase, Progress, Response, TrialKind};
+use super::task::{Candidate, ConfigTask, First, Start};
 use super::watcher::{Rejection, Source};
 use crate::error::{Error, Result};
 use crate::runtime;
@@ -73,6 +73,10 @@ pub(super) struct Delivery<T> {
     delivered: Candidate<T>,
     condition: Condition,
     accepted: Option<Candidate<T>>,
+    /// Whether the program still has its first configuration, and that has passed a trial before.
+    is_routine_start: bool,
+    /// Whether an earlier process has rejected the newest release, and has worked with the cached values.
+    has_inherited_rejection: bool,
     may_fall_back: bool,
     /// Number of the current request for a turn. A grant is valid only for its request.
     turn: u64,
@@ -85,23 +89,24 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         start: Start<T>,
         current: Arc<ArcSwap<Loaded<T>>>,
     ) -> Result<(Follower<T>, oneshot::Receiver<()>)> {
-        let Start { feed, received, first, rejection } = start;
+        let Start { feed, reporter, received, first } = start;
+        let First { candidate: first, is_proven, rejection } = first;
         let handle = task.client.connections()?.handle.clone();
         let is_stale = received.is_none();
         let (state, states) =
             watch::channel(State { loaded: first.loaded.clone(), returns: 0, rejected: None, is_stale });
 
         let progress = watch::Sender::default();
-        let (grant, grants) = watch::channel(0);
-        let (stop, stops) = watch::channel(String::new());
         // If it is full, the caller waits.
         let (call, calls) = mpsc::channel(1);
 
         let (started, reported) = oneshot::channel();
-        if !task.is_once
-            && let Some(identity) = task.identity.clone()
-        {
-            let reporter = Reporter::new(&task, identity, grant, stop);
+        // Without a reporter, both channels are closed.
+        let mut grants = watch::Sender::default().subscribe();
+        let mut stops = watch::Sender::default().subscribe();
+        if let Some(reporter) = reporter {
+            grants = reporter.grants();
+            stops = reporter.stops();
             handle.spawn(reporter.run(progress.subscribe(), (!is_stale).then_some(started)));
         }
 
@@ -114,6 +119,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             progress: progress.clone(),
             newest: received,
             target: None,
+            is_routine_start: is_proven,
+            has_inherited_rejection: rejection.is_some(),
             rejection: rejection.map(|reason| Failure { reason, blames_release: true }),
             is_too_large: false,
             condition,
@@ -178,6 +185,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         if !(has_same_items && has_same_version) {
             // A process that has started during an outage receives the rejected release only now.
             let remembered = self.task.remembered(&received).filter(|_| self.newest.is_none());
+            self.has_inherited_rejection = remembered.is_some();
             self.rejection = remembered.map(|reason| Failure { reason, blames_release: true });
             self.turn += 1;
             if let Condition::Failing(failure) = &mut self.condition {
@@ -265,6 +273,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     /// once.
     fn deliver(&mut self, candidate: Candidate<T>) {
         self.delivered = candidate;
+        self.is_routine_start = false;
         self.turn += 1;
         let is_return = self.is_delivered_accepted();
         if self.task.confirms_manually {
@@ -379,25 +388,24 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         if !std::mem::take(&mut self.may_fall_back) || self.task.is_once {
             return None;
         }
-        match self.task.load_cached().await {
-            // Cached values that fail have worked before, so an older release is no remedy.
-            Some(cached) if cached.loaded.has_same_values(&self.delivered.loaded) => None,
-            Some(cached) => {
-                (self.task.notice)("newest release rejected, starting with the cached configuration");
-                Some(cached)
-            }
-            None => {
-                let fallback = self.task.load_fallback(&self.delivered.loaded.layers).await;
-                self.may_fall_back = fallback.is_none();
-                fallback
-            }
+        if let Some(cached) = self.task.load_cached().await
+            && !cached.loaded.has_same_values(&self.delivered.loaded)
+        {
+            (self.task.notice)("newest release rejected, starting with the cached configuration");
+            return Some(cached);
         }
+
+        // Also if the cache has the failed values: a sibling that shares it may have accepted them.
+        let fallback = self.task.load_fallback(&self.delivered.loaded.layers).await;
+        self.may_fall_back = fallback.is_none();
+        fallback
     }
 
     /// Sets the program's rejection of the target, and records a change in the cache for the next process.
     fn set_rejection(&mut self, rejection: Option<Failure>) {
         if self.rejection != rejection {
             self.rejection = rejection;
+            self.has_inherited_rejection = false;
             self.task.remember(self.rejected_release());
         }
     }
@@ -413,10 +421,11 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
 
     /// Returns the response to the newest configuration, as far as there is evidence.
     fn response(&self) -> Response {
+        // A program that has never worked is no evidence against a release.
+        let has_worked = self.accepted.is_some() || self.has_inherited_rejection;
         let rejected = |reason: &str, blames_release: bool| Response::Rejected {
             reason: reason.to_owned(),
-            // A program that has never worked is no evidence against a release.
-            stops_release: blames_release && self.accepted.is_some(),
+            stops_release: blames_release && has_worked,
         };
         if let Some(Err(reason)) = &self.target {
             // An invalid configuration is always the fault of its release.
@@ -433,10 +442,21 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         }
     }
 
+    fn trial_kind(&self) -> TrialKind {
+        if !self.is_routine_start || !self.is_on_trial() {
+            TrialKind::Turn
+        } else if self.has_target_values(&self.delivered) {
+            TrialKind::RepeatsNewest
+        } else {
+            TrialKind::RepeatsEarlier
+        }
+    }
+
     /// Returns the releases with which a new reader may start.
     fn proven_releases(&self) -> Vec<i64> {
         // A cache or a fallback has passed an earlier trial, and a deployment may replace all readers during this one.
-        let has_worked = self.is_on_trial() && self.delivered.loaded.source != Source::Live;
+        let is_proven = self.is_routine_start || self.delivered.loaded.source != Source::Live;
+        let has_worked = self.is_on_trial() && is_proven;
         let Candidate { loaded, releases } = match &self.accepted {
             Some(accepted) => accepted,
             None if has_worked => &self.delivered,
@@ -470,6 +490,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
                 proven: self.proven_releases(),
                 response,
                 phase,
+                trial: self.trial_kind(),
                 turn: self.turn,
                 is_withdrawn: progress.is_withdrawn,
             };

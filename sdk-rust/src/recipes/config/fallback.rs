@@ -1,9 +1,10 @@
-//! Finds the release with which a new reader starts after it has rejected the newest one (CF-4).
+//! Finds the release with which a new reader starts if it has rejected the newest one, or has no turn for it (CF-4).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::history::{ReleaseKind, Snapshot};
-use super::report::Report;
+use super::ledger::Record;
+use super::report::{Identity, Report};
 use super::tree::Items;
 use super::{is_plain, ledger};
 use crate::client::Client;
@@ -21,6 +22,25 @@ pub(super) struct Fallback {
     pub revision: i64,
 }
 
+/// The rollouts whose values a reader may start with.
+#[derive(Clone, Copy)]
+pub(super) enum Rollouts<'a> {
+    Excluded,
+    /// Those that selected this reader. The values of the others are not meant for it.
+    Selecting(&'a Identity),
+}
+
+impl Rollouts<'_> {
+    /// Returns whether the reader may start with the release of this record.
+    fn admit(self, namespace: &str, record: &Record) -> bool {
+        if record.kind != ReleaseKind::Rollout {
+            return true;
+        }
+        let Self::Selecting(reader) = self else { return false };
+        record.rollout.as_ref().is_some_and(|rollout| rollout.selects(namespace, &reader.id, &reader.labels))
+    }
+}
+
 /// The namespaces that have releases, by their index among those of the reader.
 type Snapshots = BTreeMap<usize, Snapshot>;
 
@@ -31,8 +51,9 @@ pub(super) async fn find(
     client: &Client,
     namespaces: &[String],
     rejected: &BTreeMap<String, Items>,
+    rollouts: Rollouts<'_>,
 ) -> Result<Option<Fallback>> {
-    let (candidates, snapshots) = running_releases(client, namespaces).await?;
+    let (candidates, snapshots) = running_releases(client, namespaces, rollouts).await?;
     for releases in candidates.into_iter().rev().take(CANDIDATES_MAX) {
         if let Some(fallback) = load(client, namespaces, &snapshots, releases, rejected).await?
             && fallback.layers != *rejected
@@ -44,7 +65,11 @@ pub(super) async fn find(
 }
 
 /// Returns the combinations of releases that other readers run, each with one release for each namespace.
-async fn running_releases(client: &Client, namespaces: &[String]) -> Result<(BTreeSet<Vec<i64>>, Snapshots)> {
+async fn running_releases(
+    client: &Client,
+    namespaces: &[String],
+    rollouts: Rollouts<'_>,
+) -> Result<(BTreeSet<Vec<i64>>, Snapshots)> {
     let mut snapshots = Snapshots::new();
     let mut by_reader = BTreeMap::new();
     // The reader's own namespace is the last one with releases, so it is visited first.
@@ -75,9 +100,8 @@ async fn running_releases(client: &Client, namespaces: &[String]) -> Result<(BTr
         }
 
         for releases in by_reader.values_mut().filter(|releases| releases[index] != UNPUBLISHED) {
-            // The values of a rollout are meant only for its readers.
             let record = snapshot.ledger.0.get(&releases[index]);
-            if record.is_none_or(|record| record.kind == ReleaseKind::Rollout) {
+            if !record.is_some_and(|record| rollouts.admit(namespace, record)) {
                 releases[index] = 0;
             }
         }

@@ -82,6 +82,9 @@ impl Rollout {
 pub(super) struct Record {
     pub kind: ReleaseKind,
     pub target: String,
+    /// The readers of a release of the kind [`ReleaseKind::Rollout`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<Rollout>,
     pub time_ms: Option<i64>,
     pub author: String,
     pub message: String,

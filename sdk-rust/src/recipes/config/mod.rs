@@ -42,6 +42,7 @@ mod scalars;
 mod schema;
 mod secrets;
 mod spring;
+mod start_turn;
 mod task;
 mod tree;
 mod turn_wait;

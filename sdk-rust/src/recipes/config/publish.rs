@@ -693,6 +693,7 @@ impl Publish {
         let record = Record {
             kind,
             target,
+            rollout: head.rollout.clone().filter(|_| kind == ReleaseKind::Rollout),
             time_ms: UNIX_EPOCH.elapsed().ok().map(|since| since.as_millis() as i64),
             author: self.stated_author()?,
             message: self.options.message.clone(),

@@ -92,6 +92,9 @@ pub(super) struct Report {
     pub rejection: Option<String>,
     #[serde(default)]
     pub phase: Phase,
+    /// Has a meaning only in the phase [`Phase::Trial`].
+    #[serde(default)]
+    pub trial: TrialKind,
     /// `None` for a reader that takes no turns.
     pub turns: Option<TurnTerms>,
     /// Names the newest configuration among readers. Empty in a namespace that the reader only extends.
@@ -107,6 +110,11 @@ pub(super) struct Report {
 impl Report {
     pub fn has_accepted(&self, version: &str) -> bool {
         self.version == version && self.revision > 0 && self.rejection.is_none()
+    }
+
+    /// Returns `None` unless the reader is on trial.
+    pub fn trial_kind(&self) -> Option<TrialKind> {
+        (self.phase == Phase::Trial).then_some(self.trial)
     }
 }
 
@@ -145,6 +153,19 @@ pub(super) enum Phase {
     Stopped,
 }
 
+/// The occasion of a trial.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum TrialKind {
+    /// The program tries values that are new to it, or returns from them.
+    #[default]
+    Turn,
+    /// A routine start with the newest configuration, which has passed a trial before.
+    RepeatsNewest,
+    /// A routine start with an earlier configuration.
+    RepeatsEarlier,
+}
+
 /// A reader's response to the newest configuration.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) enum Response {
@@ -168,6 +189,7 @@ pub(super) struct Progress {
     pub proven: Vec<i64>,
     pub response: Response,
     pub phase: Phase,
+    pub trial: TrialKind,
     /// Number of the request for a turn.
     pub turn: u64,
     pub is_withdrawn: bool,
@@ -199,20 +221,15 @@ pub(super) struct Reporter {
     /// The number of the last request for a turn, and its standing.
     turn: u64,
     standing: Standing,
-    /// Sends the number of each granted request.
     grant: watch::Sender<u64>,
-    /// Sends each version that another reader has stopped.
     stop: watch::Sender<String>,
 }
 
 impl Reporter {
-    pub fn new<T>(
-        task: &ConfigTask<T>,
-        identity: Identity,
-        grant: watch::Sender<u64>,
-        stop: watch::Sender<String>,
-    ) -> Self {
-        Self {
+    /// Returns `None` for a reader that does not report.
+    pub fn new<T>(task: &ConfigTask<T>) -> Option<Self> {
+        let identity = task.identity.clone().filter(|_| !task.is_once)?;
+        Some(Self {
             client: task.client.clone(),
             namespaces: task.namespaces.clone(),
             identity,
@@ -222,9 +239,19 @@ impl Reporter {
             turns: task.turns,
             turn: 0,
             standing: Standing::Waiting,
-            grant,
-            stop,
-        }
+            grant: watch::Sender::default(),
+            stop: watch::Sender::default(),
+        })
+    }
+
+    /// Returns a channel with the number of each granted request for a turn.
+    pub fn grants(&self) -> watch::Receiver<u64> {
+        self.grant.subscribe()
+    }
+
+    /// Returns a channel with each version that another reader has stopped.
+    pub fn stops(&self) -> watch::Receiver<String> {
+        self.stop.subscribe()
     }
 
     /// Reports until the reader ends. Drops `started` after the first attempt.
@@ -368,6 +395,7 @@ impl Reporter {
             release: progress.releases.get(index).copied().unwrap_or(0),
             revision: if response == Response::Pending { 0 } else { progress.revisions[index] },
             phase,
+            trial: progress.trial,
             turns: self.turns.map(Turns::terms),
             ..Report::default()
         };
@@ -379,7 +407,7 @@ impl Reporter {
     }
 
     /// Writes the reports. Returns the place of the one that counts for turns, if the reader may write it.
-    async fn report(&mut self, progress: &Progress) -> Result<Option<Position>> {
+    pub async fn report(&mut self, progress: &Progress) -> Result<Option<Position>> {
         // The reader's own namespace is the last one with releases. It only extends the others.
         let Some(own_index) = self.namespaces.iter().rposition(|name| !is_plain(name)) else {
             return Ok(None);

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::readers::{NAMES_MAX, ReaderState, ReaderStatus, sorted};
+use super::report::TrialKind;
+use crate::kv::KeyValue;
 
 /// The number of readers in each state, during a [`Wait`](super::Wait).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,8 +30,26 @@ impl WaitProgress {
 struct Response {
     /// The last report.
     reader: ReaderStatus,
+    trial: Option<TrialKind>,
     create_revision: i64,
+    mod_revision: i64,
     has_ended: bool,
+}
+
+impl Response {
+    /// Returns whether this process, which has not responded yet, starts with values that `predecessor` has confirmed.
+    fn continues(&self, predecessor: &Self) -> bool {
+        self.reader.state == ReaderState::Lagging
+            && self.trial == Some(TrialKind::RepeatsNewest)
+            && predecessor.mod_revision < self.create_revision
+    }
+}
+
+/// The ended processes of one id that no later one has replaced yet.
+#[derive(Default)]
+struct Predecessors<'a> {
+    missing: Vec<&'a Response>,
+    confirmed: Vec<&'a Response>,
 }
 
 pub(super) struct Responses {
@@ -44,12 +64,15 @@ impl Responses {
         Self { revision, reports: BTreeMap::new() }
     }
 
-    /// Records the latest report of a user at `key`.
-    pub fn put(&mut self, key: Bytes, create_revision: i64, reader: ReaderStatus) {
-        let users = self.reports.entry(key).or_default();
+    /// Records the latest report of a user, which is stored in `kv`. `trial` is `None` unless the reader is on trial.
+    pub fn put(&mut self, kv: &KeyValue, reader: ReaderStatus, trial: Option<TrialKind>) {
+        let users = self.reports.entry(kv.key.clone()).or_default();
         // The same reader, from before the store recorded its user.
         users.remove("");
-        users.insert(reader.user.clone(), Response { reader, create_revision, has_ended: false });
+
+        let KeyValue { create_revision, mod_revision, .. } = *kv;
+        let response = Response { reader, trial, create_revision, mod_revision, has_ended: false };
+        users.insert(response.reader.user.clone(), response);
     }
 
     /// Records the deletion of a key.
@@ -59,36 +82,49 @@ impl Responses {
         }
     }
 
-    /// Returns the responses, without those of missing readers that have returned.
+    /// Returns the responses with their states, without those of missing readers that have returned.
     ///
-    /// A reader returns with a new key. Several processes may share an id, so each new key replaces only one.
-    fn counted(&self) -> Vec<&Response> {
+    /// A reader returns with a new key. Several processes may share an id, so each new key replaces only one. A
+    /// confirmation holds while the next process starts with the same values, or else workers that recycle would never
+    /// all be current at once.
+    fn counted(&self) -> Vec<(&Response, ReaderState)> {
         let mut responses: Vec<_> = self.reports.values().flat_map(BTreeMap::values).collect();
         responses.sort_unstable_by_key(|response| response.create_revision);
 
         let mut counted = Vec::new();
-        let mut missing: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut by_name: BTreeMap<_, Predecessors> = BTreeMap::new();
         for response in responses {
-            let name = (&response.reader.id, &response.reader.user);
-            if response.create_revision > self.revision
-                && let Some(predecessors) = missing.get_mut(&name)
+            let predecessors = by_name.entry((&response.reader.id, &response.reader.user)).or_default();
+            let mut state = response.reader.state;
+
+            let is_new = response.create_revision > self.revision;
+            let replaces_missing = is_new && predecessors.missing.pop().is_some();
+            let mut confirmed = predecessors.confirmed.iter();
+            if !replaces_missing && let Some(index) = confirmed.rposition(|before| response.continues(before))
             {
-                predecessors.pop();
+                predecessors.confirmed.remove(index);
+                state = ReaderState::Current;
             }
-            if response.has_ended && response.reader.state == ReaderState::Lagging {
-                missing.entry(name).or_default().push(response);
-            } else {
-                counted.push(response);
+
+            if response.has_ended && state == ReaderState::Lagging {
+                predecessors.missing.push(response);
+                continue;
             }
+            if response.has_ended && state == ReaderState::Current {
+                predecessors.confirmed.push(response);
+            }
+            counted.push((response, state));
         }
-        counted.extend(missing.into_values().flatten());
+
+        let missing = by_name.into_values().flat_map(|predecessors| predecessors.missing);
+        counted.extend(missing.map(|response| (response, ReaderState::Lagging)));
         counted
     }
 
     pub fn progress(&self) -> WaitProgress {
         let mut progress = WaitProgress::default();
-        for response in self.counted() {
-            match (response.reader.state, response.has_ended) {
+        for (response, state) in self.counted() {
+            match (state, response.has_ended) {
                 (ReaderState::Rejected, _) => progress.rejected += 1,
                 (ReaderState::Lagging, true) => progress.missing += 1,
                 (ReaderState::Lagging, false) => progress.lagging += 1,
@@ -101,8 +137,8 @@ impl Responses {
 
     /// Returns the counted readers, ordered by id.
     pub fn readers(&self) -> Vec<ReaderStatus> {
-        sorted(self.counted().into_iter().map(|response| {
-            let mut reader = response.reader.clone();
+        sorted(self.counted().into_iter().map(|(response, state)| {
+            let mut reader = ReaderStatus { state, ..response.reader.clone() };
             // A rejection outlasts its reader.
             if response.has_ended && reader.state != ReaderState::Rejected {
                 reader.state = ReaderState::Gone;
@@ -160,18 +196,48 @@ mod tests {
         }
     }
 
+    fn stored(key: &str, revision: i64) -> KeyValue {
+        let key = key.to_owned().into();
+        KeyValue { key, create_revision: revision, mod_revision: revision, ..KeyValue::default() }
+    }
+
+    #[test]
+    fn cf_20_a_confirmation_holds_only_for_one_later_start_with_the_same_values() {
+        const CONFIRMED_AT: i64 = RELEASED_AT + 10;
+        let is_success = |successors: &[(&str, i64, TrialKind)]| {
+            let mut responses = Responses::new(RELEASED_AT);
+            let confirmation = KeyValue { mod_revision: CONFIRMED_AT, ..stored("first", 1) };
+            responses.put(&confirmation, reader("web", "", ReaderState::Current), None);
+            responses.end(&confirmation.key);
+
+            for &(id, created, trial) in successors {
+                let kv = stored(&created.to_string(), created);
+                responses.put(&kv, reader(id, "", ReaderState::Lagging), Some(trial));
+            }
+            responses.progress().is_success(1)
+        };
+
+        let successor = ("web", CONFIRMED_AT + 1, TrialKind::RepeatsNewest);
+        assert!(is_success(&[successor]));
+        assert!(!is_success(&[successor, ("web", CONFIRMED_AT + 2, TrialKind::RepeatsNewest)]));
+        assert!(!is_success(&[("other", CONFIRMED_AT + 1, TrialKind::RepeatsNewest)]));
+        assert!(!is_success(&[("web", CONFIRMED_AT - 1, TrialKind::RepeatsNewest)]));
+        assert!(!is_success(&[("web", CONFIRMED_AT + 1, TrialKind::RepeatsEarlier)]));
+        assert!(!is_success(&[("web", CONFIRMED_AT + 1, TrialKind::Turn)]));
+    }
+
     #[test]
     fn cf_18_no_user_responds_in_place_of_another() {
         let mut responses = Responses::new(RELEASED_AT);
-        responses.put("key".into(), 1, reader("web", "ann", ReaderState::Lagging));
-        responses.put("key".into(), 1, reader("web", "eve", ReaderState::Current));
+        responses.put(&stored("key", 1), reader("web", "ann", ReaderState::Lagging), None);
+        responses.put(&stored("key", 1), reader("web", "eve", ReaderState::Current), None);
         assert_eq!(responses.progress().lagging, 1);
 
         responses.end(&"key".into());
-        responses.put("eve".into(), RELEASED_AT + 1, reader("web", "eve", ReaderState::Current));
+        responses.put(&stored("eve", RELEASED_AT + 1), reader("web", "eve", ReaderState::Current), None);
         assert_eq!(responses.progress().missing, 1);
 
-        responses.put("ann".into(), RELEASED_AT + 2, reader("web", "ann", ReaderState::Current));
+        responses.put(&stored("ann", RELEASED_AT + 2), reader("web", "ann", ReaderState::Current), None);
         assert!(responses.progress().is_success(1));
     }
 
@@ -191,12 +257,12 @@ mod tests {
             for (index, (id, losses, outcome)) in (1..).zip(&processes) {
                 for attempt in 0..=*losses {
                     let created = attempt * RELEASED_AT + index;
-                    let key = Bytes::from(created.to_string());
-                    responses.put(key.clone(), created, reader(id, "", ReaderState::Lagging));
+                    let kv = stored(&created.to_string(), created);
+                    responses.put(&kv, reader(id, "", ReaderState::Lagging), None);
                     if attempt < *losses || *outcome == ReaderState::Gone {
-                        responses.end(&key);
+                        responses.end(&kv.key);
                     } else {
-                        responses.put(key, created, reader(id, "", *outcome));
+                        responses.put(&kv, reader(id, "", *outcome), None);
                     }
                 }
             }

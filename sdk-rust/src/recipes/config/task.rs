@@ -8,14 +8,15 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::cache::{Cache, Cached, RejectedRelease};
+use super::fallback::{self, Rollouts};
 use super::feed::{Feed, Received};
 use super::model::{self, Validate};
 use super::reader::Loaded;
-use super::report::{Identity, Report};
+use super::report::{Identity, Reporter};
+use super::start_turn::{self, Claim, Outcome};
 use super::tree::{self, Items};
 use super::turns::Turns;
 use super::watcher::Source;
-use super::{fallback, is_plain, ledger};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
@@ -39,11 +40,27 @@ impl<T> Clone for Candidate<T> {
 /// The state with which a reader begins.
 pub(super) struct Start<T> {
     pub feed: Feed,
+    /// `None` for a reader that does not report. It may already have claimed a turn.
+    pub reporter: Option<Reporter>,
     /// `None` if the store has not responded.
     pub received: Option<Received>,
-    pub first: Candidate<T>,
-    /// The reason for which an earlier process has rejected `received`.
+    pub first: First<T>,
+}
+
+/// The first configuration of a process.
+pub(super) struct First<T> {
+    pub candidate: Candidate<T>,
+    /// Whether it has passed a trial before.
+    pub is_proven: bool,
+    /// The reason for which an earlier process has rejected the newest release.
     pub rejection: Option<String>,
+}
+
+impl<T> First<T> {
+    fn new(candidate: Candidate<T>) -> Self {
+        let is_proven = candidate.loaded.source != Source::Live;
+        Self { candidate, is_proven, rejection: None }
+    }
 }
 
 /// The configuration with which a new reader in turns begins, if its cache differs from the newest release.
@@ -51,10 +68,8 @@ pub(super) struct Start<T> {
 pub(super) enum Beginning {
     /// The cached one, because the program may be running with it.
     Cached,
-    /// The cached one while other readers do not run the newest yet, but only once for each version.
-    CachedOnce,
-    /// The newest one, because a later turn could not apply it.
-    Newest,
+    /// The newest one if a turn is free, and else the cached one.
+    InTurn,
 }
 
 /// The settings of a reader.
@@ -101,101 +116,115 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
 
     /// Returns the start of a forked child, with the configuration of its parent.
     pub fn resume(&self, loaded: Arc<Loaded<T>>) -> Start<T> {
-        let first = Candidate { loaded, releases: Vec::new() };
-        Start { feed: self.feed(), received: None, first, rejection: None }
+        let first = First::new(Candidate { loaded, releases: Vec::new() });
+        Start { feed: self.feed(), reporter: Reporter::new(self), received: None, first }
     }
 
-    /// Finds the first configuration: the newest one, or else the cached one, or else that of another reader. The
-    /// cached one comes first if the newest was rejected before, or needs a turn.
+    /// Connects to the store, and finds the first configuration.
     pub async fn start(&self, initial_timeout: Duration) -> Result<Start<T>> {
         let mut feed = self.feed();
+        let mut reporter = Reporter::new(self);
         let endpoints = self.client.connections()?.endpoints().join(",");
         let connected = timeout(initial_timeout, feed.connect()).await.unwrap_or_else(|_| {
             let text = format!("no response from the store initial_timeout={initial_timeout:?}");
             Err(Error::new(ErrorKind::Unavailable, text).at(&endpoints))
         });
 
-        if let Ok(received) = &connected
-            && let Some(reason) = self.remembered(received)
-            && let Some(first) = self.load_cached().await
+        let chosen = match &connected {
+            Ok(newest) => self.choose_first(newest, reporter.as_mut(), initial_timeout).await,
+            Err(error) => Err(error.clone()),
+        };
+        let received = connected.ok();
+        let first = match chosen {
+            Ok(first) => first,
+            Err(error) => First::new(self.substitute(&error, received.as_ref()).await.ok_or(error)?),
+        };
+
+        if !self.confirms_manually {
+            self.store(&first.candidate, None);
+        }
+        Ok(Start { feed, reporter, received, first })
+    }
+
+    /// Returns the newest configuration, or else the last good one if the newest was rejected or needs a later turn.
+    ///
+    /// # Errors
+    /// Fails if the newest configuration is due, but invalid.
+    async fn choose_first(
+        &self,
+        newest: &Received,
+        reporter: Option<&mut Reporter>,
+        time_limit: Duration,
+    ) -> Result<First<T>> {
+        if let Some(reason) = self.remembered(newest)
+            && let Some(cached) = self.load_cached().await
         {
             (self.notice)(&format!(
                 "newest release was rejected before, starting with the cached configuration; \
                  delete the cache to try it again; reason={reason:?}"
             ));
-            return Ok(Start { feed, received: connected.ok(), first, rejection: Some(reason) });
+            return Ok(First { rejection: Some(reason), ..First::new(cached) });
         }
 
-        if let Ok(received) = &connected
-            && self.cached().is_some_and(|cached| cached.layers != received.layers)
-            && self.needs_turn(&received.version, initial_timeout).await
-            && let Some(first) = self.load_cached().await
+        let is_cached = self.cached().is_some_and(|cached| cached.layers == newest.layers);
+        let was_stopped = self.turns.is_some() && !self.is_once && self.has_cached_rejection(&newest.version);
+        let cache_comes_first = self.beginning == Beginning::Cached || was_stopped;
+        if cache_comes_first
+            && !is_cached
+            && let Some(cached) = self.load_cached().await
         {
-            self.postpone(&received.version);
-            return Ok(Start { feed, received: connected.ok(), first, rejection: None });
+            return Ok(First::new(cached));
         }
 
-        let live = match &connected {
-            Ok(received) => self.load(received, None).await,
-            Err(error) => Err(error.clone()),
+        let live = First::new(self.load(newest, None).await?);
+        if is_cached {
+            return Ok(First { is_proven: true, ..live });
+        }
+        let Some((turns, reporter)) = self.turns.zip(reporter) else { return Ok(live) };
+
+        let claim = Box::pin(start_turn::claim(&self.client, reporter, newest, turns));
+        let claim = match timeout(time_limit, claim).await {
+            Ok(Ok(claim)) => claim,
+            // If the reports are unreadable, a needless restart is the smaller harm.
+            Ok(Err(_)) | Err(_) => Claim { outcome: Outcome::Occupied, is_proven: false },
         };
-        let received = connected.ok();
-        let first = match live {
-            Ok(first) => first,
-            Err(error) => self.substitute(&error, received.as_ref()).await.ok_or(error)?,
-        };
 
-        if !self.confirms_manually {
-            self.store(&first, None);
+        if let Some(last_good) = self.start_without_turn(newest, claim).await {
+            return Ok(First::new(last_good));
         }
-        Ok(Start { feed, received, first, rejection: None })
+
+        // A cache shows that this instance has run other values, so the release is new to it.
+        let is_proven = claim.is_proven && self.cached().is_none();
+        Ok(First { is_proven, ..live })
     }
 
-    /// Returns whether a new process with other values in its cache must wait for a turn to apply `version` (CF-22).
-    async fn needs_turn(&self, version: &str, time_limit: Duration) -> bool {
-        if self.beginning == Beginning::Cached {
-            return true;
-        }
-        if self.turns.is_none() || self.is_once {
-            return false;
-        }
-        if self.has_cached_rejection(version) {
-            return true;
-        }
-
-        // A process that ends before its turn, as in a crash loop, would otherwise never get the correction.
-        let was_postponed = self.cached().is_some_and(|cached| cached.postponed.as_deref() == Some(version));
-        if was_postponed || self.beginning == Beginning::Newest {
-            return false;
-        }
-
-        // If the reports are unreadable, a needless restart is the smaller harm.
-        let is_proven = timeout(time_limit, Box::pin(self.do_all_readers_run(version))).await;
-        !matches!(is_proven, Ok(Ok(true)))
-    }
-
-    /// Records and reports that this process begins with its cache although `version` is newer.
-    fn postpone(&self, version: &str) {
-        if self.beginning == Beginning::CachedOnce
-            && let Some(cached) = self.cached()
-        {
-            (self.notice)("starting with the cached configuration, because the newest release needs a turn");
-            self.write(&Cached { postponed: Some(version.to_owned()), ..cached });
-        }
-    }
-
-    /// Returns whether all readers of this reader's own namespace have accepted `version`; also if there are none.
-    async fn do_all_readers_run(&self, version: &str) -> Result<bool> {
-        let Some(namespace) = self.namespaces.iter().rfind(|name| !is_plain(name)) else { return Ok(true) };
-        let config = self.client.config(namespace);
-        for (kv, _) in config.reports().await? {
-            let report: Report = ledger::decode(&kv)?;
-            // A reader without a version only extends this namespace.
-            if !report.version.is_empty() && !report.has_accepted(version) {
-                return Ok(false);
+    /// Returns the configuration with which a new process waits for a later turn; `None` if it has its turn now, or has
+    /// nothing but the newest release to start with.
+    async fn start_without_turn(&self, newest: &Received, claim: Claim) -> Option<Candidate<T>> {
+        let reason = match claim.outcome {
+            Outcome::Granted => return None,
+            Outcome::Occupied => "the newest release waits for this reader's turn",
+            Outcome::Stopped => {
+                self.remember_stop(newest.version.clone());
+                "another reader has rejected the newest release"
             }
+        };
+
+        if let Some(cached) = self.load_cached().await {
+            (self.notice)(&format!("starting with the cached configuration, because {reason}"));
+            return Some(cached);
         }
-        Ok(true)
+        // One report must not give older values to all new instances of a service that runs the newest ones.
+        if claim.is_proven {
+            return None;
+        }
+
+        let running = self.load_running(&newest.layers, Rollouts::Excluded).await?;
+        (self.notice)(&format!(
+            "starting with an older release that another reader runs, because {reason}; releases={:?}",
+            running.releases
+        ));
+        Some(running)
     }
 
     /// Returns another first configuration, if the store is unavailable or has no valid one.
@@ -256,53 +285,53 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         }
     }
 
-    /// Builds the newest release that another reader runs, other than the `rejected` items.
+    /// Builds the newest release that another reader runs, other than the `rejected` items. A rollout comes last, because
+    /// it may have been aborted.
     pub async fn load_fallback(&self, rejected: &BTreeMap<String, Items>) -> Option<Candidate<T>> {
-        if self.is_once || self.identity.is_none() {
-            return None;
-        }
-
-        let (loaded, releases) = match self.find_fallback(rejected).await {
-            Ok(found) => found?,
-            Err(why) => {
-                (self.notice)(&format!("cannot start with the release of another reader: {why}"));
-                return None;
-            }
+        let identity = self.identity.as_ref().filter(|_| !self.is_once)?;
+        let fallback = match self.load_running(rejected, Rollouts::Excluded).await {
+            Some(stable) => stable,
+            None => self.load_running(rejected, Rollouts::Selecting(identity)).await?,
         };
 
         (self.notice)(&format!(
             "newest release rejected, starting with an older release that another reader runs; \
-             correct it or roll it back; namespaces={:?} releases={releases:?}",
-            self.namespaces
+             correct it or roll it back; namespaces={:?} releases={:?}",
+            self.namespaces, fallback.releases
         ));
-        Some(Candidate { loaded: Arc::new(loaded), releases })
+        Some(fallback)
     }
 
-    /// Returns the configuration of another reader and its releases, if there is one; or the reason for a failure.
-    async fn find_fallback(
+    /// Builds the newest release that another reader runs, other than the `newest` items. Shows the reason for a failure.
+    async fn load_running(
         &self,
-        rejected: &BTreeMap<String, Items>,
-    ) -> Result<Option<(Loaded<T>, Vec<i64>)>, String> {
+        newest: &BTreeMap<String, Items>,
+        rollouts: Rollouts<'_>,
+    ) -> Option<Candidate<T>> {
         let search = Box::pin(async {
             let mut backoff = Backoff::default();
             loop {
-                match fallback::find(&self.client, &self.namespaces, rejected).await {
+                match fallback::find(&self.client, &self.namespaces, newest, rollouts).await {
                     Err(error) if error.is_retryable() => backoff.wait().await,
                     result => return result,
                 }
             }
         });
-        let older = match timeout(FALLBACK_TIME_MAX, search).await {
-            Ok(Ok(Some(older))) => older,
-            Ok(Ok(None)) => return Ok(None),
-            Ok(Err(error)) => return Err(error.to_string()),
-            Err(elapsed) => return Err(elapsed.to_string()),
-        };
 
-        match self.decode(older.layers, older.revision, Source::Fallback, None).await {
-            Ok(loaded) => Ok(Some((loaded, older.releases))),
-            Err(error) => Err(error.to_string()),
-        }
+        let failure = match timeout(FALLBACK_TIME_MAX, search).await {
+            Ok(Ok(None)) => return None,
+            Ok(Ok(Some(older))) => match self
+                .decode(older.layers, older.revision, Source::Fallback, None)
+                .await
+            {
+                Ok(loaded) => return Some(Candidate { loaded: Arc::new(loaded), releases: older.releases }),
+                Err(error) => error.to_string(),
+            },
+            Ok(Err(error)) => error.to_string(),
+            Err(elapsed) => elapsed.to_string(),
+        };
+        (self.notice)(&format!("cannot start with the release of another reader: {failure}"));
+        None
     }
 
     /// Reads the cache file; `None` if there is none, or if it belongs to another cluster.
@@ -346,7 +375,6 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             layers: loaded.layers.clone(),
             releases: releases.clone(),
             rejected,
-            postponed: None,
         });
     }
 

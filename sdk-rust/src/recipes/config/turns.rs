@@ -62,7 +62,7 @@ impl TurnTerms {
 }
 
 /// Returns how many of the readers have their turn at once.
-fn slots(readers: usize, percent: u8) -> usize {
+pub(super) fn slots(readers: usize, percent: u8) -> usize {
     (readers * usize::from(percent) / usize::from(ALL_PERCENT)).max(1)
 }
 

@@ -354,7 +354,7 @@ impl<'a> Evidence<'a> {
             if report.phase == Phase::Stopped && reader.state == ReaderState::Rejected {
                 self.relayed.insert(reader.reason.clone());
             }
-            self.responses.put(kv.key.clone(), kv.create_revision, reader);
+            self.responses.put(kv, reader, report.trial_kind());
         }
         Ok(())
     }

@@ -36,7 +36,8 @@ pub enum Source {
     Live,
     /// The disk cache, used when the store is unavailable or has no valid configuration. It may be outdated.
     DiskCache,
-    /// An older release that another reader runs. This reader has rejected the newest one at its start, and has no cache.
+    /// An older release that another reader runs. At its start, this reader has rejected the newest one or had no turn for
+    /// it, and had no usable cache.
     Fallback,
 }
 
@@ -147,7 +148,7 @@ impl Config {
             confirms_manually: false,
             turns: None,
             is_once: false,
-            beginning: Beginning::CachedOnce,
+            beginning: Beginning::InTurn,
             ambiguous_label: None,
             notice: |text| tracing::warn!("{text}"),
         }
@@ -292,8 +293,9 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     /// Delivers a release only in this reader's turn, and not at all if another reader has rejected it (CF-22). Implies
     /// [`confirm_manually`](Self::confirm_manually): the confirmation ends the turn.
     ///
-    /// A new reader with a cache begins with that, unless all other readers run the newest release. A reader that may
-    /// not report takes a random delay instead of a turn, and logs a warning.
+    /// The start of a reader is a turn too. If none is free, the reader begins with its cache, or else with the release
+    /// that [another reader runs](Source::Fallback). A reader that may not report takes a random delay instead of a
+    /// turn, and logs a warning.
     pub fn in_turns(mut self, turns: Turns) -> Self {
         self.turns = Some(turns);
         self.confirm_manually()
@@ -304,14 +306,6 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     #[doc(hidden)]
     pub fn begin_with_cache(mut self) -> Self {
         self.beginning = Beginning::Cached;
-        self
-    }
-
-    /// Begins with the newest release unless it was stopped, for a program that reads some values only at its start.
-    /// Used by the CLI.
-    #[doc(hidden)]
-    pub fn begin_with_newest(mut self) -> Self {
-        self.beginning = Beginning::Newest;
         self
     }
 
@@ -337,14 +331,14 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     /// [`Unavailable`](crate::ErrorKind::Unavailable) if the store does not answer.
     ///
     /// # Cancel safety
-    /// Dropping the future has no effect.
+    /// Dropping the future has no effect, except that a reader [in turns](Self::in_turns) may occupy one until its limit.
     pub async fn open(self) -> Result<ConfigWatch<T>> {
         let initial_timeout = self.options.initial_timeout.unwrap_or(INITIAL_TIMEOUT);
         let task = self.into_task()?;
         let handle = task.client.connections()?.handle.clone();
 
         let start = runtime::within(&handle, Box::pin(task.start(initial_timeout))).await?;
-        let current = Arc::new(ArcSwap::new(start.first.loaded.clone()));
+        let current = Arc::new(ArcSwap::new(start.first.candidate.loaded.clone()));
         let (follower, reported) = Delivery::spawn(task.clone(), start, current.clone())?;
 
         let last = current.clone();

@@ -1,0 +1,147 @@
+//! Decides whether the start of a new process is its turn for the newest release (CF-22).
+//!
+//! A new process cannot wait in the queue, because its program is not running yet, and may end before a later turn. It
+//! therefore first reports a trial, and then reads the other reports. Of several processes that start together, each
+//! finds the claims of those before it.
+
+use super::feed::Received;
+use super::ledger;
+use super::report::{Phase, Progress, Report, Reporter, TrialKind};
+use super::turns::{Turns, slots};
+use crate::client::Client;
+use crate::error::Result;
+
+/// The state of the newest release among the other readers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Claim {
+    pub outcome: Outcome,
+    /// Whether the release has passed the trial of another reader.
+    pub is_proven: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Granted,
+    /// Other readers have all turns.
+    Occupied,
+    /// Another reader has rejected the release.
+    Stopped,
+}
+
+/// Claims a turn for `newest`. A reader that may not report always gets one.
+pub(super) async fn claim(
+    client: &Client,
+    reporter: &mut Reporter,
+    newest: &Received,
+    turns: Turns,
+) -> Result<Claim> {
+    let on_trial = Progress {
+        revisions: newest.revisions.clone(),
+        version: newest.version.clone(),
+        phase: Phase::Trial,
+        ..Progress::default()
+    };
+    let Some(position) = reporter.report(&on_trial).await? else {
+        return Ok(Claim { outcome: Outcome::Granted, is_proven: false });
+    };
+
+    let mut reports = Vec::new();
+    for (kv, _) in client.config(&position.namespace).reports().await? {
+        reports.push((kv.create_revision, ledger::decode(&kv)?));
+    }
+    Ok(judge(&reports, position.revision, &newest.version, turns.percent))
+}
+
+/// Judges the claim that was written at the revision `position`. Each report comes with the revision that created its
+/// key.
+fn judge(reports: &[(i64, Report)], position: i64, version: &str, percent: u8) -> Claim {
+    let mut readers_in_turns = 0;
+    let mut occupied_turns = 0;
+    let mut is_stopped = false;
+    let mut is_proven = false;
+
+    // A reader without a version only extends this namespace, and takes its turns in another one.
+    for (created_at, report) in reports.iter().filter(|(_, report)| !report.version.is_empty()) {
+        if report.version == version {
+            is_stopped |= report.stops_release;
+            is_proven |=
+                report.has_accepted(version) || report.trial_kind() == Some(TrialKind::RepeatsNewest);
+        }
+        if report.turns.is_none() {
+            continue;
+        }
+
+        readers_in_turns += 1;
+        // Routine starts do not count, or else workers that recycle would never find a free turn.
+        let has_turn = report.trial_kind() == Some(TrialKind::Turn);
+        if has_turn && *created_at < position {
+            occupied_turns += 1;
+        }
+    }
+
+    let outcome = if is_stopped {
+        Outcome::Stopped
+    } else if occupied_turns < slots(readers_in_turns, percent) {
+        Outcome::Granted
+    } else {
+        Outcome::Occupied
+    };
+    Claim { outcome, is_proven }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    use super::super::turns::TurnTerms;
+    use super::*;
+
+    fn on_trial(trial: TrialKind) -> Report {
+        let turns = Some(TurnTerms { percent: 25, limit_ms: 1000 });
+        Report { phase: Phase::Trial, trial, turns, version: "v".into(), ..Report::default() }
+    }
+
+    proptest! {
+        /// Each claimant reads its own claim, the earlier ones, and any number of the later ones.
+        #[test]
+        fn cf_22_of_processes_that_start_together_the_first_and_at_most_their_share_get_a_turn(
+            routine_starts in vec(select(vec![TrialKind::RepeatsNewest, TrialKind::RepeatsEarlier]), 0..6),
+            later_claims in vec(0..8usize, 1..8),
+            percent in 1..=100u8,
+        ) {
+            let claims = later_claims.iter().map(|_| TrialKind::Turn);
+            let kinds = routine_starts.iter().copied().chain(claims);
+            let reports: Vec<_> = (0..).zip(kinds.map(on_trial)).collect();
+
+            let mut granted = Vec::new();
+            for (index, later) in (routine_starts.len()..).zip(&later_claims) {
+                let visible = &reports[..reports.len().min(index + 1 + later)];
+                granted.push(judge(visible, reports[index].0, "v", percent).outcome == Outcome::Granted);
+            }
+
+            let count = granted.iter().filter(|is_granted| **is_granted).count();
+            prop_assert!(granted[0]);
+            prop_assert!(count == 1 || count * 100 <= reports.len() * usize::from(percent));
+        }
+    }
+
+    #[test]
+    fn cf_22_a_stop_and_a_proof_hold_only_for_their_version() {
+        let accepted = Report { phase: Phase::Settled, revision: 1, ..on_trial(TrialKind::Turn) };
+        let rejected = Report { rejection: Some("no".into()), stops_release: true, ..accepted.clone() };
+        let free = Claim { outcome: Outcome::Granted, is_proven: false };
+
+        for (report, expected) in [
+            (rejected, Claim { outcome: Outcome::Stopped, ..free }),
+            (accepted, Claim { is_proven: true, ..free }),
+            (on_trial(TrialKind::RepeatsNewest), Claim { is_proven: true, ..free }),
+            (on_trial(TrialKind::RepeatsEarlier), free),
+        ] {
+            let reports = [(1, report)];
+            assert_eq!(judge(&reports, 2, "v", 25), expected);
+            assert_eq!(judge(&reports, 2, "next", 25), free);
+        }
+    }
+}
