@@ -10,7 +10,7 @@ from pathlib import Path
 
 from journal import Journal, Life
 from link import Link
-from plan import DEFAULT_TRIAL, Reader
+from plan import DEFAULT_TRIAL, Plan, Reader
 from pulse import Pulse
 
 from harness import HOST, Member, Site
@@ -34,7 +34,7 @@ class Stage:
 
 
 class Instance:
-    def __init__(self, reader: Reader, trial: float, stage: Stage, site: Site, journal: Journal) -> None:
+    def __init__(self, reader: Reader, plan: Plan, stage: Stage, site: Site, journal: Journal) -> None:
         self.reader = reader
         self.name = reader.name
         self.folder = site.folder / reader.name
@@ -49,7 +49,8 @@ class Instance:
         self.peers: list[str] = []
         """The settled lives of others at the start of this one."""
 
-        self._trial = trial
+        self._trial = plan.trial
+        self._exec_cache = "../cache" if plan.shares_cache else "cache"
         self._stage = stage
         self._site = site
         self._journal = journal
@@ -128,7 +129,7 @@ class Instance:
         check = checks.get(self.reader.kind, [])
         flags = ["--prefix=APP_", *check]
         if self.reader.has_cache:
-            flags.append("--cache-dir=cache")
+            flags.append(f"--cache-dir={self._exec_cache}")
 
         if self._stage.is_control:
             flags += ["--min-uptime=100ms", "--turn-percent=100"]

@@ -9,6 +9,7 @@ is the second of the instance `b`.
 | program | `serving`, `current`            | It serves this value; `current` responds to a probe       |
 | program | `refused`                       | Its validator has rejected this value                     |
 | program | `routing`                       | It has loaded this number of backends                     |
+| story   | `launched`                      | The story starts this life, with or without a good cache  |
 | story   | `dismissed`                     | The story ends this life, so it no longer counts          |
 | story   | `hopeless`                      | The same, because no good value exists for this new life  |
 | story   | `lost`                          | The reader has given up, although a good value existed    |
@@ -42,6 +43,7 @@ class Life:
     """The harmful values that it has received."""
     is_established: bool = False
     """Whether it has served a good value, or should have. Until then, a release has not taken it down."""
+    is_cached: bool = False
     is_dismissed: bool = False
     is_hopeless: bool = False
     backends: int | None = None
@@ -89,8 +91,12 @@ class Journal:
         life = self.lives[name]
         if event in ("starting", "refused") and harms(detail, name[0]):
             life.harmful.add(detail)
+            # With its cache it would serve, so the release has taken it down.
+            life.is_established |= event == "starting" and life.is_cached
 
         match event:
+            case "launched":
+                life.is_cached = detail == "cached=True"
             case "starting" | "failed" | "stopped":
                 life.serving = None
             case "serving" | "current":

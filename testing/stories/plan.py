@@ -66,10 +66,15 @@ class Plan:
     readers: list[Reader]
     absent: str
     """The readers that join later, if at all."""
+    shares_cache: bool
+    """Whether the instances of `config exec` that have a cache all use one folder."""
+    recycles: bool
+    """Whether the instances of `config exec` keep restarting during the last release."""
     episodes: list[Episode]
 
     def __str__(self) -> str:
         head = f"seed={self.seed} trial={self.trial} absent={self.absent!r}"
+        head += f" shares_cache={self.shares_cache} recycles={self.recycles}"
         return "\n  ".join(map(str, [head, *self.readers, *self.episodes]))
 
 
@@ -83,16 +88,18 @@ def generate(seed: int) -> Plan:
     kinds = dice.choices([["exec"], EXEC_KINDS, ["render"], TYPED_KINDS, mixed], [3, 5, 3, 1, 8])[0]
     readers = [_reader(dice, name, dice.choice(kinds), trial) for name in names]
     absent = names[-1] if len(names) > 2 and dice.random() < 0.3 else ""
+    shares_cache = dice.random() < 0.2
+    recycles = dice.random() < 0.3
 
     episodes: list[Episode] = []
     length = dice.randint(2, 4)
     while len(episodes) < length:
-        for command in _commands(dice, len(episodes) + 1, names):
+        for command in _commands(dice, len(episodes) + 1, names, shares_cache):
             wait = dice.choice([[], ["--wait"], ["--wait"], ["--rollback-on-reject"]])
             pause = dice.choice([0, 0, 0.5] if wait else [0, 0.3, 1, 2]) * trial
             incident = _incident(dice, command[0], readers, absent, trial) if dice.random() < 0.7 else None
             episodes.append(Episode(command + wait, pause, incident))
-    return Plan(seed, trial, readers, absent, episodes)
+    return Plan(seed, trial, readers, absent, shares_cache, recycles, episodes)
 
 
 def _reader(dice: random.Random, name: str, kind: str, trial: float) -> Reader:
@@ -107,8 +114,9 @@ def _some(dice: random.Random, names: str) -> str:
     return "".join(sorted(dice.sample(names, dice.randint(1, len(names)))))
 
 
-def _commands(dice: random.Random, serial: int, names: str) -> list[list[str]]:
-    victims = names if dice.random() < 0.7 else _some(dice, names)
+def _commands(dice: random.Random, serial: int, names: str, shares_cache: bool) -> list[list[str]]:
+    # A shared cache holds the values that any one instance has accepted, so it suits only instances that are alike.
+    victims = names if shares_cache or dice.random() < 0.7 else _some(dice, names)
     value = f"r{serial}-good-" if dice.random() < 0.3 else f"r{serial}-{dice.choice(FLAWS)}-{victims}"
     release = ["set", "value", value]
 
@@ -127,6 +135,7 @@ def _incident(dice: random.Random, verb: str, readers: list[Reader], absent: str
     has_files = any(reader.kind == "render" for reader in readers)
     weights = {
         "restart": 6,
+        "recycle": 5,
         "replace": 4,
         "replace-into-outage": 2,
         "restart-offline": 2,
@@ -144,6 +153,8 @@ def _incident(dice: random.Random, verb: str, readers: list[Reader], absent: str
     everyone = "".join(reader.name for reader in readers)
     if kind == "join":
         names = absent
+    elif kind == "recycle":
+        names = everyone
     elif kind == "leave" or dice.random() < 0.7:
         names = dice.choice(everyone)
     else:

@@ -20,7 +20,7 @@ from typing import Any
 from instance import Instance, Stage
 from journal import Journal, Violation
 from link import Link
-from plan import CHECKED_KINDS, EXEC_KINDS, TYPED_KINDS, Episode, Incident, Plan, harms
+from plan import CHECKED_KINDS, EXEC_KINDS, NAMES, TYPED_KINDS, Episode, Incident, Plan, harms
 from pulse import STALL_SECONDS
 
 from harness import HANG_SECONDS, Site, b64
@@ -31,6 +31,7 @@ _SHORT_OUTAGE_SECONDS = 2
 # The lease of a report lasts 10 s.
 _EXPIRY_SECONDS = 12
 _HANG_TRIALS = 30
+_RECYCLE_ROUNDS = 2
 
 
 class _Ended(Exception):
@@ -46,8 +47,9 @@ class Story:
         self.namespace = site.folder.name
         self.journal = Journal(site.folder / "journal")
         self.counts: Counter[str] = Counter()
-        self.instances = {one.name: Instance(one, plan.trial, stage, site, self.journal) for one in plan.readers}
+        self.instances = {one.name: Instance(one, plan, stage, site, self.journal) for one in plan.readers}
         self.backend: subprocess.Popen[str] | None = None
+        self.publisher: subprocess.Popen[str] | None = None
         self.staged_value = ""
         self.began = time.monotonic()
 
@@ -72,7 +74,9 @@ class Story:
         self.settle()
         self.until("dead readers expire", lambda: len(self.reports()) == len(self.live()), _REPORTS_POLL_SECONDS)
         self.until("all serve", lambda: all(one.life.serving for one in self.live()))
-        has_succeeded = self.play_episode(Episode(["set", "value", "last-good-", "--wait"], 0, None))
+
+        recycling = Incident("recycle", "during", 0, NAMES, "terminate") if self.plan.recycles else None
+        has_succeeded = self.play_episode(Episode(["set", "value", "last-good-", "--wait"], 0, recycling))
         if self.live() and not has_succeeded:
             self.give_up("the wait for the last, good release failed")
 
@@ -97,6 +101,7 @@ class Story:
         # The shell records the success at once, also while the story is busy with an incident.
         script = '"$@" && echo "story succeeded " >> journal'
         publisher = self.command("config", words[0], self.namespace, *words[1:], wrapper=("sh", "-c", script, "sh"))
+        self.publisher = publisher
         if moment == "during":
             self.pause(incident.delay)
             self.disturb(incident)
@@ -137,6 +142,8 @@ class Story:
             case "restart" | "replace":
                 self.dismiss(targets, incident.manner)
                 self.start(targets, keeps_disk=incident.kind == "restart")
+            case "recycle":
+                self.recycle([one for one in targets if one.reader.kind in EXEC_KINDS])
             case "replace-into-outage":
                 self.replace_into_outage(targets[:1], incident.manner)
             case "restart-offline":
@@ -182,6 +189,20 @@ class Story:
         for process in processes:
             process.send_signal(signal.SIGKILL if manner == "kill" else signal.SIGTERM)
         self.until("readers exit", lambda: all(process.poll() is not None for process in processes))
+
+    def recycle(self, instances: list[Instance]) -> None:
+        """Restarts each instance as soon as its trial has ended, like a worker, for as long as a publisher waits."""
+        rounds = 0
+        while instances and (rounds < _RECYCLE_ROUNDS or (self.publisher and self.publisher.poll() is None)):
+            for instance in instances:
+                self.settle(among=[instance])
+                if instance.process:
+                    self.dismiss([instance], "terminate")
+                    self.start([instance])
+                self.pause(self.plan.trial / len(instances))
+
+            rounds += 1
+            instances = [one for one in instances if one.process]
 
     def replace_into_outage(self, instances: list[Instance], manner: str) -> None:
         """Cuts new instances off between their first configuration and the search for a fallback."""
@@ -288,8 +309,8 @@ class Story:
     def live(self) -> list[Instance]:
         return [one for one in self.instances.values() if one.process]
 
-    def settle(self, fully: bool = True) -> None:
-        """Waits until all instances are connected and, if `fully`, have completed their first trial."""
+    def settle(self, fully: bool = True, among: list[Instance] | None = None) -> None:
+        """Waits until the instances, by default all, are connected and, if `fully`, have ended their first trial."""
 
         def have_arrived() -> bool:
             reports = {int(report["process"].split(":")[-1]): report for report in self.reports()}
@@ -300,7 +321,8 @@ class Story:
                     has_verdict = report["revision"] > 0 and report.get("phase") != "trial"
                     instance.is_settled |= has_verdict or report["release"] > 0
                     instance.is_cached |= instance.is_settled and instance.reader.has_cache
-            return all(one.is_known and (one.is_settled or not fully) for one in self.live())
+            awaited = [one for one in self.live() if among is None or one in among]
+            return all(one.is_known and (one.is_settled or not fully) for one in awaited)
 
         self.until("outages end", lambda: not any(one.link and one.link.is_cut() for one in self.live()))
         self.until("readers arrive", have_arrived, _REPORTS_POLL_SECONDS)
