@@ -30,9 +30,9 @@ impl Params {
         }
 
         match UNSUPPORTED.iter().find(|name| params.get(name).is_some()) {
-            Some(name) => {
-                Err(Error::invalid(format!("parameter is not supported, see docs/agent.md parameter={name}")))
-            }
+            Some(name) => Err(Error::invalid(format!(
+                "parameter is not supported, see docs/agent-reference.md parameter={name}"
+            ))),
             None => Ok(params),
         }
     }
