@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use folkmoot_proto::etcdserverpb::cluster_client::ClusterClient;
 use folkmoot_proto::etcdserverpb::{Member, MemberListRequest};
 use folkmoot_tls::{Acceptor, Connector, Stream};
+use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, split};
@@ -109,7 +110,12 @@ impl Proxy {
     }
 
     /// Forwards the connections of `listener`. Never returns.
-    pub async fn serve(mut self, listener: TcpListener) {
+    pub fn serve(self, listener: TcpListener) -> BoxFuture<'static, ()> {
+        // Without the box, the caller's crate would compile the forwarding, and perhaps without optimisation.
+        Box::pin(self.accept_all(listener))
+    }
+
+    async fn accept_all(mut self, listener: TcpListener) {
         self.own_address = listener.local_addr().ok();
         let proxy = Arc::new(self);
         if !proxy.sync_interval.is_zero() {

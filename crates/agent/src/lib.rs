@@ -64,7 +64,10 @@ impl Agent {
     ///
     /// # Errors
     /// A setting or a file is invalid, or a port or the data directory is in use.
-    pub async fn start(config: Config, client: Client) -> Result<Self> {
+    ///
+    /// # Panics
+    /// Panics outside a Tokio runtime.
+    pub fn start(config: Config, client: Client) -> Result<Self> {
         config.check()?;
         let (http_tls, xds_tls) = config.acceptors()?;
 

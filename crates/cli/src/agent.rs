@@ -25,7 +25,9 @@ const THREADS_MAX: usize = 4;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const LOG_FORMAT_VARIABLES: [&str; 2] = ["ETCD_LOG_FORMAT", "FOLKMOOT_LOG_FORMAT"];
 
-/// Serve the registry by DNS, Consul's API and xDS, and check the health of local programs
+/// Serve the registry by DNS, Consul's API and xDS
+///
+/// Also registers local programs, and checks their health.
 ///
 /// The agent answers from memory, also while the store is down. It works with etcd too. SIGHUP reloads the
 /// service files and the tokens. After SIGTERM, its instances stay for --ttl, so a restart is not noticed.
@@ -40,7 +42,7 @@ Examples:
   folkmoot agent --max-memory-bytes 2147483648     for a large fleet
   folkmoot agent --dns-listen 10.0.0.7:53 --dns-allow 10.0.0.0/8
 
-docs/agent.md describes the interfaces, and docs/gateways.md their consumers.")]
+docs/agent.md is the guide, and docs/gateways.md covers the consumers.")]
 pub struct AgentArgs {
     /// Format of the log on standard error
     #[arg(long, value_name = "FORMAT", default_value = "console")]
@@ -81,8 +83,8 @@ fn runtime() -> Result<Runtime> {
         .build()?)
 }
 
-async fn start(config: Config, client: Client) -> Result<Agent> {
-    let agent = Agent::start(config, client).await?;
+fn start(config: Config, client: Client) -> Result<Agent> {
+    let agent = Agent::start(config, client)?;
     let [dns, http, xds] = [agent.dns, agent.http, agent.xds].map(|address| address.map(|at| at.to_string()));
     tracing::info!(dns, http, xds, "agent started");
     Ok(agent)
@@ -112,7 +114,7 @@ impl AgentArgs {
 async fn run_until_stopped(config: Config, connect: &ConnectOptions) -> Result<()> {
     let mut stop_requests = StopRequests::listen()?;
     let mut reloads = signal(SignalKind::hangup())?;
-    let mut agent = start(config, connect.lazy()?).await?;
+    let mut agent = start(config, connect.lazy()?)?;
 
     loop {
         tokio::select! {
@@ -190,7 +192,7 @@ fn dev_word(agent: &clap::Command, word: &OsStr) -> DevWord {
 fn start_detached(config: Config, url: &str) -> Result<&'static Agent> {
     let runtime = runtime()?;
     let client = Client::builder().endpoints([url]).connect_lazy()?;
-    let agent = runtime.block_on(start(config, client))?;
+    let agent = runtime.block_on(async { start(config, client) })?;
 
     // Dropping the runtime would cancel the agent's tasks.
     let (agent, _runtime) = Box::leak(Box::new((agent, runtime)));

@@ -44,7 +44,7 @@ Examples:
   With etcd's configuration file:
     folkmoot serve --config-file /etc/etcd/etcd.conf.yml
   At most 8 GiB, one hour of history:
-    folkmoot serve --quota-backend-bytes=8589934592 \\
+    folkmoot serve --quota-backend-bytes=8GiB \\
       --auto-compaction-retention=1h
   With backups, which it restores after the loss of its data:
     folkmoot serve --backup-to s3://backups/folkmoot --restore-if-empty
@@ -91,7 +91,7 @@ impl FromArgMatches for ServeArgs {
 /// Invalid flags give exit code 2, and all other failures exit code 1. With JSON logging, the error is written as a log
 /// line.
 pub fn run(words: Vec<OsString>, companion: Option<Companion>) -> Result<()> {
-    crate::allocator::keep_freed_memory();
+    folkmoot_allocator::keep_freed_memory();
     let flags = match line::parse(words) {
         Ok(Request::Serve(flags)) => flags,
         Ok(Request::Help) => return print_help(),
@@ -184,7 +184,7 @@ fn serve(mut config: Config, companion: Option<Companion>) -> Result<()> {
         }
     };
 
-    folkmoot_server::run(Config { release_memory: crate::allocator::release_memory, ..config }, on_ready)
+    folkmoot_server::run(Config { release_memory: folkmoot_allocator::release_memory, ..config }, on_ready)
         .map_err(|error| Failure::new(error.to_string()))
 }
 

@@ -14,8 +14,11 @@ const PLAIN_ALIGN: usize = size_of::<usize>();
 const PURGE_DELAY: mi::mi_option_t = 15;
 const PURGE_DELAY_MS: std::ffi::c_long = 10_000;
 
+#[global_allocator]
+static ALLOCATOR: Allocator = Allocator;
+
 /// Allocates with mimalloc, and passes only alignments above the size of a pointer.
-pub struct Allocator;
+struct Allocator;
 
 // SAFETY: mimalloc returns null or a block of at least the requested size. The block has the requested alignment,
 // either because it was passed or because every block has it.
