@@ -15,9 +15,9 @@ nav:
   - Get started:
       - Overview: ../README.md
       - Five-minute tour: tour.md
+      - Concepts: concepts.md
+      - The command line: command-line.md
       - The console: console.md
-      - Comparison with other stores: comparison.md
-      - Can you trust it?: trust.md
       - Your language:
           - All languages: languages.md
           - Rust: ../sdk-rust/README.md
@@ -27,29 +27,45 @@ nav:
           - Spring Boot: spring.md
           - Ruby: ../sdk-ruby/README.md
           - Swift: ../sdk-swift/README.md
+      - Evaluate it:
+          - Comparison with other stores: comparison.md
+          - Can you trust it?: trust.md
   - Guides:
-      - Build with Folkmoot:
-          - Choose a recipe: choosing.md
-          - Elect a leader: leaders.md
-          - Jobs and shards: jobs.md
-          - Queues: queues.md
-          - Discover services: ../examples/gateway/README.md
-          - Reload configuration: ../examples/config-watch/README.md
-          - Write configuration items: config-items.md
+      - Discover services:
+          - Register and call a service: discovery.md
+          - Connect a gateway: gateways.md
+          - The agent: agent.md
+      - Configure services:
           - Read configuration in a program: typed-config.md
+          - Write configuration items: config-items.md
           - Release, stage and roll back: releases.md
           - Require approval: approval.md
           - Variables and templates: templates.md
           - Restart instances in turn: turns.md
-          - Jobs and locks for commands: commands.md
-          - Leaders in four languages: ../examples/leader-election/README.md
-          - Change several keys at once: ../examples/transfer/README.md
-          - Sell nothing twice: ../examples/flash-sale/README.md
+      - Coordinate work:
+          - Choose a recipe: choosing.md
+          - Elect a leader: leaders.md
+          - Run a command under a lock: locks.md
+          - Jobs and shards: jobs.md
+          - Queues: queues.md
+      - Prepare a program for production:
           - Credentials and rights: rights.md
           - Test your program: testing.md
-      - Discovery without an SDK:
-          - Connect a gateway: gateways.md
-          - The agent: agent.md
+      - Run Folkmoot:
+          - Install: install.md
+          - The Helm chart: chart.md
+          - Start a cluster: cluster.md
+          - Move from etcd, and back: migration.md
+          - Check a cluster: inspect.md
+          - Operate a cluster: operations.md
+          - Back up a cluster: backups.md
+          - Recover and restore: restore.md
+          - Upgrade and roll back: upgrades.md
+          - Everyday questions: history.md
+          - Secure a cluster: security.md
+          - Choose a storage engine: engines.md
+          - Replace etcd in Kubernetes: kubernetes.md
+      - Gateways and other clients:
           - HAProxy: gateways/haproxy.md
           - nginx: gateways/nginx.md
           - Caddy: gateways/caddy.md
@@ -63,25 +79,25 @@ nav:
           - Prometheus: gateways/prometheus.md
           - Programs written for Consul: gateways/consul-clients.md
           - Differences from Consul: consul-differences.md
-      - Run Folkmoot:
-          - Install: install.md
-          - The Helm chart: chart.md
-          - Start a cluster: cluster.md
-          - Move from etcd, and back: migration.md
-          - Check a cluster: inspect.md
-          - Monitor, back up and repair: operations.md
-          - Scheduled backups: backups.md
-          - Upgrade and roll back: upgrades.md
-          - Everyday questions: history.md
-          - Secure a cluster: security.md
-          - Choose a storage engine: engines.md
-          - Replace etcd in Kubernetes: kubernetes.md
+      - Example systems:
+          - A gateway and its backends: ../examples/gateway/README.md
+          - Services that reload configuration: ../examples/config-watch/README.md
+          - Leaders in four languages: ../examples/leader-election/README.md
+          - Change several keys at once: ../examples/transfer/README.md
+          - Sell nothing twice: ../examples/flash-sale/README.md
   - Reference:
       - Server:
           - Settings: server-settings.md
+          - Alerts and checks: alerts.md
+          - Reference for operators: operations-reference.md
           - Limits: limits.md
           - Compatibility with etcd: compatibility.md
           - Performance: performance.md
+      - Details of the guides:
+          - Jobs and locks: jobs-reference.md
+          - Releases: releases-reference.md
+          - Variables and templates: templates-reference.md
+          - The agent: agent-reference.md
       - SDKs:
           - Guarantees: recipes.md
           - Parity: parity.md
