@@ -1,5 +1,5 @@
 # Alerts for Prometheus. They expect that the members are scraped under the job name "folkmoot".
-# Each alert is explained in docs/operations.md, under its name.
+# Each alert is explained in docs/alerts.md, under its name.
 groups:
   - name: folkmoot
     rules:
@@ -11,7 +11,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.instance }} cannot be scraped'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootmemberdown
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootmemberdown
       - alert: FolkmootNoQuorum
         expr: >-
           2 * sum by (job) (up{job="folkmoot"}) <= count by (job) (up{job="folkmoot"})
@@ -20,7 +20,7 @@ groups:
           severity: critical
         annotations:
           summary: 'Half of the members or more are down: no writes, no linearizable reads'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootnoquorum
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootnoquorum
       - alert: FolkmootNoLeader
         expr: >-
           etcd_server_has_leader{job="folkmoot"} == 0
@@ -29,7 +29,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.instance }} has no leader'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootnoleader
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootnoleader
       - alert: FolkmootStateCorrupt
         expr: >-
           folkmoot_state_corrupt{job="folkmoot"} > 0 or etcd_debugging_server_alarms{job="folkmoot",alarm_type="CORRUPT"} > 0
@@ -38,7 +38,7 @@ groups:
           severity: critical
         annotations:
           summary: 'The state of a member differs from the others (seen by {{ $labels.instance }})'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootstatecorrupt
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootstatecorrupt
       - alert: FolkmootSpaceAlarm
         expr: >-
           etcd_debugging_server_alarms{job="folkmoot",alarm_type="NOSPACE"} > 0
@@ -47,7 +47,7 @@ groups:
           severity: critical
         annotations:
           summary: 'All members reject writes for lack of space (alarm of member {{ $labels.server_id }})'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootspacealarm
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootspacealarm
       - alert: FolkmootDiskNearlyFull
         expr: >-
           folkmoot_disk_free_bytes{job="folkmoot"} < 2 * folkmoot_disk_reserved_bytes{job="folkmoot"}
@@ -56,7 +56,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B left'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootdisknearlyfull
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootdisknearlyfull
       - alert: FolkmootQuotaNearlyUsed
         expr: >-
           etcd_mvcc_db_total_size_in_bytes{job="folkmoot"} / (etcd_server_quota_backend_bytes{job="folkmoot"} > 0) > 0.8
@@ -65,7 +65,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The database of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootquotanearlyused
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootquotanearlyused
       - alert: FolkmootDatabaseGrows
         expr: >-
           predict_linear(etcd_mvcc_db_total_size_in_bytes{job="folkmoot"}[4h], 4 * 3600) > (etcd_server_quota_backend_bytes{job="folkmoot"} > 0)
@@ -74,7 +74,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The database of {{ $labels.instance }} reaches its quota within four hours'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootdatabasegrows
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootdatabasegrows
       - alert: FolkmootFragmentation
         expr: >-
           etcd_mvcc_db_total_size_in_use_in_bytes{job="folkmoot"} / etcd_mvcc_db_total_size_in_bytes{job="folkmoot"} < 0.5 and etcd_mvcc_db_total_size_in_bytes{job="folkmoot"} > 500e6
@@ -83,7 +83,7 @@ groups:
           severity: warning
         annotations:
           summary: 'More than half of the database of {{ $labels.instance }} are removed rows'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootfragmentation
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootfragmentation
       - alert: FolkmootLogSyncSlow
         expr: >-
           histogram_quantile(0.99, sum by (job, instance, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket{job="folkmoot"}[5m]))) > 0.5
@@ -92,7 +92,7 @@ groups:
           severity: warning
         annotations:
           summary: '1 % of the log syncs of {{ $labels.instance }} take longer than {{ $value | humanizeDuration }}'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootlogsyncslow
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootlogsyncslow
       - alert: FolkmootCommitSlow
         expr: >-
           histogram_quantile(0.99, sum by (job, instance, le) (rate(etcd_disk_backend_commit_duration_seconds_bucket{job="folkmoot"}[5m]))) > 0.25
@@ -101,7 +101,7 @@ groups:
           severity: warning
         annotations:
           summary: '1 % of the database writes of {{ $labels.instance }} take longer than {{ $value | humanizeDuration }}'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootcommitslow
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootcommitslow
       - alert: FolkmootLeaderChanges
         expr: >-
           increase(etcd_server_leader_changes_seen_total{job="folkmoot"}[15m]) >= 4
@@ -110,7 +110,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $value | humanize }} changes of the leader within 15 minutes'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootleaderchanges
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootleaderchanges
       - alert: FolkmootProposalsFail
         expr: >-
           increase(etcd_server_proposals_failed_total{job="folkmoot"}[15m]) > 100
@@ -119,7 +119,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $value | humanize }} writes through {{ $labels.instance }} got no result within 15 minutes'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootproposalsfail
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootproposalsfail
       - alert: FolkmootCallsFail
         expr: >-
           sum by (job, instance, grpc_service, grpc_method) (rate(grpc_server_handled_total{job="folkmoot",grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m])) / sum by (job, instance, grpc_service, grpc_method) (rate(grpc_server_handled_total{job="folkmoot"}[5m])) > 0.01
@@ -128,7 +128,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $value | humanizePercentage }} of the calls of {{ $labels.grpc_method }} on {{ $labels.instance }} fail'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootcallsfail
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootcallsfail
       - alert: FolkmootRequestsSlow
         expr: >-
           histogram_quantile(0.99, sum by (job, instance, type, le) (rate(etcd_server_request_duration_seconds_bucket{job="folkmoot",type!="Compaction"}[5m]))) > 0.15
@@ -137,7 +137,7 @@ groups:
           severity: warning
         annotations:
           summary: '1 % of the requests of type {{ $labels.type }} on {{ $labels.instance }} take longer than {{ $value | humanizeDuration }}'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootrequestsslow
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootrequestsslow
       - alert: FolkmootNetworkSlow
         expr: >-
           histogram_quantile(0.99, sum by (job, instance, To, le) (rate(etcd_network_peer_round_trip_time_seconds_bucket{job="folkmoot"}[5m]))) > 0.15
@@ -146,7 +146,7 @@ groups:
           severity: warning
         annotations:
           summary: 'Round trips from {{ $labels.instance }} to member {{ $labels.To }} take {{ $value | humanizeDuration }}'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootnetworkslow
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootnetworkslow
       - alert: FolkmootClientsLimited
         expr: >-
           sum by (job, instance, limit) (increase(folkmoot_limited_total{job="folkmoot"}[10m])) > 100
@@ -155,7 +155,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }} refuses or delays work of clients: {{ $labels.limit }}'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootclientslimited
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootclientslimited
       - alert: FolkmootFilesNearlyUsed
         expr: >-
           process_open_fds{job="folkmoot"} / process_max_fds{job="folkmoot"} > 0.8
@@ -164,7 +164,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootfilesnearlyused
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootfilesnearlyused
       - alert: FolkmootCertificateExpires
         expr: >-
           folkmoot_certificate_expiry_timestamp_seconds{job="folkmoot"} - time() < 14 * 86400
@@ -173,7 +173,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The {{ $labels.purpose }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootcertificateexpires
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootcertificateexpires
       - alert: FolkmootBackupOld
         expr: >-
           time() - max by (job, kind) (folkmoot_backup_last_success_timestamp_seconds{job="folkmoot"}) > 2 * max by (job, kind) (folkmoot_backup_interval_seconds{job="folkmoot"}) + 120
@@ -182,7 +182,7 @@ groups:
           severity: critical
         annotations:
           summary: 'The newest backup of the kind {{ $labels.kind }} is {{ $value | humanizeDuration }} old'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootbackupold
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootbackupold
       - alert: FolkmootBackupFails
         expr: >-
           increase(folkmoot_backup_failures_total{job="folkmoot"}[90m]) > 0
@@ -191,7 +191,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }} repeatedly fails to save or delete backups'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootbackupfails
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootbackupfails
       - alert: FolkmootBackupSettingsDiffer
         expr: >-
           count by (job) (count by (job, fingerprint) (folkmoot_backup_destination_info{job="folkmoot"})) > 1
@@ -200,7 +200,7 @@ groups:
           severity: warning
         annotations:
           summary: 'Members differ in the destination or the key for backups, or some have none'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootbackupsettingsdiffer
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootbackupsettingsdiffer
       - alert: FolkmootBackupNotFound
         expr: >-
           folkmoot_backup_found{job="folkmoot"} == 0
@@ -209,7 +209,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }} finds no recent backup at its destination'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootbackupnotfound
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootbackupnotfound
       - alert: FolkmootCertificateUnusable
         expr: >-
           folkmoot_certificate_unusable{job="folkmoot"} > 0
@@ -218,7 +218,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The {{ $labels.purpose }} TLS files of {{ $labels.instance }} would fail after a restart'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootcertificateunusable
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootcertificateunusable
       - alert: FolkmootDataMissing
         expr: >-
           folkmoot_data_missing{job="folkmoot"} > 0
@@ -227,7 +227,7 @@ groups:
           severity: critical
         annotations:
           summary: 'Files in the data directory of {{ $labels.instance }} are missing'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootdatamissing
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootdatamissing
       - alert: FolkmootLimitNearlyUsed
         expr: >-
           folkmoot_limit_used_ratio{job="folkmoot"} >= 0.9
@@ -236,7 +236,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its limit for {{ $labels.limit }}'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootlimitnearlyused
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootlimitnearlyused
       - alert: FolkmootMemberLags
         expr: >-
           max by (job) (etcd_server_proposals_committed_total{job="folkmoot"} offset 2m) - on (job) group_right () etcd_server_proposals_applied_total{job="folkmoot"} > 0
@@ -245,7 +245,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }} is more than two minutes behind'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootmemberlags
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootmemberlags
       - alert: FolkmootPeerDisconnected
         expr: >-
           folkmoot_peers_unreachable{job="folkmoot"} > 0
@@ -254,7 +254,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }} cannot connect to {{ $value }} of the other members'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootpeerdisconnected
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootpeerdisconnected
       - alert: FolkmootSettingUnusable
         expr: >-
           folkmoot_settings_unusable{job="folkmoot"} > 0
@@ -263,4 +263,4 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }} lacks a file or an address for its next start'
-          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootsettingunusable
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootsettingunusable

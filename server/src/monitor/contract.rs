@@ -10,8 +10,11 @@ use super::table::{METRICS, Metric};
 /// etcd 3.7.4's metrics, recorded from `/metrics`: name, type, labels. Metrics that appear only in multi-member
 /// clusters were taken from etcd's source code.
 const ETCD_METRICS: &str = include_str!("etcd-3.7.txt");
-/// Heading of the runbook table that lists which etcd metrics Folkmoot lacks, and why.
-const MISSING_HEADING: &str = "## Metrics of etcd that are missing";
+/// The page with one section for each alert.
+const RUNBOOK: &str = "docs/alerts.md";
+/// The page and the heading of the table that lists which etcd metrics Folkmoot lacks, and why.
+const REFERENCE: &str = "docs/operations-reference.md";
+const MISSING_HEADING: &str = "### Metrics of etcd that are missing";
 /// Labels that Prometheus adds to every metric.
 const TARGET_LABELS: [&str; 2] = ["job", "instance"];
 
@@ -20,19 +23,15 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-fn runbook() -> String {
-    read("docs/operations.md")
-}
-
 fn find(name: &str) -> Option<&'static Metric> {
     METRICS.iter().find(|metric| metric.name == name)
 }
 
-/// Returns the missing metrics that the runbook lists. A trailing `*` matches any suffix.
-fn missing_by_runbook() -> Vec<String> {
-    let runbook = runbook();
-    let (_, section) = runbook.split_once(MISSING_HEADING).expect("the runbook lists missing metrics");
-    let section = section.split("\n## ").next().expect("has a part");
+/// Returns the missing metrics that the reference lists. A trailing `*` matches any suffix.
+fn listed_as_missing() -> Vec<String> {
+    let reference = read(REFERENCE);
+    let (_, section) = reference.split_once(MISSING_HEADING).expect("the reference lists missing metrics");
+    let section = section.split("\n#").next().expect("has a part");
     let names = section.lines().filter_map(|line| line.strip_prefix("| `")?.split("` |").next());
     names.flat_map(|names| names.split("`, `").map(str::to_owned).collect::<Vec<_>>()).collect()
 }
@@ -43,7 +42,7 @@ fn covers(pattern: &str, name: &str) -> bool {
 
 #[test]
 fn every_etcd_metric_is_exported_alike_or_listed_as_missing() {
-    let missing = missing_by_runbook();
+    let missing = listed_as_missing();
     let mut covering = vec![false; missing.len()];
     for line in ETCD_METRICS.lines() {
         let words: Vec<&str> = line.split(' ').collect();
@@ -55,9 +54,9 @@ fn every_etcd_metric_is_exported_alike_or_listed_as_missing() {
         match find(name) {
             Some(metric) => {
                 assert_eq!((metric.metric_type.name(), metric.labels), (*metric_type, labels), "{name}");
-                assert!(patterns.is_empty(), "{name} exists, and the runbook lists it as missing");
+                assert!(patterns.is_empty(), "{name} exists, and the reference lists it as missing");
             }
-            None => assert!(!patterns.is_empty(), "{name} is missing, and the runbook does not say why"),
+            None => assert!(!patterns.is_empty(), "{name} is missing, and the reference does not say why"),
         }
         patterns.into_iter().for_each(|index| covering[index] = true);
     }
@@ -149,13 +148,13 @@ fn the_dashboard_shows_only_metrics_that_exist() {
 #[test]
 fn every_alert_uses_existing_metrics_and_links_to_its_runbook_section() {
     let alerts = read("deploy/alerts.yaml");
-    let runbook = runbook();
+    let runbook = read(RUNBOOK);
     let mut names = Vec::new();
     for alert in alerts.split("- alert: ").skip(1) {
         let name = alert.lines().next().expect("has a name");
         let (_, query) = alert.split_once("expr: >-\n").expect("has a query");
         check_query(query.lines().next().expect("has a line"));
-        let link = format!("docs/operations.md#{}", name.to_lowercase());
+        let link = format!("{RUNBOOK}#{}", name.to_lowercase());
         assert!(alert.lines().any(|line| line.contains("runbook_url: ") && line.ends_with(&link)), "{name}");
         assert!(runbook.contains(&format!("\n### {name}\n")), "{name} has no runbook section");
         names.push(name);

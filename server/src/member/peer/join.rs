@@ -143,7 +143,8 @@ pub enum JoinError {
     /// Other members have the same cluster id, but another history.
     #[error(
         "other members run a second cluster with the same id, one of the two was created from empty data \
-         directories; keep all directories, and see \"Data is missing\" in the operations guide; emptied-member={id}"
+         directories; keep all directories, and see docs/operations-reference.md#data-is-missing; \
+         emptied-member={id}"
     )]
     SecondCluster {
         /// A member that has a different disk in each cluster.

@@ -310,8 +310,8 @@ impl Events {
             Event::Refused { by, refusal: Refusal::DiskReplaced { .. } } => tracing::error!(
                 "remote-peer-id" = %by,
                 "this member or the peer has started again with an empty data directory; if a majority did, it has \
-                 created a second, empty cluster: keep all directories, and see \"Data is missing\" in the \
-                 operations guide"
+                 created a second, empty cluster: keep all directories, and see \
+                 docs/operations-reference.md#data-is-missing"
             ),
             Event::Refused { by, refusal: Refusal::WrongCluster { .. } | Refusal::NotForMe { .. } }
                 if self.published.leader().is_none() =>
@@ -319,7 +319,7 @@ impl Events {
                 tracing::warn!(
                     "remote-peer-id" = %by,
                     "another member runs at the URL of this peer; if it has started empty, it may belong to a second \
-                     cluster: keep all directories, and see \"Data is missing\" in the operations guide"
+                     cluster: keep all directories, and see docs/operations-reference.md#data-is-missing"
                 );
             }
             // Logged by the transport.
