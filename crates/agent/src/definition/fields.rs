@@ -22,6 +22,15 @@ pub(crate) type Ignored = BTreeSet<String>;
 /// The fields of a JSON object that have not been read yet. Their names match without case and underscores.
 pub(crate) struct Fields(pub(super) Map<String, Value>);
 
+/// Where [`Fields::refuse_definitions`] searches for a service or a check.
+#[derive(Clone, Copy)]
+pub(crate) enum Search<'a> {
+    /// In all fields that have not been read yet. The parsers limit the depth.
+    AtAnyDepth,
+    /// Only directly inside the field with this name.
+    DirectlyIn(&'a str),
+}
+
 /// Returns whether a value is null, false, zero or empty. Clients send such values for the fields that they do not use.
 fn is_unset(value: &Value) -> bool {
     match value {
@@ -167,28 +176,24 @@ impl Fields {
         self.0.values().all(is_unset)
     }
 
-    /// Fails if these fields have a service or a check at any depth. The parsers limit that depth.
-    pub fn refuse_definitions(&self) -> Result<()> {
-        match find_definition(&self.0) {
-            Some(key) => Err(Error::invalid(format!(
-                "a definition inside another field would have no effect, check the braces field={key:?}"
+    /// Fails if a service or a check is in a place where it has no effect, as after a misplaced brace.
+    pub fn refuse_definitions(&self, search: Search<'_>) -> Result<()> {
+        let misplaced = match search {
+            Search::AtAnyDepth => find_definition(&self.0).map(|key| format!("field={key:?}")),
+            Search::DirectlyIn(name) => {
+                let Some(key) = self.spelling(name) else { return Ok(()) };
+                let mut inner_fields = blocks(&self.0[key]).flatten();
+                let definition = inner_fields.find(|(inner, value)| is_definition(inner, value));
+                definition.map(|(inner, _)| format!("field={key:?} definition={inner:?}"))
+            }
+        };
+
+        match misplaced {
+            Some(place) => Err(Error::invalid(format!(
+                "a definition inside another field would have no effect, check the braces {place}"
             ))),
             None => Ok(()),
         }
-    }
-
-    /// Fails if a field without an effect has a service or a check directly inside, as after a misplaced brace.
-    pub fn refuse_definitions_in(&self, name: &str) -> Result<()> {
-        let Some(key) = self.spelling(name) else { return Ok(()) };
-        for (inner, value) in blocks(&self.0[key]).flatten() {
-            if is_definition(inner, value) {
-                return Err(Error::invalid(format!(
-                    "a definition inside another field would have no effect, check the braces field={key:?} \
-                     definition={inner:?}"
-                )));
-            }
-        }
-        Ok(())
     }
 
     /// Removes fields that have no effect in Consul either.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::fields::{Fields, Ignored, blocks};
+use super::fields::{Fields, Ignored, Search, blocks};
 use super::settings::is_setting_of_consul;
 use super::{Check, Definition, Origin, hcl};
 use crate::{Error, Result};
@@ -74,7 +74,7 @@ impl ServiceFile {
                      remove it key={key:?}"
                 )));
             }
-            fields.refuse_definitions_in(&key.replace('_', ""))?;
+            fields.refuse_definitions(Search::DirectlyIn(&key.replace('_', "")))?;
         }
         file.ignored.extend(fields.0.keys().cloned());
         Ok(file)

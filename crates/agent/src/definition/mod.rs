@@ -17,7 +17,7 @@ use serde_json::{Map, Value};
 
 pub use self::check::{Check, CheckKind};
 pub(crate) use self::fields::{Fields, parse_duration};
-use self::fields::{Ignored, unsupported, wrong};
+use self::fields::{Ignored, Search, unsupported, wrong};
 pub use self::file::{ServiceFile, Syntax};
 use crate::details::{ServiceDetails, TaggedAddress};
 use crate::limits::{Owner, family};
@@ -79,7 +79,7 @@ impl Definition {
             has_empty_meta,
         };
 
-        fields.refuse_definitions_in("Locality")?;
+        fields.refuse_definitions(Search::DirectlyIn("Locality"))?;
 
         // A service in a mesh is also discovered without it. But a program that requests a sidecar reads no warning.
         if uses_mesh(&mut fields)? {
@@ -220,9 +220,9 @@ fn uses_mesh(fields: &mut Fields) -> Result<bool> {
     // A misplaced brace must not hide a check in here. Only the sidecar has checks of its own.
     for mut sidecar in connect.objects(["SidecarService"])? {
         sidecar.discard(&["Check", "Checks"]);
-        sidecar.refuse_definitions()?;
+        sidecar.refuse_definitions(Search::AtAnyDepth)?;
     }
-    connect.refuse_definitions()?;
+    connect.refuse_definitions(Search::AtAnyDepth)?;
     connect.discard(&["Native", "Proxy"]);
     connect.finish()?;
     Ok(is_requested)
