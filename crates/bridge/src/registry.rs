@@ -201,16 +201,16 @@ async fn run_check(check: Arc<dyn HealthCheck>, is_checking: Arc<AtomicBool>) ->
     // The check may block, for example on an interpreter lock. If it panics, the probe is dropped, which counts as
     // `Down`.
     tokio::task::spawn_blocking(move || {
-        let _ended = CheckGuard(is_checking);
+        let _clear_on_drop = ClearOnDrop(is_checking);
         check.check(probe);
     });
     answered.await.unwrap_or(Health::Down)
 }
 
 /// Clears the `is_checking` flag on drop, so that the next check can run even if this one panicked.
-struct CheckGuard(Arc<AtomicBool>);
+struct ClearOnDrop(Arc<AtomicBool>);
 
-impl Drop for CheckGuard {
+impl Drop for ClearOnDrop {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }

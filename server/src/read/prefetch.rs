@@ -32,9 +32,9 @@ pub async fn with_other_gets(reader: &Reader, key: &Bytes) {
 /// `prefetch` for the whole batch, if that has several keys.
 async fn in_batch(key: &Bytes, prefetch: impl Fn(&[Bytes])) {
     /// Ends the batch when it is dropped, so that a cancelled get leaves no key behind.
-    struct Batch<F: Fn(&[Bytes])>(F);
+    struct EndBatchOnDrop<F: Fn(&[Bytes])>(F);
 
-    impl<F: Fn(&[Bytes])> Drop for Batch<F> {
+    impl<F: Fn(&[Bytes])> Drop for EndBatchOnDrop<F> {
         fn drop(&mut self) {
             WAITING.with_borrow_mut(|keys| {
                 if keys.len() > 1 {
@@ -45,7 +45,7 @@ async fn in_batch(key: &Bytes, prefetch: impl Fn(&[Bytes])) {
         }
     }
 
-    let _batch = Batch(prefetch);
+    let _end_on_drop = EndBatchOnDrop(prefetch);
     let has_capacity = WAITING.with_borrow_mut(|keys| {
         keys.push(key.clone());
         keys.len() < BATCH_KEYS_MAX

@@ -273,9 +273,9 @@ async fn grpc(target: &Target, tls: Option<&TlsProbe>, socket: TcpStream) -> Att
 }
 
 /// Kills a process group when dropped, so that a probe leaves no process behind.
-struct ProcessGroup(Pid);
+struct KillGroupOnDrop(Pid);
 
-impl Drop for ProcessGroup {
+impl Drop for KillGroupOnDrop {
     fn drop(&mut self) {
         let _ = kill_process_group(self.0, Signal::KILL);
     }
@@ -287,7 +287,10 @@ async fn command(words: &[String]) -> Attempt<Outcome> {
     let mut command = tokio::process::Command::new(program);
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
     let mut child = command.spawn()?;
-    let _group = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).map(ProcessGroup);
+
+    // The program and its children must not outlive the probe, even if that is cancelled.
+    let group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+    let _kill_on_drop = group.map(KillGroupOnDrop);
 
     let status = child.wait().await?;
     let health = match status.code() {

@@ -258,7 +258,7 @@ impl Api {
         account: Account,
     ) -> std::result::Result<Response, Infallible> {
         HTTP_REQUESTS.add(1);
-        let _head = account.charge(head_bytes(&request));
+        let _head_charge = account.charge(head_bytes(&request));
 
         Ok(self.route(request, &account).await.unwrap_or_else(|error| {
             HTTP_ERRORS.add(1);
