@@ -446,32 +446,42 @@ async fn receive<R: Message + Default>(response: ResponseFuture) -> Result<R, St
     R::decode(message).map_err(|error| malformed(format!("response cannot be decoded: {error}")))
 }
 
-/// Returns the single message of a response, without copying it if it arrived in one piece.
-///
-/// Returns `None` if the body is empty.
-async fn message(body: &mut RecvStream) -> Result<Option<Bytes>, Status> {
-    let mut whole = Bytes::new();
-    let mut pieces = BytesMut::new();
+/// Returns the next piece of a body that is not empty; `None` at the end of the body.
+async fn next_piece(body: &mut RecvStream) -> Result<Option<Bytes>, Status> {
     while let Some(piece) = poll_fn(|cx| body.poll_data(cx)).await {
         let piece = piece.map_err(lost)?;
         // Fails only if the stream has ended, which makes flow control irrelevant.
         let _ = body.flow_control().release_capacity(piece.len());
-
-        // The first piece announces the length, so a response beyond the task's limit fails before it is received.
-        if whole.is_empty() && pieces.is_empty() {
-            if let Some([_, length @ ..]) = piece.first_chunk::<PREFIX_BYTES>() {
-                super::read_limit::count_read(u32::from_be_bytes(*length) as usize)?;
-            }
-            whole = piece;
-            continue;
+        if !piece.is_empty() {
+            return Ok(Some(piece));
         }
-        // Memory is allocated for received bytes only, not for the announced length.
-        pieces.extend_from_slice(&std::mem::take(&mut whole));
-        pieces.extend_from_slice(&piece);
     }
-    if !pieces.is_empty() {
-        whole = pieces.freeze();
+    Ok(None)
+}
+
+/// Receives the whole body of a response, without copying it if it arrives in one piece.
+async fn whole_body(body: &mut RecvStream) -> Result<Bytes, Status> {
+    let Some(first) = next_piece(body).await? else { return Ok(Bytes::new()) };
+    // The first piece announces the length, so a response beyond the task's limit fails before it is received.
+    if let Some([_, length @ ..]) = first.first_chunk::<PREFIX_BYTES>() {
+        super::read_limit::count_read(u32::from_be_bytes(*length) as usize)?;
     }
+    let Some(second) = next_piece(body).await? else { return Ok(first) };
+
+    // Memory is allocated for received bytes only, not for the announced length.
+    let mut joined = BytesMut::new();
+    for piece in [first, second] {
+        joined.extend_from_slice(&piece);
+    }
+    while let Some(piece) = next_piece(body).await? {
+        joined.extend_from_slice(&piece);
+    }
+    Ok(joined.freeze())
+}
+
+/// Returns the single message of a response; `None` if the body is empty.
+async fn message(body: &mut RecvStream) -> Result<Option<Bytes>, Status> {
+    let whole = whole_body(body).await?;
 
     let Some((prefix, content)) = whole.split_first_chunk::<PREFIX_BYTES>() else {
         return if whole.is_empty() { Ok(None) } else { Err(malformed("response is truncated".to_owned())) };

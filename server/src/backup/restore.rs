@@ -339,23 +339,26 @@ impl Loader<'_> {
             }
 
             let change = Change::decode(key, row)?;
+            if is_past_target {
+                return Ok(());
+            }
+
             let begins_revision = change.revision() != applied.revision;
-            if begins_revision && !is_past_target {
+            if begins_revision {
                 if change.revision() - 1 != applied.revision {
                     return Err(format!("revisions are missing after {}", applied.revision).into());
                 }
-                is_past_target = !is_whole_file && is_after(&change, previous, target)?;
-                if !is_past_target {
-                    applied.revision += 1;
+                if !is_whole_file && is_after(&change, previous, target)? {
+                    is_past_target = true;
+                    return Ok(());
                 }
+                applied.revision += 1;
             }
 
-            if !is_past_target {
-                change.write(&mut batch, &mut scratch);
-                self.provenance.add_change(&change);
-                if !is_whole_file {
-                    self.leased.insert(change.key().to_vec(), change.lease());
-                }
+            change.write(&mut batch, &mut scratch);
+            self.provenance.add_change(&change);
+            if !is_whole_file {
+                self.leased.insert(change.key().to_vec(), change.lease());
             }
             write_if_large(self.engine, &mut batch)
         })?;
@@ -415,7 +418,7 @@ fn is_after(first: &Change<'_>, previous: &Object, target: Target) -> Result<boo
         Target::Newest => false,
         Target::Revision(revision) => first.revision() > revision,
         Target::Time(time_ms) if first.time_ms().is_none() && previous.time_ms < time_ms => {
-            return Err(format!("revision {} has no time, use --to-revision", first.revision()).into());
+            return Err(format!("revision {} has no time, use --rev", first.revision()).into());
         }
         Target::Time(time_ms) => first.time_ms().is_none_or(|write_ms| write_ms.cast_signed() > time_ms),
     })

@@ -124,8 +124,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for AnyAuthority<S> {
 enum Position {
     /// In the preface, of which this many bytes have arrived.
     Preface(usize),
-    /// At the start of a frame, or partway through one that is being buffered.
+    /// At the start of a frame, or partway through its header.
     Frame,
+    /// In the payload of a HEADERS frame, which is buffered.
+    HeadersPayload,
     /// In a frame that is passed on, with this many bytes left.
     Payload(usize),
     /// The rest of the connection is passed on without parsing.
@@ -203,7 +205,18 @@ impl Incoming {
                     matching_bytes
                 }
                 Position::Frame => {
-                    bytes = self.take_frame(bytes);
+                    bytes = self.hold(bytes, FRAME_HEADER_BYTES);
+                    if self.held.len() == FRAME_HEADER_BYTES {
+                        self.begin_payload();
+                    }
+                    continue;
+                }
+                Position::HeadersPayload => {
+                    let frame_bytes = FRAME_HEADER_BYTES + payload_length(&self.held);
+                    bytes = self.hold(bytes, frame_bytes);
+                    if self.held.len() == frame_bytes {
+                        self.repair_and_release();
+                    }
                     continue;
                 }
                 Position::Payload(left) => {
@@ -221,39 +234,36 @@ impl Incoming {
         }
     }
 
-    /// Buffers the frame header, plus the payload if this is a HEADERS frame. Returns the remaining bytes.
-    fn take_frame<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
-        let wanted = match self.held.len() < FRAME_HEADER_BYTES {
-            true => FRAME_HEADER_BYTES,
-            false => FRAME_HEADER_BYTES + payload_length(&self.held),
-        };
-        let (taken, rest) = bytes.split_at(bytes.len().min(wanted - self.held.len()));
+    /// Buffers bytes until `held` has `total_bytes`. Returns the remaining bytes.
+    fn hold<'a>(&mut self, bytes: &'a [u8], total_bytes: usize) -> &'a [u8] {
+        let missing_bytes = total_bytes - self.held.len();
+        let (taken, rest) = bytes.split_at(bytes.len().min(missing_bytes));
         self.held.extend_from_slice(taken);
+        rest
+    }
 
-        if self.held.len() < wanted {
-            return rest;
-        }
-
-        let has_only_header = wanted == FRAME_HEADER_BYTES;
-        if has_only_header {
-            let length = payload_length(&self.held);
-            let needs_payload =
-                self.held[TYPE_AT] == HEADERS && (1..=FRAME_PAYLOAD_BYTES_MAX).contains(&length);
-            if needs_payload {
-                return rest;
-            }
-            self.position = if length == 0 { Position::Frame } else { Position::Payload(length) };
-        } else {
-            if let Some(repaired) = repaired(&self.held) {
-                self.held = repaired;
-                self.has_repaired = true;
-            }
-            // A client that has sent an invalid value may send it again. For any other, parsing ends here.
-            self.position = if self.has_repaired { Position::Frame } else { Position::Passing };
+    /// Decides by the complete frame header in `held` whether the frame is buffered or passed on.
+    fn begin_payload(&mut self) {
+        let length = payload_length(&self.held);
+        if self.held[TYPE_AT] == HEADERS && (1..=FRAME_PAYLOAD_BYTES_MAX).contains(&length) {
+            self.position = Position::HeadersPayload;
+            return;
         }
 
         self.ready.append(&mut self.held);
-        rest
+        self.position = if length == 0 { Position::Frame } else { Position::Payload(length) };
+    }
+
+    /// Passes on the complete HEADERS frame in `held`, after replacing an invalid `:authority`.
+    fn repair_and_release(&mut self) {
+        if let Some(repaired) = repaired(&self.held) {
+            self.held = repaired;
+            self.has_repaired = true;
+        }
+        self.ready.append(&mut self.held);
+
+        // A client that has sent an invalid value may send it again. For any other, parsing ends here.
+        self.position = if self.has_repaired { Position::Frame } else { Position::Passing };
     }
 }
 

@@ -166,6 +166,29 @@ impl Runtimes {
     }
 }
 
+/// Counts the connections that are admitted in one second.
+struct RateWindow {
+    start: Instant,
+    admitted: usize,
+}
+
+impl RateWindow {
+    const LENGTH: Duration = Duration::from_secs(1);
+
+    fn new() -> Self {
+        Self { start: Instant::now(), admitted: 0 }
+    }
+
+    fn has_ended(&self) -> bool {
+        self.start.elapsed() >= Self::LENGTH
+    }
+
+    /// Returns whether the next connection must wait for the end of the window. A `rate_max` of 0 is no limit.
+    fn is_full(&self, rate_max: usize) -> bool {
+        !self.has_ended() && rate_max > 0 && self.admitted >= rate_max
+    }
+}
+
 /// Accepts connections until the server stops, at most `--max-connection-rate` a second (0 for no limit). Passes those
 /// that the connection table admits to a runtime, and closes the others.
 async fn accept_all(
@@ -174,10 +197,8 @@ async fn accept_all(
     node: &NodeHandle,
     lanes: &[Lane],
 ) {
-    const SECOND: Duration = Duration::from_secs(1);
     let mut stopping = node.stopping();
-    let mut second_start = Instant::now();
-    let mut admitted_in_second = 0;
+    let mut window = RateWindow::new();
 
     loop {
         let accepted = tokio::select! {
@@ -193,22 +214,19 @@ async fn accept_all(
             }
         };
 
-        let rate_max = node.limits().connection_rate;
-        let is_at_rate_limit = rate_max > 0 && admitted_in_second >= rate_max;
-        if second_start.elapsed() < SECOND && is_at_rate_limit {
+        if window.is_full(node.limits().connection_rate) {
             limited_for(Limit::ConnectionRate, accepted.peer());
-            tokio::time::sleep_until((second_start + SECOND).into()).await;
+            tokio::time::sleep_until((window.start + RateWindow::LENGTH).into()).await;
         }
-        if second_start.elapsed() >= SECOND {
-            second_start = Instant::now();
-            admitted_in_second = 0;
+        if window.has_ended() {
+            window = RateWindow::new();
         }
 
         let extra = if service.serves == Serves::Metrics { METRICS_CONNECTIONS } else { 0 };
         let table = &node.budgets().connections;
         let login_required = node.authenticator().is_enabled();
         if let Some(admitted) = table.admit_or_evict(accepted.peer(), extra, login_required).await {
-            admitted_in_second += 1;
+            window.admitted += 1;
             deal(Incoming { accepted, admitted, service: Arc::clone(service) }, lanes);
         }
     }

@@ -32,6 +32,8 @@ const LIGHT_KEYS_MAX: usize = 256;
 pub const LIGHT_BYTES_MAX: usize = 4 << 20;
 /// Memory that a sort by value takes for excerpts of the values.
 const VALUE_SORT_BYTES: usize = 8 << 20;
+/// Estimated memory of a key in a sorted list that shares its keys with the index.
+const SHARED_KEY_BYTES: usize = RESPONSE_KEY_BYTES / 2;
 /// The memory limit is divided by this to give the largest response to a read-only transaction.
 const TXN_MEMORY_DIVISOR: usize = 16;
 
@@ -89,7 +91,7 @@ fn listing_bytes(request: &RangeRequest, listing: &Listing) -> usize {
     let mut bytes = 0;
     if has_copies || !request.is_in_key_order() {
         listing.each_record(&mut |_, [key_bytes, _]| {
-            bytes += if has_copies { RESPONSE_KEY_BYTES + key_bytes } else { RESPONSE_KEY_BYTES / 2 };
+            bytes += if has_copies { RESPONSE_KEY_BYTES + key_bytes } else { SHARED_KEY_BYTES };
         });
     }
     bytes
@@ -158,36 +160,46 @@ pub async fn txn(node: &NodeHandle, request: TxnRequest) -> Result<TxnResponse, 
     wait_for_response_capacity().await;
     node.metrics().txn_ranges.add(request.success.len().max(request.failure.len()) as u64);
 
-    let too_large = |result: &Result<_, _>| matches!(result, Err(Failure::Request(Error::ResponseTooLarge)));
-    let in_background = |bytes_max| {
-        let request = request.clone();
-        read_in_background(WorkLength::Long, node.reader(), move |reader| {
-            reader.txn_read_within(&request, bytes_max)
-        })
+    // Only a few large responses are built at a time. A response that may be small is tried first, without that wait.
+    let as_small = if is_light_txn(node, &request) {
+        Some(node.reader().txn_read_within(&request, LIGHT_BYTES_MAX))
+    } else if ranges_of(&request).all(|range| has_few_keys(node, range)) {
+        Some(txn_in_background(node, request.clone(), LIGHT_BYTES_MAX).await)
+    } else {
+        None
     };
-
-    // A response that may be small is tried first without a turn for memory.
-    let runs_on_runtime = is_light_txn(node, &request);
-    if runs_on_runtime || ranges_of(&request).all(|range| has_few_keys(node, range)) {
-        let result = if runs_on_runtime {
-            node.reader().txn_read_within(&request, LIGHT_BYTES_MAX)
-        } else {
-            in_background(LIGHT_BYTES_MAX).await
-        };
-        if !too_large(&result) {
-            return result.map_err(|failure| node.failed(failure));
-        }
+    if let Some(result) = as_small
+        && !is_too_large(&result)
+    {
+        return result.map_err(|failure| node.failed(failure));
     }
 
     // Unlike that of a range, this response is built and encoded as a whole.
     let memory_bytes = usize::try_from(node.limits().memory_bytes).unwrap_or(usize::MAX);
     let bytes_max = RESPONSE_BYTES_MAX.max(memory_bytes / TXN_MEMORY_DIVISOR);
-    node.budgets().large_response(bytes_max / 2).await;
-    let result = in_background(bytes_max).await;
-    if too_large(&result) {
+    // The size is not known yet. With this estimate, at most two such responses are built at a time.
+    let estimated_bytes = bytes_max / 2;
+    node.budgets().large_response(estimated_bytes).await;
+
+    let result = txn_in_background(node, request, bytes_max).await;
+    if is_too_large(&result) {
         return Err(exceeded(Limit::Memory, memory_bytes));
     }
     result.map_err(|failure| node.failed(failure))
+}
+
+/// Runs a read-only transaction on a blocking thread. Fails if its response exceeds `bytes_max`.
+async fn txn_in_background(
+    node: &NodeHandle,
+    request: TxnRequest,
+    bytes_max: usize,
+) -> Result<TxnResponse, Failure> {
+    let read = move |reader: &Reader| reader.txn_read_within(&request, bytes_max);
+    read_in_background(WorkLength::Long, node.reader(), read).await
+}
+
+fn is_too_large(result: &Result<TxnResponse, Failure>) -> bool {
+    matches!(result, Err(Failure::Request(Error::ResponseTooLarge)))
 }
 
 /// Waits while the client has too many unread responses. Writes do not wait: their responses are small.

@@ -15,7 +15,7 @@ use super::registration::{OnConflict, RegistrationEvent};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Compare, Delete, EventKind, Get, Is, KeyValue, Keys, Put, Txn};
+use crate::kv::{Compare, Delete, Event, EventKind, Get, Is, KeyValue, Keys, Put, Txn};
 use crate::lease_keeper;
 use crate::outage::is_outage;
 use crate::recipes::retry::or_lost;
@@ -61,6 +61,17 @@ enum Attempt {
 enum Change {
     Put(KeyValue),
     Deleted,
+}
+
+impl Change {
+    /// Returns the result of the newest event after `revision`, if there is one.
+    fn newest_after(revision: i64, events: Vec<Event>) -> Option<Self> {
+        let event = events.into_iter().rfind(|event| event.kv.mod_revision > revision)?;
+        Some(match event.kind {
+            EventKind::Put => Self::Put(event.kv),
+            EventKind::Delete => Self::Deleted,
+        })
+    }
 }
 
 pub(super) type Stop = oneshot::Sender<Result<()>>;
@@ -340,13 +351,7 @@ impl RegistrationTask {
                 Ok(()) = self.wanted.changed() => dirty = true,
                 () = retry.wait(), if dirty || must_reread => {}
                 event = event => match event {
-                    Some(Ok(batch)) => {
-                        let newest_event = batch.events.into_iter().rfind(|event| event.kv.mod_revision > revision);
-                        change = newest_event.map(|event| match event.kind {
-                            EventKind::Put => Change::Put(event.kv),
-                            EventKind::Delete => Change::Deleted,
-                        });
-                    }
+                    Some(Ok(batch)) => change = Change::newest_after(revision, batch.events),
                     Some(Err(error)) if error.kind() != ErrorKind::Closed => {
                         tracing::debug!(%error, "record watch ended");
                         watcher = None;
