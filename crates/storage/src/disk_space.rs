@@ -124,11 +124,14 @@ impl BallastFile {
     pub fn follow(&mut self, space: DiskSpace, engine_waits: bool) -> io::Result<bool> {
         let free = space.free_bytes;
         let reserved = space.reserved_bytes();
+
+        // The gap between the last two thresholds keeps the file from being created and removed in turn.
         let is_full = engine_waits || free < reserved / 8;
         let is_filling_up = free < 2 * reserved;
         let has_recovered = free >= 3 * reserved;
 
         match self.held {
+            // The file takes half of the reserve, but never more than half of the free space.
             BallastSize::Nothing if is_filling_up && !is_full => self.create(free.min(reserved) / 2)?,
             BallastSize::Whole if is_full => {
                 let file = File::options().write(true).open(&self.path)?;

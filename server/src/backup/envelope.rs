@@ -38,6 +38,7 @@ pub(super) struct Key(pub Zeroizing<Vec<u8>>);
 impl Key {
     /// Reads a key file, and checks its size.
     pub fn load(path: &Path) -> Result<Self> {
+        // The buffer has spare room, because growing it would leave a copy of the key that is never zeroed.
         let mut bytes = Zeroizing::new(Vec::with_capacity(2 * KEY_FILE_BYTES_MAX));
         let read = File::open(path)
             .and_then(|file| file.take(KEY_FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));

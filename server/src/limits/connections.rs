@@ -97,8 +97,9 @@ pub struct Traffic {
 }
 
 impl ConnectionTable {
-    /// Creates an empty table. A memory or connection limit of 0 gets its default for this machine. Each kind of buffer
-    /// is limited to a 16th of the memory, and the connections to the available file descriptors.
+    /// Creates an empty table. A memory limit of 0 becomes 4/5 of the machine's memory, and a connection limit of 0
+    /// follows from the memory limit. Each kind of buffer is limited to a 16th of the memory, and the connections to
+    /// the available file descriptors.
     pub fn new(mut limits: ClientLimits) -> Arc<Self> {
         if limits.memory_bytes == 0 {
             let machine_bytes = machine::memory_bytes().unwrap_or(u64::MAX);
@@ -327,6 +328,7 @@ impl Drop for Admitted {
 
         add_traffic(&mut state.past, &self.usage);
         if state.past.len() > PAST_CLIENTS_MAX {
+            // Dropping half of them makes room for many more before the next selection.
             let busiest = most_calls(std::mem::take(&mut state.past), PAST_CLIENTS_MAX / 2);
             state.past = busiest.into_iter().collect();
         }

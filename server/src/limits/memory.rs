@@ -17,6 +17,12 @@ const PAUSE_MS_MIN: u64 = 10;
 const PAUSE_MS_MAX: u64 = 1000;
 /// The memory counts as growing if it has risen by more than this since the last check.
 const GROWING_BYTES: u64 = 1 << 20;
+/// The memory limit is divided by these to give the share that clients keep: usually, and in two steps of shrinking.
+const SHARE_DIVISOR: u64 = 32;
+const SHRUNK_SHARE_DIVISOR: u64 = 128;
+const LAST_SHARE_DIVISOR: u64 = 2048;
+/// While the memory grows, at least this multiple of the excess is freed.
+const GROWING_EXCESS_FACTOR: u64 = 4;
 /// The ledger is closed in this many parts, the last of them at a 16th above the limit.
 const LEDGER_PARTS: usize = 64;
 /// Interval at which each runtime returns its unused memory.
@@ -95,9 +101,9 @@ impl MemoryMonitor {
         // small accounts that keep much alive, as a stalled stream does with keys that were deleted.
         let sixteenths_above_limit = excess * 16 / limit;
         let kept = match sixteenths_above_limit {
-            2.. if is_growing => limit / 2048,
-            1 if is_growing => limit / 128,
-            _ => limit / 32,
+            2.. if is_growing => limit / LAST_SHARE_DIVISOR,
+            1 if is_growing => limit / SHRUNK_SHARE_DIVISOR,
+            _ => limit / SHARE_DIVISOR,
         };
 
         // While memory is growing, free more than the excess: a connection closes only when its task is next polled,
@@ -105,7 +111,8 @@ impl MemoryMonitor {
         // Accounts can be far too high, so also close a part of the ledger: all of it at a 16th above the limit.
         let parts = size(excess * 16 * LEDGER_PARTS as u64 / limit).min(LEDGER_PARTS);
         let part_of_ledger = self.table.memory_bytes() / LEDGER_PARTS * parts;
-        let to_free = if is_growing { size(4 * excess).max(part_of_ledger) } else { size(excess) };
+        let to_free =
+            if is_growing { size(GROWING_EXCESS_FACTOR * excess).max(part_of_ledger) } else { size(excess) };
 
         self.table.free_memory(to_free, size(kept))
     }

@@ -46,6 +46,9 @@ pub use report::RequestReport;
 pub use shares::{Owner, Shares, network_of};
 pub use usage::{Charge, Ending, IS_RECLAIMING, Purpose, SMALL_BYTES, Usage, unread_bytes};
 
+/// The memory limit is divided by this to give the bytes of large responses in progress at which the next one waits.
+const RESPONSES_MEMORY_DIVISOR: u64 = 16;
+
 /// The finite resources that the clients of one member share.
 pub struct Budgets {
     /// Shares of `--max-leases`.
@@ -73,7 +76,8 @@ impl Budgets {
     /// Creates the budgets that `config` sets.
     pub fn new(config: &Config) -> Self {
         let connections = ConnectionTable::new(config.limits);
-        let window_bytes = usize::try_from(connections.limits.memory_bytes / 16).unwrap_or(usize::MAX);
+        let window_bytes = connections.limits.memory_bytes / RESPONSES_MEMORY_DIVISOR;
+        let window_bytes = usize::try_from(window_bytes).unwrap_or(usize::MAX);
         Self {
             responses: FairQueue::new(window_bytes, usize::MAX, Vec::new()),
             leases: parking_lot::Mutex::default(),

@@ -189,6 +189,7 @@ impl Space {
         if self.is_full() && !self.has_room(node) { Err(Error::NoSpace) } else { Ok(()) }
     }
 
+    /// Returns whether the database has reached 5/8 of its quota, the size from which writes may be paced.
     fn is_near_quota(&self, node: &NodeHandle) -> bool {
         let pacing_from_bytes = self.quota_bytes / 8 * 5;
         node.database_bytes() >= pacing_from_bytes
