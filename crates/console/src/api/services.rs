@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use folkmoot_client::recipes::registry::{self, Health, Instance};
+use folkmoot_client::recipes::registry::{self, Health, HealthCounts, Instance};
 use serde::{Deserialize, Serialize};
 
 use super::short;
@@ -36,25 +36,10 @@ pub struct Rows<T> {
 pub struct Service {
     namespace: String,
     name: String,
-    up: usize,
-    degraded: usize,
-    down: usize,
-    /// Draining or in maintenance.
-    paused: usize,
+    #[serde(flatten)]
+    health: HealthCounts,
     versions: BTreeSet<String>,
     zones: BTreeSet<String>,
-}
-
-impl Service {
-    fn count(&mut self, health: Health) {
-        match health {
-            Health::Up => self.up += 1,
-            Health::Degraded => self.degraded += 1,
-            // An instance whose check has never passed stays in this state.
-            Health::Down | Health::Starting => self.down += 1,
-            _ => self.paused += 1,
-        }
-    }
 }
 
 /// Adds a version or a zone to a summary that has room for it. Returns the bytes that were added.
@@ -146,7 +131,7 @@ pub async fn list(caller: &Caller, List { readable }: List) -> Result<Rows<Servi
         }
 
         let service = services.last_mut().expect("was added");
-        service.count(health);
+        service.health.add(health);
         bytes += add_label(&mut service.versions, &version);
         bytes += add_label(&mut service.zones, &zone);
         bytes < NAMES_BYTES_MAX

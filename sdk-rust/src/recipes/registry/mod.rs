@@ -27,6 +27,7 @@ mod limits;
 mod registration;
 mod registration_task;
 mod subscribe;
+mod summary;
 
 pub use balance::{Outcome, Policy};
 pub use filter::Filter;
@@ -40,6 +41,8 @@ pub use layout::Layout;
 pub use registration::RegisterOptions;
 pub use registration::{OnConflict, RegisterBuilder, Registration, RegistrationEvent, RegistrationEvents};
 pub use subscribe::{Balancer, Pick, ServiceEvent, Subscription};
+#[doc(hidden)]
+pub use summary::{HealthCounts, ServiceSummary};
 
 use std::collections::BTreeSet;
 use std::time::Duration;
