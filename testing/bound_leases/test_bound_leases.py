@@ -62,7 +62,7 @@ def test_s_13_a_killed_instance_leaves_before_its_ttl(site):
     unbound.kill()
     bound.kill()
     until(lambda: len(member.keys()) < 2)
-    assert member.run("registry", "list").split() == ["plain"]
+    assert member.run("registry", "list", "-w=simple") == "default, plain, 1, 1, 0, 0, 0, , \n"
 
 
 def test_s_13_a_lease_is_bound_with_tls(site):

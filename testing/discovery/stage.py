@@ -93,6 +93,9 @@ class Stage(Site):
     def cli(self, *words):
         return subprocess.check_output([*self.client, "--command-timeout=60s", *words], text=True)
 
+    def service_names(self):
+        return [service["name"] for service in json.loads(self.cli("registry", "list", "-w", "json"))]
+
     def start_agent(self, *flags, probe="/readyz"):
         own = ["--node=n1", "--advertise-address=127.0.0.1", "--ttl=600"]
         self.agent = self.start("agent", *self.client, "agent", *self.listen_flags, *own, *flags)

@@ -302,7 +302,7 @@ def test_each_kind_of_check_sets_its_status_and_then_writes_nothing(stage):
     assert list(stage.api("/v1/agent/services").body) == ["api", "squatter"]
     os.remove(broken)
     stage.agent.send_signal(signal.SIGHUP)
-    until(lambda: stage.cli("registry", "list") == "new\n")
+    until(lambda: stage.service_names() == ["new"])
 
 
 def test_the_end_of_a_drain_restores_the_verdict_of_the_check(stage):

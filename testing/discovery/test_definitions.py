@@ -138,7 +138,7 @@ def test_each_file_of_a_directory_is_used_reported_once_or_refused(stage):
         until(lambda error=error: error in stage.log("agent"))
     stage.write("d/new.hcl", 'services { name = "a" } services { name = "b" }')
     stage.agent.send_signal(signal.SIGHUP)
-    until(lambda: stage.cli("registry", "list").split() == ["a", "b", "web"])
+    until(lambda: stage.service_names() == ["a", "b", "web"])
 
     log = stage.log("agent")
     assert [log.count(word) for word in ('"encrypt"', '"connect"', "web.yaml", "SECRET")] == [1, 1, 1, 0]

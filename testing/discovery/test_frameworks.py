@@ -64,9 +64,10 @@ def test_r_14_unrelated_keys_are_no_instances_and_their_values_are_not_read(stag
     put(stage, {f"e/{number}": value for number, value in enumerate(values)})
     put(stage, {"unleased/1": "h:1"}, lease=0)
     before = sent()
-    assert listed(stage, "go-zero:") == ["b.rpc"]
+    assert [one["name"] for one in listed(stage, "go-zero:")] == ["b.rpc"]
     assert 0 < sent() - before < 1_000_000
-    assert listed(stage, "go-zero:prod") == listed(stage, "go-zero:prod/") == ["d"]
+    for namespace in "go-zero:prod", "go-zero:prod/":
+        assert [one["name"] for one in listed(stage, namespace)] == ["d"]
     stage.start_agent("--namespace=go-zero:")
     assert len(stage.api("/v1/health/service/b.rpc").body) == 100
     put(stage, {"b.rpc/1": "no address", "f/1": "no address", "g/1": "h:1"})

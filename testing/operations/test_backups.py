@@ -48,7 +48,7 @@ def founded(site):
 
 def restored(site, url, *flags):
     member = site.member()
-    site.run("snapshot", "restore", url, *member.identity(), "--keep-revision", *flags)
+    site.run("backup", "restore", url, *member.identity(), "--keep-revision", *flags)
     return member.start()
 
 
@@ -104,7 +104,7 @@ def test_a_random_history_is_restored_to_its_end_and_to_revisions_within(site, u
             member.kill()
             member.start("--backup-to", url, OFTEN, storage)
     for revision in rng.sample(range(2, last), 2):
-        copy = restored(site, url, "--to-revision", revision, storage)
+        copy = restored(site, url, "--rev", revision, storage)
         assert (copy.keys(), hash_of(copy)) == (member.keys(revision=revision), hash_of(member, revision))
     member.call("kv/compaction", revision=last - 20)
     saved(site, url, member.put("end", ""))
@@ -129,11 +129,11 @@ def test_a_restore_returns_to_the_millisecond_before_a_mistake(site, url):
     member.run("backup", "now")
 
     def at(ms):
-        return restored(site, url, "--to-time", datetime.fromtimestamp(0, timezone.utc) + timedelta(milliseconds=ms))
+        return restored(site, url, "--at", datetime.fromtimestamp(0, timezone.utc) + timedelta(milliseconds=ms))
 
     copy = at(mistake - 1)
     assert copy.run("history", "k7") == before and "root" in before
-    assert copy.run("user", "list").split() == ["root"]
+    assert copy.run("user", "list", "-w=simple").split() == ["root"]
     assert "TTL(60s)" in copy.run("lease", "timetolive", "7") and "TTL(3600s)" in copy.run("lease", "timetolive", "8")
     assert "deleted" in at(mistake).run("history", "k7")
 

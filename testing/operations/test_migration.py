@@ -378,7 +378,7 @@ def test_a_million_keys_move_under_writes(site):
         member.run("snapshot", "save", format, "--format", format)
         print(f"save as {format}: {time.monotonic() - start:.1f} s, {(site.folder / format).stat().st_size >> 20} MiB")
     hashes = [
-        store.run("endpoint", "hashkv", "--rev", last).split(", ")[1]
+        store.run("endpoint", "hashkv", "--rev", last, "-w=simple").split(", ")[1]
         for store in (member, restore_etcd(site, "etcd", "newest"))
     ]
     assert hashes[0] == hashes[1]

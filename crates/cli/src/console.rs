@@ -21,6 +21,7 @@ use crate::commands::advise;
 use crate::failure::{Failure, Result};
 use crate::globals::Globals;
 use crate::os;
+use crate::output::{Printer, plain};
 use crate::signals::StopRequests;
 
 /// Resident memory and age at which a worker exits.
@@ -101,10 +102,10 @@ impl ConsoleArgs {
         // Invalid endpoints and certificates are reported now, and not in the browser.
         connect.lazy()?.close();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(self.serve(console))
+        runtime.block_on(self.serve(console, globals.printer()?))
     }
 
-    async fn serve(self, console: Console) -> Result<()> {
+    async fn serve(self, console: Console, printer: Printer) -> Result<()> {
         let tls =
             TlsOptions { cert_file: self.listen_cert, key_file: self.listen_key, ..TlsOptions::default() };
         let scheme = if tls.is_on() { "https" } else { "http" };
@@ -125,7 +126,11 @@ impl ConsoleArgs {
 
         let mut stop_requests = StopRequests::listen()?;
         let address = SocketAddr::new(self.listen.ip(), listener.local_addr()?.port());
-        writeln!(io::stdout(), "The console is at {scheme}://{address}/console/")?;
+        let url = format!("{scheme}://{address}/console/");
+        printer.print(
+            || plain::lines([format!("The console is at {url}")]),
+            || serde_json::json!({ "url": url }),
+        )?;
         if !self.listen.ip().is_loopback() {
             let text = "Other machines can open it. Unless the store has authentication enabled, they need no login.";
             writeln!(io::stderr(), "{text}")?;

@@ -7,6 +7,11 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
+use std::time::Duration;
+
+use folkmoot_client::Session;
+
+const ETCDCTL_SESSION_TTL: Duration = Duration::from_secs(10);
 
 /// The program that this binary stands in for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,6 +44,10 @@ pub struct Conventions {
     pub rewrites_command_line: bool,
     /// The beginning of a command's name selects it, as in `user del`.
     pub accepts_abbreviations: bool,
+    /// Synonyms, plurals and units are accepted, as in `rm`, `members` and `--ttl 1m`.
+    pub accepts_guesses: bool,
+    /// The name of the command that deletes keys.
+    pub delete_command: &'static str,
     /// The flags after the name of a child process are its own, also without `--`.
     pub child_takes_later_flags: bool,
     /// The commands are those of etcdutl, which works on files.
@@ -68,8 +77,10 @@ pub struct Conventions {
     pub prompts_on_stdout: bool,
     /// An offline command prints its confirmation to standard error, and leaves standard output empty.
     pub confirms_on_stderr: bool,
-    /// Tables are framed with box-drawing characters instead of ASCII.
-    pub draws_boxes: bool,
+    /// The lists of etcdctl are lines without a header, and with `-w table` they have its columns and its frame.
+    pub has_etcd_lists: bool,
+    /// A format that the command lacks is wrong usage, instead of selecting text.
+    pub refuses_missing_format: bool,
     /// Failures have the exit codes of etcd's tools, also those in the command line.
     pub has_etcd_exit_codes: bool,
     /// Errors of the client library are worded as in etcdctl.
@@ -84,6 +95,8 @@ pub struct Conventions {
     pub watch_fails_at_end_of_input: bool,
     /// `lease keep-alive` succeeds when the lease ends, unless it has `--once`.
     pub keep_alive_ends_with_lease: bool,
+    /// The default of `--ttl` in `lock` and `elect`.
+    pub session_ttl: Duration,
     /// `lock` stores no owner, and prints the empty value after the key.
     pub lock_has_empty_value: bool,
     /// `elect` campaigns with `Candidate::like_etcdctl`, and logs no warnings.
@@ -141,6 +154,8 @@ impl Conventions {
             tool_name,
             rewrites_command_line: is_tool,
             accepts_abbreviations: is_tool,
+            accepts_guesses: !is_tool,
+            delete_command: if is_tool { "del" } else { "delete" },
             child_takes_later_flags: !is_tool,
             has_only_offline_commands: is_etcdutl,
             reads_variables: !is_etcdutl,
@@ -155,7 +170,8 @@ impl Conventions {
 
             prompts_on_stdout: is_tool,
             confirms_on_stderr: is_tool,
-            draws_boxes: is_tool,
+            has_etcd_lists: is_tool,
+            refuses_missing_format: !is_tool,
             has_etcd_exit_codes: is_tool,
             has_etcd_error_texts: is_tool,
             reports_child_status: is_tool,
@@ -163,6 +179,7 @@ impl Conventions {
             keys_only_has_empty_values: is_tool,
             watch_fails_at_end_of_input: is_tool,
             keep_alive_ends_with_lease: is_tool,
+            session_ttl: if is_tool { ETCDCTL_SESSION_TTL } else { Session::DEFAULT_TTL },
             lock_has_empty_value: is_tool,
             campaigns_like_etcdctl: is_tool,
             rejects_used_member_name: !is_tool,

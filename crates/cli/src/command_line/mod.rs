@@ -10,28 +10,47 @@ use std::os::unix::ffi::OsStringExt as _;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, Parser};
 
-use self::sorted::{CommandLine, find_flag, takes_next_word};
-pub use self::sorted::{is_help, split_flag};
+pub use self::sorted::{CommandLine, find_flag, is_help, split_flag, takes_next_word};
 use crate::conventions::conventions;
 use crate::words;
 
+mod abbreviations;
 pub mod etcd_tools;
+mod formats;
 mod sorted;
+pub mod vocabulary;
 
 /// Like [`Parser::try_parse_from`], but for the syntax of etcdctl.
-pub fn parse<C: Parser>(mut words: Vec<OsString>) -> Result<C, clap::Error> {
-    let root = etcd_tools::adapt_definition(C::command());
+pub fn parse<C: Parser>(words: Vec<OsString>) -> Result<C, clap::Error> {
+    parse_with(C::command(), words)
+}
+
+/// Like [`parse`], with a variant of the definition of `C`.
+pub fn parse_with<C: Parser>(root: Command, mut words: Vec<OsString>) -> Result<C, clap::Error> {
+    let root = etcd_tools::adapt_definition(root);
     let has_program = !root.is_no_binary_name_set() && !words.is_empty();
     let program = if has_program { Some(words.remove(0)) } else { None };
 
-    let commands = take_commands(&root, &mut words);
+    let words = canonical_words(&root, words)?;
+    let matches = root.try_get_matches_from(program.into_iter().chain(words));
+    let matches = matches.map_err(hide_surplus_argument)?;
+    if conventions().refuses_missing_format {
+        formats::check(&matches)?;
+    }
+    C::from_arg_matches(&matches)
+}
+
+/// Returns the words that clap parses in place of `words`, which do not include the program.
+fn canonical_words(root: &Command, mut words: Vec<OsString>) -> Result<Vec<OsString>, clap::Error> {
+    let commands = take_commands(root, &mut words);
     let mut line = CommandLine::sort(&commands, words)?;
     if conventions().rewrites_command_line {
         etcd_tools::adapt_line(&mut line, commands[commands.len() - 1])?;
     }
-
-    let matches = root.try_get_matches_from(program.into_iter().chain(line.into_words()));
-    C::from_arg_matches(&matches.map_err(hide_surplus_argument)?)
+    if conventions().accepts_guesses {
+        vocabulary::adapt_line(&mut line, &commands)?;
+    }
+    Ok(line.into_words())
 }
 
 /// Parses a line of input, in which words may be quoted. Its first word is the command, not the program.
@@ -61,10 +80,12 @@ fn hide_surplus_argument(mut error: clap::Error) -> clap::Error {
 }
 
 /// Removes the names of the command and its subcommand from `words`. Returns their definitions, after `root`.
-fn take_commands<'a>(root: &'a Command, words: &mut Vec<OsString>) -> Vec<&'a Command> {
+pub fn take_commands<'a>(root: &'a Command, words: &mut Vec<OsString>) -> Vec<&'a Command> {
     let mut commands = vec![root];
+    // The subcommand that a plural implies, unless another one follows.
+    let mut implied = None;
     let mut at = 0;
-    while let Some(word) = words.get(at).filter(|word| *word != "--") {
+    while let Some(word) = words.get_mut(at).filter(|word| *word != "--") {
         if let Some((name, value)) = split_flag(word) {
             // As in etcdctl, the flag of a later command is assumed to have a value.
             let has_value = !is_help(word) && find_flag(&commands, name).is_none_or(takes_next_word);
@@ -73,14 +94,38 @@ fn take_commands<'a>(root: &'a Command, words: &mut Vec<OsString>) -> Vec<&'a Co
             continue;
         }
 
-        let parent = commands[commands.len() - 1];
-        let command = parent.find_subcommand(word).or_else(|| etcd_tools::abbreviated(parent, word));
-        let Some(command) = command else { break };
+        // Lines of input, such as those of `txn`, have no abbreviations.
+        if conventions().accepts_abbreviations && !root.is_no_binary_name_set() {
+            let group = commands[1..].last().map(|command| command.get_name());
+            if let Some(name) = abbreviations::expand(group, &word.to_string_lossy()) {
+                *word = name.into();
+            }
+        }
+
+        let Some((command, list)) = find_command(commands[commands.len() - 1], &word.to_string_lossy())
+        else {
+            break;
+        };
         commands.push(command);
+        implied = list;
         words.remove(at);
     }
+
+    commands.extend(implied);
     commands
 }
+
+/// Returns the subcommand that `word` selects. If the word is a plural, also returns that command's `list`.
+fn find_command<'a>(parent: &'a Command, word: &str) -> Option<(&'a Command, Option<&'a Command>)> {
+    if !conventions().accepts_guesses {
+        return Some((parent.find_subcommand(word)?, None));
+    }
+    match vocabulary::find_command(parent, word) {
+        Some(command) => Some((command, None)),
+        None => vocabulary::find_plural(parent, word).map(|(group, list)| (group, Some(list))),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,17 +1,18 @@
-//! Scheduled backups: `backup list`, `now` and `verify`, and the restore from a destination.
+//! Scheduled backups: `backup list`, `now`, `verify` and `restore`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use clap::{Args, Subcommand};
+use clap::{Arg, Args, Subcommand};
 use folkmoot_server::backup::{BackupError, History, Object, Plan, Range, Repository, Target};
 use folkmoot_server::{Config, RECOVERY_REVISION_BUMP, RestoreChanges, Restored};
 use serde_json::{Value, json};
 
+use super::snapshot::{RestoreArgs, restore};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
-use crate::output::{list, note, plain};
+use crate::output::{Printer, list, note, plain};
 use crate::progress::Progress;
 
 /// Maximum number of problems in the error of `verify`. A wrong key fails every object.
@@ -53,17 +54,41 @@ Examples:
         #[arg(long, value_name = "FILE")]
         backup_key_file: Vec<PathBuf>,
     },
+    /// Create the data directory of a new member from the backups at a destination
+    ///
+    /// Restores the newest state, or that of --at or --rev. The revision continues above all histories at the
+    /// destination, so that fencing tokens keep growing and watchers reload.
+    ///
+    /// The member forms a cluster of its own, unless --initial-cluster lists others: restore each of them to
+    /// the same state with the same options, or they reject each other.
+    #[command(mut_args(source_as_url))]
+    #[command(after_help = "\
+Examples:
+  folkmoot backup restore s3://backups/folkmoot --data-dir /var/lib/folkmoot
+  folkmoot backup restore s3://backups/folkmoot --at '2026-12-24 17:59'
+  folkmoot backup restore file:///var/backups/folkmoot --rev 4100")]
+    Restore(Box<RestoreArgs>),
 }
 
-/// The options of `snapshot restore` for a destination.
+/// Describes the argument of `snapshot restore` as that of `backup restore`. Both commands accept both sources.
+fn source_as_url(arg: Arg) -> Arg {
+    match arg.get_id().as_str() {
+        "file" => {
+            arg.value_name("URL").help("Destination, or one history or file in it; also a snapshot file")
+        }
+        _ => arg,
+    }
+}
+
+/// The options of a restore from a destination.
 #[derive(Args)]
 pub(super) struct PointArgs {
     /// With a URL: restore the state at this time, such as '2026-12-24 18:00' [default: the newest state]
-    #[arg(long, value_name = "TIME", value_parser = super::history::time)]
-    to_time: Option<i64>,
+    #[arg(long, alias = "to-time", value_name = "TIME", value_parser = super::history::time)]
+    at: Option<i64>,
     /// With a URL: restore the state at this revision
-    #[arg(long, value_name = "N", conflicts_with = "to_time")]
-    to_revision: Option<i64>,
+    #[arg(long, alias = "to-revision", value_name = "N", conflicts_with = "at")]
+    rev: Option<i64>,
     /// With a URL: key of encrypted backups; may be repeated
     #[arg(long, value_name = "FILE")]
     backup_key_file: Vec<PathBuf>,
@@ -84,7 +109,7 @@ impl PointArgs {
         mut changes: RestoreChanges,
         is_bump_given: bool,
     ) -> Result<Option<Restored>> {
-        let target = match (self.to_time, self.to_revision) {
+        let target = match (self.at, self.rev) {
             (Some(time), _) => Some(Target::Time(time)),
             (None, Some(revision)) => Some(Target::Revision(revision)),
             (None, None) => None,
@@ -94,7 +119,7 @@ impl PointArgs {
                 return Ok(None);
             }
             return Err(Failure::usage(
-                "--to-time, --to-revision and --backup-key-file need the URL of --backup-to, or one of its files \
+                "--at, --rev and --backup-key-file need the URL of --backup-to, or one of its files \
                   under its original name",
             ));
         };
@@ -189,6 +214,7 @@ fn off_runtime<T: Send>(work: impl FnOnce() -> T + Send) -> T {
 impl BackupArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         match self.command {
+            BackupCommand::Restore(args) => restore(context, *args),
             BackupCommand::Now => now(context).await,
             BackupCommand::List { url } => print_histories(context, &url),
             BackupCommand::Verify { url, backup_key_file } => {
@@ -209,7 +235,8 @@ fn print_histories(context: &Context, url: &str) -> Result<()> {
         note(&repository.no_backups().to_string());
     }
 
-    let texts = || Vec::from_iter(histories.iter().map(|history| text(&repository, history)));
+    let texts =
+        || Vec::from_iter(histories.iter().map(|history| text(context.printer, &repository, history)));
     let documents = || Vec::from_iter(histories.iter().map(|history| document(&repository, history)));
     context.printer.print(|| texts().join(&b'\n'), || json!({ "histories": documents() }))
 }
@@ -232,7 +259,7 @@ async fn now(context: &Context) -> Result<()> {
 }
 
 /// Returns one history as text: its full backups, the number of change files, and the ranges that can be restored.
-fn text(repository: &Repository, history: &History) -> Vec<u8> {
+fn text(printer: Printer, repository: &Repository, history: &History) -> Vec<u8> {
     let (fulls, changes): (Vec<&Object>, Vec<_>) =
         history.objects.iter().partition(|object| object.is_full());
     let row = |full: &Object| {
@@ -243,7 +270,7 @@ fn text(repository: &Repository, history: &History) -> Vec<u8> {
     [
         plain::lines([format!("History {}", repository.url(&history.name))]),
         plain::lines(history.cluster.iter().map(|cluster| format!("Written by {cluster}"))),
-        list::draw(["TIME", "REVISION", "SIZE", "NAME"], fulls.into_iter().map(row)),
+        printer.draw(["TIME", "REVISION", "SIZE", "NAME"], fulls.into_iter().map(row)),
         plain::lines([format!("Change files: {}, {size}", changes.len())]),
         plain::lines(history.ranges().iter().map(|range| format!("Restorable: {range}"))),
     ]

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use folkmoot_client::ErrorKind;
-use folkmoot_proto::etcdserverpb::{AlarmRequest, HashKvRequest};
+use folkmoot_proto::etcdserverpb::{AlarmRequest, HashKvRequest, HashKvResponse, StatusResponse};
 use futures_util::future::join_all;
 use serde_json::{Value, json as value};
 
@@ -16,7 +16,11 @@ use crate::output::{json, note, plain};
 use crate::values::boolean;
 use crate::variables::{flag_or_variable, from_environment};
 
-const STATUS_TITLES: [&str; 16] = [
+const STATUS_TITLES: [&str; 13] = [
+    "ENDPOINT", "ID", "LEADER", "LEARNER", "VERSION", "REVISION", "DB SIZE", "IN USE", "QUOTA", "TERM",
+    "INDEX", "APPLIED", "ERRORS",
+];
+const ETCDCTL_STATUS_TITLES: [&str; 16] = [
     "ENDPOINT",
     "ID",
     "VERSION",
@@ -36,6 +40,7 @@ const STATUS_TITLES: [&str; 16] = [
 ];
 const HASH_TITLES: [&str; 3] = ["ENDPOINT", "HASH", "HASH REVISION"];
 const HEALTH_TITLES: [&str; 4] = ["ENDPOINT", "HEALTH", "TOOK", "ERROR"];
+const NO_ENDPOINTS: &str = "no member has a client URL";
 
 /// Show the status, health and checksum of single members
 #[derive(Args)]
@@ -51,11 +56,11 @@ pub struct EndpointArgs {
 enum EndpointCommand {
     /// Show the version, database size, role and Raft state
     ///
-    /// The columns are those of etcdctl 3.7; -w table prints their titles.
+    /// With -w simple, the columns are those of etcdctl 3.7.
     #[command(after_help = "\
 Examples:
   folkmoot endpoint status
-  folkmoot endpoint status --cluster -w table      all members, with titles
+  folkmoot endpoint status --cluster               all members
   folkmoot endpoint status -w json | jq '.[].Status.dbSize'")]
     Status,
     /// Check whether requests succeed, and how long they take
@@ -127,17 +132,25 @@ async fn query_each<T>(endpoints: &[String], query: impl AsyncFn(&str) -> T) -> 
     join_all(endpoints.iter().map(async |endpoint| (endpoint.clone(), query(endpoint).await))).await
 }
 
-/// Prints the successful responses, and fails if any endpoint failed. `cells`, `fields` and `document` format one
-/// endpoint's response as columns, for `-w fields` and as JSON. `subject` names the response in errors.
-fn finish<T>(
+/// The forms of one endpoint's response of type `T`, one for each output format.
+struct Forms<T, const N: usize> {
+    /// Names the response in errors.
+    subject: &'static str,
+    titles: [&'static str; N],
+    row: fn(&str, &T) -> [String; N],
+    etcdctl_titles: &'static [&'static str],
+    etcdctl_row: fn(&str, &T) -> Vec<String>,
+    fields: fn(&str, &T) -> Fields,
+    document: fn(&str, &T) -> Value,
+}
+
+/// Prints the successful responses, and fails if any endpoint failed.
+fn finish<T, const N: usize>(
     context: &Context,
-    subject: &str,
     responses: Vec<(String, Result<T>)>,
-    titles: &[&str],
-    cells: impl Fn(&str, &T) -> Vec<String>,
-    fields: impl Fn(&str, &T) -> Fields,
-    document: impl Fn(&str, &T) -> Value,
+    forms: Forms<T, N>,
 ) -> Result<()> {
+    let Forms { subject, titles, row, etcdctl_titles, etcdctl_row, fields, document } = forms;
     let mut succeeded = Vec::new();
     let mut failed = Vec::new();
     for (endpoint, response) in responses {
@@ -145,6 +158,15 @@ fn finish<T>(
             Ok(response) => succeeded.push((endpoint, response)),
             Err(failure) => failed.push((endpoint, failure)),
         }
+    }
+
+    if context.printer.wants_own_table() {
+        // If all endpoints have failed, the error explains the empty table.
+        if failed.is_empty() || !succeeded.is_empty() {
+            let rows = succeeded.iter().map(|(endpoint, response)| row(endpoint, response));
+            context.printer.print_table(titles, rows, NO_ENDPOINTS)?;
+        }
+        return combine(&failed);
     }
 
     let reports_each = conventions().reports_each_failed_endpoint;
@@ -155,8 +177,8 @@ fn finish<T>(
         succeeded.iter().map(|(endpoint, response)| document(endpoint, response)).collect()
     };
     context.printer.print_rows(
-        titles,
-        || succeeded.iter().map(|(endpoint, response)| cells(endpoint, response)).collect(),
+        etcdctl_titles,
+        || succeeded.iter().map(|(endpoint, response)| etcdctl_row(endpoint, response)).collect(),
         || succeeded.iter().map(|(endpoint, response)| fields(endpoint, response)).collect(),
         documents,
     )?;
@@ -200,8 +222,39 @@ async fn status(context: &Context, endpoints: &[String]) -> Result<()> {
         }
         Ok(messages.status(endpoint).await?)
     };
-    let responses = query_each(endpoints, query).await;
-    finish(context, "status", responses, &STATUS_TITLES, plain::status, fields::status, json::status)
+    let forms = Forms {
+        subject: "status",
+        titles: STATUS_TITLES,
+        row: status_row,
+        etcdctl_titles: &ETCDCTL_STATUS_TITLES,
+        etcdctl_row: plain::status,
+        fields: fields::status,
+        document: json::status,
+    };
+    finish(context, query_each(endpoints, query).await, forms)
+}
+
+fn status_row(endpoint: &str, status: &StatusResponse) -> [String; 13] {
+    let header = status.header.unwrap_or_default();
+    let is_leader = header.member_id != 0 && header.member_id == status.leader;
+    let size = |bytes: i64| plain::size(bytes.max(0).unsigned_abs());
+    // Older versions of etcd do not report their quota.
+    let quota = if status.db_size_quota > 0 { size(status.db_size_quota) } else { String::new() };
+    [
+        endpoint.to_owned(),
+        format!("{:x}", header.member_id),
+        is_leader.to_string(),
+        status.is_learner.to_string(),
+        status.version.clone(),
+        header.revision.to_string(),
+        size(status.db_size),
+        size(status.db_size_in_use),
+        quota,
+        status.raft_term.to_string(),
+        status.raft_index.to_string(),
+        status.raft_applied_index.to_string(),
+        status.errors.join(", "),
+    ]
 }
 
 async fn hash_kv(context: &Context, endpoints: &[String], revision: i64) -> Result<()> {
@@ -209,8 +262,20 @@ async fn hash_kv(context: &Context, endpoints: &[String], revision: i64) -> Resu
         let member = context.member(endpoint).await?;
         Ok(member.messages().hash_kv(endpoint, HashKvRequest { revision }).await?)
     };
-    let responses = query_each(endpoints, query).await;
-    finish(context, "hash", responses, &HASH_TITLES, plain::hash_kv, fields::hash_kv, json::hash_kv)
+    let forms = Forms {
+        subject: "hash",
+        titles: HASH_TITLES,
+        row: hash_row,
+        etcdctl_titles: &HASH_TITLES,
+        etcdctl_row: |endpoint, response| hash_row(endpoint, response).to_vec(),
+        fields: fields::hash_kv,
+        document: json::hash_kv,
+    };
+    finish(context, query_each(endpoints, query).await, forms)
+}
+
+fn hash_row(endpoint: &str, response: &HashKvResponse) -> [String; 3] {
+    [endpoint.to_owned(), response.hash.to_string(), response.hash_revision.to_string()]
 }
 
 struct Health {
@@ -230,7 +295,9 @@ async fn health(context: &Context, endpoints: &[String]) -> Result<()> {
 
     let documents = || all.iter().map(health_document).collect();
     let fields = || all.iter().map(health_fields).collect();
-    if context.printer.is_table() {
+    if context.printer.wants_own_table() {
+        context.printer.print_table(HEALTH_TITLES, all.iter().map(health_row), NO_ENDPOINTS)?;
+    } else if context.printer.is_table() {
         let rows = || all.iter().map(health_cells).collect();
         context.printer.print_rows(&HEALTH_TITLES, rows, fields, documents)?;
     } else {
@@ -274,6 +341,16 @@ async fn check(context: &Context, endpoint: &str) -> Result<()> {
         return Err(Failure::new(format!("Active Alarm(s): {} ", alarms.join(" "))));
     }
     Ok(())
+}
+
+fn health_row(health: &Health) -> [String; 4] {
+    let verdict = if health.error.is_none() { "healthy" } else { "unhealthy" };
+    [
+        health.endpoint.clone(),
+        verdict.to_owned(),
+        format!("{:.1?}", health.took),
+        health.error.clone().unwrap_or_default(),
+    ]
 }
 
 fn health_cells(health: &Health) -> Vec<String> {

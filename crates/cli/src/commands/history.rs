@@ -39,16 +39,16 @@ pub struct HistoryArgs {
 #[command(after_help = "\
 Examples:
   folkmoot undo feature/search
-  folkmoot undo feature/search --to 41             as it was at revision 41
+  folkmoot undo feature/search --rev 41            as it was at revision 41
   folkmoot undo feature/search --at '2h ago'")]
 pub struct UndoArgs {
     /// Key
     key: OsString,
     /// Restore the version at this revision
-    #[arg(long, value_name = "REVISION")]
-    to: Option<i64>,
+    #[arg(long, alias = "to", value_name = "N")]
+    rev: Option<i64>,
     /// Restore the version at this time, such as '10m ago' or '2026-12-24 18:00'
-    #[arg(long, value_name = "TIME", conflicts_with = "to", value_parser = time)]
+    #[arg(long, value_name = "TIME", conflicts_with = "rev", value_parser = time)]
     at: Option<i64>,
 }
 
@@ -123,8 +123,10 @@ fn first_before_its_predecessor(versions: &[KeyVersion]) -> Option<&KeyVersion> 
 impl HistoryArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let versions = context.store().await?.history(self.key.as_bytes(), self.limit).await?;
-        let table = || list::draw(["REVISION", "TIME", "USER", "ADDRESS", "VALUE"], versions.iter().map(row));
-        context.printer.print(table, || versions.iter().map(document).collect())?;
+        let titles = ["REVISION", "TIME", "USER", "ADDRESS", "VALUE"];
+        context
+            .printer
+            .print_list(titles, versions.iter().map(row), || versions.iter().map(document).collect())?;
 
         if let Some(newer) = first_before_its_predecessor(&versions) {
             note(&format!("the leader's clock has stepped back; before_revision={}", newer.revision));
@@ -142,11 +144,11 @@ impl UndoArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let store = context.store().await?;
         let key = self.key.as_bytes();
-        let to = match self.at {
+        let revision = match self.at {
             Some(time) => Some(revision_at(&store, &Keys::one(key), time).await?),
-            None => self.to,
+            None => self.rev,
         };
-        let version = store.undo(key, to).await?;
+        let version = store.undo(key, revision).await?;
 
         let restored = if version.value.is_some() { "value" } else { "deletion" };
         context.printer.print(

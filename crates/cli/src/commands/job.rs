@@ -73,11 +73,12 @@ struct NextArgs {
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
     /// Number of ticks
-    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
-    count: u16,
-    /// Start after this time, such as 2027-03-27T00:00:00Z [default: now]
-    #[arg(long, value_name = "TIME")]
-    after: Option<Timestamp>,
+    #[arg(long, alias = "count", value_name = "N", default_value_t = 5)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+    limit: u16,
+    /// Start after this time, such as '2027-03-27 06:00' or 2027-03-27T00:00Z [default: now]
+    #[arg(long, value_name = "TIME", value_parser = super::history::time)]
+    after: Option<i64>,
 }
 
 impl JobArgs {
@@ -115,9 +116,9 @@ impl JobArgs {
 
 impl NextArgs {
     fn print(&self, context: &Context) -> Result<()> {
-        let after_ms = self.after.unwrap_or_else(Timestamp::now).as_millisecond();
+        let after_ms = self.after.unwrap_or_else(|| Timestamp::now().as_millisecond());
         let ticks = ticks_after(&self.schedule, self.time_zone.as_deref(), after_ms)?;
-        let ticks: Vec<_> = ticks.take(self.count.into()).map(rfc_3339).collect();
+        let ticks: Vec<_> = ticks.take(self.limit.into()).map(rfc_3339).collect();
         context.printer.print(|| plain::lines(&ticks), || json!(ticks))
     }
 }
@@ -157,7 +158,7 @@ async fn print_jobs(context: &Context, store: &Client, prefix: &str) -> Result<(
         })
     };
     let titles = ["NAME", "SCHEDULE", "STATE", "REPLICAS", "LAST RUN", "RESULT"];
-    context.printer.print(|| list::draw(titles, jobs.iter().map(row)), || jobs.iter().map(document).collect())
+    context.printer.print_list(titles, jobs.iter().map(row), || jobs.iter().map(document).collect())
 }
 
 async fn print_runs(context: &Context, store: &Client, name: &str) -> Result<()> {
@@ -180,9 +181,7 @@ async fn print_runs(context: &Context, store: &Client, name: &str) -> Result<()>
         ]
     };
     let titles = ["TICK", "ATTEMPT", "STATE", "RUNNER", "STARTED", "DURATION", "ERROR"];
-    context
-        .printer
-        .print(|| list::draw(titles, runs.iter().map(row)), || runs.iter().map(run_document).collect())
+    context.printer.print_list(titles, runs.iter().map(row), || runs.iter().map(run_document).collect())
 }
 
 fn job_state(job: &JobStatus) -> &'static str {

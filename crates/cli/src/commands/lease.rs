@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use folkmoot_client::ErrorKind;
-use folkmoot_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest};
+use folkmoot_client::{Client, ErrorKind};
+use folkmoot_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseRevokeRequest, LeaseStatus, LeaseTimeToLiveRequest,
+};
+use futures_util::future::try_join_all;
 
 use crate::context::Context;
 use crate::conventions::conventions;
@@ -12,6 +15,9 @@ use crate::failure::{EtcdExit, Failure, Result};
 use crate::output::{fields, json, note, plain};
 use crate::signals::StopRequests;
 use crate::values::lease_id;
+
+/// Number of leases whose TTLs `lease list` requests at the same time.
+const CONCURRENT_REQUESTS: usize = 64;
 
 /// Manage leases; keys attached to a lease are deleted when it ends
 #[derive(Args)]
@@ -25,12 +31,12 @@ enum LeaseCommand {
     /// Create a lease, which expires unless it is kept alive
     #[command(after_help = "\
 Examples:
-  folkmoot lease grant 60                          prints the lease ID
+  folkmoot lease grant 1m                          prints the lease ID
   folkmoot put workers/a up --lease 694d77aa9e38260f
                                                    attaches a key to it
-  folkmoot lease grant 60 -w json                  ID in decimal")]
+  folkmoot lease grant 1m -w json                  ID in decimal")]
     Grant {
-        /// TTL in seconds
+        /// Time to live, such as 30s or 5m; a number without a unit is seconds
         #[arg(allow_negative_numbers = true)]
         ttl: i64,
     },
@@ -58,7 +64,9 @@ Examples:
         #[arg(long)]
         keys: bool,
     },
-    /// List all leases
+    /// List all leases with their granted and remaining TTL
+    ///
+    /// The table takes one request for each lease. The other formats have only the IDs, and take one request.
     #[command(after_help = "\
 Examples:
   folkmoot lease list
@@ -127,7 +135,13 @@ async fn time_to_live(context: &Context, id: i64, keys: bool) -> Result<()> {
 }
 
 async fn list(context: &Context) -> Result<()> {
-    let response = context.store().await?.messages().lease_leases().await?;
+    let store = context.store().await?;
+    let response = store.messages().lease_leases().await?;
+    if context.printer.wants_own_table() {
+        let rows = rows(&store, &response.leases).await?;
+        return context.printer.print_table(["ID", "TTL", "REMAINING"], rows, "no lease found");
+    }
+
     context.printer.print_response(
         || {
             let count = format!("found {} leases", response.leases.len());
@@ -137,6 +151,26 @@ async fn list(context: &Context) -> Result<()> {
         || fields::lease_list(&response),
         || json::lease_list(&response),
     )
+}
+
+/// Requests the TTL of each lease, and leaves out those that have ended meanwhile.
+async fn rows(store: &Client, leases: &[LeaseStatus]) -> Result<Vec<[String; 3]>> {
+    let store = store.messages();
+    let request =
+        |lease: &LeaseStatus| store.lease_time_to_live(LeaseTimeToLiveRequest { id: lease.id, keys: false });
+
+    let mut rows = Vec::new();
+    for batch in leases.chunks(CONCURRENT_REQUESTS) {
+        let responses = try_join_all(batch.iter().map(request)).await?;
+        for lease in responses.into_iter().filter(|lease| lease.ttl >= 0) {
+            rows.push([
+                format!("{:016x}", lease.id),
+                format!("{}s", lease.granted_ttl),
+                format!("{}s", lease.ttl),
+            ]);
+        }
+    }
+    Ok(rows)
 }
 
 async fn keep_alive(context: &Context, id: i64, once: bool) -> Result<()> {

@@ -8,7 +8,9 @@ use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::{list, log_warnings, note_empty, plain};
 
-/// List the holders of locks, elections, jobs and other recipes, with start, fencing token and waiters
+/// List the holders of locks, elections, jobs and other recipes
+///
+/// Shows the start, the fencing token and the waiters of each.
 ///
 /// The kinds are lock, election, read, write, semaphore, job, partition, message and barrier.
 /// A job has no holder between its runs, and shows the schedules of its idle replicas as waiters.
@@ -31,7 +33,9 @@ pub struct LocksArgs {
     recorded: bool,
 }
 
-/// Print the value that the leader of an election has published; exit with code 1 if there is none
+/// Print the value that the leader of an election has published
+///
+/// Exits with code 1 if the election has no leader.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -115,9 +119,8 @@ impl LocksArgs {
             note_empty("no held lock or election found", "others", others);
         }
 
-        let table =
-            || list::draw(["NAME", "KIND", "HOLDER", "SINCE", "TOKEN", "WAITERS"], locks.iter().map(row));
-        context.printer.print(table, || locks.iter().map(document).collect())
+        let titles = ["NAME", "KIND", "HOLDER", "SINCE", "TOKEN", "WAITERS"];
+        context.printer.print_list(titles, locks.iter().map(row), || locks.iter().map(document).collect())
     }
 }
 

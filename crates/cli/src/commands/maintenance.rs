@@ -6,7 +6,7 @@ use std::time::Instant;
 use clap::{Args, Subcommand};
 use folkmoot_client::Client;
 use folkmoot_proto::etcdserverpb::alarm_request::AlarmAction;
-use folkmoot_proto::etcdserverpb::{AlarmRequest, MoveLeaderRequest};
+use folkmoot_proto::etcdserverpb::{AlarmMember, AlarmRequest, MoveLeaderRequest};
 use serde_json::{Value, json as value};
 
 use super::endpoint::{Scope, endpoints};
@@ -45,6 +45,12 @@ impl AlarmArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let store = context.store().await?.messages();
         let mut response = store.alarm(AlarmRequest::default()).await?;
+
+        if matches!(self.command, AlarmCommand::List) && context.printer.wants_own_table() {
+            let row = |alarm: &AlarmMember| [format!("{:x}", alarm.member_id), plain::alarm_kind(alarm)];
+            let rows = response.alarms.iter().map(row);
+            return context.printer.print_table(["MEMBER", "ALARM"], rows, "no alarm is active");
+        }
 
         if matches!(self.command, AlarmCommand::Disarm) {
             // The response then collects the alarms that were cleared.
@@ -139,7 +145,7 @@ fn defragment_offline(context: &Context, data_dir: &Path) -> Result<()> {
     )
 }
 
-/// Convert the data directory of a stopped member to another storage engine
+/// Convert a stopped member's data to another storage engine
 ///
 /// Needs disk space for a copy of the database. The other members continue to serve, so convert one member at a time.
 #[derive(Args)]

@@ -14,7 +14,8 @@ use crate::failure::{Failure, Result};
 use crate::output::{fields, json, plain};
 use crate::values::member_id;
 
-const TITLES: [&str; 6] = ["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
+const TITLES: [&str; 6] = ["ID", "NAME", "STATUS", "ROLE", "PEER URLS", "CLIENT URLS"];
+const ETCDCTL_TITLES: [&str; 6] = ["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
 
 /// List and change the members of the cluster
 #[derive(Args)]
@@ -25,11 +26,11 @@ pub struct MemberArgs {
 
 #[derive(Subcommand)]
 enum MemberCommand {
-    /// List members: ID, status, name, peer URLs, client URLs, is learner
+    /// List the members with their IDs, roles and URLs
     #[command(after_help = "\
 Examples:
   folkmoot member list
-  folkmoot member list -w table                    with column titles
+  folkmoot member list -w simple                   the lines of etcdctl
   folkmoot member list -w json | jq -r '.members[].clientURLs[]'
   folkmoot member list --consistency s             works without a leader")]
     List {
@@ -100,8 +101,12 @@ impl MemberArgs {
             MemberCommand::List { consistency } => {
                 let request = MemberListRequest { linearizable: consistency.is_linearizable() };
                 let response = cluster.member_list(request).await?;
+                if context.printer.wants_own_table() {
+                    let rows = response.members.iter().map(row);
+                    return context.printer.print_table(TITLES, rows, "no member found");
+                }
                 context.printer.print_rows(
-                    &TITLES,
+                    &ETCDCTL_TITLES,
                     || response.members.iter().map(plain::member).collect(),
                     || fields::members(response.header, &response.members),
                     || document(context, response.header.as_ref(), None, &response.members),
@@ -144,6 +149,24 @@ impl MemberArgs {
             }
         }
     }
+}
+
+fn row(member: &Member) -> [String; 6] {
+    let role = if member.is_observer {
+        "observer"
+    } else if member.is_learner {
+        "learner"
+    } else {
+        "voter"
+    };
+    [
+        format!("{:x}", member.id),
+        member.name.clone(),
+        plain::member_state(member).to_owned(),
+        role.to_owned(),
+        member.peer_urls.join(","),
+        member.client_urls.join(","),
+    ]
 }
 
 fn document(

@@ -12,7 +12,9 @@ use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::{list, note, plain};
 
-/// Inspect queues, and retry or delete their messages and dead letters
+const MESSAGE_TITLES: [&str; 7] = ["ID", "STATE", "BYTES", "ATTEMPTS", "SINCE", "NEXT", "ERROR"];
+
+/// Inspect queues; retry or delete messages and dead letters
 ///
 /// A message that fails is delivered again after a growing delay. After its last attempt it becomes a dead
 /// letter, and stays until it is retried or deleted.
@@ -132,6 +134,13 @@ impl ShowArgs {
         let name = &self.name;
         if let Some(id) = &self.id {
             let message = store.message_status(name, id.as_bytes()).await?;
+            if context.printer.is_table() {
+                return context.printer.print_list(
+                    MESSAGE_TITLES,
+                    [message_row(id, &message)],
+                    Value::default,
+                );
+            }
             let mut document = message_document(id, &message);
             document["value"] = BASE64.encode(&message.value).into();
             return context.printer.print(|| message.value.to_vec(), || document);
@@ -161,8 +170,7 @@ impl ShowArgs {
             documents.push(message_document(&id, &message));
         }
 
-        let titles = ["ID", "STATE", "BYTES", "ATTEMPTS", "SINCE", "NEXT", "ERROR"];
-        context.printer.print(|| list::draw(titles, rows), || documents.into())
+        context.printer.print_list(MESSAGE_TITLES, rows, || documents.into())
     }
 }
 
@@ -188,7 +196,7 @@ async fn print_queues(context: &Context, store: &Client, prefix: &str) -> Result
     }
 
     let titles = ["NAME", "MESSAGES", "HELD", "RETRYING", "DEAD"];
-    context.printer.print(|| list::draw(titles, rows), || documents.into())
+    context.printer.print_list(titles, rows, || documents.into())
 }
 
 fn state(message: &MessageStatus) -> &'static str {

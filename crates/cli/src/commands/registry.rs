@@ -1,11 +1,13 @@
 //! The service registry: `registry register`, `list`, `watch` and `drain`.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use folkmoot_client::recipes::registry::{
-    Health, Instance, OnConflict, Registration, RegistrationEvent, Registry, ServiceEvent, Subscription,
+    Health, Instance, OnConflict, Registration, RegistrationEvent, Registry, ServiceEvent, ServiceSummary,
+    Subscription,
 };
 use serde_json::{Value, json as value};
 
@@ -14,9 +16,13 @@ use super::lock::release_in_time;
 use crate::child::{ChildArgs, Running, outcome};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
-use crate::output::{log_warnings, note, note_empty, plain};
+use crate::output::{list, log_warnings, note, note_empty, plain};
 use crate::signals::StopRequests;
 use crate::values::duration;
+
+const SERVICE_TITLES: [&str; 9] =
+    ["NAMESPACE", "SERVICE", "INSTANCES", "UP", "DEGRADED", "DOWN", "PAUSED", "VERSIONS", "ZONES"];
+const INSTANCE_TITLES: [&str; 7] = ["ID", "ADDRESS", "HEALTH", "WEIGHT", "ZONE", "VERSION", "ATTRIBUTES"];
 
 /// Register, list and drain instances of services
 #[derive(Args)]
@@ -27,20 +33,21 @@ pub struct RegistryArgs {
     ///
     /// go-zero:, kratos-grpc: and kratos-http: contain the instances of those frameworks, and are read-only. A key
     /// prefix may follow the colon.
-    #[arg(long, global = true, value_name = "NAME", default_value = "default")]
+    #[arg(long, global = true, value_name = "NAMESPACE", default_value = "default")]
     namespace: String,
 }
 
 #[derive(Subcommand)]
 enum RegistryCommand {
     Register(Box<RegisterArgs>),
-    /// List the instances of a service, or the names of all services
+    /// List the services with the health of their instances, or the instances of one service
     ///
-    /// Columns: ID, address, health, weight, zone, version, attributes and tags. Invalid records are skipped and
-    /// counted on standard error.
+    /// DOWN includes the instances that are starting. PAUSED are those that are draining or in maintenance.
+    /// Invalid records are skipped and reported on standard error.
     #[command(after_help = "\
 Examples:
   folkmoot registry list
+  folkmoot registry list -A                        of all namespaces
   folkmoot registry list api
   folkmoot registry list api --namespace payments
   folkmoot registry list user.rpc --namespace go-zero:
@@ -48,6 +55,9 @@ Examples:
     List {
         /// Service
         service: Option<String>,
+        /// List the services of all namespaces, except those of go-zero and Kratos
+        #[arg(short = 'A', long, conflicts_with_all = ["service", "namespace"])]
+        all_namespaces: bool,
     },
     /// Print the instances of a service, and each change, until Ctrl-C
     ///
@@ -131,8 +141,8 @@ struct RegisterArgs {
     /// Action if another client has registered the ID
     #[arg(long, value_name = "ACTION", default_value = "fail")]
     on_conflict: Conflict,
-    /// Session TTL: seconds until the instance is removed if this process stops responding
-    #[arg(long, value_name = "SECONDS", default_value_t = 15,
+    /// Time until the instance is removed if this process stops responding: 30s, 1m, or seconds
+    #[arg(long, value_name = "TTL", default_value_t = folkmoot_client::Session::DEFAULT_TTL.as_secs(),
         value_parser = clap::value_parser!(u64).range(1..=86_400))]
     ttl: u64,
     /// Time for clients to notice the draining before the command is stopped
@@ -187,15 +197,23 @@ impl RegistryArgs {
                 };
                 args.keep(context, registration, &mut stop_requests).await
             }
-            RegistryCommand::List { service: None } => {
+            RegistryCommand::List { all_namespaces: true, .. } => {
                 log_warnings()?;
-                let names = registry.await?.services().await?;
-                if names.is_empty() {
+                let services = context.store().await?.service_summaries().await?;
+                if services.is_empty() {
+                    note("no services in any namespace");
+                }
+                print_services(context, &services)
+            }
+            RegistryCommand::List { service: None, .. } => {
+                log_warnings()?;
+                let services = registry.await?.summaries().await?;
+                if services.is_empty() {
                     note_no_services(context, &namespace).await?;
                 }
-                context.printer.print(|| plain::lines(&names), || value!(names))
+                print_services(context, &services)
             }
-            RegistryCommand::List { service: Some(service) } => {
+            RegistryCommand::List { service: Some(service), .. } => {
                 list(context, &registry.await?, &namespace, &service).await
             }
             RegistryCommand::Drain { service, ids, undo } => {
@@ -368,21 +386,43 @@ fn note_skipped(subscription: &Subscription, reported: u64) -> u64 {
     skipped
 }
 
+fn print_services(context: &Context, services: &[ServiceSummary]) -> Result<()> {
+    let labels = |labels: &BTreeSet<String>| list::short(&Vec::from_iter(labels.iter().cloned()).join(","));
+    let row = |service: &ServiceSummary| {
+        [
+            service.namespace.clone(),
+            service.name.clone(),
+            service.instances.to_string(),
+            service.health.up.to_string(),
+            service.health.degraded.to_string(),
+            service.health.down.to_string(),
+            service.health.paused.to_string(),
+            labels(&service.versions),
+            labels(&service.zones),
+        ]
+    };
+    context.printer.print_list(SERVICE_TITLES, services.iter().map(row), || value!(services))
+}
+
 /// Returns an instance as one line of text.
 fn line(instance: &Instance) -> String {
+    list::printable(&instance_row(instance).join(", "))
+}
+
+fn instance_row(instance: &Instance) -> [String; 7] {
     let health = document(instance)["health"].as_str().unwrap_or_default().to_owned();
     let attributes = instance.attrs.iter().map(|(name, value)| format!("{name}={value}"));
     let attributes: Vec<_> = attributes.chain(instance.tags.iter().cloned()).collect();
 
-    format!(
-        "{}, {}, {health}, {}, {}, {}, {}",
-        instance.id,
+    [
+        instance.id.clone(),
         instance.addr(),
-        instance.weight,
-        instance.zone,
-        instance.version,
-        attributes.join(" ")
-    )
+        health,
+        instance.weight.to_string(),
+        instance.zone.clone(),
+        instance.version.clone(),
+        attributes.join(" "),
+    ]
 }
 
 /// Returns an instance as JSON: the stored fields, and the address as one string.
@@ -418,7 +458,7 @@ async fn list(context: &Context, registry: &Registry, namespace: &str, service: 
         }
     }
 
-    context.printer.print(|| plain::lines(instances.iter().map(line)), || documents(&instances))
+    context.printer.print_list(INSTANCE_TITLES, instances.iter().map(instance_row), || documents(&instances))
 }
 
 async fn watch(context: &Context, registry: &Registry, service: &str) -> Result<()> {

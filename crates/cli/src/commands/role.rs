@@ -16,10 +16,11 @@ use super::kv::IntervalArgs;
 use super::permit::PermitArgs;
 use crate::context::Context;
 use crate::failure::Result;
-use crate::output::{fields, json, plain};
+use crate::output::{fields, json, list, plain};
 
 /// The smallest key. As a range end, it means that the range has no upper bound.
 const ZERO: &[u8] = b"\0";
+const ROLE_MISSING: &str = "etcdserver: role name not found";
 
 /// Manage roles and their permissions
 #[derive(Args)]
@@ -57,7 +58,9 @@ Examples:
         /// Name
         role: String,
     },
-    /// List all roles
+    /// List all roles with the keys that they may read and write
+    ///
+    /// A prefix ends with *. Long lists of keys are cut: `role get` shows all.
     #[command(after_help = "\
 Examples:
   folkmoot role list
@@ -132,14 +135,7 @@ impl RoleArgs {
                     || json::role(&response),
                 )
             }
-            RoleCommand::List => {
-                let response = store().await?.role_list(AuthRoleListRequest {}).await?;
-                context.printer.print_response(
-                    || plain::lines(&response.roles),
-                    || fields::roles(&response),
-                    || json::names(response.header, "roles", &response.roles),
-                )
-            }
+            RoleCommand::List => print_roles(context).await,
             RoleCommand::Permit(args) => args.run(context).await,
             RoleCommand::GrantPermission { role: name, permission, interval } => {
                 let text = format!("Role {name} updated");
@@ -165,6 +161,58 @@ impl RoleArgs {
             }
         }
     }
+}
+
+async fn print_roles(context: &Context) -> Result<()> {
+    let store = context.store().await?.messages();
+    let response = store.role_list(AuthRoleListRequest {}).await?;
+    if !context.printer.wants_own_table() {
+        return context.printer.print_response(
+            || plain::lines(&response.roles),
+            || fields::roles(&response),
+            || json::names(response.header, "roles", &response.roles),
+        );
+    }
+
+    let mut rows = Vec::new();
+    for name in response.roles {
+        let role = match store.role_get(AuthRoleGetRequest { role: name.clone() }).await {
+            // It was deleted meanwhile.
+            Err(error) if error.message().starts_with(ROLE_MISSING) => continue,
+            role => role?,
+        };
+        rows.push([name, keys_cell(&role, Type::Read), keys_cell(&role, Type::Write)]);
+    }
+    context.printer.print_table(["ROLE", "READ", "WRITE"], rows, "no role found")
+}
+
+/// Returns the keys to which a role has this access, for a cell of a table.
+fn keys_cell(role: &AuthRoleGetResponse, access: Type) -> String {
+    let keys = |permission: &Permission| {
+        let Permission { key, range_end, .. } = permission;
+        let is_everything = matches!(&key[..], b"" | ZERO) && range_end == ZERO;
+        if range_end.is_empty() {
+            key.to_vec()
+        } else if is_everything {
+            b"*".to_vec()
+        } else if is_prefix(permission) {
+            concat(&[key, b"*"])
+        } else {
+            range_text(key, range_end)
+        }
+    };
+    let all: Vec<_> = permissions(role, access).map(keys).collect();
+    list::short(&String::from_utf8_lossy(&all.join(&b' ')))
+}
+
+/// Returns the permissions of a role that include this access.
+fn permissions(role: &AuthRoleGetResponse, access: Type) -> impl Iterator<Item = &Permission> {
+    role.perm.iter().filter(move |permission| [access, Type::Readwrite].contains(&permission.perm_type()))
+}
+
+fn is_prefix(Permission { key, range_end, .. }: &Permission) -> bool {
+    let (_, prefix_end) = Keys::prefix(key).bounds();
+    !key.is_empty() && prefix_end == range_end
 }
 
 /// Prints the result of a change: a line of text, or the header of the response.
@@ -202,11 +250,7 @@ pub fn text(role: &str, response: &AuthRoleGetResponse) -> Vec<u8> {
     let mut lines = vec![format!("Role {role}").into_bytes()];
     for (title, access) in [("KV Read:", Type::Read), ("KV Write:", Type::Write)] {
         lines.push(title.into());
-        for permission in &response.perm {
-            if [access, Type::Readwrite].contains(&permission.perm_type()) {
-                lines.push(permission_line(permission));
-            }
-        }
+        lines.extend(permissions(response, access).map(permission_line));
     }
     plain::lines(lines)
 }
@@ -218,9 +262,11 @@ fn permission_line(permission: &Permission) -> Vec<u8> {
     }
 
     let range = range_text(key, range_end);
-    let (_, prefix_end) = Keys::prefix(key).bounds();
-    let is_prefix = !key.is_empty() && prefix_end == range_end;
-    if is_prefix { concat(&[b"\t", &range, b" (prefix ", key, b")"]) } else { concat(&[b"\t", &range]) }
+    if is_prefix(permission) {
+        concat(&[b"\t", &range, b" (prefix ", key, b")"])
+    } else {
+        concat(&[b"\t", &range])
+    }
 }
 
 #[cfg(test)]
@@ -250,7 +296,8 @@ KV Write:
 \t[a/, a0) (prefix a/)
 \t[k2, k9)
 ";
-        let text = text("r", &AuthRoleGetResponse { header: None, perm });
-        assert_eq!(String::from_utf8(text).as_deref(), Ok(wanted));
+        let role = AuthRoleGetResponse { header: None, perm };
+        assert_eq!(String::from_utf8(text("r", &role)).as_deref(), Ok(wanted));
+        assert_eq!(keys_cell(&role, Type::Write), "a/* [k2, k9)");
     }
 }

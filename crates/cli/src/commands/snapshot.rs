@@ -87,8 +87,7 @@ Examples:
   folkmoot snapshot restore backup.db --name a     into a.folkmoot
   folkmoot snapshot restore backup.db \\
     --bump-revision 2000000000                     for the second time
-  folkmoot snapshot restore s3://backups/folkmoot \\
-    --to-time 2026-12-24T17:59:59Z                 from scheduled backups
+  folkmoot backup restore s3://backups/folkmoot    from scheduled backups
   folkmoot serve --data-dir /var/lib/folkmoot      then starts the member")]
     Restore(Box<RestoreArgs>),
 }
@@ -110,7 +109,7 @@ enum Origin<'a> {
 }
 
 #[derive(Args)]
-struct RestoreArgs {
+pub(super) struct RestoreArgs {
     /// Snapshot file, also in zip, tar, gzip, zstd or xz, or the URL of serve --backup-to
     file: PathBuf,
     #[command(flatten)]
@@ -203,15 +202,18 @@ fn note_warnings(warnings: &[String]) {
 
 fn status_text(context: &Context, summary: &Source) -> Vec<u8> {
     let Source { revision, key_count, hash, bytes, .. } = summary;
-    let cells = vec![
+    let cells = [
         format!("{hash:x}"),
         revision.to_string(),
         key_count.to_string(),
         plain::size(*bytes),
         summary.version.clone(),
     ];
+    if context.printer.is_table() && conventions().has_etcd_lists {
+        return table::draw(&STATUS_TITLES, &[cells.to_vec()]);
+    }
     if context.printer.is_table() {
-        return table::draw(&STATUS_TITLES, &[cells]);
+        return context.printer.draw(STATUS_TITLES, [cells]);
     }
     if conventions().snapshot_status_has_columns {
         return plain::lines([cells.join(", ")]);
@@ -320,7 +322,7 @@ impl TargetArgs {
     }
 }
 
-fn restore(context: &Context, args: RestoreArgs) -> Result<()> {
+pub(super) fn restore(context: &Context, args: RestoreArgs) -> Result<()> {
     let config = args.target.config();
     let changes = args.target.changes(RECOVERY_REVISION_BUMP)?;
 

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::endpoint::{Scope, endpoints};
 use crate::context::Context;
 use crate::failure::{EXIT_FAILURE, Failure, Result};
-use crate::output::{list, note, plain};
+use crate::output::{Printer, note, plain};
 use crate::values::duration;
 
 const DURATION_MIN: Duration = Duration::from_millis(1);
@@ -64,12 +64,13 @@ impl TopArgs {
             let Activity { clients, prefixes } = activity;
             json!({ "endpoint": endpoint, "seconds": seconds, "clients": clients, "prefixes": prefixes })
         };
-        context.printer.print(|| tables(&measured, seconds), || measured.iter().map(document).collect())?;
+        let printer = context.printer;
+        printer.print(|| tables(printer, &measured, seconds), || measured.iter().map(document).collect())?;
         if measured.len() == endpoints.len() { Ok(()) } else { Err(Failure::silent(EXIT_FAILURE)) }
     }
 }
 
-fn tables(measured: &[(String, Activity)], seconds: f64) -> Vec<u8> {
+fn tables(printer: Printer, measured: &[(String, Activity)], seconds: f64) -> Vec<u8> {
     let rate = |count: i64| format!("{:.1}", count as f64 / seconds);
     let size = |bytes: i64| plain::size((bytes as f64 / seconds) as u64);
 
@@ -93,5 +94,5 @@ fn tables(measured: &[(String, Activity)], seconds: f64) -> Vec<u8> {
         }));
     }
 
-    [list::draw(CLIENT_TITLES, clients), list::draw(PREFIX_TITLES, prefixes)].join(&b'\n')
+    [printer.draw(CLIENT_TITLES, clients), printer.draw(PREFIX_TITLES, prefixes)].join(&b'\n')
 }

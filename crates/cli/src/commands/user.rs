@@ -14,6 +14,8 @@ use crate::failure::{Failure, Result};
 use crate::output::{json, plain};
 use crate::password::PasswordArgs;
 
+const USER_MISSING: &str = "etcdserver: user name not found";
+
 /// Manage users and their roles
 #[derive(Args)]
 pub struct UserArgs {
@@ -55,7 +57,7 @@ Examples:
         #[arg(long)]
         detail: bool,
     },
-    /// List all users
+    /// List all users with their roles
     #[command(after_help = "\
 Examples:
   folkmoot user list
@@ -141,13 +143,7 @@ impl UserArgs {
                 print_change(context, text, store.user_delete(AuthUserDeleteRequest { name }).await?.header)
             }
             UserCommand::Get { name, detail } => get(context, name, detail).await,
-            UserCommand::List => {
-                let response = context.store().await?.messages().user_list(AuthUserListRequest {}).await?;
-                context.printer.print(
-                    || plain::lines(&response.users),
-                    || json::names(response.header, "users", &response.users),
-                )
-            }
+            UserCommand::List => list(context).await,
             UserCommand::Passwd { name, password } => {
                 let password = password.read(&name)?;
                 let request =
@@ -183,6 +179,26 @@ async fn add(context: &Context, args: AddArgs) -> Result<()> {
 
     let response = context.store().await?.messages().user_add(request).await?;
     print_change(context, text, response.header)
+}
+
+async fn list(context: &Context) -> Result<()> {
+    let store = context.store().await?.messages();
+    let response = store.user_list(AuthUserListRequest {}).await?;
+    if !context.printer.wants_own_table() {
+        let document = || json::names(response.header, "users", &response.users);
+        return context.printer.print(|| plain::lines(&response.users), document);
+    }
+
+    let mut rows = Vec::new();
+    for name in response.users {
+        let user = match store.user_get(AuthUserGetRequest { name: name.clone() }).await {
+            // It was deleted meanwhile.
+            Err(error) if error.message().starts_with(USER_MISSING) => continue,
+            user => user?,
+        };
+        rows.push([name, user.roles.join(",")]);
+    }
+    context.printer.print_table(["USER", "ROLES"], rows, "no user found")
 }
 
 /// Prints a user's roles and, if `detail` is set, each role's permissions.

@@ -31,7 +31,7 @@ pub struct Globals {
     /// Client addresses of the members, comma-separated; also unix://PATH [default: 127.0.0.1:2379]
     #[arg(long, global = true, value_name = "HOST:PORT,...")]
     endpoints: Vec<String>,
-    /// Output format: simple, json, fields, or table for members and endpoints [default: simple]
+    /// Output format: json, simple, table for lists, or fields as in etcdctl [default: table or simple]
     #[arg(short, long, global = true, value_name = "FORMAT", hide_possible_values = true)]
     write_out: Option<Format>,
     /// Timeout of a request; does not limit the wait for a lock or an election [default, or if 0: 5s]
@@ -80,9 +80,9 @@ impl Globals {
     /// Fails if the environment variable holds no valid format.
     pub fn printer(&self) -> Result<Printer> {
         let format = match (self.write_out, from_environment("WRITE_OUT")) {
-            (Some(given), _) => given,
-            (None, Some(text)) => format_of_variable(&text)?,
-            (None, None) => Format::default(),
+            (Some(given), _) => Some(given),
+            (None, Some(text)) => Some(format_of_variable(&text)?),
+            (None, None) => None,
         };
         let is_hex = self.more.is_hex(from_environment)?;
         Ok(Printer::new(format, is_hex))

@@ -1,4 +1,4 @@
-//! Tables of Folkmoot's own commands: aligned columns without a frame.
+//! Folkmoot's tables: a header and aligned columns without a frame.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -11,7 +11,10 @@ const COLUMN_WIDTH_MAX: usize = 80;
 const SHORT_CHARS: usize = 60;
 
 /// Aligns the rows below their titles; draws nothing without rows. An empty cell becomes `-`.
-pub fn draw<const N: usize>(titles: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> Vec<u8> {
+pub(super) fn draw<const N: usize>(
+    titles: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> Vec<u8> {
     let rows: Vec<_> = rows.into_iter().collect();
     if rows.is_empty() {
         return Vec::new();

@@ -1,6 +1,8 @@
 //! Results on standard output: text for the terminal, JSON for scripts.
 //!
-//! Both formats follow etcdctl, so existing scripts and habits keep working.
+//! A list is a table with a header, unless `-w simple` selects bare lines. All other results of etcdctl's commands
+//! follow etcdctl, so existing scripts and habits keep working. `command_line::formats` lists the formats of each
+//! command.
 
 use std::io::{self, Write as _};
 
@@ -21,16 +23,15 @@ pub mod table;
 const NAMES_MAX: usize = 50;
 
 /// Output format, `--write-out`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub enum Format {
-    // Text.
-    #[default]
+    // Text. A list has one line for each row, and no header.
     Simple,
     // One JSON document per result.
     Json,
-    // One line per field for etcd API responses. Other results print as with `Simple`.
+    // One line per field, for etcd API responses.
     Fields,
-    // A table for results with columns, such as members; everything else as `Simple`.
+    // A table, for results with columns.
     Table,
 }
 
@@ -70,13 +71,14 @@ pub fn prompt(text: &str) -> io::Result<()> {
 /// Writes results in the selected format.
 #[derive(Clone, Copy, Debug)]
 pub struct Printer {
-    format: Format,
+    /// `None` selects a table for a list, and text for any other result.
+    format: Option<Format>,
     hex: bool,
 }
 
 impl Printer {
     /// Returns a printer. With `hex`, the text form of keys and values is hexadecimal.
-    pub fn new(format: Format, hex: bool) -> Self {
+    pub fn new(format: Option<Format>, hex: bool) -> Self {
         Self { format, hex }
     }
 
@@ -86,18 +88,60 @@ impl Printer {
     }
 
     pub fn is_json(self) -> bool {
-        self.format == Format::Json
+        self.format == Some(Format::Json)
     }
 
     pub fn is_table(self) -> bool {
-        self.format == Format::Table
+        self.format == Some(Format::Table)
     }
 
     pub fn is_fields(self) -> bool {
-        self.format == Format::Fields
+        self.format == Some(Format::Fields)
     }
 
-    /// Writes a response with columns: separated by commas, or as a table with titles.
+    /// Returns rows as text: a table with a header, or with `-w simple` lines whose cells are separated by commas.
+    pub fn draw<const N: usize>(
+        self,
+        titles: [&str; N],
+        rows: impl IntoIterator<Item = [String; N]>,
+    ) -> Vec<u8> {
+        if self.format == Some(Format::Simple) {
+            return plain::lines(rows.into_iter().map(|row| list::printable(&row.join(", "))));
+        }
+        list::draw(titles, rows)
+    }
+
+    /// Writes a list of one of Folkmoot's own commands. The caller explains an empty one.
+    pub fn print_list<const N: usize>(
+        self,
+        titles: [&str; N],
+        rows: impl IntoIterator<Item = [String; N]>,
+        json: impl FnOnce() -> Value,
+    ) -> Result<()> {
+        self.print(|| self.draw(titles, rows), json)
+    }
+
+    /// Whether a list that etcdctl also has is written with [`Printer::print_table`], instead of in a format of
+    /// etcdctl.
+    pub fn wants_own_table(self) -> bool {
+        !conventions().has_etcd_lists && matches!(self.format, None | Some(Format::Table))
+    }
+
+    /// Writes a table, or `if_empty` to standard error.
+    pub fn print_table<const N: usize>(
+        self,
+        titles: [&str; N],
+        rows: impl IntoIterator<Item = [String; N]>,
+        if_empty: &str,
+    ) -> Result<()> {
+        let table = list::draw(titles, rows);
+        if table.is_empty() {
+            note(if_empty);
+        }
+        write(&table)
+    }
+
+    /// Writes a response with columns as etcdctl does: separated by commas, or as a table in a frame.
     pub fn print_rows(
         self,
         titles: &[&str],
@@ -134,19 +178,16 @@ impl Printer {
         Ok(())
     }
 
-    /// Writes one result in the selected format, calling only the closure for that format. Flushes, so that the reader
-    /// of a pipe receives the result at once.
+    /// Writes one result in the selected format, calling only the closure for that format.
     pub fn print(self, plain: impl FnOnce() -> Vec<u8>, json: impl FnOnce() -> Value) -> Result<()> {
-        let mut text = match self.format {
-            Format::Simple | Format::Table | Format::Fields => plain(),
-            Format::Json => json().to_string().into_bytes(),
-        };
-        if self.is_json() {
-            text.push(b'\n');
-        }
-
-        let mut out = io::stdout().lock();
-        out.write_all(&text)?;
-        Ok(out.flush()?)
+        let text = if self.is_json() { plain::lines([json().to_string()]) } else { plain() };
+        write(&text)
     }
+}
+
+/// Writes to standard output. Flushes, so that the reader of a pipe receives the result at once.
+fn write(text: &[u8]) -> Result<()> {
+    let mut out = io::stdout().lock();
+    out.write_all(text)?;
+    Ok(out.flush()?)
 }

@@ -3,9 +3,7 @@
 use folkmoot_client::{
     DeleteResponse, Event, EventKind, GetResponse, KeyValue, OpResponse, PutResponse, TxnResponse,
 };
-use folkmoot_proto::etcdserverpb::{
-    AlarmMember, AlarmType, HashKvResponse, LeaseTimeToLiveResponse, Member, StatusResponse,
-};
+use folkmoot_proto::etcdserverpb::{AlarmMember, AlarmType, LeaseTimeToLiveResponse, Member, StatusResponse};
 
 /// Which parts of a key-value pair to print.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -121,16 +119,16 @@ pub fn lease_time_to_live(response: &LeaseTimeToLiveResponse, with_keys: bool) -
     out
 }
 
+pub fn member_state(member: &Member) -> &'static str {
+    // A member's name is empty until the member has started for the first time.
+    if member.name.is_empty() { "unstarted" } else { "started" }
+}
+
 /// Columns: id, state, name, peer URLs, client URLs, whether it is a learner.
 pub fn member(member: &Member) -> Vec<String> {
-    // A member's name is empty until the member has started for the first time.
-    let state = match member.name.is_empty() {
-        true => "unstarted",
-        false => "started",
-    };
     vec![
         format!("{:x}", member.id),
-        state.to_owned(),
+        member_state(member).to_owned(),
         member.name.clone(),
         member.peer_urls.join(","),
         member.client_urls.join(","),
@@ -168,11 +166,6 @@ pub fn status(endpoint: &str, response: &StatusResponse) -> Vec<String> {
         downgrade.target_version,
         downgrade.enabled.to_string(),
     ]
-}
-
-/// Columns: endpoint, checksum, and the revision up to which it was computed.
-pub fn hash_kv(endpoint: &str, response: &HashKvResponse) -> Vec<String> {
-    vec![endpoint.to_owned(), response.hash.to_string(), response.hash_revision.to_string()]
 }
 
 /// Returns the alarm's name, or its number if a newer server has sent an alarm that this version does not define.

@@ -147,7 +147,7 @@ fn a_revoked_lease_deletes_its_keys() {
     let lease = grant.split(' ').nth(1).expect("names the lease").to_owned();
     assert_eq!(grant, format!("lease {lease} granted with TTL(600s)\n"));
     server.text(["put", "a", "1", "--lease", &lease]);
-    assert_eq!(server.text(["lease", "list"]), format!("found 1 leases\n{lease}\n"));
+    assert_eq!(server.text(["lease", "list", "-w", "simple"]), format!("found 1 leases\n{lease}\n"));
     let life = server.text(["lease", "timetolive", &lease, "--keys"]);
     assert!(life.ends_with("attached keys([a])\n"), "{life}");
     let alive = server.text(["lease", "keep-alive", &lease, "--once"]);
@@ -192,7 +192,7 @@ fn the_command_run_under_a_lock_gets_an_increasing_fencing_token() {
     assert_eq!(server.run(["lock", "l", "sh", "-c", "exit 7"]).status.code(), Some(7));
     assert!(failure(&server.run(["lock", "l", "/no/such/command"]), 1).contains("/no/such/command"));
     assert_eq!(server.text(["get", "l", "--prefix"]), "");
-    assert_eq!(server.text(["lease", "list"]), "found 0 leases\n");
+    assert_eq!(server.text(["lease", "list", "-w", "simple"]), "found 0 leases\n");
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn an_interrupted_waiter_leaves_no_key_and_no_lease() {
     assert_eq!(second.wait().code(), Some(1));
     assert_eq!(second.errors(), "Error: interrupted while waiting for the lock\n");
     assert_eq!(server.text(["get", "l/", "--prefix", "--count-only"]), "1\n");
-    assert!(server.text(["lease", "list"]).starts_with("found 1 leases\n"));
+    assert!(server.text(["lease", "list", "-w", "simple"]).starts_with("found 1 leases\n"));
 }
 
 #[test]
@@ -252,25 +252,10 @@ fn members_report_their_status() {
     assert_eq!(member["ID"], list["header"]["member_id"]);
     let status = server.json(["endpoint", "status", "--cluster"]);
     assert_eq!(status[0]["Status"]["leader"], member["ID"]);
-    assert!(server.text(["endpoint", "health"]).contains(" is healthy: "));
+    assert!(server.text(["endpoint", "health", "-w", "simple"]).contains(" is healthy: "));
     assert!(server.json(["endpoint", "hashkv"])[0]["HashKV"]["hash"].is_u64());
     assert_eq!(server.text(["alarm", "list"]), "");
     assert!(server.text(["defrag"]).starts_with("Finished defragmenting etcd member["));
-}
-
-#[test]
-fn member_commands_can_print_a_table() {
-    let server = Server::start();
-    let list = server.text(["member", "list", "-w", "table"]);
-    let lines: Vec<&str> = list.lines().collect();
-    assert_eq!(lines.len(), 5, "{list}");
-    assert!(lines.iter().all(|line| line.len() == lines[0].len()), "{list}");
-    assert!(lines[1].contains("| STATUS  |") && lines[3].contains("| started | default |"), "{list}");
-    let mut health = server.command(["endpoint", "health"]);
-    let health = text(&run(health.env("ETCDCTL_WRITE_OUT", "table"), ""));
-    assert!(health.contains("| HEALTH |") && health.contains("|   true |"), "{health}");
-    server.text(["put", "a", "1"]);
-    assert_eq!(server.text(["get", "a", "-w", "table"]), "a\n1\n", "a result without columns is plain text");
 }
 
 #[test]
@@ -397,7 +382,7 @@ fn a_restored_member_continues_at_the_revision_of_the_snapshot() {
     assert_ne!(after["header"]["member_id"], before["header"]["member_id"]);
     let first = before["kvs"][0]["create_revision"].to_string();
     assert_eq!(new.text(["get", "a", "--rev", &first, "--print-value-only"]), "1\n");
-    assert_eq!(new.text(["lease", "list"]), format!("found 1 leases\n{lease:016x}\n"));
+    assert_eq!(new.text(["lease", "list", "-w", "simple"]), format!("found 1 leases\n{lease:016x}\n"));
     assert_eq!(new.json(["member", "list"])["members"].as_array().expect("is a list").len(), 1);
     new.text(["put", "a", "3"]);
     let next = before["header"]["revision"].as_i64().expect("is a number") + 1;
@@ -449,7 +434,7 @@ fn an_unreachable_endpoint_is_skipped() {
         command.get_envs().find_map(|(name, value)| (name == "FOLKMOOT_ENDPOINTS").then_some(value?));
     let endpoints = format!("127.0.0.1:0,{}", endpoint.expect("is set").to_str().expect("is text"));
     assert_eq!(text(&run(command.args(["--endpoints", &endpoints]), "")), "OK\n");
-    let mut command = folkmoot(["lease", "list", "--endpoints", &endpoints]);
+    let mut command = folkmoot(["lease", "list", "-w", "simple", "--endpoints", &endpoints]);
     assert_eq!(text(&run(&mut command, "")), "found 0 leases\n");
 }
 

@@ -1,5 +1,6 @@
 //! Tests the flags and output formats that existing etcdctl scripts rely on.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::process::CommandExt as _;
@@ -45,6 +46,58 @@ fn hex_and_fields_output_matches_etcdctl() {
 }
 
 #[test]
+fn every_prefix_selects_the_command_that_it_selects_in_etcds_tools() {
+    let recorded = include_str!("../../../../testing/compat/etcd-3.7/commands.txt").lines();
+    let lines = recorded.filter(|line| line.starts_with("etcdctl ") || line.starts_with("etcdutl "));
+
+    // The names that may follow a tool or one of its groups.
+    let mut names_after: BTreeMap<Vec<&str>, BTreeSet<&str>> = BTreeMap::new();
+    for line in lines.chain(["etcdctl help", "etcdutl help"]) {
+        let words: Vec<_> = line.split(' ').collect();
+        for at in 1..words.len() {
+            names_after.entry(words[..at].to_vec()).or_default().insert(words[at]);
+        }
+    }
+
+    for (parent, names) in &names_after {
+        let help = |word: &str| {
+            let words = parent[1..].iter().copied().chain([word, "--help"]);
+            run(folkmoot(words).arg0(parent[0]), "").stdout
+        };
+        let unknown = help("frob");
+        for name in names {
+            let own = help(name);
+            for prefix in (1..name.len()).map(|length| &name[..length]) {
+                let is_unique = names.iter().filter(|other| other.starts_with(prefix)).count() == 1;
+                let wanted = if is_unique { &own } else { &unknown };
+                assert!(help(prefix) == *wanted, "{parent:?} {prefix}");
+            }
+        }
+    }
+}
+
+#[test]
+fn etcdctl_accepts_no_guesses_and_keeps_its_default_ttl() {
+    for (line, code) in
+        [("delete a", 1), ("rm a", 1), ("members", 1), ("lock --ttl 10s l", 1), ("lease grant 1m", 128)]
+    {
+        let output = run(folkmoot(line.split(' ')).arg0("etcdctl"), "");
+        assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+    }
+
+    let server = Server::start();
+    let script = format!(
+        "'{}' --endpoints {} lease timetolive ${{ETCD_LOCK_KEY#list/}}",
+        env!("CARGO_BIN_EXE_folkmoot"),
+        server.endpoint()
+    );
+    for (name, ttl) in [("etcdctl", "TTL(10s)"), ("folkmoot", "TTL(15s)")] {
+        let lease = text(&run(server.command(["lock", "--", "list", "sh", "-c", &script]).arg0(name), ""));
+        assert!(lease.contains(ttl), "{name}: {lease}");
+    }
+}
+
+#[test]
 fn a_flag_may_precede_its_command() {
     let server = Server::start();
     server.text(["put", "ab", "1"]);
@@ -54,7 +107,7 @@ fn a_flag_may_precede_its_command() {
 #[test]
 fn an_unhealthy_member_is_reported_only_on_standard_error() {
     for name in ["folkmoot", "etcdctl"] {
-        let line = "endpoint health --command-timeout 200ms --endpoints unix:///no/such.sock";
+        let line = "endpoint health -w simple --command-timeout 200ms --endpoints unix:///no/such.sock";
         let output = run(folkmoot(line.split(' ')).arg0(name), "");
         assert_eq!((output.status.code(), output.stdout.len()), (Some(1), 0), "{output:?}");
         assert!(output.stderr.starts_with(b"unix:///no/such.sock is unhealthy: "), "{output:?}");
@@ -75,7 +128,7 @@ fn switches_take_values_and_columns_are_those_of_etcdctl() {
     assert_eq!(server.text(["get", "a", "--prefix=true", "--from-key=false", "--stream"]), "ab\n1\n");
     assert_eq!(server.text(["del", "a", "--prefix=false", "--range"]), "0\n");
 
-    let status = server.text(["endpoint", "status", "--cluster=false"]);
+    let status = server.text(["endpoint", "status", "--cluster=false", "-w", "simple"]);
     let columns: Vec<_> = status.trim_end().split(", ").collect();
     assert_eq!((columns.len(), columns[8]), (16, "true"), "{status}");
     let members = server.json(["member", "list", "--hex"]);

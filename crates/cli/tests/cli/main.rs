@@ -3,8 +3,10 @@
 mod children;
 mod cluster;
 mod commands;
+mod completion;
 mod etcdctl;
 mod inspect;
+mod lists;
 mod recipes;
 mod recovery;
 mod secured;

@@ -71,7 +71,7 @@ fn a_signal_stops_the_command_and_releases_the_lock() {
     holder.signal(Signal::TERM);
     assert_eq!(holder.wait().code(), Some(5));
     assert_eq!(keys(&server, "l/"), 0);
-    assert_eq!(server.text(["lease", "list"]), "found 0 leases\n");
+    assert_eq!(server.text(["lease", "list", "-w", "simple"]), "found 0 leases\n");
 }
 
 #[test]
@@ -243,7 +243,7 @@ fn an_instance_is_registered_until_it_has_drained() {
     assert_eq!(instance.lines().next(), "a");
     let line = "a, 10.0.0.7:8080, UP, 7, z, , colour=green";
     assert_eq!(seen.next(), format!("added {line}"));
-    assert_eq!(server.text(["registry", "list", "api"]), format!("{line}\n"));
+    assert_eq!(server.text(["registry", "list", "api", "-w", "simple"]), format!("{line}\n"));
     let document = &server.json(["registry", "list", "api"])[0];
     assert_eq!(document["addr"], "10.0.0.7:8080");
     assert_eq!(document["ports"]["metrics"], 9090);
@@ -252,7 +252,7 @@ fn an_instance_is_registered_until_it_has_drained() {
     assert_eq!(seen.next(), format!("updated {}", line.replace("UP", "DRAINING")));
     assert_eq!(seen.next(), format!("removed {}", line.replace("UP", "DRAINING")));
     assert!(instance.wait().success());
-    assert_eq!(server.text(["lease", "list"]), "found 0 leases\n");
+    assert_eq!(server.text(["lease", "list", "-w", "simple"]), "found 0 leases\n");
 }
 
 #[test]
@@ -263,12 +263,12 @@ fn an_instance_is_registered_while_its_command_runs() {
         ["registry", "register", "api", "h:1", "--id", "a", "--drain", "10ms", "--", "sh", "-c", script];
     let mut instance = server.spawn(arguments);
     assert_eq!(instance.lines().next(), "here");
-    assert_eq!(server.text(["registry", "list", "api"]), "a, h:1, UP, 100, , , \n");
+    assert_eq!(server.text(["registry", "list", "api", "-w", "simple"]), "a, h:1, UP, 100, , , \n");
     let second = failure(&server.run(["registry", "register", "api", "h:2", "--id", "a", "--", "true"]), 1);
     assert!(second.contains("another instance is registered"), "{second}");
     instance.signal(Signal::TERM);
     assert_eq!(instance.wait().code(), Some(4));
-    assert_eq!(server.text(["registry", "list", "api"]), "");
+    assert_eq!(server.text(["registry", "list", "api", "-w", "simple"]), "");
     assert_eq!(
         server.run(["registry", "register", "api", "h:1", "--", "sh", "-c", "exit 6"]).status.code(),
         Some(6)
@@ -287,7 +287,7 @@ fn an_instance_stops_when_another_client_takes_over_its_id() {
     assert_eq!(second.lines().next(), "a");
     assert_eq!(first.wait().code(), Some(1));
     assert!(first.errors().contains("another client took over the id"));
-    assert_eq!(server.text(["registry", "list", "api"]), "a, h:2, UP, 100, , , \n");
+    assert_eq!(server.text(["registry", "list", "api", "-w", "simple"]), "a, h:2, UP, 100, , , \n");
 }
 
 #[test]
@@ -296,13 +296,13 @@ fn instances_of_other_clients_can_be_drained_and_restored() {
     let mut instance = server.spawn(["registry", "register", "api", "h:1", "--id", "a", "--drain", "10ms"]);
     assert_eq!(instance.lines().next(), "a");
     assert_eq!(server.text(["registry", "drain", "api", "a"]), "a is draining\n");
-    assert_eq!(server.text(["registry", "list", "api"]), "a, h:1, DRAINING, 100, , , \n");
+    assert_eq!(server.text(["registry", "list", "api", "-w", "simple"]), "a, h:1, DRAINING, 100, , , \n");
     assert_eq!(server.json(["registry", "drain", "api", "a", "--undo"])["health"], "UP");
-    assert_eq!(server.text(["registry", "list", "api"]), "a, h:1, UP, 100, , , \n");
+    assert_eq!(server.text(["registry", "list", "api", "-w", "simple"]), "a, h:1, UP, 100, , , \n");
     let none = failure(&server.run(["registry", "drain", "api", "a", "b"]), 1);
     assert!(none.contains("id=\"b\""), "{none}");
     // Instances listed before the unknown id were still drained.
-    assert_eq!(server.text(["registry", "list", "api"]), "a, h:1, DRAINING, 100, , , \n");
+    assert_eq!(server.text(["registry", "list", "api", "-w", "simple"]), "a, h:1, DRAINING, 100, , , \n");
     failure(&server.run(["registry", "drain", "api"]), 2);
     instance.signal(Signal::TERM);
     assert!(instance.wait().success());
@@ -313,7 +313,7 @@ fn foreign_records_are_listed_and_invalid_ones_counted() {
     let server = Server::start();
     server.text(["put", "services/default/api/go", r#"{"Op":0,"Addr":"h:9","Metadata":"blue"}"#]);
     server.text(["put", "services/default/api/odd", "no instance"]);
-    let list = server.run(["registry", "list", "api"]);
+    let list = server.run(["registry", "list", "api", "-w", "simple"]);
     assert_eq!(text(&list), "go, h:9, UP, 100, , , \n");
     assert_eq!(list.stderr, b"invalid instance records skipped; count=1\n");
 }

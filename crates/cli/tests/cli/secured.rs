@@ -93,7 +93,9 @@ fn commands_log_in_with_a_name_and_a_password() {
         let run_with = |line: &str, flags: &[&str]| run(store.command(line.split(' ')).args(flags), "");
         // A store without users accepts any login.
         assert_eq!(text(&run_with("put a 1", &["--user", "root:secret"])), "OK\n");
-        assert!(text(&run_with("lease list", &["--user", "root:secret"])).starts_with("found 0 leases"));
+        assert!(
+            text(&run_with("lease list -w simple", &["--user", "root:secret"])).starts_with("found 0 leases")
+        );
         store.text(["user", "add", "root:secret"]);
         store.text(["auth", "enable"]);
         let root = ["--user", "root", "--password", "secret"];

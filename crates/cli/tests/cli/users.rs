@@ -45,14 +45,14 @@ fn is_header(line: &str) -> bool {
 
 const USERS_AND_ROLES: &[&str] = &[
     "auth enable",
-    "user list",
+    "user list -w simple",
     "user add a:p",
     "user add a:p",
     "user add :p",
     "user add b --new-user-password q",
     "user add c:d --no-password",
     "user add '' --new-user-password q",
-    "user list",
+    "user list -w simple",
     "user list -w json",
     "role list -w fields",
     "role add r1",
@@ -71,7 +71,7 @@ const USERS_AND_ROLES: &[&str] = &[
     "role get r1 -w json",
     "role get r1 -w fields",
     "role get none",
-    "role list",
+    "role list -w simple",
     "role list -w json",
     "role list -w fields",
     "user grant-role a r2",
@@ -107,9 +107,9 @@ const USERS_AND_ROLES: &[&str] = &[
 /// Enabling authentication creates the role `root` and grants it.
 const WITH_AUTHENTICATION: &[&str] = &[
     "auth enable",
-    "user list",
+    "user list -w simple",
     "user list --user root:wrong",
-    "user list --user root:secret",
+    "user list -w simple --user root:secret",
     "user get root --user root --password secret",
     "role get root --user root:secret",
     "user get a --user a:p",

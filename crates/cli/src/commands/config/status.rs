@@ -45,9 +45,7 @@ impl StatusCommand {
                     note_missing(&store, "releases").await;
                 }
                 let titles = ["RELEASE", "TIME", "AUTHOR", "KIND", "ITEMS", "MESSAGE"];
-                context
-                    .printer
-                    .print(|| list::draw(titles, releases.iter().map(release_row)), || json!(releases))
+                context.printer.print_list(titles, releases.iter().map(release_row), || json!(releases))
             }
             Self::Readers { namespace } => {
                 log_warnings()?;
@@ -56,9 +54,7 @@ impl StatusCommand {
                     note_missing(&store, "readers that report").await;
                 }
                 let titles = ["ID", "USER", "PROCESS", "LABELS", "RELEASE", "STATE", "REASON"];
-                context
-                    .printer
-                    .print(|| list::draw(titles, readers.iter().map(reader_row)), || json!(readers))
+                context.printer.print_list(titles, readers.iter().map(reader_row), || json!(readers))
             }
         }
     }
@@ -97,10 +93,8 @@ async fn namespaces(context: &Context, store: &Client) -> Result<()> {
     if rows.is_empty() {
         note("no configuration yet, create one with: folkmoot config set NAMESPACE PATH VALUE");
     }
-    context.printer.print(
-        || list::draw(["NAMESPACE", "RELEASE", "TIME", "AUTHOR", "KIND", "READERS"], rows),
-        || documents.into(),
-    )
+    let titles = ["NAMESPACE", "RELEASE", "TIME", "AUTHOR", "KIND", "READERS"];
+    context.printer.print_list(titles, rows, || documents.into())
 }
 
 /// Returns the kind with its target, as in `rollback to 7`.

@@ -31,7 +31,7 @@ impl Verdict {
     }
 }
 
-/// The states that `inspect` detects, the most urgent first. `docs/inspect.md` explains each.
+/// The states that `inspect` detects, the most urgent first. `docs/alerts.md` explains each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Check {
@@ -106,14 +106,14 @@ impl FirstStep {
                 return Self::MemberList.command();
             }
             Self::Status(endpoints) => {
-                format!("endpoint status -w table --endpoints {}", shell_word(endpoints))
+                format!("endpoint status --endpoints {}", shell_word(endpoints))
             }
             Self::Health(endpoints) => format!("endpoint health --endpoints {}", shell_word(endpoints)),
             Self::Hashes(revision) => format!("endpoint hashkv --cluster --rev {revision}"),
             Self::Snapshot(endpoint) => {
                 format!("snapshot save rescue-$(date +%s).folkmoot --endpoints {}", shell_word(endpoint))
             }
-            Self::MemberList => "member list -w table --consistency s".into(),
+            Self::MemberList => "member list --consistency s".into(),
             Self::AlarmList => "alarm list".into(),
             Self::BackUp => "backup now".into(),
             Self::Top => "top".into(),

@@ -34,7 +34,9 @@ const STATUS_SHARE: f64 = 0.4;
 /// Part of `--command-timeout` after which all requests end. The rest is for the start and the output.
 const REQUESTS_SHARE: f64 = 0.8;
 
-/// Check whether the cluster is sound, and show its members, busiest clients and largest keys
+/// Check whether the cluster is sound
+///
+/// Also shows its members, busiest clients and largest keys.
 ///
 /// Checks the quorum, alarms, disks, limits, certificates and backups, and compares the hashes of all members.
 /// Changes nothing, and ends within --command-timeout even if members hang. The hash needs the role root and
@@ -101,7 +103,7 @@ impl InspectArgs {
 
         let advice = cluster.advice();
         let report = Report { cluster, sample: sample.map_err(reason), skips_hashes: self.no_hash, advice };
-        context.printer.print(|| report.text(self.top), || report.document(self.top))?;
+        context.printer.print(|| report.text(context.printer, self.top), || report.document(self.top))?;
         match Verdict::of(&report.advice) {
             Verdict::Sound => Ok(()),
             verdict => Err(Failure::silent(verdict.exit_code())),

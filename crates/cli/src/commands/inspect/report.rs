@@ -8,7 +8,7 @@ use super::Report;
 use super::advice::{Advice, Verdict};
 use super::members::MemberReport;
 use super::sample::{Sample, Usage};
-use crate::output::{json, list, plain, table};
+use crate::output::{Printer, json, list, plain};
 use crate::words::quote;
 
 const MEMBER_TITLES: [&str; 12] = [
@@ -24,12 +24,12 @@ const KEY_CHARS_MAX: usize = 60;
 
 impl Report {
     /// Renders the report as text: tables of at most `top` prefixes and values, followed by the problems found.
-    pub fn text(&self, top: usize) -> Vec<u8> {
+    pub fn text(&self, printer: Printer, top: usize) -> Vec<u8> {
         let last_index = self.cluster.last_index();
         let rows: Vec<_> = self.cluster.members.iter().map(|member| member_row(member, last_index)).collect();
         let mut out =
             plain::lines([format!("Members, with keys and hashes at revision {}:", self.cluster.revision())]);
-        out.extend(table::draw(&MEMBER_TITLES, &rows));
+        out.extend(printer.draw(MEMBER_TITLES, rows));
 
         if let Some(backup) = self.backup() {
             out.extend(plain::lines(["", &backup_line(backup)]));
@@ -38,11 +38,11 @@ impl Report {
         let clients: Vec<_> = self.busiest_clients(top).iter().map(client_row).collect();
         if !clients.is_empty() {
             out.extend(plain::lines(["", "Busiest clients, by calls since their member started:"]));
-            out.extend(table::draw(&CLIENT_TITLES, &clients));
+            out.extend(printer.draw(CLIENT_TITLES, clients));
         }
 
         match &self.sample {
-            Ok(sample) => out.extend(sample_text(sample, top)),
+            Ok(sample) => out.extend(sample_text(printer, sample, top)),
             Err(reason) => out.extend(plain::lines(["", &format!("Keys were not read: {reason}")])),
         }
         out.extend(plain::lines(self.conclusion()));
@@ -130,9 +130,9 @@ fn non_empty(text: &str) -> Option<&str> {
     if text.is_empty() { None } else { Some(text) }
 }
 
-fn client_row(BusyClient { member, client }: &BusyClient<'_>) -> Vec<String> {
-    let cell = |text: &str| short_name(non_empty(text).unwrap_or("-").as_bytes());
-    vec![
+fn client_row(BusyClient { member, client }: &BusyClient<'_>) -> [String; 8] {
+    let cell = |text: &str| short_name(text.as_bytes());
+    [
         cell(&member.label()),
         cell(&client.address),
         cell(&client.user),
@@ -187,16 +187,15 @@ fn lag(status: &StatusResponse, last_index: u64) -> u64 {
     last_index.saturating_sub(status.raft_applied_index)
 }
 
-fn member_row(member: &MemberReport, last_index: u64) -> Vec<String> {
-    let unknown = || "-".to_owned();
+fn member_row(member: &MemberReport, last_index: u64) -> [String; 12] {
+    let unknown = String::new;
     let Ok(status) = member.status() else {
-        let mut row = vec![member.label(), member.endpoint(), "no response".to_owned()];
-        row.resize_with(MEMBER_TITLES.len(), unknown);
-        return row;
+        let mut known = [member.label(), member.endpoint(), "no response".to_owned()].into_iter();
+        return std::array::from_fn(|_| known.next().unwrap_or_else(unknown));
     };
 
     let hash = member.hash.as_ref().and_then(|hash| hash.as_ref().ok());
-    vec![
+    [
         member.label(),
         member.endpoint(),
         role(member, status).to_owned(),
@@ -250,7 +249,7 @@ fn short_name(key: &[u8]) -> String {
     }
 }
 
-fn sample_text(sample: &Sample, top: usize) -> Vec<u8> {
+fn sample_text(printer: Printer, sample: &Sample, top: usize) -> Vec<u8> {
     let Sample { total, read, .. } = sample;
     let size = plain::size(read.bytes);
     let heading = if read.keys < *total {
@@ -265,18 +264,17 @@ fn sample_text(sample: &Sample, top: usize) -> Vec<u8> {
 
     let row = |(prefix, usage): (&[u8], Usage)| {
         let prefix = if prefix.is_empty() { "(no prefix)".to_owned() } else { short_name(prefix) };
-        vec![prefix, usage.keys.to_string(), plain::size(usage.bytes), usage.puts.to_string()]
+        [prefix, usage.keys.to_string(), plain::size(usage.bytes), usage.puts.to_string()]
     };
     let rows = |measure: fn(&Usage) -> u64| sample.top(top, measure).into_iter().map(row).collect::<Vec<_>>();
     out.extend(plain::lines(["", "Largest prefixes:"]));
-    out.extend(table::draw(&PREFIX_TITLES, &rows(|usage| usage.bytes)));
+    out.extend(printer.draw(PREFIX_TITLES, rows(|usage| usage.bytes)));
     out.extend(plain::lines(["", "Busiest prefixes, by puts since their keys were created:"]));
-    out.extend(table::draw(&PREFIX_TITLES, &rows(|usage| usage.puts)));
+    out.extend(printer.draw(PREFIX_TITLES, rows(|usage| usage.puts)));
 
-    let largest: Vec<_> =
-        sample.largest.iter().map(|(bytes, key)| vec![short_name(key), plain::size(*bytes)]).collect();
+    let largest = sample.largest.iter().map(|(bytes, key)| [short_name(key), plain::size(*bytes)]);
     out.extend(plain::lines(["", "Largest values:"]));
-    out.extend(table::draw(&VALUE_TITLES, &largest));
+    out.extend(printer.draw(VALUE_TITLES, largest));
     out
 }
 

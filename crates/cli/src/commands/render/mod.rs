@@ -30,7 +30,7 @@ use super::config::{ReaderArgs, TurnArgs};
 use crate::child::{CredentialArgs, Running};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
-use crate::output::note;
+use crate::output::{Printer, note};
 use crate::signals::StopRequests;
 use crate::values::duration;
 
@@ -41,7 +41,7 @@ const REFUSAL_PAUSE: Duration = Duration::from_secs(300);
 /// Time that a turn allows for reading the store and writing the files.
 const TURN_MARGIN: Duration = Duration::from_secs(5);
 
-/// Write files from Jinja templates over configuration, services and keys, and keep them current
+/// Write files from Jinja templates, and keep them current
 ///
 /// A template calls config(NAMESPACE), service(NAME), services(), key(KEY), keys(PREFIX) and env(NAME). It
 /// has the filters of Jinja, and b64encode, b64decode, tojson, fromjson, toyaml and fromyaml. An undefined
@@ -95,7 +95,7 @@ pub struct RenderArgs {
     #[command(flatten)]
     turns: TurnArgs,
     /// Namespace of the services, unless a template passes one as the last argument
-    #[arg(long, value_name = "NAME", default_value = "default")]
+    #[arg(long, value_name = "NAMESPACE", default_value = "default")]
     namespace: String,
     #[command(flatten)]
     reader: ReaderArgs,
@@ -139,7 +139,7 @@ impl RenderArgs {
         let mut sources = Sources::new(context.connect.lazy()?, &reader);
 
         let result = if self.dry_run {
-            templates.render(&mut sources).await.and_then(|texts| self.print(&texts))
+            templates.render(&mut sources).await.and_then(|texts| self.print(context.printer, &texts))
         } else {
             self.follow(&templates, &mut sources).await
         };
@@ -195,7 +195,14 @@ impl RenderArgs {
         builder.begin_with_cache().in_turns(self.turns.with_times(limit, self.interval))
     }
 
-    fn print(&self, texts: &[String]) -> Result<()> {
+    fn print(&self, printer: Printer, texts: &[String]) -> Result<()> {
+        if printer.is_json() {
+            let files = self.files.iter().map(|(_, file)| file.to_string_lossy());
+            let documents =
+                files.zip(texts).map(|(file, text)| serde_json::json!({ "file": file, "text": text }));
+            return printer.print(Vec::new, || documents.collect());
+        }
+
         let mut out = io::stdout().lock();
         for ((_, file), text) in self.files.iter().zip(texts) {
             note(&format!("would write {}", file.display()));

@@ -109,7 +109,7 @@ fn the_last_of_three_members_serves_reads_and_snapshots() {
     for gone in &mut members.0[1..] {
         gone.process.kill();
     }
-    let list = run_text(&endpoints, ["member", "list", "--consistency", "s"]);
+    let list = run_text(&endpoints, ["member", "list", "--consistency", "s", "-w", "simple"]);
     assert_eq!(list.lines().count(), 3);
     let folder = tempfile::tempdir().expect("a temporary directory");
     let file = folder.path().join("backup.db");
@@ -118,7 +118,7 @@ fn the_last_of_three_members_serves_reads_and_snapshots() {
     assert!(run_text(&last, ["snapshot", "status", file]).starts_with("valid"));
     let mut status = support::folkmoot(["endpoint", "status", "--endpoints", &endpoints]);
     let output = support::run(&mut status, "");
-    assert!(String::from_utf8_lossy(&output.stdout).starts_with(&last), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains(&format!("\n{last} ")), "{output:?}");
     assert_eq!(failure(&output, 1).matches("cannot reach endpoint").count(), 2);
 }
 

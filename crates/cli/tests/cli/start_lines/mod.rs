@@ -156,7 +156,7 @@ fn common_etcd_command_lines_start_a_member() {
         let mut expected = Config::default();
         (line.expected)(&mut expected);
         let endpoint = reserved[0].address().to_string();
-        let mut list = folkmoot(["member", "list", "--endpoints", &endpoint]);
+        let mut list = folkmoot(["member", "list", "-w", "simple", "--endpoints", &endpoint]);
         match expected.client_tls.cert_file {
             Some(_) => drop(list.args(["--cacert=ca.crt", "--cert=peer.crt", "--key=peer.key"])),
             None => {
@@ -191,7 +191,7 @@ fn members_of_a_new_cluster_bootstrap_through_a_discovery_service() {
         eventually(&format!("health, see {}", log.display()), || is_healthy(ports[0].address()));
     }
     let endpoint = members[0].1[0].address().to_string();
-    let list = text(&run(&mut folkmoot(["member", "list", "--endpoints", &endpoint]), ""));
+    let list = text(&run(&mut folkmoot(["member", "list", "-w", "simple", "--endpoints", &endpoint]), ""));
     assert_eq!(list.lines().count(), 2, "{list}");
     let (mut late, _, log) = start("c");
     assert_eq!(late.wait().code(), Some(1));
