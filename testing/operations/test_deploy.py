@@ -43,7 +43,7 @@ def test_the_workflows_are_valid():
 
 
 def test_the_binary_has_every_setting_that_a_deployment_uses(site):
-    helps = "".join(site.run(*command.split(), "--help") for command in ("serve", "agent", "import"))
+    helps = "".join(site.run(*command.split(), "--help") for command in ("", "serve", "agent", "import"))
     text = render(FEATURES) + run(tool("docker-compose"), "--file", ROOT / "deploy/compose.yaml", "config")
     text += (ROOT / "deploy/systemd/folkmoot.env").read_text()
     used = {name.lower().replace("_", "-") for name in re.findall(r'(?:- "?--|FOLKMOOT_)([-\w]+)', text)}

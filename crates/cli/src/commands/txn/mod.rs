@@ -14,7 +14,7 @@ mod text;
 const PROMPTS: [&str; 3] =
     ["compares:\n", "success requests (get, put, del):\n", "failure requests (get, put, del):\n"];
 
-/// Check conditions and run one of two lists of operations, in one transaction
+/// Check conditions and run operations, in one transaction
 ///
 /// Reads three lists from standard input, each ended by an empty line: the conditions, the operations if
 /// all of them hold, and the operations otherwise.
