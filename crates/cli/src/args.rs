@@ -4,7 +4,8 @@ use clap::{Parser, Subcommand};
 
 use crate::agent::{AgentArgs, DevArgs};
 use crate::commands::ClientCommand;
-use crate::commands::local::{CompletionArgs, VersionArgs};
+use crate::commands::local::VersionArgs;
+use crate::completion::CompletionArgs;
 use crate::console::ConsoleArgs;
 use crate::globals::Globals;
 use crate::serve::ServeArgs;
@@ -26,7 +27,7 @@ Examples:
   folkmoot lock deploy ./deploy.sh                 runs while holding the lock
 
 Each command has its own examples: folkmoot get --help
-Client options are also read from the environment: --dial-timeout from
+Connection options are also read from the environment: --dial-timeout from
 FOLKMOOT_DIAL_TIMEOUT or ETCDCTL_DIAL_TIMEOUT.
 Exit codes: 0 success; 1 failure, reported on standard error; 2 wrong usage."
 )]
@@ -61,6 +62,7 @@ mod tests {
 
     use super::*;
     use crate::client::TlsOptions;
+    use crate::command_line::vocabulary::find_command;
     use crate::failure::{Failure, Result};
 
     fn refusal(line: &str) -> ErrorKind {
@@ -118,8 +120,7 @@ mod tests {
         root.build();
         for line in include_str!("../../../testing/compat/etcd-3.7/command-flags.txt").lines() {
             let (flags, names): (Vec<_>, Vec<_>) = line.split(' ').partition(|word| word.starts_with('-'));
-            let Some(command) =
-                names[1..].iter().try_fold(&root, |parent, name| parent.find_subcommand(name))
+            let Some(command) = names[1..].iter().try_fold(&root, |parent, name| find_command(parent, name))
             else {
                 assert!(page.contains(&format!("`{}` | no |", names.join(" "))), "{line}");
                 continue;

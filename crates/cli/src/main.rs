@@ -10,6 +10,8 @@ use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
+use clap::CommandFactory as _;
+
 use crate::args::{Cli, Command};
 use crate::command_line::etcd_tools;
 use crate::conventions::conventions;
@@ -17,17 +19,18 @@ use crate::failure::{Failure, Result};
 use crate::program::Program;
 
 mod agent;
-mod allocator;
 mod args;
 mod child;
 mod client;
 mod command_line;
 mod commands;
+mod completion;
 mod console;
 mod context;
 mod conventions;
 mod failure;
 mod globals;
+mod help;
 mod os;
 mod output;
 mod password;
@@ -36,12 +39,10 @@ mod progress;
 mod proxy;
 mod serve;
 mod signals;
+mod units;
 mod values;
 mod variables;
 mod words;
-
-#[global_allocator]
-static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 fn main() -> ExitCode {
     match run(env::args_os().collect()) {
@@ -62,10 +63,11 @@ fn run(words: Vec<OsString>) -> Result<()> {
         Program::Dev(words) => agent::dev(words),
         Program::Watchdog => child::watchdog::run(),
         Program::Proxy(words) => proxy::run(words),
-        Program::Command(words) => match command_line::parse(words) {
+        Program::Complete(words) => completion::run(Cli::command(), &words),
+        Program::Command(words) => match command_line::parse(words.clone()) {
             Ok(cli) => run_command(cli),
             Err(error) if conventions().has_etcd_exit_codes => etcd_tools::report(&error),
-            Err(error) => error.exit(),
+            Err(error) => help::lay_out::<Cli>(error, words).exit(),
         },
     }
 }

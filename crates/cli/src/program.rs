@@ -7,7 +7,7 @@ use std::path::Path;
 use crate::child::watchdog;
 use crate::command_line::is_help;
 use crate::conventions::Invocation;
-use crate::serve;
+use crate::{completion, serve};
 
 /// Program that a command line runs.
 #[derive(Debug, PartialEq, Eq)]
@@ -20,6 +20,8 @@ pub enum Program {
     Proxy(Vec<OsString>),
     /// Guards the child process of a command.
     Watchdog,
+    /// Completes a line for a shell. Holds the words of that line.
+    Complete(Vec<OsString>),
     /// Runs any other command. The arguments include the program name.
     Command(Vec<OsString>),
 }
@@ -28,6 +30,7 @@ pub enum Program {
 pub fn select(words: Vec<OsString>) -> Program {
     let program = words.first().map(OsString::as_os_str).unwrap_or_default();
     let first = words.get(1).and_then(|word| word.to_str()).unwrap_or_default();
+    let second = words.get(2).and_then(|word| word.to_str()).unwrap_or_default();
     if matches!(first, "gateway" | "grpc-proxy") {
         return Program::Proxy(words);
     }
@@ -42,6 +45,11 @@ pub fn select(words: Vec<OsString>) -> Program {
         Invocation::Etcdctl | Invocation::Etcdutl => Program::Command(words),
         Invocation::Folkmoot => match first {
             "serve" => Program::Server(after_command()),
+            // These programs have parsers of their own, which also print their help.
+            "help" if words.len() == 3 && matches!(second, "serve" | "gateway" | "grpc-proxy") => {
+                select(vec![program.to_owned(), second.into(), "--help".into()])
+            }
+            completion::REQUEST => Program::Complete(after_command()),
             "dev" if !words.iter().any(|word| is_help(word)) => Program::Dev(after_command()),
             _ if serve::is_flag(first) => Program::Server(after_program()),
             _ => Program::Command(words),
@@ -63,6 +71,7 @@ mod tests {
             ("/usr/local/bin/etcd", ""),
             ("etcd --name a", "--name a"),
             ("folkmoot serve", ""),
+            ("folkmoot help serve", "--help"),
             ("folkmoot serve --name a", "--name a"),
             ("folkmoot -listen-client-urls http://a:1", "-listen-client-urls http://a:1"),
             ("folkmoot --config-file=/etc/etcd.yml", "--config-file=/etc/etcd.yml"),
