@@ -33,7 +33,6 @@ use crate::lease_keeper::calls::revoke;
 use crate::transport::Connections;
 pub use crate::transport::options::BindLeases;
 
-const TTL_DEFAULT: Duration = Duration::from_secs(15);
 const TTL_MIN: Duration = Duration::from_secs(5);
 const TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Longest wait for the revocation of a lease.
@@ -136,7 +135,7 @@ impl SessionBuilder {
     /// If the future is dropped, a lease may remain until it expires.
     pub async fn open(self) -> Result<Session> {
         let Self { client, options, revoke_on_loss, bind, is_private } = self;
-        let ttl = options.ttl.unwrap_or(TTL_DEFAULT);
+        let ttl = options.ttl.unwrap_or(Session::DEFAULT_TTL);
         if ttl < TTL_MIN && !options.allow_short_ttl {
             return Err(Error::invalid(format!(
                 "session TTL must be at least 5 s unless allow_short_ttl is set ttl={ttl:?}"
@@ -236,6 +235,9 @@ pub struct Session {
 }
 
 impl Session {
+    /// The TTL of a session, a job or a registration that is given none.
+    pub const DEFAULT_TTL: Duration = Duration::from_secs(15);
+
     /// Returns the id of the lease.
     pub fn lease(&self) -> i64 {
         self.inner.deadline.lease
@@ -457,7 +459,7 @@ mod tests {
 
     #[test]
     fn s_6_the_final_state_is_delivered_after_the_session_is_dropped() {
-        let deadline = LeaseDeadline::new(7, TTL_DEFAULT, BootInstant::now());
+        let deadline = LeaseDeadline::new(7, Session::DEFAULT_TTL, BootInstant::now());
         let mut states = StateWatch { states: deadline.states(), begun: false };
         assert_eq!(block_on(states.next()), Some(SessionState::Active));
         deadline.close();

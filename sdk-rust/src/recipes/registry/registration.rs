@@ -14,7 +14,6 @@ use super::registration_task::{RegistrationTask, Stop};
 use crate::error::{Error, Result};
 use crate::runtime;
 
-const TTL_DEFAULT: Duration = Duration::from_secs(15);
 /// Most events that wait for the caller. Further ones are dropped.
 const EVENTS_MAX: usize = 64;
 
@@ -140,7 +139,7 @@ impl RegisterBuilder {
     /// If the future is dropped, the instance is deregistered in the background.
     pub async fn open(self) -> Result<Registration> {
         let Self { registry, mut instance, options } = self;
-        let ttl = options.ttl.unwrap_or(TTL_DEFAULT);
+        let ttl = options.ttl.unwrap_or(crate::Session::DEFAULT_TTL);
         registry.layout.namespace().clone_into(&mut instance.namespace);
         instance.incarnation = unique();
         if instance.id.is_empty() {
