@@ -127,6 +127,8 @@ DEAD = "--command-timeout 100ms --endpoints {dead}"
 SPECIAL = [
     *(f"etcdctl {rest}" for rest in ["", "member", "member frob", "frob", "--version", "help get", "get -h", "d a"]),
     *(f"etcdctl {rest}" for rest in ["mem li", "user del u", "user grant u root", "compact {rev}", "get a --limit"]),
+    *(f"etcdctl {rest}" for rest in ["lea list", "delete a", "rm a", "members", "get a --revision 1"]),
+    *(f"etcdctl {rest}" for rest in ["lock list true", "lease grant 1m", "lock --ttl 10s l true"]),
     *(f"etcdctl {DEAD} {rest}" for rest in ["get a", "defrag", "move-leader 1", "snapshot save out.db"]),
     *(f"etcdctl {DEAD} endpoint {rest}" for rest in ["health", "status", "status -w json", "hashkv -w table"]),
     "etcdctl --endpoints {plain},{dead},{dead} --command-timeout 5s endpoint health",

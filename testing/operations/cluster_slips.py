@@ -424,7 +424,7 @@ class Trial:
         """Follows the advice of the first member that has any, to the letter. Returns whether one had."""
         rules = [
             ("disarm its CORRUPT alarm", self.disarm),
-            ("folkmoot snapshot restore", self.restore),
+            ("folkmoot backup restore", self.restore),
             ("this member was created empty", self.empty),
             ("data-dir used by this member must be removed", self.empty),
             ("a member of an existing cluster has connected", self.list_all),

@@ -26,7 +26,7 @@
       text: `${lock.holder} loses it${effect(lock)}. The old holder’s fenced writes fail at once, but its other work continues until it notices.`,
       button: 'Break',
       isDangerous: true,
-      command: () => sh`folkmoot del -- ${{ key: lock.key }}`,
+      command: () => sh`folkmoot delete -- ${{ key: lock.key }}`,
       run: () => call('locks/release', { key: lock.key, token: lock.token }),
       done: 'Lock broken',
     })

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::Args;
+use folkmoot_client::Session;
 use folkmoot_tls::{Acceptor, TlsOptions, TlsProtocol};
 use ipnet::IpNet;
 
@@ -26,9 +27,9 @@ pub struct Config {
     ///
     /// go-zero:, kratos-grpc: and kratos-http: export the instances of those frameworks, read-only. A key prefix may
     /// follow the colon, and the name to export may come first, as in shop=kratos-grpc:/shop.
-    #[arg(long = "namespace", value_name = "NAME", default_value = "default")]
+    #[arg(long = "namespace", value_name = "NAMESPACE", default_value = "default")]
     pub namespaces: Vec<String>,
-    /// Memory to divide among listeners, views and registrations; at least 64 MiB
+    /// Memory to divide among listeners, views and registrations; at least 64MiB
     #[arg(long, value_name = "BYTES", default_value_t = 512 << 20,
         value_parser = clap::value_parser!(u64).range(MEMORY_BYTES_MIN..))]
     max_memory_bytes: u64,
@@ -93,8 +94,8 @@ pub struct Config {
     /// Address of instances that state none [default: the address of the default route]
     #[arg(long, help_heading = "Registration", value_name = "HOST")]
     pub advertise_address: Option<String>,
-    /// Session TTL: seconds until the instances are removed if this agent stops
-    #[arg(long, help_heading = "Registration", value_name = "SECONDS", default_value_t = 15,
+    /// Time until the instances are removed if this agent stops: 30s, 1m, or seconds
+    #[arg(long, help_heading = "Registration", value_name = "TTL", default_value_t = Session::DEFAULT_TTL.as_secs(),
         value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) ttl: u64,
     /// Network that checks from the HTTP API may connect to, beside this host; may be repeated

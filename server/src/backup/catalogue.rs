@@ -498,7 +498,7 @@ impl History {
 
         let ranges: String = self.ranges().iter().map(|range| format!("\n  {range}")).collect();
         let ranges = if ranges.is_empty() { " nothing" } else { &ranges };
-        format!("{fact}; --to-revision or --to-time can restore:{ranges}").into()
+        format!("{fact}; --rev or --at can restore:{ranges}").into()
     }
 
     /// Returns a full backup at or before `target`, and the change files that lead from it to `wanted`; `None` if one

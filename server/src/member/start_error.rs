@@ -11,7 +11,7 @@ use crate::config::ConfigError;
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The restore of `--restore-if-empty` failed.
-    #[error("cannot restore the newest backup; to choose another state, run folkmoot snapshot restore: {0}")]
+    #[error("cannot restore the newest backup; to choose another state, run folkmoot backup restore: {0}")]
     Restore(String),
     /// Invalid settings.
     #[error(transparent)]

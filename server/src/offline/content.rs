@@ -183,13 +183,13 @@ impl From<Other> for StorageError {
             }
             Other::EncryptedBackup => {
                 "an encrypted backup of Folkmoot: pass it under its original name, with --backup-key-file, to \
-                 snapshot restore or backup verify"
+                 backup restore or backup verify"
             }
             Other::ChangeFile => {
-                "a change file, which needs the backups before it: pass the URL of --backup-to to snapshot restore"
+                "a change file, which needs the backups before it: pass the URL of --backup-to to backup restore"
             }
             Other::Destination => {
-                "scheduled backups: pass the directory of --backup-to, unpacked, to snapshot restore or backup verify"
+                "scheduled backups: pass the directory of --backup-to, unpacked, to backup restore or backup verify"
             }
             Other::FolkmootDir => {
                 "a data directory of Folkmoot: unpack it if it is packed, and run `folkmoot serve` on it, or copy it \

@@ -9,6 +9,8 @@ pub mod conventions;
 pub mod line;
 #[path = "../../../crates/cli/src/serve/settings/mod.rs"]
 pub mod settings;
+#[path = "../../../crates/cli/src/units.rs"]
+pub mod units;
 
 pub mod globals {
     pub fn is_client_variable(_: &str) -> bool {

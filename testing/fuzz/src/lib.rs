@@ -24,7 +24,7 @@ mod trust;
 mod txn;
 mod watch;
 
-use cli::{conventions, failure, globals};
+use cli::{conventions, failure, globals, units};
 
 /// A fuzz target.
 pub type Target = fn(&[u8]);

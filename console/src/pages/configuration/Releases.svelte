@@ -38,7 +38,7 @@
       fields: { message: { label: 'Message', isOptional: true } },
       button: 'Roll back',
       command: ({ message }) =>
-        sh`folkmoot config rollback ${request.namespace} --to ${number}` + (message && sh` -m ${message}`),
+        sh`folkmoot config rollback ${request.namespace} --release ${number}` + (message && sh` -m ${message}`),
       run: ({ message }) => call('config/conclude', { ...request, message }),
       done: 'Rolled back',
     })

@@ -81,7 +81,7 @@
       title: `Restore revision ${version.revision}`,
       text: `The key gets this value again, as a new change.${version.lease ? ' It expires with the lease of that version.' : current?.lease ? ' It loses its lease, and no longer expires.' : ''}`,
       changes: newest.data?.is_hidden || history.data?.is_hidden ? undefined : compare(value, version.value),
-      command: version.time_ms ? () => sh`folkmoot undo --to ${version.revision} -- ${{ key }}` : undefined,
+      command: version.time_ms ? () => sh`folkmoot undo --rev ${version.revision} -- ${{ key }}` : undefined,
       button: 'Restore',
       run: write({ restore: version.revision }),
       done: 'Restored',
@@ -93,7 +93,7 @@
       text: current?.time_ms
         ? 'You can restore it until the next compaction.'
         : 'The console may be unable to restore it.',
-      command: () => sh`folkmoot del -- ${{ key }}`,
+      command: () => sh`folkmoot delete -- ${{ key }}`,
       button: 'Delete',
       isDangerous: true,
       run: write('delete'),

@@ -11,9 +11,6 @@ use crate::conventions::conventions;
 use crate::failure::{EtcdExit, Failure, Result};
 use crate::values::duration_or_zero;
 
-/// Commands that etcdctl lacks. They must not make an abbreviation ambiguous.
-const OWN_COMMANDS: [&str; 8] =
-    ["serve", "registry", "config", "inspect", "convert", "every", "job", "queue"];
 /// The commands of etcdutl that Folkmoot supports.
 const ETCDUTL_COMMANDS: [&str; 4] = ["snapshot", "defrag", "version", "completion"];
 /// Flags for which an empty value selects the default.
@@ -70,23 +67,6 @@ pub(super) fn adapt_definition(root: Command) -> Command {
     // Ignored: a data directory that is in use is refused at once.
     let timeout = Arg::new("timeout").long("timeout").value_parser(duration_or_zero);
     root.arg(timeout.global(true).hide(true))
-}
-
-/// Returns the only subcommand that begins with `word`, as in `user del`.
-pub(super) fn abbreviated<'a>(parent: &'a Command, word: &OsStr) -> Option<&'a Command> {
-    if !conventions().accepts_abbreviations || word.is_empty() {
-        return None;
-    }
-    let word = word.to_str()?;
-
-    let mut candidates = parent.get_subcommands().filter(|command| {
-        let name = command.get_name();
-        !OWN_COMMANDS.contains(&name)
-            && command.get_all_aliases().chain([name]).any(|name| name.starts_with(word))
-    });
-    let first = candidates.next()?;
-    let is_ambiguous = candidates.next().is_some();
-    if is_ambiguous { None } else { Some(first) }
 }
 
 /// Rewrites a command line of the tool into the one that means the same to `command`.

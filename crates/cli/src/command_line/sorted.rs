@@ -7,6 +7,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, Command};
 use folkmoot_server::config::parse_bool;
 
+use super::vocabulary::is_flag_synonym;
 use crate::conventions::conventions;
 
 /// The words of a command line, by their role.
@@ -47,9 +48,17 @@ pub fn is_help(word: &OsStr) -> bool {
 /// Returns the definition of a flag, from the innermost of `commands` that has it. `name` includes its hyphens.
 pub fn find_flag<'a>(commands: &[&'a Command], name: &[u8]) -> Option<&'a Arg> {
     commands.iter().rev().flat_map(|command| command.get_arguments()).find(|flag| match name {
-        [b'-', b'-', long @ ..] => flag.get_long().map(str::as_bytes) == Some(long),
+        [b'-', b'-', long @ ..] => has_long_name(flag, long),
         _ => flag.get_short() == Some(char::from(name[1])),
     })
+}
+
+fn has_long_name(flag: &Arg, name: &[u8]) -> bool {
+    let Some(long) = flag.get_long() else { return false };
+    let aliases = flag.get_all_aliases().unwrap_or_default();
+    long.as_bytes() == name
+        || aliases.iter().any(|alias| alias.as_bytes() == name)
+        || (conventions().accepts_guesses && is_flag_synonym(long, name))
 }
 
 /// Returns whether the next word is the flag's value, if the flag's own word contains none.

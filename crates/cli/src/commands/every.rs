@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use folkmoot_client::{Claim, Claims, JobOptions, MissedTicks};
+use folkmoot_client::{Claim, Claims, JobOptions, MissedTicks, Session};
 use futures_util::FutureExt as _;
 
 use super::job::rfc_3339;
@@ -16,7 +16,9 @@ use crate::output::log_warnings;
 use crate::signals::StopRequests;
 use crate::values::{duration, duration_or_zero};
 
-/// Run a command once for each tick of a schedule, however many machines run this line
+/// Run a command on a schedule, on one machine at a time
+///
+/// The command runs once for each tick, however many machines run this line.
 ///
 /// Runs until Ctrl-C. Runs never overlap. A failed run is recorded and logged, and the job continues.
 ///
@@ -54,8 +56,8 @@ pub struct EveryArgs {
     /// Run a tick again if its run was interrupted; a failed run is never repeated
     #[arg(long)]
     repeat: bool,
-    /// Session TTL: seconds until another replica takes over if this process stops responding
-    #[arg(long, value_name = "SECONDS", default_value_t = 10,
+    /// Time until another replica takes over if this process stops responding: 30s, 1m, or seconds
+    #[arg(long, value_name = "TTL", default_value_t = Session::DEFAULT_TTL.as_secs(),
         value_parser = clap::value_parser!(u64).range(5..=86_400))]
     ttl: u64,
     /// Stop a run after this time, and record it as failed [default: no limit]

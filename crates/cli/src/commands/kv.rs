@@ -284,14 +284,14 @@ fn stdin_is_null() -> Result<bool> {
     Ok(is_device && !io::stdin().is_terminal())
 }
 
-/// Delete a key or a range of keys, and print the number of deleted keys
+/// Delete a key or a range of keys, and print their number
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  folkmoot del config/text
-  folkmoot del jobs/ --prefix                      all keys with this prefix
-  folkmoot del jobs/100 jobs/200                   from 100 on, before 200
-  folkmoot del config/text --prev-kv               prints the old value")]
+  folkmoot delete config/text
+  folkmoot delete jobs/ --prefix                   all keys with this prefix
+  folkmoot delete jobs/100 jobs/200                from 100 on, before 200
+  folkmoot delete config/text --prev-kv            prints the old value")]
 pub struct DelArgs {
     #[command(flatten)]
     interval: IntervalArgs,

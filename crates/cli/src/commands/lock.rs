@@ -35,6 +35,9 @@ const REVISION_VARIABLES: [&str; 2] = ["FOLKMOOT_LOCK_REV", "ETCD_LOCK_REV"];
 /// and later SIGKILL, when the command exits, the lock is lost, or folkmoot receives a signal. If folkmoot
 /// is killed, paused or cut off from the store, the group is killed before the TTL ends. If folkmoot
 /// is killed, the lock is released as soon as the group has ended.
+///
+/// `folkmoot lock list` lists the holders, like `folkmoot locks`. For a lock that is named list, ls or help,
+/// put -- before the name: `folkmoot lock -- list`.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -45,7 +48,7 @@ Examples:
   folkmoot lock --limit 3 downloads ./fetch.sh     at most three run at a time
   folkmoot lock --read schema ./export.sh          runs beside other readers
   folkmoot lock --write schema ./migrate.sh        alone, after the readers
-  folkmoot lock --ttl 5 deploy sh -c 'echo $FOLKMOOT_LOCK_REV'
+  folkmoot lock --ttl 5s deploy sh -c 'echo $FOLKMOOT_LOCK_REV'
                                                    free 5 s after a power cut")]
 pub struct LockArgs {
     /// Name of the lock
@@ -77,8 +80,8 @@ pub struct LockArgs {
 /// Options of the session that holds a lock or a leadership.
 #[derive(Args)]
 pub struct SessionArgs {
-    /// Session TTL: seconds until the lock or leadership is freed if this process stops responding
-    #[arg(long, value_name = "SECONDS", default_value_t = 10,
+    /// Time until the lock or leadership is freed if this process stops responding: 30s, 1m, or seconds
+    #[arg(long, value_name = "TTL", default_value_t = conventions().session_ttl.as_secs(),
         value_parser = clap::value_parser!(u64).range(1..=86_400))]
     ttl: u64,
     /// Free it about 1 s after the connection closes; a faulty proxy can then cause two holders

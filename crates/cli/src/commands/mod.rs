@@ -6,6 +6,7 @@
 use clap::Subcommand;
 
 use crate::context::Context;
+use crate::conventions::conventions;
 use crate::failure::Result;
 
 pub mod auth;
@@ -48,6 +49,7 @@ pub use inspect::advise;
 pub enum ClientCommand {
     Put(kv::PutArgs),
     Get(kv::GetArgs),
+    #[command(name = conventions().delete_command)]
     Del(kv::DelArgs),
     History(history::HistoryArgs),
     Undo(history::UndoArgs),

@@ -234,7 +234,7 @@ pub fn restore_command(config: &Config, cluster: &InitialCluster, history: &str)
         ("initial-cluster-token", Some(config.initial_cluster_token.clone())),
     ];
 
-    let mut command = format!("folkmoot snapshot restore {}", quoted(&url_of(&config.backups, history)));
+    let mut command = format!("folkmoot backup restore {}", quoted(&url_of(&config.backups, history)));
     for (flag, value) in flags {
         if let Some(value) = value {
             command.push_str(&format!(" --{flag} {}", quoted(&value)));

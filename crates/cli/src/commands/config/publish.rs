@@ -55,9 +55,9 @@ Examples:
     /// Delete items in one transaction
     #[command(after_help = "\
 Examples:
-  folkmoot config del gateway debug
-  folkmoot config del gateway debug limits.yaml    both at one revision")]
-    Del {
+  folkmoot config delete gateway debug
+  folkmoot config delete gateway debug limits.yaml both at one revision")]
+    Delete {
         /// Namespace
         namespace: String,
         /// Items
@@ -89,12 +89,12 @@ Examples:
 Examples:
   folkmoot config rollback gateway                 takes the last change back
   folkmoot config rollback gateway --dry-run       checks, and prints the diff
-  folkmoot config rollback gateway --to 7 --wait")]
+  folkmoot config rollback gateway --release 7 --wait")]
     Rollback {
         /// Namespace
         namespace: String,
         /// Release [default: the last one with other items]
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
+        #[arg(long = "release", alias = "to", value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
         to: Option<i64>,
         #[command(flatten)]
         preview: PreviewArgs,
@@ -103,7 +103,7 @@ Examples:
     },
     /// Select other readers for the running rollout
     ///
-    /// To start a rollout, pass --label or --percent to set, del or apply.
+    /// To start a rollout, pass --label or --percent to set, delete or apply.
     #[command(group(ArgGroup::new("readers").args(["label", "percent"]).required(true).multiple(true)))]
     #[command(after_help = "Examples:\n  folkmoot config rollout gateway --percent 50 --wait")]
     Rollout {
@@ -164,9 +164,9 @@ pub(super) enum SchemaCommand {
         /// Namespace
         namespace: String,
     },
-    /// Remove the schema
-    #[command(after_help = "Examples:\n  folkmoot config schema del gateway")]
-    Del {
+    /// Delete the schema
+    #[command(after_help = "Examples:\n  folkmoot config schema delete gateway")]
+    Delete {
         /// Namespace
         namespace: String,
         #[command(flatten)]
@@ -202,8 +202,8 @@ pub(super) struct ChangeArgs {
     /// Roll out only to readers with this label, or with id=ID; if repeated, all must match
     #[arg(long, value_name = "NAME=VALUE", value_parser = attribute)]
     label: Vec<(String, String)>,
-    /// Roll out only to this share of the readers, chosen by their ids
-    #[arg(long, value_name = "1..100")]
+    /// Roll out only to this share of the readers, chosen by their ids; from 1 to 100
+    #[arg(long, value_name = "PERCENT")]
     percent: Option<u8>,
     /// Replace the schema in the same release
     #[arg(long, value_name = "FILE")]
@@ -240,7 +240,7 @@ impl PublishCommand {
                 };
                 change.run(context, &config, config.publish().set(path, value), revision).await
             }
-            Self::Del { namespace, paths, change } => {
+            Self::Delete { namespace, paths, change } => {
                 let config = store.config(namespace);
                 let (items, revision) = config.items().await?;
                 if let Some(path) = paths.iter().find(|path| !items.iter().any(|(known, _)| known == *path)) {
@@ -291,7 +291,7 @@ impl PublishCommand {
                 let schema = schema_in(&file)?;
                 release.run(context, &config, config.publish().schema(Some(&schema))).await
             }
-            Self::Schema(SchemaCommand::Del { namespace, release }) => {
+            Self::Schema(SchemaCommand::Delete { namespace, release }) => {
                 let config = store.config(namespace);
                 release.run(context, &config, config.publish().schema(None)).await
             }

@@ -9,9 +9,11 @@ use futures_util::StreamExt as _;
 
 use super::kv::IntervalArgs;
 use crate::child::{ChildArgs, Running, outcome};
+use crate::command_line::vocabulary::resembles_subcommand;
 use crate::context::Context;
+use crate::conventions::conventions;
 use crate::failure::{EtcdExit, Failure, Result};
-use crate::output::{fields, json, plain};
+use crate::output::{fields, json, note, plain};
 use crate::signals::StopRequests;
 use crate::words::quote;
 
@@ -79,6 +81,14 @@ impl WatchArgs {
 
     /// Prints the changes until the process receives a stop request.
     async fn follow(self, context: &Context) -> Result<()> {
+        // A watch prints nothing before the first change, so a guessed subcommand would seem to hang.
+        if let Some(IntervalArgs { key, .. }) = &self.interval
+            && conventions().accepts_guesses
+            && resembles_subcommand(key)
+        {
+            note(&format!("watch has no subcommands, watching this key until Ctrl-C; key={}", key.display()));
+        }
+
         let mut stop_requests = StopRequests::listen_to_all()?;
         let (store, mut watcher) = tokio::select! {
             opened = self.open(context) => opened?,

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use folkmoot_server::config::{Config, REQUEST_BYTES_MAX, parse_duration};
 
+use super::value::without_unit;
 use super::{EXPERIMENTAL, SETTINGS, Setting, VARIABLE_PREFIXES, file};
 use crate::conventions::conventions;
 use crate::globals::is_client_variable;
@@ -115,7 +116,8 @@ fn apply(values: Vec<SettingValue>) -> Result<ResolvedConfig, String> {
     let mut warnings = Vec::new();
     for given in SETTINGS.iter().filter_map(|setting| chosen.get(setting.flag)) {
         let SettingValue { source, setting, value } = given;
-        (setting.set)(&mut config, value)
+        without_unit(setting.value, value)
+            .and_then(|plain| (setting.set)(&mut config, &plain))
             .map_err(|reason| format!("invalid value \"{value}\" for {source}: {reason}"))?;
 
         if setting.has_warning {

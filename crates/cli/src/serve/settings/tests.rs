@@ -52,6 +52,20 @@ fn empty_and_zero_values_select_the_default_as_in_etcd() {
 }
 
 #[test]
+fn every_size_and_every_time_takes_a_unit() {
+    for setting in SETTINGS {
+        let (with_unit, number) = match setting.value {
+            "BYTES" => ("2MiB", "2097152"),
+            "MS" => ("2s", "2000"),
+            "SECONDS" => ("2m", "120"),
+            _ => continue,
+        };
+        let config = |value| format!("{:?}", from_flags(&[(setting.flag, value)]).expect("is valid"));
+        assert_eq!(config(with_unit), config(number), "{}", setting.flag);
+    }
+}
+
+#[test]
 fn the_data_dir_follows_the_name_unless_it_is_given() {
     let config = from_flags(&[("name", "a")]).expect("is valid");
     assert_eq!(config.data_dir, Path::new("a.folkmoot"));
@@ -293,8 +307,8 @@ fn a_bad_file_is_rejected_with_key_and_line() {
     let refusal = from_file("name: a\n  b: c\n").expect_err("invalid YAML");
     assert!(refusal.starts_with("invalid configuration file: "), "{refusal}");
     let refusal = from_file("heartbeat-interval: soon").expect_err("not a number");
-    let wanted = "invalid value \"soon\" for heartbeat-interval: expected a whole number; path=";
-    assert!(refusal.starts_with(wanted), "{refusal}");
+    let wanted = "invalid value \"soon\" for heartbeat-interval: expected a whole number";
+    assert!(refusal.starts_with(wanted) && refusal.contains("; path="), "{refusal}");
     let refusal = choose(flags(&[("config-file", "/nowhere/etcd.yml")]), Vec::new()).expect_err("is absent");
     assert!(refusal.ends_with("; path=/nowhere/etcd.yml"), "{refusal}");
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use folkmoot_server::config::{Config, Gate, LogFormat, LogLevel, ServiceUrl, parse_bool, parse_duration};
 
 use super::Outcome;
+use crate::units::Unit;
 
 pub fn text_into(target: &mut String, text: &str) -> Outcome {
     text.clone_into(target);
@@ -26,6 +27,14 @@ pub fn number_into<T: TryFrom<i128>>(target: &mut T, text: &str) -> Outcome {
         _ => "number is too large",
     })?;
     Ok(())
+}
+
+/// Replaces a value such as `8GiB` by the plain number that a setting with this placeholder takes.
+pub fn without_unit(placeholder: &str, text: &str) -> Result<String, String> {
+    match Unit::of(placeholder) {
+        Some(unit) if whole_number(text).is_none() => Ok(unit.count(text)?.to_string()),
+        _ => Ok(text.to_owned()),
+    }
 }
 
 /// Parses a number in the forms of Go and of YAML: `10485760`, `10_485_760`, `0xa00000`, or `1.048576e+07` as Helm

@@ -1,0 +1,169 @@
+//! Checks the rules of the vocabulary for every command and every flag.
+
+use clap::CommandFactory as _;
+use folkmoot_client::Session;
+
+use super::*;
+use crate::args::Cli;
+use crate::command_line::{canonical_words, parse};
+
+/// Names that no visible flag has, because another one has their meaning.
+const RETIRED_FLAGS: [&str; 7] = ["to", "to-time", "to-revision", "revision", "time", "count", "ns"];
+/// Flags that have the same kind of value in every command.
+const FLAG_VALUES: [(&str, &str); 8] = [
+    ("at", "TIME"),
+    ("limit", "N"),
+    ("namespace", "NAMESPACE"),
+    ("percent", "PERCENT"),
+    ("release", "N"),
+    ("rev", "N"),
+    ("timeout", "DURATION"),
+    ("ttl", "TTL"),
+];
+
+/// Returns every command with its path. The settings of `serve` have their own parser, and their own tests.
+fn commands() -> Vec<(String, Command)> {
+    let mut found = Vec::new();
+    let mut pending = vec![(String::new(), Cli::command())];
+    while let Some((path, command)) = pending.pop() {
+        for child in command.get_subcommands().filter(|child| child.get_name() != "serve") {
+            pending.push((format!("{path} {}", child.get_name()).trim().to_owned(), child.clone()));
+        }
+        found.push((path, command));
+    }
+    found
+}
+
+fn words(line: &str) -> Vec<OsString> {
+    line.split_whitespace().map(OsString::from).collect()
+}
+
+/// Returns the line that clap receives.
+fn canonical(line: &str) -> String {
+    let words =
+        canonical_words(&Cli::command(), words(line)).unwrap_or_else(|error| panic!("{line}: {error}"));
+    words.join(OsStr::new(" ")).to_string_lossy().into_owned()
+}
+
+/// Returns whether a command accepts `value` for one of its arguments, whatever else the line lacks.
+fn accepts(path: &str, argument: &Arg, value: &str) -> bool {
+    let flag = argument.get_long().map(|long| format!("--{long}=")).unwrap_or_default();
+    let mut line = words(&format!("folkmoot {path}"));
+    line.push(format!("{flag}{value}").into());
+
+    let Err(error) = parse::<Cli>(line) else { return true };
+    matches!(
+        error.kind(),
+        ErrorKind::MissingRequiredArgument
+            | ErrorKind::MissingSubcommand
+            | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+    )
+}
+
+#[test]
+fn every_value_of_one_kind_has_one_syntax() {
+    let kinds: [(&str, &[&str], &[&str]); 5] = [
+        ("DURATION", &["10s", "0.5m"], &["10"]),
+        ("TTL", &["10", "10s", "1m"], &["10500ms", "10.5"]),
+        ("TIME", &["10m ago", "2026-12-24 18:00", "2026-12-24T17:00:00Z"], &["41"]),
+        ("BYTES", &["134217728", "128MiB"], &["128MB"]),
+        ("PERCENT", &["10", "10%"], &["0.5%"]),
+    ];
+    for (kind, valid, invalid) in kinds {
+        let mut checked = 0;
+        for (path, command) in commands() {
+            for argument in command.get_arguments().filter(|argument| placeholder(argument) == kind) {
+                for value in valid.iter().chain(invalid) {
+                    let id = argument.get_id();
+                    assert_eq!(accepts(&path, argument, value), valid.contains(value), "{path} {id} {value}");
+                }
+                checked += 1;
+            }
+        }
+        assert!(checked > 0, "no argument has the placeholder {kind}");
+    }
+}
+
+#[test]
+fn every_flag_uses_the_words_of_the_vocabulary() {
+    for (path, command) in commands() {
+        for flag in command.get_arguments().filter(|flag| !flag.is_hide_set()) {
+            let Some(long) = flag.get_long() else { continue };
+            assert!(!RETIRED_FLAGS.contains(&long), "{path} --{long}");
+            assert!(!["SECONDS", "MS"].contains(&placeholder(flag)), "{path} --{long} must take a DURATION");
+            if let Some((_, wanted)) = FLAG_VALUES.iter().find(|(name, _)| *name == long) {
+                assert_eq!(placeholder(flag), *wanted, "{path} --{long}");
+            }
+        }
+    }
+}
+
+#[test]
+fn every_command_has_its_synonyms_and_its_plural() {
+    for (path, command) in commands() {
+        let (parent, name) = path.rsplit_once(' ').unwrap_or(("", &path));
+        assert!(!["del", "rm", "ls", "create"].contains(&name), "{path}");
+        assert!(name != "remove" || path == "member remove", "{path}");
+
+        // This also fails if two commands of one group are synonyms.
+        for synonym in SYNONYMS.iter().filter(|names| names.contains(&name)).copied().flatten() {
+            assert_eq!(canonical(&format!("{parent} {synonym}")), path);
+        }
+        if command.find_subcommand("list").is_some() {
+            assert_eq!(canonical(&format!("{path}s")), format!("{path} list"));
+            assert_eq!(canonical(&format!("{path}s ls")), format!("{path} list"));
+        }
+    }
+}
+
+#[test]
+fn no_command_takes_list_for_a_name() {
+    let root = Cli::command();
+    let takes_name = |command: &&Command| command.get_positionals().next().map(placeholder) == Some("NAME");
+    for name in root.get_subcommands().filter(takes_name).map(Command::get_name) {
+        let listing = canonical(&format!("{name} list"));
+        assert!(listing == "locks" || listing == "job list", "{name} list");
+        assert_eq!(canonical(&format!("{name} help")), format!("{name} --help"));
+    }
+}
+
+#[test]
+fn guesses_and_former_spellings_mean_the_regular_ones() {
+    for (line, meaning) in [
+        ("services web -w json", "registry list --write-out=json web"),
+        ("service drain web a", "registry drain web a"),
+        ("jobs pause report", "job pause report"),
+        ("lock ls -w json --recorded", "locks --write-out=json --recorded"),
+        ("every list --key-prefix a/", "job list --key-prefix a/"),
+        ("lock -- list", "lock -- list"),
+        ("lock list ./run.sh", "lock list ./run.sh"),
+        ("lock list --ttl 1m", "lock --ttl=60 list"),
+        ("elect -l list", "elect --listen list"),
+        ("lock l ./run.sh --ttl 1m", "lock l ./run.sh --ttl 1m"),
+        ("lease grant 1m", "lease grant 60"),
+        ("lease grant --help", "lease grant --help"),
+        ("get k --revision 4", "get --rev=4 k"),
+        ("undo k --to 4", "undo --rev=4 k"),
+        ("config rollback n --to=4", "config rollback --release=4 n"),
+        ("job next 1h --count 4", "job next --limit=4 1h"),
+        ("snapshot restore u --to-revision 4", "snapshot restore --rev=4 u"),
+        ("backup restore u --to-time 2026-12-24", "backup restore --at=2026-12-24 u"),
+    ] {
+        assert_eq!(canonical(line), meaning);
+        let error = parse::<Cli>(words(&format!("folkmoot {line}"))).err();
+        assert!(
+            error.as_ref().is_none_or(|error| error.kind() == ErrorKind::DisplayHelp),
+            "{line}: {error:?}"
+        );
+    }
+}
+
+#[test]
+fn every_ttl_has_the_default_of_the_sdks() {
+    let wanted = Session::DEFAULT_TTL.as_secs().to_string();
+    for (path, command) in commands() {
+        for flag in command.get_arguments().filter(|flag| flag.get_long() == Some("ttl")) {
+            assert_eq!(flag.get_default_values(), [wanted.as_str()], "{path}");
+        }
+    }
+}
