@@ -15,7 +15,7 @@ use crate::password;
 use crate::signals::StopRequests;
 use crate::values::boolean;
 
-/// Copy keys to another store, and keep them up to date until Ctrl-C
+/// Copy keys to another store, and keep them current until Ctrl-C
 ///
 /// Applies all changes of a revision in one transaction, unless they exceed the destination's limits.
 /// Leases are not copied: a key is deleted in the destination when it is deleted in the source. At the end,

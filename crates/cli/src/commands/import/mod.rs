@@ -16,7 +16,9 @@ use crate::progress::Progress;
 
 mod follow;
 
-/// Create the data directory of a new member from etcd, with revisions, history, leases and users
+/// Create the data directory of a new member from etcd
+///
+/// Keeps revisions, history, leases and users.
 ///
 /// Reads a snapshot, the data directory of a stopped etcd, or a running etcd. Import the same data for each
 /// member. An interrupted import can be repeated. To recover from an older backup, use snapshot restore, which
