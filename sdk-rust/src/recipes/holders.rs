@@ -159,11 +159,13 @@ struct Scan {
 }
 
 impl Scan {
-    /// Notes the recipe of a key. Returns whether that took memory.
+    /// Notes the recipe that a key belongs to, if any. Returns whether the scan has grown by an entry, which the caller
+    /// counts against its memory limit. `is_alive` returns whether a lease exists.
     fn add(&mut self, kv: &KeyValue, is_alive: impl Fn(i64) -> bool) -> bool {
         let Some((folder, _)) = split(&kv.key) else { return false };
 
         let mut has_grown = false;
+        // The key of a contender ends with its lease. A list of keys may omit `kv.lease`, so any live lease counts.
         if lease_in(&kv.key).is_some_and(|lease| kv.lease == lease || is_alive(lease)) {
             has_grown |= self.folders.insert(lock_of(folder).0.to_owned());
         }
@@ -171,7 +173,7 @@ impl Scan {
             has_grown |= self.elections.insert(name, Bytes::copy_from_slice(&kv.key)).is_none();
         }
 
-        // The claims of a queue sort before its items.
+        // A folder `claims` belongs to a message queue only if it has a sibling `items`, whose keys sort later.
         if let Some(name) = folder.strip_suffix("/claims") {
             has_grown |= self.with_claims.insert(name.to_owned());
         }

@@ -130,6 +130,7 @@ impl Candidate {
             lease.store(session.lease(), Ordering::Relaxed);
             wait_queue::acquire(&session, name, WaiterOptions { value, ..WaiterOptions::default() }).await
         };
+        // `etcdctl elect` campaigns in one session, without a default value or a record in the catalog.
         if self.is_etcdctl {
             let session = self.open.clone().private().open_or_revoke().await?;
             let lock = in_time(self.timeout, NOT_WON, wait(session, self.value.clone())).await?;

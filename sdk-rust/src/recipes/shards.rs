@@ -118,6 +118,7 @@ impl Shards {
                 continue;
             }
 
+            // The claims that remain are held back until the work of a lost claim on the same partition has ended.
             let held_back = self.undelivered.iter().map(|claim| claim.info().index).collect();
             tokio::select! {
                 event = group.view.next() => drop(event?),
@@ -168,6 +169,7 @@ impl Shards {
                 continue;
             };
 
+            // The partition has an owner. If that is this member and the key is new, queue a claim for the caller.
             let Some(waiter) = Waiter::if_own(&group.session, &group.name, kv)? else { continue };
             let owned = self.owned.entry(index).or_insert_with(|| {
                 let (sender, receiver) = watch::channel(());

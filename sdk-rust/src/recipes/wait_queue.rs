@@ -82,6 +82,8 @@ pub(crate) async fn attempt<F: Future>(
         }
     }
 
+    // This channel carries no value, and closes when the gate is dropped. After a cancellation, the task that `run` has
+    // spawned keeps the gate until the session's key is deleted.
     let (pending, receiver) = watch::channel(());
     let mut on_cancel = OnCancel { session, name, pending: Some(receiver) };
     let output = run(Gate { guard, pending }).await;
@@ -194,6 +196,7 @@ impl Drop for HeldLock {
             return;
         }
 
+        // A drop cannot wait, so a task deletes the key. `Session::withdrawn` waits until that task drops the gate.
         if let Some(gate) = &gate {
             waiter.session.begin_withdrawal(waiter.folder(), gate.pending.subscribe());
         }

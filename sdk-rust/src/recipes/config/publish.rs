@@ -193,6 +193,8 @@ impl Config {
 
     /// Stores the changes from outside, so that a rollback can return to them. Returns false as [`Self::append`] does.
     async fn record_outside(&self, snapshot: &mut Snapshot) -> Result<bool> {
+        // If there are such changes, the snapshot's ledger ends with one record for all of them, which is not stored
+        // yet. The changes may be too large for it, so each part gets a copy, numbered from that record on.
         let first = snapshot.ledger.last();
         let mut changes = std::mem::take(&mut snapshot.outside);
         for number in first.. {
@@ -206,6 +208,7 @@ impl Config {
                 is_partial: !changes.is_empty(),
                 ..snapshot.ledger.0[&first].clone()
             };
+            // The record lists deletions and oversized values too, but no value is stored for them.
             part.retain(|_, value| value.as_ref().is_some_and(|value| value.len() <= OUTSIDE_BYTES_MAX));
 
             let head = Head { release: number, ..snapshot.head.clone() };
@@ -460,6 +463,7 @@ impl Publish {
                 return Err(Error::new(error.kind(), format!("{text}: {}", error.message())));
             }
 
+            // The eviction has deleted releases, so read again. The plan holds unless another writer has interfered.
             let fresh = self.config.snapshot().await?;
             if fresh.head_revision != snapshot.head_revision || fresh.items != snapshot.items {
                 return Ok(false);
@@ -572,6 +576,7 @@ impl Publish {
         // Only a rollback continues below, with the number of the release that it restores.
         let to = match self.action {
             Action::Change => return self.plan_change(snapshot),
+            // A revert takes back the release that was written at `revision`, unless a change has followed it.
             Action::Revert(revision) if !is_newest(revision) => return Err(conflict()),
             Action::Revert(_) if last_is_abort => {
                 return Err(self.config.refusal("an abort cannot be taken back, start the rollout again"));

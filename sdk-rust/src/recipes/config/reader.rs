@@ -187,7 +187,9 @@ impl<T> ConfigWatch<T> {
     /// Returns the next event that this clone has not delivered, and marks it as delivered.
     fn take_event(&mut self, state: &State<T>) -> Option<ConfigEvent<T>> {
         let has_changed = self.seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &state.loaded));
-        if has_changed || self.returns != state.returns {
+        // A return to the accepted configuration needs a confirmation, even if this clone never saw the change.
+        let has_returned = self.returns != state.returns;
+        if has_changed || has_returned {
             self.returns = state.returns;
             let loaded = &state.loaded;
             let old = self.seen.replace(loaded.clone());

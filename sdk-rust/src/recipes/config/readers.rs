@@ -129,7 +129,7 @@ impl Config {
                 Writer::Anonymous => {}
                 Writer::User { is_revoked: true, .. } => continue,
                 Writer::User { name, .. } => reader.user = name,
-                // The next change of the key decides, which has already happened.
+                // The key has changed since, and this put is compacted. The reader lags until its newer report is read.
                 Writer::Unknown => {
                     reader.state = ReaderState::Lagging;
                     reader.reason.clear();

@@ -22,6 +22,7 @@ pub fn redact<'a>(message: &str, trees: impl IntoIterator<Item = &'a Value>) -> 
             Value::Object(map) => pending.extend(map.values()),
             Value::Null | Value::Bool(_) => {}
             Value::Number(_) | Value::String(_) => {
+                // The message may show the value as JSON, as plain text, or with its percent escapes decoded.
                 let plain = value.as_str().unwrap_or_default();
                 let decoded = percent_decode_str(plain).decode_utf8_lossy();
                 for text in [value.to_string().trim_matches('"'), plain, &decoded] {

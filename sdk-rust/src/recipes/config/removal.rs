@@ -54,11 +54,15 @@ impl Eviction {
     }
 
     /// Deletes the next releases. Returns false if none is left to delete.
+    ///
+    /// The first phase deletes whole releases, from `oldest` up to `spared`. The second deletes only the values of the
+    /// `optional` ones. The free space is unknown, so within a phase each call deletes twice as many as the last.
     pub async fn advance(&mut self, config: &Config, snapshot: &mut Snapshot) -> Result<bool> {
         let namespace = &config.namespace;
         if self.oldest < self.spared {
             self.oldest = self.spared.min(self.oldest + self.step as i64);
-            self.step = if self.oldest == self.spared { 1 } else { 2 * self.step };
+            let ends_first_phase = self.oldest == self.spared;
+            self.step = if ends_first_phase { 1 } else { 2 * self.step };
             tracing::warn!(namespace, before = self.oldest, "quota is full, deleting the oldest releases");
             config.expire_before(snapshot, self.oldest).await?;
             return Ok(true);
@@ -131,8 +135,8 @@ impl Config {
     /// Makes `oldest` the oldest kept release, and updates the snapshot's head. The head stays as it is if it has
     /// changed meanwhile, or if the quota has no room for it.
     async fn expire_before(&self, snapshot: &mut Snapshot, oldest: i64) -> Result<()> {
-        // The head may need room for another digit. A missing value is an error for its release, but a missing record
-        // would falsify later ones, so records are deleted only after the head has changed.
+        // The quota is full, and the new head may be a digit longer, so delete the values first. A missing value only
+        // fails a read of its release. A missing record would falsify later ones, so records go after the head's put.
         self.delete_releases(snapshot, &snapshot.ledger.expired(oldest), &[VALUES]).await?;
 
         let head = Head { oldest, ..snapshot.head.clone() };

@@ -97,8 +97,10 @@ impl Responses {
             let predecessors = by_name.entry((&response.reader.id, &response.reader.user)).or_default();
             let mut state = response.reader.state;
 
-            let is_new = response.create_revision > self.revision;
-            let replaces_missing = is_new && predecessors.missing.pop().is_some();
+            // A process takes the place of at most one ended predecessor: a missing one, which then no longer counts,
+            // or else a confirmed one, whose confirmation it inherits.
+            let began_after_release = response.create_revision > self.revision;
+            let replaces_missing = began_after_release && predecessors.missing.pop().is_some();
             let mut confirmed = predecessors.confirmed.iter();
             if !replaces_missing && let Some(index) = confirmed.rposition(|before| response.continues(before))
             {
@@ -106,6 +108,7 @@ impl Responses {
                 state = ReaderState::Current;
             }
 
+            // A process that ended without a response is missing. It counts at the end, unless a later one replaces it.
             if response.has_ended && state == ReaderState::Lagging {
                 predecessors.missing.push(response);
                 continue;

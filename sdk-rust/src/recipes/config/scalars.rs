@@ -63,6 +63,9 @@ pub(super) fn float(text: &str) -> Result<Value, &'static str> {
 }
 
 /// Reads an unquoted YAML value. A value that fails does so in every reading.
+///
+/// A number or a boolean can also mean its text. The default reading takes the typed value, and the alternative one the
+/// text. For an integer with a leading zero, it is the other way round.
 pub(super) fn yaml(text: &str, reading: Reading) -> Result<Value, &'static str> {
     let typed = yaml_1_2(text)?;
     if reading == Reading::Spring {
@@ -153,6 +156,7 @@ pub(super) fn yaml_1_1(text: &str) -> Option<String> {
         return Some(i128::from_str_radix(&format!("{sign}{digits}"), radix).ok()?.to_string());
     }
 
+    // It is no integer. A float needs a point or an exponent, so `089` is a text.
     let (mantissa, exponent) = unsigned.split_at(unsigned.find(['e', 'E']).unwrap_or(unsigned.len()));
     if !mantissa.contains('.') && exponent.is_empty() {
         return None;
@@ -161,7 +165,8 @@ pub(super) fn yaml_1_1(text: &str) -> Option<String> {
     number.parse().ok().map(java_double)
 }
 
-/// Reads a number such as `1:30`, which is 90.
+/// Reads a number in base 60, such as `1:30`, and returns it in decimal: `90`. Returns `None` for a text. That
+/// includes an integer with a leading zero, such as `01:30`, and a float with an exponent.
 fn base_60(sign: &str, unsigned: &str) -> Option<String> {
     const BASE: i32 = 60;
     let (whole, fraction) = unsigned.split_at(unsigned.find('.').unwrap_or(unsigned.len()));

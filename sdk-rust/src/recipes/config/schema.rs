@@ -185,7 +185,8 @@ fn check_tree(
         }
 
         // As for the model of a reader, `123` may be a text and `0.50` a number (CF-11).
-        if !tree::copy_values(&mut tree, alternative, mistyped.iter().map(String::as_str)) {
+        let has_new_reading = tree::copy_values(&mut tree, alternative, mistyped.iter().map(String::as_str));
+        if !has_new_reading {
             let count = faults.len();
             let mut faults: Vec<_> = faults.into_iter().take(FAULTS_MAX).collect();
             if count > FAULTS_MAX {
@@ -237,6 +238,7 @@ fn collect(
         }
     }
 
+    // The other reading turns a text into a number or a boolean, or the reverse. It mends only a mismatch of that kind.
     let is_other_type = |choice: &Value| choice.is_string() != error.instance().is_string();
     let may_fit = match error.kind() {
         Kind::Type { .. } => true,
@@ -251,6 +253,7 @@ fn collect(
     // The names within a secret are secret too, as in a map of tokens.
     let mut at = error.instance_path().as_str().to_owned();
     if error.instance().is_object() {
+        // The fault of an object may name its keys, so the object counts among its own parents.
         at.push('/');
     }
     let mut parents = at.match_indices('/').map(|(end, _)| &at[..end]);

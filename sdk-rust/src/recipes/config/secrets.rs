@@ -90,7 +90,8 @@ impl Config {
             return Ok(self.snapshot().await?.secrets(None));
         }
 
-        // Plain keys may be the stored form of namespaces, where the secrets have other places.
+        // A prefix of plain keys has no schema, but it may cover the stored keys of namespaces: `config/` those of all,
+        // and `config/NAME` those of one. Their secrets have other places in that form, so any secret hides all values.
         let covered = match self.namespace.strip_prefix("config/").and_then(|rest| rest.split('/').next()) {
             None => Vec::new(),
             Some("") => self.client.configs().await?,
@@ -149,10 +150,12 @@ impl Secrets {
         let mut pending: Vec<_> = trees.iter().map(|tree| (String::new(), String::new(), tree)).collect();
         while let Some((at, name, value)) = pending.pop() {
             let form = uniform(&at);
-            let mut parents = form.match_indices('/').take(LEVELS_MAX).map(|(end, _)| &form[..=end]);
-            let has_secret_parent = parents.any(is_secret);
+            // Each level of a uniform name ends with a slash, as in `db/password/`, so this includes the name itself.
+            let mut levels = form.match_indices('/').take(LEVELS_MAX).map(|(end, _)| &form[..=end]);
+            let is_within_secret = levels.any(is_secret);
+            // The schema describes nested keys, so it has not yet been applied to a key such as `a.b[0]`.
             let has_compound_key = at.contains(['.', '[']);
-            if has_secret_parent || (has_compound_key && self.marks_name(&name)?) {
+            if is_within_secret || (has_compound_key && self.marks_name(&name)?) {
                 found.insert(at);
                 continue;
             }

@@ -143,6 +143,7 @@ fn update(base: &mut Map<String, Value>, over: &mut Map<String, Value>) -> HashS
     let old_lists = indexed_lists(base);
     let new_lists = indexed_lists(over);
 
+    // Index `over`, without removing anything: its values by name, and the first spelling of each uniform name.
     let mut values = HashMap::new();
     let mut spellings = HashMap::new();
     retain(over, "", &mut |name, value| {
@@ -165,6 +166,7 @@ fn update(base: &mut Map<String, Value>, over: &mut Map<String, Value>) -> HashS
         let Some(first) = spellings.get(&form) else { return !new_lists.contains(&form) };
         let spelling = if values.contains_key(name) { name } else { first };
         let replacement = values.get_mut(spelling).expect("each spelling has a value");
+        // Each spelling in `base` gets a copy of the value, so those beyond the limit are removed instead.
         if replacement.uses == SPELLINGS_MAX {
             return false;
         }

@@ -166,18 +166,21 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             return Ok(First { rejection: Some(reason), ..First::new(cached) });
         }
 
-        let is_cached = self.cached().is_some_and(|cached| cached.layers == newest.layers);
+        // Start with an older cache if the program may still run with it, or if the newest release was stopped: a
+        // restart must not skip the queue for that release.
+        let newest_is_cached = self.cached().is_some_and(|cached| cached.layers == newest.layers);
         let was_stopped = self.turns.is_some() && !self.is_once && self.has_cached_rejection(&newest.version);
         let cache_comes_first = self.beginning == Beginning::Cached || was_stopped;
         if cache_comes_first
-            && !is_cached
+            && !newest_is_cached
             && let Some(cached) = self.load_cached().await
         {
             return Ok(First::new(cached));
         }
 
         let live = First::new(self.load(newest, None).await?);
-        if is_cached {
+        // Only accepted values are cached, so these have passed their trial here, and need no turn.
+        if newest_is_cached {
             return Ok(First { is_proven: true, ..live });
         }
         let Some((turns, reporter)) = self.turns.zip(reporter) else { return Ok(live) };

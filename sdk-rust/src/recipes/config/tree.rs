@@ -159,7 +159,9 @@ fn assemble(items: &[Placed<'_>], changed: Option<&[&str]>) -> Result<Value, Ite
             other: other.map(str::to_owned),
         };
 
-        if changed.is_none() || is_changed {
+        // If this item is unchanged, its conflict counts only if the earlier item is a changed one.
+        let any_conflict_counts = changed.is_none() || is_changed;
+        if any_conflict_counts {
             let earlier = &items[..index];
             let other = earlier.iter().find(|other| other.alone().as_ref().is_some_and(contradicts));
             return Err(conflict(other.map(|other| other.path)));

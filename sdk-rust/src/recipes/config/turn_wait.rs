@@ -106,7 +106,7 @@ impl TurnWait {
                 .is_some_and(|view| !view.is_stale() && view.revision() >= position.revision);
             if has_caught_up {
                 match self.queue.standing(version, position.revision, self.turns.percent, now) {
-                    // A stopped reader has left the queue.
+                    // A stopped reader has left the queue, so it must report as waiting before it gets a turn.
                     Standing::Granted if *reported != Standing::Waiting => return Ok(Standing::Waiting),
                     standing if standing != *reported => return Ok(standing),
                     Standing::Waiting => self.announce("new release waits for this reader's turn"),

@@ -154,10 +154,11 @@ impl Wait {
 
         // A report responds to the newest release, so it proves nothing about one that has been superseded.
         match self.config.last_put().await {
-            Ok(now) if now != evidence.last_put || now > self.revision => {
+            Ok(last_put) if last_put != evidence.last_put || last_put > self.revision => {
                 let text = "a later change has superseded the release, check the history";
                 return failure(ErrorKind::Conflict, text);
             }
+            // Success needs this check. A failure is reported even without it.
             Err(error) if progress.is_success(self.min_readers) => return Err(error),
             _ => {}
         }

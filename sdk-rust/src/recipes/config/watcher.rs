@@ -379,6 +379,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         let selection = Selection::new(reading, self.options.profiles.clone())?;
 
         let ConfigOptions { extends, cache_dir, debounce, id, labels, .. } = self.options;
+        // In `extends` the first namespace takes precedence, and in `namespaces` the last.
         let mut namespaces: Vec<String> = extends.into_iter().rev().collect();
         namespaces.push(self.namespace.clone());
         for namespace in &namespaces {

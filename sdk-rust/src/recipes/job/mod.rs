@@ -189,6 +189,7 @@ impl Job {
                     ..NextRun::at(run.tick_ms)
                 })
             }
+            // A requested run is no tick of the schedule, so it carries over the time up to which the ticks are done.
             _ if request.is_some() => {
                 Some(NextRun { done_ms: Some(self.done(last)), request, ..NextRun::at(now) })
             }

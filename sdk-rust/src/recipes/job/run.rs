@@ -42,6 +42,7 @@ impl Run {
         limit: Option<TimeLimit>,
     ) -> Self {
         let (report_overdue, overdue) = watch::channel(None);
+        // This channel carries no value. Dropping the run drops `supervised`, which closes it and ends the task.
         let (supervision, supervised) = watch::channel(());
         let warnings = warn_of_passing_ticks(runner.name.clone(), schedule);
         let enforcement = enforce(limit, runner.clone(), record.clone(), report_overdue);

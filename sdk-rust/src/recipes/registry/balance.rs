@@ -237,6 +237,7 @@ impl Picker {
         zones.sort_unstable();
         zones.dedup();
         let average_per_zone = usable.len() as f64 / zones.len() as f64;
+        // If clients are spread evenly over the zones, this is the part of its clients' calls that the zone can handle.
         let share = in_own_zone.len() as f64 / average_per_zone;
         if share >= ZONE_SHARE_MIN {
             return in_own_zone;

@@ -168,6 +168,7 @@ impl Entry {
             };
             // A `put` by another client removes the lease, but the record still belongs to this group.
             let has_lost_lease = kv.lease == 0 && (self.revision != 0 || self.record.is_some());
+            // A new entry takes the key over from an earlier process, whatever its lease.
             let may_replace = self.is_new || has_lost_lease || leases.contains(&kv.lease);
             if !may_replace {
                 // This group's record is gone already, and that of the other process must stay.
@@ -306,6 +307,7 @@ impl GroupTask {
     /// Marks the records that another client has changed. `None` is the end of the watch.
     fn observe(&mut self, batch: Option<WatchBatch>) {
         let Some(batch) = batch else {
+            // Changes may be missed from now on, so write all records after a pause. That also opens a new watch.
             self.watcher = None;
             self.failed.extend(self.entries.keys().cloned());
             return;
@@ -385,7 +387,7 @@ impl GroupTask {
             entry.is_new = false;
         }
 
-        // The record was never written, so there is nothing to remove.
+        // A denied removal of a record that was never written needs no retry, because there is nothing to remove.
         let is_refused = entry.is_new
             && entry.record.is_none()
             && outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);

@@ -240,6 +240,7 @@ impl RegistrationTask {
                 }
             }
 
+            // An orphan is a registered record whose lease a later `put` has removed, so it would never expire.
             let is_orphaned = self.decode(&kv.value).is_some_and(|record| record.is_orphaned(kv.lease));
             if is_own || is_orphaned || on_conflict == OnConflict::Takeover {
                 let same = Compare::mod_revision(key, Is::Equal, kv.mod_revision);
@@ -311,6 +312,7 @@ impl RegistrationTask {
             let is_pending = Some(wanted.health) != written && wanted.by == HealthSetter::Process;
             is_adopted = is_edited && !is_pending;
             if is_adopted {
+                // An operator's `Up` only ends a drain: the last result of the health check applies again.
                 wanted.health = match wanted.checked {
                     Some(checked) if stated == Health::Up => checked,
                     _ => stated,
