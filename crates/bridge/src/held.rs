@@ -369,11 +369,13 @@ impl Held {
         &self,
         error: Option<String>,
     ) -> impl Future<Output = Result<(), BridgeError>> + Send + use<> {
-        let before = self.0.get().map(|state| state.status.send_replace(Status::Released));
+        // The status changes at once. A detached task then takes the resource and starts to finish the claim. It
+        // returns the future of the outcome, or `None` if nothing is left to finish.
+        let previous_status = self.0.get().map(|state| state.status.send_replace(Status::Released));
         let state = self.0.clone();
         let started = detached(async move {
             let state = state.get()?;
-            let resource = match before? {
+            let resource = match previous_status? {
                 Status::Released => None,
                 _ => state.resource.write().await.take(),
             };
@@ -472,7 +474,8 @@ fn lose(status: &watch::Sender<Status>, why: sdk::Error) {
     });
 }
 
-/// Waits until `lost` resolves or the status changes, and returns the reason of a loss.
+/// Waits until `lost` resolves or the status changes, and returns the reason of a loss; `None` if there was none.
+/// Without `lost`, only reads the status.
 async fn until_lost(
     status: &watch::Sender<Status>,
     lost: Option<BoxFuture<'_, sdk::Error>>,

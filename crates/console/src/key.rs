@@ -63,6 +63,7 @@ impl From<String> for Key {
     fn from(text: String) -> Self {
         let digit = |byte: &u8| char::from(*byte).to_digit(16).unwrap_or(0) as u8;
 
+        // The escapes are `\\` for a backslash, and `\xHH` for any byte.
         let mut bytes = Vec::new();
         let mut rest = text.as_bytes();
         loop {

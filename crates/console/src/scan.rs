@@ -98,6 +98,7 @@ impl<'a> Scan<'a> {
         self.keys += page.kvs.len();
         self.bytes += bytes;
 
+        // The next page gets as many keys as fit into `PAGE_BYTES` at this page's average size, with limited growth.
         let keys_that_fit = page.kvs.len() * PAGE_BYTES / bytes.max(1);
         let keys_max = KEYS_MAX.min(GROWTH_FACTOR * self.page_keys);
         self.page_keys = keys_that_fit.clamp(1, keys_max);
@@ -134,6 +135,7 @@ impl<'a> Scan<'a> {
                 children.push(Key::of(child));
             }
 
+            // If the page ends in a folder, the scan skips the rest of that folder.
             if let Some(last) = children.last()
                 && is_folder(last)
                 && let Some(end) = Range::prefix(&last.0).end

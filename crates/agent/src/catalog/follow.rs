@@ -139,6 +139,7 @@ impl Namespace {
                 view.absent_index = view.index;
             }
         });
+        // Frees the list before the wait for the lookups.
         drop(removed);
 
         if !self.view.borrow().is_ready {
@@ -161,6 +162,7 @@ impl Namespace {
             let start = Instant::now();
             if !changed.is_empty() && start >= next_apply {
                 self.apply(keys, std::mem::take(&mut changed));
+                // A pause as long as the change leaves half of the time for other work.
                 if start.elapsed() >= SLOW_CHANGE {
                     next_apply = Instant::now() + start.elapsed();
                 }
@@ -181,6 +183,7 @@ impl Namespace {
                     INVALID_RECORDS.add(change.skipped);
                     changed.extend(change.put.iter().chain(&change.gone).map(|kv| kv.key.to_vec()));
                 }
+                // A `Change` with the differences follows.
                 ViewEvent::Reset => {}
                 ViewEvent::Stale => {
                     self.set_stale(true);
@@ -258,6 +261,7 @@ impl Namespace {
         static WHOLE_READS: Semaphore = Semaphore::const_new(1);
         let _permit = if service.is_none() { WHOLE_READS.acquire().await.ok() } else { None };
 
+        // The view finds a name in any case of letters, but the keys in the store have one spelling.
         let stored_name = service.map(|name| match self.view.borrow().service(name) {
             Some(known) => known.name.clone(),
             None => name.to_owned(),
@@ -270,14 +274,15 @@ impl Namespace {
 
         // The view's revision advances only with a change in its namespace, so equal content must count too.
         let is_current = |view: &View| {
-            let is_covered = |instance: &&Instance| match &stored_name {
+            // Only the requested service is compared, or else all services that the view holds completely.
+            let is_compared = |instance: &&Instance| match &stored_name {
                 Some(name) => *name == instance.service,
                 None => !self.may_lack_records(view, &instance.service),
             };
             let is_in_view =
                 |instance: &Instance| view.instance(&instance.service, &instance.id) == Some(instance);
-            let in_view = view.entries().map(|entry| &entry.instance).filter(is_covered);
-            let in_store = instances.iter().filter(is_covered);
+            let in_view = view.entries().map(|entry| &entry.instance).filter(is_compared);
+            let in_store = instances.iter().filter(is_compared);
             view.revision >= revision
                 || (in_store.clone().all(is_in_view) && in_view.count() == in_store.count())
         };

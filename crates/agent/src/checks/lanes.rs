@@ -114,9 +114,12 @@ impl Runner<'_> {
     ) -> Option<(Health, String)> {
         let mut spent = Duration::ZERO;
         let result = self.follow(probe, targets, limit, &mut spent).await.transpose();
+
+        // The duration selects the lane of the next probe. A probe that has used up a short `limit` is slow too.
         let is_prompt = spent < PROMPT_TURN.min(limit);
         self.pace = if is_prompt { Pace::Prompt } else { self.slow_pace };
 
+        // There is no verdict if the probe got no turn, or if the agent itself lacked a resource.
         let verdict = result.and_then(verdict);
         if matches!(verdict, Some((Health::Up | Health::Degraded, _))) {
             self.passes_slowly = !is_prompt;
@@ -147,7 +150,7 @@ impl Runner<'_> {
                 let (lookup, time) = self.look_up(&target.host, limit.saturating_sub(*spent)).await;
                 *spent += time;
                 ips = lookup?;
-                // The instance chose this host, even if the operator wrote the check.
+                // After a redirect, the instance chose this host, even if the operator wrote the check.
                 if Some(target.host) != stated_host {
                     ips.retain(|ip| !is_special(*ip));
                 }
@@ -156,11 +159,11 @@ impl Runner<'_> {
             let rest = limit.saturating_sub(*spent);
             // In an async block, the timeout starts only with the turn.
             let request = async { timeout(rest, Box::pin(probe.run(targets, &ips))).await };
-            let (outcome, time) = self.in_turn(request).await;
+            let (if_not_dropped, time) = self.in_turn(request).await;
             *spent += time;
 
-            let Some(outcome) = outcome else { return Ok(None) };
-            let Ok(outcome) = outcome else { return Err(TIMED_OUT.into()) };
+            let Some(if_in_time) = if_not_dropped else { return Ok(None) };
+            let Ok(outcome) = if_in_time else { return Err(TIMED_OUT.into()) };
             match outcome? {
                 Outcome::Done(health, output) => return Ok(Some((health, output))),
                 Outcome::Redirect(next) => probe = Cow::Owned(Probe::Http(next)),

@@ -146,7 +146,7 @@ pub async fn run(
     run_in_turns(probe, schedule, targets, initial, LOCAL_LANES.runner(&owner, ""), report).await
 }
 
-/// Like [`run`], in the turns of `runner`.
+/// Probes for ever, and passes the status to `report` after each probe. Like [`run`], in the turns of `runner`.
 pub(crate) async fn run_in_turns(
     probe: &Probe,
     schedule: Schedule,
@@ -165,8 +165,10 @@ pub(crate) async fn run_in_turns(
     // that registers as passing gets time to open its port.
     let is_consul = schedule.counting != Counting::Damped;
     let early_probes = if is_consul { interval.as_secs().min(EARLY_PROBES_MAX) } else { EARLY_PROBES_MAX };
-    let mut is_spread = is_consul && matches!(initial, Health::Up | Health::Degraded);
-    if is_spread {
+
+    // Each check takes one random pause: here for a Consul check that starts as passing, or else after early probes.
+    let mut has_random_offset = is_consul && matches!(initial, Health::Up | Health::Degraded);
+    if has_random_offset {
         sleep(interval.mul_f64(rand::random())).await;
     }
 
@@ -182,8 +184,9 @@ pub(crate) async fn run_in_turns(
         PROBES.add(1);
         runs += 1;
 
-        let is_early = before == Health::Starting && health == Health::Down && runs < early_probes;
-        let is_excused = is_consul && is_early;
+        // An early failure is retried soon. With Consul's counting, it also does not count.
+        let is_early_failure = before == Health::Starting && health == Health::Down && runs < early_probes;
+        let is_excused = is_consul && is_early_failure;
         status = match schedule.counting {
             _ if is_excused => before,
             Counting::Consul { warn_after } => thresholds.on_result(&schedule, warn_after, before, health),
@@ -193,6 +196,7 @@ pub(crate) async fn run_in_turns(
             }
         };
 
+        // The output is reported with a change, and once for an instance that reaches its failures while starting.
         let fails_to_start = status == Health::Starting && runs == u64::from(schedule.failures.max(1));
         let is_news = status != before || fails_to_start;
         report(Report {
@@ -201,13 +205,13 @@ pub(crate) async fn run_in_turns(
             output: is_news.then_some(&output),
         });
 
-        let pause = if is_early {
+        let pause = if is_early_failure {
             INTERVAL_MIN
-        } else if is_spread {
+        } else if has_random_offset {
             interval
         } else {
             // Checks that start together must not run together for ever.
-            is_spread = true;
+            has_random_offset = true;
             interval.mul_f64(rand::random())
         };
         sleep_until(start + pause).await;

@@ -20,8 +20,9 @@ impl Thresholds {
         status: Health,
         result: Health,
     ) -> Health {
-        // Consul begins with both thresholds reached.
-        if self.successes == 0 && self.failures == 0 {
+        // Consul begins with both thresholds reached, so the first result counts at once.
+        let is_first_result = self.successes == 0 && self.failures == 0;
+        if is_first_result {
             self.successes = schedule.successes;
             self.failures = schedule.failures;
         }

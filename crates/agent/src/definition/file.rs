@@ -74,6 +74,7 @@ impl ServiceFile {
                      remove it key={key:?}"
                 )));
             }
+            // Fields are looked up by their name without underscores.
             fields.refuse_definitions(Search::DirectlyIn(&key.replace('_', "")))?;
         }
         file.ignored.extend(fields.0.keys().cloned());

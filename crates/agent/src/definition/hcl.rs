@@ -117,6 +117,9 @@ enum Scope {
 }
 
 /// Turns each field and each block into `"LINE SERIAL NAME" = VALUE`, on a line of its own.
+///
+/// The tokens then form the content of one object of HCL version 2, whose keys must be unique. `SERIAL` numbers the
+/// fields of an object, so that a name may repeat. `LINE` is for errors.
 fn respell(tokens: &mut [Token]) -> Result<()> {
     let mut scopes = vec![Scope::Object { fields: 0 }];
     let mut tokens = tokens.iter_mut().peekable();
@@ -143,10 +146,12 @@ fn respell(tokens: &mut [Token]) -> Result<()> {
 
                 let name = name.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(name);
                 *text = format!("\n\"{line} {fields} {name}\" = ");
+                // The new text has its own `=`, because a block has none.
                 if let Some(sign) = tokens.next_if(|token| token.text == "=") {
                     sign.text.clear();
                 }
             }
+            // A value or a comma. The tokens are later joined without a separator.
             _ => text.insert(0, ' '),
         }
     }

@@ -194,7 +194,7 @@ impl Server {
         let mut query = vec![0; length];
         stream.read_exact(&mut query).await?;
 
-        let _call = account.call();
+        let _keeps_connection_active = account.call();
         let response = match self.answer(&query, account.address, Transport::Tcp) {
             Answer::Ready(response) => response,
             Answer::NeedsTurn(flow) => {

@@ -248,7 +248,8 @@ impl Zone {
         if !targets.iter().any(has_record) {
             targets.extend(selector.targets(&service, Health::Degraded, kind));
         }
-        // Resolvers keep their last addresses after this error, but not after an empty answer.
+        // There are instances, but none of their host names is resolved. Resolvers keep their last addresses after
+        // this error, but not after an empty answer.
         if !targets.is_empty() && !targets.iter().any(has_record) {
             return ResponseCode::ServFail;
         }
@@ -271,10 +272,12 @@ impl Zone {
         targets.sort_by_cached_key(|target| (rank(target), Reverse(target.entry.index)));
         targets.dedup_by_key(|&mut Target { entry, port }| (entry.instance.host.as_str(), port));
 
+        // Large weights are scaled down to `WEIGHT_STEPS`. Small ones are not scaled up.
         let heaviest = targets.iter().map(|target| served_weight(target.entry)).fold(WEIGHT_STEPS, u32::max);
         let mut additionals = Vec::new();
         for Target { entry, port } in targets {
             let weight = srv_weight(served_weight(entry), heaviest);
+            // The target of an SRV record must be a name, so an IP address becomes `HEX.addr.DOMAIN`.
             let ip = if entry.has_host_name() { None } else { entry.ip };
             let target = match ip {
                 Some(IpAddr::V4(ip)) => encode_name(&format!("{:08x}.addr.{}", ip.to_bits(), self.domain)),
@@ -289,6 +292,7 @@ impl Zone {
                 return;
             };
             if let Some(ip) = ip {
+                // The additional record points to the name in this one, instead of repeating it.
                 let target_offset = offset + size_of_val(&numbers);
                 additionals.push((target_offset, ip));
             }

@@ -36,6 +36,7 @@ impl Api {
         };
 
         let local = self.local.clone();
+        // An encoder returns a head and a body. These lists need no head: they have no index, and only one status.
         let encode = move || ((), list(&local));
         let ((), body) = self.bodies.encode(account, "/agent", self.local.bytes(), encode).await?;
         Ok(respond(StatusCode::OK, JSON, account.send(body)))

@@ -95,7 +95,7 @@ impl Keys {
             return;
         }
 
-        let previous = self.advance(revision);
+        let previous_index = self.advance(revision);
         for kv in gone {
             let name = name_of(prefix, kv);
             self.record_change(&name);
@@ -104,7 +104,7 @@ impl Keys {
         for kv in put {
             let name = name_of(prefix, kv);
             self.record_change(&name);
-            self.values.insert(name, self.changed_key(kv, previous));
+            self.values.insert(name, self.changed_key(kv, previous_index));
         }
     }
 

@@ -146,7 +146,8 @@ impl ConnectionTable {
         }
 
         let now = Instant::now();
-        // In a fast flood, all connections would be new, and each would need a scan.
+        // At most half of the table counts as new, and so has a grace period. Otherwise, in a fast flood, all
+        // connections would be new, and each would need a scan.
         let first_new = state.last_number.saturating_sub(self.capacity.connections as u64 / 2);
         let is_active = |row: &Row| row.is_used() && !row.is_idle(now);
         // Without a large owner, all active connections count as one owner, `None`.
@@ -174,6 +175,7 @@ impl ConnectionTable {
         if state.bytes <= self.capacity.bytes {
             return;
         }
+        // Connections that are already closing free their memory soon.
         let staying_bytes = state.bytes.saturating_sub(state.closing.values().sum());
         if staying_bytes <= self.capacity.bytes {
             return;
@@ -182,8 +184,10 @@ impl ConnectionTable {
         let margin_bytes = self.capacity.bytes / RECLAIM_MARGIN_DIVISOR;
         let mut excess_bytes = staying_bytes - self.capacity.bytes + margin_bytes;
         let now = Instant::now();
+        // Without a large owner, all connections count as one owner, `None`.
         let by_owner = state.has_large_owner(self.capacity.bytes, Row::memory_bytes);
 
+        // The second round, over the other connections, selects none if the idle ones have freed enough.
         for is_idle in [true, false] {
             let rows = state.open.iter().filter(|(_, row)| row.is_idle(now) == is_idle);
             let mut numbers = Vec::new();
@@ -193,7 +197,8 @@ impl ConnectionTable {
                 weights.push((by_owner.then_some(&row.owner), row.memory_bytes()));
             }
 
-            let selected = heaviest(weights.into_iter(), excess_bytes, 0);
+            let kept_bytes = 0;
+            let selected = heaviest(weights.into_iter(), excess_bytes, kept_bytes);
             for at in selected {
                 let freed_bytes = self.close(state, numbers[at], "memory");
                 excess_bytes = excess_bytes.saturating_sub(freed_bytes);

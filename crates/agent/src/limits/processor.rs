@@ -75,7 +75,8 @@ impl Pace<'_> {
         let lane = if self.is_busy() { "busy" } else { "modest" };
         let _turn = self.turns.take(&self.account.owner(), lane).await;
 
-        // After the poll, this pause could swallow a wake-up of the task.
+        // Once this thread has polled for a whole slice, it yields, so that it serves its sockets and timers. After the
+        // poll, this pause could swallow a wake-up of the task.
         if USED.get() >= SLICE {
             USED.set(Duration::ZERO);
             tokio::task::yield_now().await;

@@ -105,12 +105,14 @@ impl LocalServices {
         let mut wanted = Vec::<Wanted>::new();
         for old in known {
             let id = old.definition.instance.id.clone();
+            // A file wins. Without one, an instance stays only if it came from the API, which `editable` tests.
             let new = files.remove(&id).or_else(|| old.editable().ok());
             wanted.push((id, new.map(|new| Local::new(new, Some(&old)))));
         }
         wanted.extend(files.into_iter().map(|(id, new)| (id, Some(Local::new(new, None)))));
 
-        // Files come first, so that a client of the API cannot prevent a reload or a start.
+        // The order is removals, files, API. Of two instances with the same check id, `validate` keeps the first, so a
+        // client of the API cannot prevent a reload or a start.
         wanted.sort_by_key(|(_, new)| new.as_ref().map(|new| new.definition.origin == Origin::Api));
         self.validate(&mut wanted)?;
 

@@ -69,6 +69,7 @@ impl LocalServices {
         targets: Targets,
     ) -> Result<Arc<Self>> {
         let address = config.advertise_address.clone().or_else(|| Some(os::outward_address()?.to_string()));
+        // The address must be valid as the host of an instance, so it is tested in a sample.
         if let Some(address) = &address {
             let mut sample = Instance::new("sample", "").id("sample");
             sample.host.clone_from(address);
@@ -302,7 +303,8 @@ impl LocalServices {
         edit: impl FnOnce(Option<&Local>) -> Result<Option<Local>>,
     ) -> Result<()> {
         let hash = xxhash_rust::xxh3::xxh3_64(id.as_bytes());
-        let _guard = self.id_locks[hash as usize % ID_LOCKS].lock().await;
+        // Changes of one id run one at a time, each up to its possible undo.
+        let _id_lock = self.id_locks[hash as usize % ID_LOCKS].lock().await;
 
         let (old, new, published) = {
             let mut table = self.table.lock();
@@ -353,11 +355,13 @@ impl LocalServices {
         let after = new.as_ref().map(instance);
         table.set(id, new, |check, definition, status| self.start_check(check, definition, status));
 
+        // The future watches this key in the view: that of the new record, or of the old one after a removal.
         let record = after.as_ref().or(before.as_ref());
         let key = record.map(|instance| (instance.service.clone(), instance.id.clone()));
         // The service is part of the key of a record, so an instance that changes it leaves the old record behind.
         let gone = before.filter(|before| after.as_ref().is_none_or(|after| after.service != before.service));
 
+        // A namespace with a foreign layout has no group, and nothing is written to the store.
         let removed = match (&self.group, gone) {
             (Some(group), Some(gone)) => Some(group.remove(&gone.service, &gone.id)),
             _ => None,
@@ -379,12 +383,13 @@ impl LocalServices {
                     put.await?;
                 }
 
-                let shows = |view: &View| {
+                // Compares with the table as it is now, because a later change may have replaced this one.
+                let matches_table = |view: &View| {
                     let shown = key.as_ref().and_then(|(service, id)| view.instance(service, id));
                     let wanted = this.instance(&id);
                     shown.map(content) == wanted.as_ref().map(content)
                 };
-                let _ = this.namespace.view.subscribe().wait_for(shows).await;
+                let _ = this.namespace.view.subscribe().wait_for(matches_table).await;
                 Ok::<_, folkmoot_client::Error>(())
             };
 
@@ -484,6 +489,7 @@ impl LocalServices {
         let (local, at, run) = table.check(check).ok()?;
         let deadline = run.last_heartbeat + ttl;
         let status = local.statuses[at];
+        // A failure is recorded again at each test, because only `set_status` enforces `deregister_after`.
         if Instant::now() >= deadline || status == Health::Down {
             let status = if status == Health::Starting { status } else { Health::Down };
             let report = Report { status, has_failed: true, output: Some("TTL expired") };

@@ -110,6 +110,7 @@ impl Local {
         instance.checks = checks.chain(maintenance).collect();
         instance.health = worst(&instance.checks).unwrap_or(Health::Up);
 
+        // An id is unique only on its agent, so the record adds the node. It becomes one segment of a key.
         let escaped_id = instance.id.replace('%', "%25").replace('/', "%2F");
         instance.id = format!("{escaped_id}@{node}");
         instance.node = node.into();

@@ -30,6 +30,8 @@ impl Requests {
 
     /// Returns the next request; `None` at the end of the stream. The future may be dropped; nothing is lost.
     pub async fn next(&mut self) -> Result<Option<DiscoveryRequest>, Status> {
+        // Moves bytes from the frames of the body to `message`: first gRPC's prefix, then the length that it states.
+        // Bytes of the next request stay in `unread`.
         while let missing @ 1.. = self.missing_bytes()? {
             if self.unread.is_empty() {
                 match self.body.frame().await {

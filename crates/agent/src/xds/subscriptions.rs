@@ -85,8 +85,10 @@ impl Subscription {
             }
         }
 
+        // The first request for a wildcard gets a response even if there are no resources.
         let is_first_wildcard = self.is_wildcard && self.responses == 0;
-        if changed.is_empty() && services.len() == self.sent.len() && !is_first_wildcard {
+        let client_is_current = changed.is_empty() && services.len() == self.sent.len();
+        if client_is_current && !is_first_wildcard {
             return None;
         }
 
@@ -134,6 +136,7 @@ impl Subscriptions {
 
         let mut names: BTreeSet<_> = request.resource_names.into_iter().collect();
         subscription.has_named |= !names.is_empty();
+        // An empty list means all resources only until the client has named one. Assignments have no wildcard.
         let has_star = names.remove("*");
         let is_wildcard = (has_star || !subscription.has_named) && kind != Kind::Assignment;
 

@@ -77,7 +77,8 @@ impl Applier {
         let running = tokio::task::spawn_blocking(move || run(&*callback, old.as_deref(), &document));
         let outcome = warn_while_pending(running).await.unwrap_or_else(|_| Err(NO_RESULT.to_owned()));
 
-        // A failed call may have applied some of its values, so they are the old ones of the next call.
+        // A failed call may have applied some of its values, so they are the old ones of the next call. But until a
+        // call has succeeded, each is a first call, without old values.
         if outcome.is_ok() || !is_first {
             self.record(new, outcome.is_ok());
         }

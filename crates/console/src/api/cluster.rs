@@ -40,6 +40,8 @@ async fn reach(caller: &Caller, endpoint: &str) -> Result<Reached> {
     let endpoint = client.endpoints()?.pop().unwrap_or_default();
     let messages = client.messages();
 
+    // The SDK retries a refused connection until its timeout. A plain connection attempt reports the refusal at once.
+    // If that attempt succeeds, the wait for the status continues.
     let probe = async {
         tokio::time::sleep(PROBE_AFTER).await;
         folkmoot_client::dial(&endpoint, caller.tls(&endpoint), CONNECT_TIMEOUT).await

@@ -187,7 +187,8 @@ pub async fn history(caller: &Caller, History { key, mut until, reveal }: Histor
     let mut bytes = 0;
     let end = loop {
         let Some(version) = version_at(&store, &key.0, until).await? else {
-            // Only a read at that revision shows whether older versions were compacted, or never existed.
+            // Only a read at that revision shows whether older versions were compacted, or never existed. An `until` of
+            // 0 would read the current revision, so the read is then at the first one.
             let before = store.get(Get::new(&key.0[..]).count_only().at_revision(until.max(1))).await;
             let is_compacted = before.is_err_and(|error| matches!(error.kind(), ErrorKind::Compacted { .. }));
             break if is_compacted { HistoryEnd::Compaction } else { HistoryEnd::Start };

@@ -169,7 +169,8 @@ async fn admit(caller: &Caller, class: Class, effect: Effect, arguments: &[u8]) 
 pub async fn call(caller: &Caller, name: &str, arguments: &[u8]) -> Result<String> {
     let (class, effect) = properties(name)?;
 
-    // A stranger must not occupy scarce permits. etcd 3.4 also serves some small calls without a login.
+    // The login is checked first in two cases. A stranger must not occupy scarce permits. And etcd 3.4 serves some
+    // small calls without a login; only a console that a member embeds is sure not to talk to etcd.
     let has_scarce_permits = class != Class::Small;
     let may_be_etcd = caller.connect.is_none();
     if has_scarce_permits || (may_be_etcd && name != "access/session") {

@@ -65,7 +65,8 @@ struct Share {
     bytes: usize,
 }
 
-/// Passes the instances of a scan to `add`, until it returns false or a limit is reached.
+/// Returns the rows that `add` builds from the instances of a scan. `add` returns whether it has room for more.
+/// The result is marked as partial if `add` or a limit has cut it short.
 async fn collect<T>(
     mut scan: Scan<'_>,
     bytes_max: usize,
@@ -82,6 +83,7 @@ async fn collect<T>(
                 share = Share { prefix: prefix.to_vec(), ..Share::default() };
             }
 
+            // One large service must not fill the list. The rest of its keys are skipped, in this page and in the scan.
             if share.keys >= SERVICE_KEYS_MAX || share.bytes >= SERVICE_BYTES_MAX {
                 list.is_partial = true;
                 if let Some(end) = Range::prefix(prefix).end {
