@@ -57,16 +57,19 @@ fn is_configuration(key: &[u8]) -> bool {
     names.next() == Some(b"config") && matches!(names.nth(1), Some(b"items" | b"values" | b"head.staged"))
 }
 
-/// Recognises the rest of `password_2 = x` and `"name": "token", "value": "x"`, but not an object or a mask.
+/// Returns whether `rest`, the text after one of the [`WORDS`], assigns a value to that word, as in `password_2 = x`
+/// and `"name": "token", "value": "x"`. An object or a mask does not count as a value.
 fn is_assigned(rest: &[u8]) -> bool {
     let rest = &rest[..rest.len().min(ASSIGNMENT_BYTES_MAX)];
     let name_bytes =
         rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(byte)).count();
-    let (name, rest) = rest.split_at(name_bytes);
-    if REFERENCES.iter().any(|end| name.ends_with(end.as_bytes())) {
+    let (name_suffix, rest) = rest.split_at(name_bytes);
+    // A name such as `password_file` holds the place of a secret, not the secret.
+    if REFERENCES.iter().any(|end| name_suffix.ends_with(end.as_bytes())) {
         return false;
     }
 
+    // Without backslashes, JSON that is quoted within JSON matches too.
     let rest =
         Vec::from_iter(rest.iter().copied().filter(|byte| !byte.is_ascii_whitespace() && *byte != b'\\'));
     let punctuation_bytes = rest.iter().take_while(|byte| b"\"',".contains(byte)).count();

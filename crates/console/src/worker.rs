@@ -35,12 +35,14 @@ pub async fn call(caller: &Caller, name: &str, arguments: &[u8], effect: Effect)
         String::from_utf8(arguments.into()).map_err(|_| Error::invalid("request is not UTF-8"))?;
     let job = serde_json::to_vec(&Job { identity: caller.identity.clone(), name: name.into(), arguments })?;
 
+    // Standard input and output are the worker's two connections to the member. Standard error carries the job and
+    // its result.
     let connection = || match &caller.connect {
         Some(connect) => connect().map(|socket| OwnedFd::from(socket).into()),
         None => Ok(Stdio::null()),
     };
     let (parent_end, worker_end) = UnixStream::pair()?;
-    let _worker = tokio::process::Command::from((caller.shared.config.worker)()?)
+    let _kills_worker_on_drop = tokio::process::Command::from((caller.shared.config.worker)()?)
         .stdin(connection()?)
         .stdout(connection()?)
         .stderr(OwnedFd::from(worker_end))
@@ -74,11 +76,13 @@ impl Console {
     /// # Errors
     /// If the standard streams do not come from a console.
     pub fn work(self) -> io::Result<()> {
+        // Standard error is a socket, which carries the job and its result.
         let mut parent = UnixStream::from(io::stderr().as_fd().try_clone_to_owned()?);
         let mut job = Vec::new();
         parent.read_to_end(&mut job)?;
         let Job { identity, name, arguments } = serde_json::from_slice(&job)?;
 
+        // If the parent is a member, standard input and output are connections to it. Each can be taken once.
         let sockets = Mutex::new(vec![
             io::stdin().as_fd().try_clone_to_owned()?,
             io::stdout().as_fd().try_clone_to_owned()?,
