@@ -135,6 +135,7 @@ impl BallastFile {
             BallastSize::Nothing if is_filling_up && !is_full => self.create(free.min(reserved) / 2)?,
             BallastSize::Whole if is_full => {
                 let file = File::options().write(true).open(&self.path)?;
+                // The last quarter is kept for the next startup.
                 file.set_len(file.metadata()?.len() / 4)?;
                 self.held = BallastSize::Quarter;
                 return Ok(true);

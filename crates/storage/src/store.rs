@@ -39,6 +39,7 @@ pub fn create(
         let engine = engine::open(&dir.db_dir(), Some(kind), EngineOptions::default())?;
         fill(&*engine)?;
 
+        // The disk id ties the database to this directory.
         let mut batch = WriteBatch::new();
         batch.put(Family::Meta, DISK_KEY, &dir.disk_id().to_le_bytes());
         engine
@@ -98,6 +99,7 @@ impl CheckedStore {
     pub fn read(dir: DataDir, options: StoreOptions) -> Result<Self, StorageError> {
         let (engine, applied) = read_database(&dir, options)?;
 
+        // Some applied entries stay in the log, so that a follower that lags needs no snapshot.
         let is_alone = applied.conf_state.voters.len() + applied.conf_state.learners.len() <= 1;
         let kept = if is_alone { 0 } else { options.kept_entries };
         let discard_through = LogIndex(applied.index.0.saturating_sub(kept));

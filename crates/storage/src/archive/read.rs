@@ -194,6 +194,7 @@ impl<R: Read> ArchiveReader<R> {
                 return Err(damaged("rows are out of order", self.offset));
             }
 
+            // Store this row as the last one, in the allocation of the previous key.
             let (family, last_key) = self.last.get_or_insert_with(|| (block.family, Vec::new()));
             *family = block.family;
             last_key.clear();

@@ -85,7 +85,9 @@ impl<W: Write> Writer<'_, W> {
         self.out.write_all(bytes)
     }
 
-    /// Writes the blocks of a family, and returns their number of rows. `early_after` is [`RowSource::early_after`].
+    /// Writes the blocks of a family, and returns their number of rows.
+    ///
+    /// `early_after` is the applied revision if a log entry is only partly written. That entry's rows are left out.
     fn write_family(
         &mut self,
         rows: &dyn RowSource,

@@ -91,6 +91,7 @@ impl DataDir {
         let mut lock = Lock::take(root)?;
         // Another process may have created a member before the directory was locked.
         Self::check_vacant(root)?;
+        // A used directory without a member has lost its data, so an empty cluster must not start in it.
         if lock.was_used()? && options.origin == Origin::NewCluster {
             return Err(StorageError::MemberRemoved { dir: root.to_owned() });
         }
@@ -106,7 +107,8 @@ impl DataDir {
         lock.extend_to(&path)?;
         let meta = Meta { identity: options.identity, disk_id: rand::random() };
         let mut dir = Self::new(root, path, meta, EngineNumber::FIRST, lock);
-        let new_log = log.as_deref().map(topmost_missing);
+        // Determined before `build` creates the directories. A restore gives them to the owner of `root` below.
+        let topmost_new_log_dir = log.as_deref().map(topmost_missing);
 
         if let Err(error) = dir.build(log.as_deref(), fill) {
             // If discarding fails, the next attempt repeats it.
@@ -118,7 +120,7 @@ impl DataDir {
 
         if options.origin == Origin::Backup {
             dir.restore_owner()?;
-            if let Some(log) = new_log {
+            if let Some(log) = topmost_new_log_dir {
                 files::give_to_owner_of(root, log)?;
             }
         }

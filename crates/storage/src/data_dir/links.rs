@@ -27,8 +27,9 @@ pub(super) fn claim(link: &Path) -> Result<(), StorageError> {
     }
 
     let inode = |path: &Path| fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
-    // Two mounts can show the same directory under different paths.
-    if inode(recorded) == inode(link) && inode(files::parent(recorded)) != inode(&dir) {
+    let recorded_leads_here = inode(recorded) == inode(link);
+    // Compare inodes, because two mounts can show the link's own directory under different paths.
+    if recorded_leads_here && inode(files::parent(recorded)) != inode(&dir) {
         return Err(StorageError::SharedFolder { link: own_link, other: recorded.to_owned() });
     }
 

@@ -327,6 +327,7 @@ impl BtreeEngine {
     /// Moves pages into the gaps of the file and truncates it, which needs almost no free space. redb allows no
     /// reader meanwhile. The caller holds `writing`.
     fn compact_in_place(&self) -> Result<(), EngineError> {
+        // Without a current commit, no new reader can start. Each remaining reader holds a reference to the database.
         let mut db = Arc::clone(&self.current.swap(None).ok_or_else(closed)?.db);
         let deadline = Instant::now() + READERS_TIMEOUT;
         while Arc::strong_count(&db) > 1 && Instant::now() < deadline {
@@ -341,6 +342,7 @@ impl BtreeEngine {
         };
 
         let flushed = compacted.and_then(|_| commit(&db, &WriteBatch::new(), Durability::Immediate));
+        // Reads must resume even if the compaction has failed.
         self.current.store(Some(Commit::last(db)?));
         flushed?;
         self.dirty_bytes.store(0, Relaxed);
@@ -455,6 +457,7 @@ impl Database for BtreeEngine {
         // Without this sync, a power failure could bring the old file back and lose later flushes.
         let synced = files::sync_dir(&self.path);
         if let Err(error) = &synced {
+            // All later commits return this error.
             *writing = Err(EngineError(error.to_string()));
         }
         synced

@@ -222,6 +222,7 @@ impl<R: Read + Seek> Reader<R> {
             return Err(damaged("page is not a part of a tree", id));
         }
 
+        // The header and each element take one `UNIT`. An element's offset counts from the element itself.
         // Keys and values follow the elements without gaps. This also detects a changed count or length.
         let mut used = UNIT * (1 + count);
         for at in (UNIT..used).step_by(UNIT) {
@@ -328,10 +329,11 @@ impl<W: Write> Writer<W> {
         self.push(height + 1, &first, &id.to_le_bytes())
     }
 
-    /// Writes the first `count` elements of a level, and returns their page.
+    /// Removes the first `count` entries from a level, writes them as one node, and returns the id of its page.
     fn write_node(&mut self, height: usize, count: usize) -> io::Result<u64> {
         let Level { lengths, bytes } = &mut self.levels[height];
         let is_leaf = height == 0;
+        // The header and each element take one `UNIT`. Keys and values are appended after them.
         let mut page = vec![0; UNIT * (1 + count)];
         page.reserve(bytes.len() + PAGE_BYTES);
 
@@ -345,7 +347,8 @@ impl<W: Write> Writer<W> {
             let offset = (page.len() - at) as u32;
             let mut element = &mut page[at..at + UNIT];
             if is_leaf {
-                element.put_u32_le(self.is_root.into());
+                let is_bucket = self.is_root;
+                element.put_u32_le(is_bucket.into());
                 element.put_u32_le(offset);
                 element.put_u32_le(key_bytes as u32);
                 element.put_u32_le(value_bytes as u32);
@@ -354,6 +357,7 @@ impl<W: Write> Writer<W> {
             } else {
                 element.put_u32_le(offset);
                 element.put_u32_le(key_bytes as u32);
+                // The value of a branch's entry is the id of its child page.
                 element.put_slice(value);
                 page.put_slice(key);
             }

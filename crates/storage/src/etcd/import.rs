@@ -213,6 +213,7 @@ impl<'a> Import<'a> {
         auth::rows::put_changes(&Auth::default(), &auth, &mut rows);
         self.applied(&rows).write(&mut rows);
 
+        // As in a restore, leases are copied directly, and `rewrite` decides on the other rows.
         for change in rows.iter() {
             match change {
                 RowChange::Put(Family::Lease, key, value) => self.batch.put(Family::Lease, key, value),

@@ -103,18 +103,18 @@ impl DiskState {
     pub fn cut_power(&mut self) {
         let random = &mut self.random;
         // Deciding per sector would rarely lose everything or keep everything, so pick those two cases explicitly.
-        let mood = random.below(4);
-        let reaches = move |random: &mut Random| match mood {
+        let scenario = random.below(4);
+        let reaches_disk = move |random: &mut Random| match scenario {
             0 => false,
             1 => true,
             _ => random.one_in(2),
         };
         for contents in self.files.values_mut() {
-            contents.write_back(|| reaches(random));
+            contents.write_back(|| reaches_disk(random));
             contents.cached = contents.durable.clone();
         }
         for change in std::mem::take(&mut self.name_changes) {
-            if reaches(random) {
+            if reaches_disk(random) {
                 // A change is also lost if an earlier one that it depends on was lost.
                 apply_name_change(&mut self.durable_names, &change);
             }

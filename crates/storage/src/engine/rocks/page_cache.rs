@@ -20,18 +20,19 @@ const RECENT_BYTES: usize = 32 << 20;
 pub(super) struct Evicted(HashSet<String>);
 
 impl Evicted {
-    /// Returns the names of the files among `files` that are to be removed now, and records them.
+    /// Returns the names of the files to remove from the page cache now, and records them. Such a file holds only
+    /// history, is older than the newest [`RECENT_BYTES`], and was not selected before.
     pub fn select(&mut self, mut files: Vec<LiveFile>, is_history: &IsHistory<'_>) -> Vec<String> {
         files.retain(|file| file.column_family_name == Family::Rev.name());
         // The keys are revisions, so this puts the newest file first.
         files.sort_unstable_by(|a, b| b.end_key.cmp(&a.end_key));
 
         // Rebuild the set, so that the names of deleted files do not accumulate.
-        let before = std::mem::take(&mut self.0);
+        let already_evicted = std::mem::take(&mut self.0);
         let mut newer_bytes = 0;
         let mut selected = Vec::new();
         for LiveFile { name, size, start_key, end_key, .. } in files {
-            if before.contains(&name) {
+            if already_evicted.contains(&name) {
                 self.0.insert(name);
             } else if newer_bytes >= RECENT_BYTES
                 && start_key.zip(end_key).is_some_and(|(first, last)| is_history(&first, &last))
