@@ -87,6 +87,7 @@ fn rank<'a>(
         let mut oldest_first: Vec<_> = folder.iter().collect();
         oldest_first.sort_by_key(|record| record.create_revision);
 
+        // Each record is ranked by the size of its folder without the newer records, which are removed before it.
         let mut folder_bytes = 0;
         for record in oldest_first {
             folder_bytes += record.bytes;

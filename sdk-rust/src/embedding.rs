@@ -20,8 +20,8 @@ use crate::transport::{CallOptions, status};
 /// Larger watch responses count as a change without being received.
 const EVENTS_BYTES_MAX: usize = 16 << 10;
 
-/// Waits up to `timeout` for a change in `ranges` after the revision `after`; with 0, returns at once. Returns a recent
-/// revision for the next call. Unlike a watcher, it needs no memory for a large revision.
+/// Waits up to `timeout` for a change in `ranges` after the revision `after`. If `after` is 0, returns at once. Returns
+/// a recent revision for the next call. Unlike a watcher, it needs no memory for the events of a large revision.
 #[doc(hidden)]
 pub async fn changed(client: &Client, ranges: &[Keys], after: i64, timeout: Duration) -> Result<i64> {
     let start_revision = if after > 0 { after.saturating_add(1) } else { 0 };
@@ -57,9 +57,11 @@ pub async fn changed(client: &Client, ranges: &[Keys], after: i64, timeout: Dura
         }
 
         revision = response.header.map_or(revision, |header| header.revision);
-        // Only the confirmation of a watch continues the wait; any other response is a change.
+        // Any response but the confirmation of a watch counts as a change.
+        let has_changed = !response.created;
         // After a restore, `after` may lie in the future.
-        if !response.created || after <= 0 || revision < after {
+        let is_restored = revision < after;
+        if has_changed || after <= 0 || is_restored {
             break;
         }
     }

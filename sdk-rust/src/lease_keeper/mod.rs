@@ -259,6 +259,7 @@ impl Stream {
 
     /// Renews the leases of this stream, until it has none left.
     async fn run(mut self) {
+        // A new epoch means that the store was reset, which ends all leases.
         let mut epochs = self.connections.seen.epochs();
         epochs.mark_unchanged();
         let mut closing = self.connections.closing();
@@ -269,7 +270,8 @@ impl Stream {
 
         loop {
             if self.entries.is_empty() {
-                // An empty bound stream lingers, so that a series of short sessions shares one connection.
+                // A bound stream has a connection of its own. It lingers while it is empty, so that a series of short
+                // sessions shares that connection.
                 if self.is_bound
                     && self.connections.check_open().is_ok()
                     && let Ok(Some(command)) = tokio::time::timeout(LINGER, self.commands.recv()).await
@@ -280,6 +282,7 @@ impl Stream {
                     continue;
                 }
 
+                // The stream ends, unless a command has arrived meanwhile.
                 match self.keeper.try_end(self.id, &mut self.commands) {
                     Some(command) => self.handle_command(command),
                     None => return,

@@ -156,7 +156,8 @@ impl Cleanup {
         }
     }
 
-    /// Spawns the cleanup, and returns its task; `None` if it has started already, or in a forked child.
+    /// Spawns a task that revokes the participant's lease, and then deletes `<name>/ready` if no participant is left.
+    /// Returns `None` if it has started already, or in a forked child.
     fn start(&mut self) -> Option<JoinHandle<Result<()>>> {
         let (session, name) = self.0.take()?;
         if session.connections().is_foreign() {
@@ -165,7 +166,7 @@ impl Cleanup {
 
         let handle = session.connections().handle.clone();
         let task = handle.spawn(async move {
-            // `close` would not wait if another task is closing the session.
+            // Revoke the lease directly, because `Session::close` would not wait if another task is closing it.
             let client = session.client().clone();
             let lease = session.lease();
             session.detach();
@@ -206,6 +207,7 @@ async fn enter(session: &Session, name: &str, count: u32) -> Result<(Waiter, i64
     };
 
     // The check follows the put, because `ready` is overwritten below only if it has not changed since then.
+    // A barrier's own `ready` is empty and has no lease, and each participant's key has one. Other keys are foreign.
     let foreign_ready = view.get(ready.as_bytes()).filter(|kv| kv.lease != 0 || !kv.value.is_empty());
     let foreign = foreign_ready.or_else(|| view.below(prefix(&folder)).find(|kv| kv.lease == 0));
     if let Some(kv) = foreign {

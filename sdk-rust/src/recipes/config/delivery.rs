@@ -97,16 +97,17 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             watch::channel(State { loaded: first.loaded.clone(), returns: 0, rejected: None, is_stale });
 
         let progress = watch::Sender::default();
-        // If it is full, the caller waits.
+        // While this channel is full, the program's next call waits.
         let (call, calls) = mpsc::channel(1);
 
         let (started, reported) = oneshot::channel();
-        // Without a reporter, both channels are closed.
+        // Without a reporter, `grants` and `stops` stay closed: their senders are dropped at once.
         let mut grants = watch::Sender::default().subscribe();
         let mut stops = watch::Sender::default().subscribe();
         if let Some(reporter) = reporter {
             grants = reporter.grants();
             stops = reporter.stops();
+            // A stale reader has nothing to report yet, so dropping `started` closes `reported` at once.
             handle.spawn(reporter.run(progress.subscribe(), (!is_stale).then_some(started)));
         }
 
@@ -188,6 +189,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             self.has_inherited_rejection = remembered.is_some();
             self.rejection = remembered.map(|reason| Failure { reason, blames_release: true });
             self.turn += 1;
+            // A failure that began before this release is not its fault.
             if let Condition::Failing(failure) = &mut self.condition {
                 failure.blames_release = false;
             }
@@ -242,7 +244,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         self.accepted.as_ref().is_some_and(|accepted| Arc::ptr_eq(&accepted.loaded, &self.delivered.loaded))
     }
 
-    /// Delivers the target if it is due.
+    /// Delivers the target, which is the store's newest valid configuration, if the program may receive it now.
     fn advance(&mut self, turn: Turn) {
         let Some(target) = self.usable_target().cloned() else { return };
         let is_unchanged = self.has_target_values(&self.delivered);
@@ -275,7 +277,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         self.delivered = candidate;
         self.is_routine_start = false;
         self.turn += 1;
-        let is_return = self.is_delivered_accepted();
+        let returns_to_accepted = self.is_delivered_accepted();
         if self.task.confirms_manually {
             let was_failing = matches!(self.condition, Condition::Failing(_));
             self.condition = Condition::OnTrial { was_failing };
@@ -286,7 +288,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         self.current.store(self.delivered.loaded.clone());
         self.state.send_modify(|state| {
             state.loaded = self.delivered.loaded.clone();
-            state.returns += u64::from(is_return);
+            state.returns += u64::from(returns_to_accepted);
         });
     }
 
@@ -331,6 +333,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     /// Handles a failure of the delivered configuration. Returns whether another one replaces it.
     async fn fail(&mut self, reason: String) -> bool {
         let is_target = self.has_target_values(&self.delivered);
+        // An arm that finds a replacement returns early. Otherwise the program keeps its configuration, and the arm
+        // yields whether the newest release is the likely cause of the failure.
         let blames_release = match &self.condition {
             Condition::Working => is_target,
             // The last search for a fallback has found none, perhaps because of an outage.

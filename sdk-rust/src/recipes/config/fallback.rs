@@ -64,14 +64,16 @@ pub(super) async fn find(
     Ok(None)
 }
 
-/// Returns the combinations of releases that other readers run, each with one release for each namespace.
+/// Returns the combinations of releases that other readers run, and the snapshots of the namespaces with releases.
+///
+/// A combination has one number for each namespace: a release, [`UNPUBLISHED`], or 0 if no usable release is known.
 async fn running_releases(
     client: &Client,
     namespaces: &[String],
     rollouts: Rollouts<'_>,
 ) -> Result<(BTreeSet<Vec<i64>>, Snapshots)> {
     let mut snapshots = Snapshots::new();
-    let mut by_reader = BTreeMap::new();
+    let mut releases_by_reader = BTreeMap::new();
     // The reader's own namespace is the last one with releases, so it is visited first.
     for (index, namespace) in namespaces.iter().enumerate().rev() {
         if is_plain(namespace) {
@@ -87,19 +89,22 @@ async fn running_releases(
             if is_own_namespace {
                 let report = ledger::decode::<Report>(&kv).ok();
                 let proven = report.and_then(|report| report.proven?.releases_of(namespaces));
-                let releases = by_reader.entry(instance.clone()).or_insert_with(|| vec![0; namespaces.len()]);
+                let releases =
+                    releases_by_reader.entry(instance.clone()).or_insert_with(|| vec![0; namespaces.len()]);
                 if let Some(proven) = proven {
                     *releases = proven;
                 }
             }
+            // The release in a reader's report for this namespace takes precedence over its proven one.
             if reader.release > 0
-                && let Some(releases) = by_reader.get_mut(&instance)
+                && let Some(releases) = releases_by_reader.get_mut(&instance)
             {
                 releases[index] = reader.release;
             }
         }
 
-        for releases in by_reader.values_mut().filter(|releases| releases[index] != UNPUBLISHED) {
+        // A release is unusable if its record is gone, or if it is a rollout that is not meant for this reader.
+        for releases in releases_by_reader.values_mut().filter(|releases| releases[index] != UNPUBLISHED) {
             let record = snapshot.ledger.0.get(&releases[index]);
             if !record.is_some_and(|record| rollouts.admit(namespace, record)) {
                 releases[index] = 0;
@@ -107,7 +112,7 @@ async fn running_releases(
         }
         snapshots.insert(index, snapshot);
     }
-    Ok((by_reader.into_values().collect(), snapshots))
+    Ok((releases_by_reader.into_values().collect(), snapshots))
 }
 
 /// Replaces the `rejected` items by those of `releases`. Returns `None` if a reader cannot start with these releases.
@@ -122,6 +127,7 @@ async fn load(
     let mut revision = 0;
     for (&index, snapshot) in snapshots {
         let release = releases[index];
+        // With 0, no release is known, and the namespace keeps its items. `UNPUBLISHED` is handled below.
         if release <= 0 {
             continue;
         }

@@ -105,9 +105,11 @@ impl Feed {
 
     /// Waits for the next update. Returns `None` if the client was closed. Dropping the future can lose a change.
     pub async fn next(&mut self) -> Option<Update> {
+        // Follow the views while there are any. Without them, the code after the loop reads the configuration anew.
         while !self.views.is_empty() {
             match self.event().await {
                 Ok(ViewEvent::Stale) => return Some(Update::Stale),
+                // A `Change` with the differences follows.
                 Ok(ViewEvent::Reset) => {}
                 // The configuration may have changed during an outage, so it is read before it counts as fresh.
                 Ok(ViewEvent::Change(_) | ViewEvent::Fresh) => {

@@ -66,7 +66,7 @@ impl Item {
         self.documents.iter().map(|document| &document.settings)
     }
 
-    /// Merges the documents that apply, without their conditions.
+    /// Merges the documents that apply to the `active` profiles, without their conditions. Later ones take precedence.
     pub fn value(&self, active: &Profiles) -> Value {
         if self.documents.is_empty() {
             return Value::Null;
@@ -76,6 +76,7 @@ impl Item {
         for document in self.documents.iter().filter(|document| document.settings.applies(active)) {
             let mut map = match document.value.clone() {
                 Value::Object(map) => map,
+                // `parse` accepts a value that is no object only as an item's single document.
                 only => return only,
             };
             if document.settings.is_conditional() {
@@ -172,6 +173,7 @@ fn json_numbers(text: &str) -> Vec<Range<usize>> {
         let start = at;
         at += 1;
         match bytes[start] {
+            // Skip a string with its escapes and its closing quote, because it may contain digits.
             b'"' => {
                 while at < bytes.len() && bytes[at] != b'"' {
                     at += if bytes[at] == b'\\' { 2 } else { 1 };
@@ -264,6 +266,7 @@ pub(super) fn parse(path: &str, bytes: &[u8], reading: Reading) -> Result<Item> 
     // Some editors write a byte order mark, which is not part of the text.
     let text = whole.strip_prefix('\u{feff}').unwrap_or(whole);
 
+    // The item's place in the tree is its path without a known suffix.
     let (mut place, suffix) = path.rsplit_once('.').unwrap_or((path, ""));
     let suffix = suffix.to_ascii_lowercase();
     let single = |value| vec![Content { value, settings: Map::new().into() }];
@@ -290,6 +293,7 @@ pub(super) fn parse(path: &str, bytes: &[u8], reading: Reading) -> Result<Item> 
     TreeSize::default().add(path, bytes, contents.iter().map(|content| &content.value))?;
 
     let is_spring_format = matches!(&*suffix, "yaml" | "yml" | "properties");
+    // Keys of other formats may need brackets, or Spring would drop their special characters.
     let spell = if is_spring_format { str::to_owned } else { spring::protect };
     let has_several = contents.len() > 1;
     let mut documents = Vec::new();

@@ -415,10 +415,11 @@ impl Config {
         // The values of the release `stored_in`.
         let mut stored = Changes::new();
         let mut stored_in = None;
+        // Half of the limit: `diff` holds the items of two releases at once.
         let bytes_max = self.client.view_bytes_max()? / 2;
         let mut bytes = 0;
 
-        // In this order, the values of only one release are in memory at a time.
+        // Sort by the release that stores each value, so that the values of only one release are in memory at a time.
         let mut manifest = Vec::from_iter(manifest);
         manifest.sort_by_key(|(_, (_, number))| *number);
         for (path, (digest, number)) in manifest {

@@ -162,16 +162,19 @@ impl Ledger {
 
     /// Returns the releases that no state from `oldest` on needs. They may be deleted in this order, in any steps.
     pub fn expired(&self, oldest: i64) -> Vec<i64> {
+        // A release is needed if it stores the value of an item that exists at `oldest`.
         let state = self.stable(oldest);
         let needed: BTreeSet<_> = state.values().map(|(_, number)| number).collect();
 
-        // Items that a remaining record sets, and that would return without the record that removes them.
+        // A kept record may also set items that no longer exist at `oldest`. The record that removes such an item must
+        // stay too, or the item would return.
         let mut removed_later = BTreeSet::new();
         let mut expired = Vec::new();
         for (number, record) in self.0.range(..oldest) {
             let removes_kept_item =
                 record.changes.iter().any(|(path, digest)| digest.is_none() && removed_later.contains(path));
             let is_needed = removes_kept_item || needed.contains(number);
+            // A rollout is never part of a stable state.
             if record.kind == ReleaseKind::Rollout || !is_needed {
                 expired.push(*number);
                 continue;

@@ -77,12 +77,14 @@ impl TreeSize {
         stored: &[u8],
         documents: impl ExactSizeIterator<Item = &'a Value>,
     ) -> Result<()> {
+        // Each level of the path becomes an object in the tree.
         let place_bytes = CONTAINER_BYTES * path.split('/').count();
+        // An item with many documents counts several times, because merging one visits the values of all earlier ones.
         let weight = documents.len().div_ceil(DOCUMENTS_PER_COUNT);
         let parsed_bytes =
             documents.map(|value| expanded_bytes(value, path.len())).fold(0, usize::saturating_add);
 
-        // Comments take no memory, but time.
+        // An item counts with at least its stored size: comments take no memory, but time to parse.
         let item_bytes = parsed_bytes.saturating_mul(weight).max(stored.len());
         self.bytes = self.bytes.saturating_add(place_bytes).saturating_add(item_bytes);
 

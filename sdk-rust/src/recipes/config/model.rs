@@ -65,6 +65,7 @@ pub(super) async fn accept<T: DeserializeOwned>(
             }
         };
 
+        // Try again with the alternative reading of the values at fault. Give up if that changes none of them.
         let paths = why.lines().filter_map(split_path).map(|(_, path)| path);
         let is_late = start.elapsed() > READINGS_TIME_MAX;
         if is_late || !tree::copy_values(tree, alternative, paths) {
@@ -94,6 +95,7 @@ async fn attempt<T: DeserializeOwned>(
     validate: Option<&Validate<T>>,
 ) -> Result<Arc<T>, Refusal> {
     let mut unused = Vec::new();
+    // `serde_ignored` prints the level of an `Option` as `?`.
     let mut ignore = |path: serde_ignored::Path<'_>| unused.push(path.to_string().replace("?.", ""));
     let value = serde_path_to_error::deserialize(serde_ignored::Deserializer::new(tree, &mut ignore))
         .map(Arc::<T>::new)

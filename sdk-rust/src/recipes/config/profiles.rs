@@ -145,6 +145,7 @@ impl Settings {
         let mut conditions = Vec::new();
         for (name, value) in &properties {
             let text = value.as_str().unwrap_or_default();
+            // The elements `a[0]` and `a[1]` both belong to the list `a`.
             let is_element = spring::segments(name).last().and_then(Segment::index).is_some();
 
             let name = match name.rsplit_once('[') {
@@ -234,9 +235,10 @@ fn parse_condition(text: &str) -> Result<Expression, String> {
     }
 }
 
-/// Returns the active profiles of a reader that has named some or none. Later documents take precedence.
+/// Returns a reader's active profiles: the `named` ones or else the documents' `active`, plus every `include`. If that
+/// gives none, `default` applies. A group also activates its members. Later documents take precedence.
 pub(super) fn activate(named: &Profiles, documents: &[&Settings]) -> Result<Profiles, String> {
-    // A placeholder does no harm where it selects nothing.
+    // Without a conditional document, profiles select nothing. So even a placeholder in their names is no error.
     if !documents.iter().any(|document| document.is_conditional()) {
         return Ok(Profiles::new());
     }
@@ -288,6 +290,8 @@ pub(super) fn choices(documents: &[&Settings]) -> Result<BTreeSet<Profiles>, Str
         }
     }
 
+    // The empty set stands for a reader that names no profile. `activate` rejects a placeholder in the profiles that
+    // such a reader gets, so the set is left out in that case.
     let mut implicit =
         documents.iter().flat_map(|document| document.active.iter().chain(&document.default)).flatten();
     let readers_must_choose = implicit.any(|name| has_placeholder(name));

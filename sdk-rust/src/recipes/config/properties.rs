@@ -26,11 +26,14 @@ pub(super) fn java(text: &str, reading: Reading) -> Result<Vec<Content>, String>
     split_documents(&text)?.iter().map(|properties| read_document(properties, reading)).collect()
 }
 
-/// Splits at `#---` and `!---`. As in Spring, such a line is only a comment directly after a comment with the same
-/// mark, or if any comment precedes the next property.
+/// Returns the properties of each document. The lines `#---` and `!---` separate documents.
+///
+/// As in Spring, such a line is an ordinary comment in two cases: it directly follows a comment with the same mark
+/// (`#` or `!`), or another comment stands between it and the next property.
 fn split_documents(text: &str) -> Result<Vec<Vec<Property>>, String> {
     let mut documents = Vec::new();
     let mut current = Vec::new();
+    // The mark of the previous line if that was a comment. Separators do not count as lines here.
     let mut comment_mark = None;
     let mut lines = text.split('\n').zip(1..).peekable();
     while let Some((whole, number)) = lines.next() {
@@ -61,6 +64,7 @@ fn split_documents(text: &str) -> Result<Vec<Vec<Property>>, String> {
             continue;
         }
 
+        // A backslash at the end of a line continues the property on the next one.
         let mut line = String::new();
         while is_continued(part) {
             line += &part[..part.len() - 1];
@@ -297,6 +301,7 @@ fn variable(text: &str, reading: Reading) -> Option<(&str, Value, &str)> {
         Some(("'", quoted)) => quoted.split_once('\'').map(|(value, after)| (value.into(), after))?,
         Some(("\"", quoted)) => {
             let end = find_unescaped(quoted, "\"")?;
+            // Split at escaped backslashes first, so that `\\n` does not become a line break.
             let unescape = |part: &str| part.replace("\\n", "\n").replace("\\\"", "\"");
             let parts: Vec<_> = quoted[..end].split("\\\\").map(unescape).collect();
             (parts.join("\\").into(), &quoted[end + 1..])
