@@ -77,20 +77,23 @@ async fn load(client: &Client, keys: &Keys, table: &mut Table, kvs: &[KeyValue])
     Ok(())
 }
 
-/// Gives a table that is too full the writers of its records, which lie in `keys`. A cancelled call keeps its progress.
-pub(crate) async fn find_writers(client: &Client, keys: &Keys, table: &mut Table) -> Result<()> {
-    // One user has written all keys of a revision.
-    let revisions: Vec<_> = table.keys_without_writer().into_iter().collect();
-    let mut rest = &revisions[..];
+/// Requests from the store which user wrote each record, and notes that in the table. A table that is too full needs
+/// this, because it displaces the records of the heaviest user first. Does nothing while the records fit.
+///
+/// `range` contains all records. A cancelled call keeps its progress.
+pub(crate) async fn find_writers(client: &Client, range: &Keys, table: &mut Table) -> Result<()> {
+    // One user has written all keys of a revision, so the request names one put for each revision.
+    let keys_by_revision: Vec<_> = table.keys_without_writer().into_iter().collect();
+    let mut rest = &keys_by_revision[..];
     while !rest.is_empty() {
         let puts = first_batch(rest);
-        let mut users = Box::pin(client.writers(keys, &puts)).await?;
-        // The store does not report writers.
+        let mut users = Box::pin(client.writers(range, &puts)).await?;
+        // The store does not report writers, so all remaining records count as those of one unnamed user.
         if users.is_empty() {
             users.resize(rest.len(), String::new());
         }
 
-        for ((_, keys), user) in rest.iter().zip(&users) {
+        for ((_revision, keys), user) in rest.iter().zip(&users) {
             table.set_writer(keys, user);
         }
         // The store may have responded for only the first puts.
@@ -146,7 +149,7 @@ impl Client {
                 Some(last) if page.more => last,
                 _ => return Ok(names.into_iter().collect()),
             };
-            // The other keys of the last folder add no name.
+            // Continue behind the last folder, whose other keys add no name, or else directly behind the last key.
             keys.key = match folder_end(&last.key) {
                 Some(slash) => crate::namespace::prefix_end(&last.key[..=slash]),
                 None => [&last.key[..], b"\0"].concat().into(),

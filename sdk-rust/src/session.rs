@@ -148,8 +148,10 @@ impl SessionBuilder {
         let state = client.process_state()?;
         let connections = state.connections.clone();
         let (mut lease, mut sent) = lease::grant(&connections, ttl, 0).await?;
-        // The request has waited through an outage, so little of the TTL is certain. The first lease expires unused.
-        if BootInstant::now().since(sent) > lease.ttl / 2 {
+        // The TTL counts from `sent`. If the request has waited through an outage, little of it is left, so request a
+        // second lease. The first one expires unused.
+        let is_half_expired = BootInstant::now().since(sent) > lease.ttl / 2;
+        if is_half_expired {
             (lease, sent) = lease::grant(&connections, ttl, 0).await?;
         }
 
@@ -173,7 +175,8 @@ impl SessionBuilder {
         };
 
         if inner.deadline.is_bound {
-            // The lease should be bound before it has keys. After a timeout, a later keepalive binds it.
+            // A keepalive binds the lease to its connection, which should happen before the lease has keys. So wait
+            // for the first response. After a timeout, a later keepalive binds it.
             let limit = BIND_MAX.min(lease.ttl / BIND_DIVISOR);
             let bound = async { tokio::time::timeout(limit, inner.deadline.answered.notified()).await };
             let _ = crate::runtime::within(&inner.connections.handle, bound).await;

@@ -163,10 +163,12 @@ impl Table {
 
         let mut new_keys = HashSet::new();
         for Event { kind, kv, .. } in events {
+            // Read this first: the removal of its last key may remove the folder.
             let was_folder_full = self.folder(&kv.key).is_some_and(|folder| folder.was_full);
             let old = self.remove(&kv.key);
             let new = if *kind == EventKind::Put { self.insert(kv) } else { None };
             if old.is_some() {
+                // A deleted or smaller value may leave room for records that were displaced earlier.
                 self.note_room(&kv.key, was_folder_full);
             } else {
                 new_keys.insert(kv.key.clone());
@@ -174,6 +176,7 @@ impl Table {
 
             match new {
                 Some(new) => change.put.push(new),
+                // The key was deleted, or the selection does not keep its new value.
                 None => change.gone.extend(old),
             }
         }
@@ -328,7 +331,8 @@ impl Table {
         Some(kv)
     }
 
-    /// Removes records until each folder and the table are within their limits, and returns them.
+    /// Removes records until each folder and the table are within their limits, and returns them. A table without a
+    /// selection never displaces records: it rejects a change that does not fit.
     pub fn displace(&mut self) -> Vec<KeyValue> {
         let mut displaced = Vec::new();
         let Some(prefix_bytes) = self.selection.as_ref().map(|selection| selection.prefix_bytes()) else {
@@ -338,12 +342,13 @@ impl Table {
         for scope in self.overfull_scopes() {
             let bytes_max = self.limit_bytes(&scope);
             self.was_full |= matches!(scope, Scope::All) && self.bytes > bytes_max;
-            // The folders may have made room in the table.
+            // The folders come before the whole table, and their removals may have made enough room in it.
             if self.used_bytes(&scope) <= bytes_max {
                 continue;
             }
 
-            // A round reads the whole scope, and follows a call to the store. The next change must not need another.
+            // Free more than necessary, so that the next change fits. Displacing is expensive: it needs the writers
+            // from the store, and each round below reads the whole scope.
             let target_bytes = bytes_max - bytes_max / ROUND_DIVISOR;
             while self.used_bytes(&scope) > target_bytes {
                 let since_revision = |name: &[u8]| self.folders[name].since_revision.unwrap_or(0);

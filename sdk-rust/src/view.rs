@@ -174,6 +174,7 @@ impl PrefixView {
     /// The future may be dropped and the method called again; nothing is lost.
     pub async fn next(&mut self) -> Result<ViewEvent> {
         loop {
+            // A revision that an earlier iteration or call has applied may still have to displace records.
             if let Some(change) = self.settle().await
                 && !change.is_empty()
             {
@@ -182,6 +183,7 @@ impl PrefixView {
             if let Some(event) = self.ready.pop_front() {
                 return Ok(event);
             }
+            // With a backlog of events, no await below would suspend, and other tasks would not get the thread.
             if self.busy >= BUSY_MAX {
                 self.busy = Duration::ZERO;
                 tokio::task::yield_now().await;
@@ -191,7 +193,7 @@ impl PrefixView {
                 self.resync().await?;
                 continue;
             };
-            let reread = async {
+            let reread_is_due = async {
                 let handle = self.client.connections()?.handle.clone();
                 runtime::within(&handle, async { tokio::time::sleep_until(self.reread_at).await }).await;
                 Ok::<_, Error>(())
@@ -199,7 +201,7 @@ impl PrefixView {
             let delivery = tokio::select! {
                 biased;
                 // Displaced records would fit again. Without a watcher, the next iteration reads a new snapshot.
-                Ok(()) = reread, if self.table.has_room_again => {
+                Ok(()) = reread_is_due, if self.table.has_room_again => {
                     self.watcher = None;
                     continue;
                 }
@@ -277,6 +279,7 @@ impl PrefixView {
                 }
                 Err(error) if error.is_retryable() || error.kind() == ErrorKind::ClusterReset => {
                     self.report_connection(false);
+                    // Deliver the report first. The watcher is still missing, so a later call retries.
                     if !self.ready.is_empty() {
                         return Ok(());
                     }

@@ -236,6 +236,9 @@ impl Waiter {
 
     /// Waits until this waiter may share the lock with all keys ahead of it. The deletion of any of them can admit it,
     /// so it watches the whole queue.
+    ///
+    /// `limit` is the number of holders that this waiter tolerates, itself included. Each key ahead states its own
+    /// limit in its name, and all limits must hold.
     pub async fn wait_for_admission(&self, limit: u32, when_taken: WhenTaken) -> Result<()> {
         let prefix = prefix(&self.name);
         let read = Txn::new()

@@ -221,6 +221,7 @@ impl Connections {
         match runtime::within(&self.handle, async { tokio::time::timeout(bound, first_outcome).await }).await
         {
             Ok(outcome) => outcome,
+            // The lookup has timed out, but calls can use the members that are known without it.
             Err(_) if self.roster.lock().has_members() => Ok(()),
             Err(_) => {
                 let text = format!("no response from DNS, check the DNS servers request_timeout={bound:?}");
@@ -459,11 +460,13 @@ impl Connections {
             let attempt_timeout = self.attempt_timeout(call, time_left);
             let connection_mark = link.mark(kind);
 
+            // If the caller cancels the call after a long wait, dropping this guard marks the member as unresponsive.
             let attempt_guard = AttemptGuard { connections: self, index, since: Instant::now() };
             let reply = send(link.clone(), token.clone(), attempt_timeout).await;
-            // Skip the guard's `Drop`, which could mark the member as unresponsive. The outcome is handled below.
+            // The call was not cancelled, so disarm the guard. The outcome is handled below.
             std::mem::forget(attempt_guard);
 
+            // Classify the failure, and record the member's health. A response leaves the iteration here.
             let fault;
             let error;
             match reply {
@@ -497,6 +500,7 @@ impl Connections {
                         self.succeeded(index);
                     }
 
+                    // The connection may have failed because the member rejects the client certificate.
                     if has_connection_failed && let Some(refusal) = link.refusal_since(kind, connection_mark)
                     {
                         let refusal = refusal.with_maybe_applied(retries.is_in_doubt).caused_by(status);
@@ -530,7 +534,9 @@ impl Connections {
             }
 
             tracing::debug!(?fault, %error, "a call failed");
-            if matches!(fault, Fault::Broken | Fault::Ambiguous) && call.safety != Safety::Read {
+            let may_have_written =
+                matches!(fault, Fault::Broken | Fault::Ambiguous) && call.safety != Safety::Read;
+            if may_have_written {
                 self.lost_responses.fetch_add(1, Ordering::AcqRel);
                 retries.is_in_doubt = true;
             }
@@ -587,6 +593,7 @@ impl Connections {
             return Err(error);
         }
 
+        // The first new token is tried at once. Back off only if a new token has failed too.
         if retries.renewals > 1 {
             retries.pause().await;
         }

@@ -146,7 +146,9 @@ impl AsyncRead for Connection {
         let polled = Pin::new(&mut self.tls).poll_read(cx, buffer);
         self.has_received |= buffer.filled().len() > before;
 
-        // A write error that `defer_error` has kept is returned only if the read completes without an error of its own.
+        // A member that rejects the client certificate sends a TLS alert as its first data, which fails the read. So
+        // an early read error is recorded for the connection attempt. It also takes precedence over a write error that
+        // `defer_error` has kept, which is returned only if the read succeeds.
         match (&polled, self.write_error.take()) {
             (Poll::Pending, write_error) => self.write_error = write_error,
             (Poll::Ready(Err(error)), _) if !self.has_received => self.attempt.failed(error),

@@ -106,6 +106,7 @@ impl Connections {
                         Fault::Busy | Fault::Ambiguous | Fault::Token => self.succeeded(index),
                     }
 
+                    // A rejected client certificate explains the failure better. It is final once all members agree.
                     match link.refusal_since(ChannelKind::General, connection_mark) {
                         Some(refusal) if self.all_refuse(&mut refusers, index) => return Err(refusal),
                         Some(refusal) => refusal,

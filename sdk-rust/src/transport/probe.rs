@@ -29,7 +29,7 @@ pub(crate) async fn follow(connections: Weak<Connections>, index: usize) {
         };
 
         let url = strong.link(index).name.clone();
-        // Stop probing once the member has responded or is no longer in use.
+        // Stop probing once the member has responded, to the probe or to another call, or is no longer in use.
         if !strong.is_suspect(index) {
             if was_reported {
                 tracing::info!(%url, "member responds again");

@@ -105,7 +105,8 @@ impl RevisionTracker {
         Mark { revision: mark.revision.max(reached), ..mark }
     }
 
-    /// Compares a response with the state at `mark`, and records it.
+    /// Compares a response with `mark`, the state that the client had seen when it sent the request, and records it.
+    /// Each reset starts a new epoch.
     ///
     /// Returns `Reset` for another cluster id, or for a linearizable response behind `mark`. Returns `Stale` for a
     /// serializable response behind it.

@@ -161,6 +161,7 @@ fn next_message(input: &mut BytesMut) -> Option<Bytes> {
     (end <= input.len()).then(|| input.split_to(end).freeze().slice(FRAME_HEAD..))
 }
 
+/// Serves one gRPC call, unary or streaming, under the current fault. Returns `None` if the client has gone.
 async fn serve(
     request: http::Request<h2::RecvStream>,
     mut respond: h2::server::SendResponse<Bytes>,
@@ -189,6 +190,7 @@ async fn serve(
             }
             _ = changes.changed(), if !watches.is_empty() => {}
         }
+        // Requests wait until the fault ends, which `changes` also reports.
         while matches!(fault(), Some(Fault::Stall | Fault::Partition)) {
             changes.changed().await.ok()?;
         }
@@ -198,7 +200,8 @@ async fn serve(
                 Ok(response) => send(response)?,
                 Err(status) => break 'call status,
             }
-            if !matches!(method, "Watch" | "LeaseKeepAlive") {
+            let is_streaming = matches!(method, "Watch" | "LeaseKeepAlive");
+            if !is_streaming {
                 break 'call OK;
             }
         }
@@ -224,6 +227,7 @@ async fn serve(
     output.send_trailers(trailers.into_iter().collect()).ok()
 }
 
+/// Applies one request, and returns its framed response. `watches` are those of the call's stream.
 fn answer(
     model: &mut Model,
     method: &str,

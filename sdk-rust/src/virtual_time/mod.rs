@@ -175,6 +175,7 @@ fn e_8_one_candidate_works_at_a_time_and_all_finish_despite_an_outage() {
             case.outage().await;
         });
         first.and(second).unwrap();
+        // Each candidate starts once. An outage of a whole TTL interrupts the first leader, which starts again.
         assert!(case.length < case.ttl || starts.get() == 3, "{starts:?}");
         assert!(store::with(|store| store.keys.is_empty() && store.leases.is_empty()));
     });
@@ -198,6 +199,7 @@ fn m_4_m_13_a_wait_ends_on_time_and_leaves_nothing() {
             case.outage().await;
         });
         sleep(case.ttl + SECOND).await;
+        // Only the holder's key and lease remain.
         assert_eq!(store::with(|store| (store.keys.len(), store.leases.len())), (1, 1));
     });
 }

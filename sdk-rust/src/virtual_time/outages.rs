@@ -275,7 +275,8 @@ async fn try_outage(client: Client, plan: Plan) -> Result<Duration, String> {
         }
         outage(plan.fault, plan.length).await;
 
-        // Requests that have waited in the store succeed at once, also those of a recipe that is about to end.
+        // Work in the first two seconds does not count: requests that have waited in the store succeed at once, also
+        // those of a recipe that is about to end.
         let end = Instant::now();
         let works_again = async {
             while !trial.has_worked_since(end + 2 * SECOND) {

@@ -55,6 +55,7 @@ fn j_10_work_that_ignores_its_time_limit_blocks_only_its_own_replica() {
         assert_eq!(hung.lost().await.kind(), ErrorKind::DeadlineExceeded);
         assert_eq!(start.elapsed().as_secs(), 3);
 
+        // Another replica takes over after the time limit, plus the 10 s in which the work should have ended.
         replica().claim().await.unwrap().finish(None).await.unwrap();
         assert_eq!(start.elapsed().as_secs(), 13);
         assert_eq!(hung.txn().put("k", "").commit().await.unwrap_err().kind(), ErrorKind::NotHeld);
@@ -99,6 +100,7 @@ fn j_12_j_13_a_pause_and_a_requested_run_cost_no_tick_and_twenty_runs_stay() {
             sleep(10 * SECOND).await;
             client.request_run("j").await.unwrap();
             sleep(10 * SECOND).await;
+            // Two ticks before the pause, and the requested run.
             assert_eq!(ticks.borrow().len(), 3);
             client.resume_job("j").await.unwrap();
             sleep(30 * SECOND).await;
@@ -109,6 +111,7 @@ fn j_12_j_13_a_pause_and_a_requested_run_cost_no_tick_and_twenty_runs_stay() {
         let mut ticks = ticks.take();
         let kept = client.job_status("j").await.unwrap().unwrap().runs;
         assert!(kept.iter().map(|run| &run.tick_ms).eq(ticks.iter().rev().take(20)));
+        // The third run is the requested one. Without it, the schedule has no gap.
         ticks.remove(2);
         assert!(ticks.windows(2).all(|pair| pair[1] - pair[0] == 1000), "{ticks:?}");
 
@@ -126,6 +129,7 @@ fn g_3_a_partition_waits_for_the_work_of_its_lost_claim() {
         let indexes = [quick.info().index, slow.info().index];
         client.lease_revoke(slow.session().lease()).await.unwrap();
 
+        // Both claims are lost. Each partition can be claimed again only once its old claim is dropped.
         drop(quick);
         let first = member.claim().await.unwrap();
         let start = Instant::now();

@@ -112,6 +112,7 @@ pub(crate) async fn run(
     loop {
         if stream.watches.is_empty() {
             match hub.try_end(stream.id, &mut stream.commands) {
+                // A command has arrived before the hub could remove the stream.
                 Some(command) => stream.handle_command(command),
                 None => return,
             }
@@ -154,6 +155,7 @@ impl Stream {
 
     /// Opens a connection and uses it until it fails or is no longer needed. Returns why it ended.
     async fn connection(&mut self) -> &'static str {
+        // Queue the create requests of all watches. They are sent once the call is open.
         let (out, requests) = mpsc::unbounded_channel();
         self.out = Some(out);
         let ids: Vec<u64> = self.watches.keys().copied().collect();
@@ -177,6 +179,7 @@ impl Stream {
         let opening = async move { client.watch(request).await };
         let deadline = tokio::time::sleep(connections.options.connect_timeout + PROGRESS_TIMEOUT);
         tokio::pin!(opening, deadline);
+        // Wait for the call to open, and keep handling commands meanwhile.
         let responses = loop {
             tokio::select! {
                 opened = &mut opening => match opened {
@@ -327,6 +330,8 @@ impl Stream {
         let wire_id = self.next_wire_id;
         self.next_wire_id += 1;
         watch.wire_id = Some(wire_id);
+        // The member may ignore progress requests until this watch has caught up, so reset the evidence that it
+        // answers them: `has_event` and `has_responded`.
         watch.has_event = false;
         watch.mark_at_create = Some(self.connections.seen.mark_at(watch.reached));
         self.has_responded = false;
@@ -535,6 +540,8 @@ impl Stream {
             return;
         }
 
+        // The fragments of one revision exceed the limit. Report that as a compaction of the revision, because the
+        // consumer must recover in the same way: it reads the keys again, and watches from a later revision.
         if let Some(revision) = watch.entry.cursor.oversized(watch.entry.spec.revision_bytes_max) {
             let kind = ErrorKind::Compacted { compact_revision: revision + 1 };
             let text = format!("revision is too large for this watch revision={revision}");

@@ -27,12 +27,14 @@ pub(super) fn check(state: &Auth, command: &Command, memory_bytes: usize) -> Res
         _ => return Ok(()),
     };
 
+    // Each distinct set of roles that a user has keeps copies of their permissions, for reading and for writing.
     let role_sets: BTreeSet<_> = state.users().map(|(_, user)| &user.roles).collect();
     let is_permission = matches!(command.kind, Kind::RoleGrantPermission);
     // A new permission is stored in its role, and at worst copied into every set of roles.
     let copies = if is_permission { 1 + COPIES_PER_ROLE_SET * role_sets.len() } else { 1 };
     let added_bytes = copies * (ENTRY_BYTES + command.body.len());
 
+    // The current size has three parts: the copies in the sets of roles, the roles themselves, and the users.
     let roles: HashMap<_, _> = state.roles().map(|(name, role)| (name, role_bytes(role))).collect();
     let role_sets_bytes: usize = role_sets.into_iter().flatten().filter_map(|name| roles.get(name)).sum();
     let mut bytes = COPIES_PER_ROLE_SET * role_sets_bytes;

@@ -128,12 +128,13 @@ fn users(reader: &Reader, puts: &[pb::KeyRevision]) -> Result<Vec<String>, Failu
     let mut users = Vec::new();
     let mut read_bytes = 0;
     for put in puts {
+        // Read the key's newest version up to the put's revision. Its user counts only if it is that very put.
         let newest = put.revision.clamp(0, reader.revision());
-        let (mut versions, _) = reader.versions(&put.key, newest, 1, VERSIONS_BYTES_MAX)?;
+        let (mut versions, _more) = reader.versions(&put.key, newest, 1, VERSIONS_BYTES_MAX)?;
         let version = versions.pop();
         read_bytes += match &version {
             Some(KeyVersion { value: Some(value), .. }) => value.len(),
-            // The stamp of a deletion can be in the row of another key, which has any size.
+            // The stamp of a deletion can be in the row of another key, which has any size. Assume the worst.
             Some(KeyVersion { value: None, .. }) => VERSIONS_BYTES_MAX,
             None => 0,
         };

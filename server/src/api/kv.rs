@@ -60,6 +60,7 @@ impl Kv {
             self.check_range_bytes(caller, &TxnRequest { success, ..TxnRequest::default() }).await?;
         }
 
+        // Pieces are sent after this call returns, so their stream checks the permission again.
         let may_read = read_check(request.clone());
         let read = |request| read::range_or_pieces(&self.node, request);
         let authenticator = self.node.authenticator();
@@ -132,6 +133,7 @@ impl Kv {
         validate::check_delete_range(&delete).map_err(status)?;
 
         self.node.budgets().prefixes.count(&delete.key, Some(request.encoded.len()));
+        // The response will contain the deleted values, so reject the request now if they are too large.
         if delete.prev_kv {
             let success = vec![RequestOp::DeleteRange(delete.clone())];
             let as_txn = TxnRequest { success, ..TxnRequest::default() };
@@ -309,7 +311,8 @@ impl Kv {
         result.map_err(|failure| self.node.failed(failure))
     }
 
-    /// Completes the response to a write by loading the values that it returns.
+    /// Completes the response to a write by loading the values that it returns. Takes the cheapest way that fits:
+    /// on this thread, on a blocking thread under a small limit, or there after waiting for a turn for large responses.
     async fn complete<P: Clone + Send + 'static, R: Send + 'static>(
         &self,
         reply: LazyResponse<P>,

@@ -43,7 +43,9 @@ impl lock_server::Lock for Lock {
         };
 
         let holder = first_of(&joined, 1);
-        if holder.is_none_or(|holder| holder.create_revision == created) {
+        let is_first = holder.is_none_or(|holder| holder.create_revision == created);
+        if is_first {
+            // Dropping the entry would delete the key.
             if let Some(entry) = new_entry {
                 entry.keep();
             }

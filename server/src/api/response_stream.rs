@@ -83,7 +83,9 @@ where
     /// Returns the next response, or `None` at the end of the stream.
     async fn next(&mut self) -> Result<Option<A>, Status> {
         loop {
+            // Charge the memory of the pending futures to the connection.
             self.charge.set(self.in_flight.len() * size_of::<W>());
+            // `end` is set once no more requests are read, and holds the status with which the stream will end.
             if self.in_flight.is_empty()
                 && let Some(end) = &mut self.end
             {

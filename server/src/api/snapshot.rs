@@ -39,6 +39,8 @@ pub async fn stream(
     node: &NodeHandle,
     format: Format,
 ) -> Result<ResponseStream<pb::SnapshotResponse>, Status> {
+    // The call's own permit comes first. Otherwise the call could hold a permit for a copy, which all connections
+    // share, while it waits for that of its connection.
     acquire_permit().await;
     let permit = node.budgets().copies.permit().await;
     // Every acknowledged write is already in the storage queue, so it reaches the engine before `run` returns.
@@ -67,6 +69,7 @@ pub async fn stream(
                 etcd::digest(&file, file.metadata()?.len())?
             }
         };
+        // The permit travels with the writer, so a cancelled call holds it until the writer has stopped.
         Ok::<_, SnapshotError>((file.metadata()?.len(), sha256, file, permit))
     });
     let (total_bytes, sha256, file, permit) = writing.await.map_err(SnapshotError::into_status)?;

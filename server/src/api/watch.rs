@@ -126,10 +126,10 @@ impl Responses {
         // Copy the keys, so that the watch does not pin the whole request buffer in memory.
         let key = Bytes::copy_from_slice(&create.key);
         let range_end = Bytes::copy_from_slice(&create.range_end);
-        let denied = self.access.request(&key, &range_end);
-        let denied = self.permits.request(&self.node, key.len() + range_end.len(), denied);
+        let denial = self.access.request(&key, &range_end);
+        let rejection = self.permits.request(&self.node, key.len() + range_end.len(), denial);
 
-        // A request can repeat its filters millions of times.
+        // Keep each known filter once, because a request can repeat its filters millions of times.
         let known_filters = [FilterType::Noput, FilterType::Nodelete].map(i32::from);
         let filters = known_filters.into_iter().filter(|filter| create.filters.contains(filter)).collect();
         let request = CreateRequest {
@@ -142,7 +142,7 @@ impl Responses {
             fragment: create.fragment,
             filters,
         };
-        self.stream.create(request, denied);
+        self.stream.create(request, rejection);
     }
 
     /// Reads the client's requests, and returns the next response. Skips the events of watches whose permission was
@@ -206,6 +206,7 @@ impl Encoder for FrameEncoder {
 
     fn encode(&mut self, item: Framed, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
         let Framed { frame, header } = item;
+        // The events are encoded separately, and cached with their set. Protobuf allows appending them to the rest.
         let events = frame.events.as_ref().map(|events| events.encoded(encode_events).clone());
         let without_events = pb::WatchResponse {
             header,

@@ -69,6 +69,7 @@ impl WatchAccess {
 
         let authenticator = self.node.authenticator();
         let error = match self.refusal {
+            // The stream was opened with an invalid token, so each of its watches fails with that error.
             Some(error) if authenticator.is_enabled() => Some(error),
             _ => step_of_stream(self.client.as_ref(), || {
                 authenticator.check("Watch", &self.caller, &Call::Watch(&range)).err()
@@ -132,6 +133,7 @@ impl WatchAccess {
                 }
             }
         } else if self.revoked.contains(&frame.watch_id) {
+            // This member has cancelled the watch. Drop its frames until the cancel response, which gets the reason.
             if !frame.canceled {
                 return None;
             }

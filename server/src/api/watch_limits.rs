@@ -27,6 +27,8 @@ impl WatchPermits {
     }
 
     /// Acquires a permit for a new watch. Returns a rejection reason if `denied` is set or a limit is exceeded.
+    ///
+    /// Each request adds one entry to `requested`, also a rejected one, because responses are matched by their order.
     pub fn request(&mut self, node: &NodeHandle, key_bytes: usize, denied: Option<String>) -> Option<String> {
         if denied.is_some() {
             self.requested.push_back(None);

@@ -339,6 +339,8 @@ impl Audit {
             Caller::User(identity) => Owner::User(Arc::clone(&identity.name)),
             Caller::Anonymous | Caller::Member => Owner::current(),
         };
+        // A client can cause denials at any rate, which would rotate all other lines out of the log. So they are
+        // rate-limited, and each owner gets only a share of that rate.
         let has_room = |lines, max| self.denial_shares.lock().take(&owner, lines, max);
         if decision.is_cheap_denial() && self.denials.admit_if(has_room).is_none() {
             self.count_dropped(&owner, 1);

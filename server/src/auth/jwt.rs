@@ -171,6 +171,7 @@ impl Jwt {
 
         let keys = Arc::new(RwLock::new(Arc::new(keys)));
         let current = Arc::clone(&keys);
+        // Nothing is sent on this channel. Dropping the `Jwt` closes it, which ends the thread.
         let (alive, ended) = mpsc::channel::<()>();
         let jwt =
             Self { algorithm, ttl, options: options.clone(), cluster: String::new(), keys, _alive: alive };
@@ -271,6 +272,7 @@ fn reload_keys(
             Ok(keys) => own_keys = keys,
             Err(error) => own_error = Some(error),
         }
+        // Publish the keys even after an error: one unusable file must not delay the removal of a stolen key.
         let (keys, outcome) = own_keys.with_more(options);
         *current.write() = Arc::new(keys);
 
@@ -308,6 +310,7 @@ impl Keys {
             keys.verifiers.push(verifier);
         }
 
+        // An HMAC algorithm verifies with its secret, and ignores `pub-key`.
         if let Some(path) = &options.public_key
             && algorithm.of_secret().is_none()
         {
@@ -493,6 +496,7 @@ fn from_asn1(signature: &[u8], number_bytes: usize) -> Option<Vec<u8>> {
     for _ in 0..2 {
         let [ASN1_INTEGER, length, tail @ ..] = rest else { return None };
         let (number, tail) = tail.split_at_checked(usize::from(*length))?;
+        // Remove the zero that keeps an ASN.1 integer positive, then pad the number to its fixed length.
         let number = number.strip_prefix(&[0]).unwrap_or(number);
         let leading_zeros = number_bytes.checked_sub(number.len())?;
         numbers.resize(numbers.len() + leading_zeros, 0);

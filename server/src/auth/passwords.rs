@@ -152,6 +152,7 @@ impl Passwords {
 
             // Record the result on this thread, so that the attempt counts even if the client cancels its call.
             failures.add(source, is_right);
+            // A wrong password fails here, and so does an unknown user, which has no fingerprint.
             let fingerprint = fingerprint.filter(|_| is_right).ok_or(Error::AuthFailed)?;
 
             let mut known = known.lock();
@@ -260,6 +261,7 @@ impl Failures {
         let mut failures = self.0.lock();
         if failures.len() >= SOURCES_MAX {
             failures.retain(|_, (counts, since)| counts.wrong > 0 && since.elapsed() < FAILURES_WITHIN);
+            // Unless half of the table is free now, the scan above would soon run again.
             if failures.len() >= SOURCES_MAX / 2 {
                 // Dropping the counts is acceptable, because the hashing queue still limits the rate of attempts.
                 failures.clear();

@@ -74,6 +74,8 @@ impl Tokens {
     /// Returns the user of a token that is live at `now`, and extends its life.
     /// `is_fresh` returns whether the deadline for the token's first use is still ahead.
     fn find_at(&self, hash: &TokenHash, now: Instant, is_fresh: impl Fn() -> bool) -> Option<Identity> {
+        // Until a request has presented the token, `used` is only the time at which this member applied the login. So
+        // the deadline for the first use must hold as well.
         let is_live =
             |entry: &Entry| now.duration_since(entry.used) < self.ttl && (entry.was_presented || is_fresh());
 
