@@ -340,7 +340,7 @@ impl Audit {
             Caller::Anonymous | Caller::Member => Owner::current(),
         };
         // A client can cause denials at any rate, which would rotate all other lines out of the log. So they are
-        // rate-limited, and each owner gets only a share of that rate.
+        // rate-limited, and the shares keep one owner from using up the whole limit.
         let has_room = |lines, max| self.denial_shares.lock().take(&owner, lines, max);
         if decision.is_cheap_denial() && self.denials.admit_if(has_room).is_none() {
             self.count_dropped(&owner, 1);
