@@ -13,6 +13,7 @@ use super::instance::{Health, Instance, unique};
 use super::registration_task::{RegistrationTask, Stop};
 use crate::error::{Error, Result};
 use crate::runtime;
+use crate::session::Session;
 
 /// Most events that wait for the caller. Further ones are dropped.
 const EVENTS_MAX: usize = 64;
@@ -139,7 +140,7 @@ impl RegisterBuilder {
     /// If the future is dropped, the instance is deregistered in the background.
     pub async fn open(self) -> Result<Registration> {
         let Self { registry, mut instance, options } = self;
-        let ttl = options.ttl.unwrap_or(crate::Session::DEFAULT_TTL);
+        let ttl = options.ttl.unwrap_or(Session::DEFAULT_TTL);
         registry.layout.namespace().clone_into(&mut instance.namespace);
         instance.incarnation = unique();
         if instance.id.is_empty() {
