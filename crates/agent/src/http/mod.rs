@@ -184,7 +184,7 @@ fn unknown(path: &[&str]) -> Error {
     match path {
         ["v1", ..] => Error::new(
             StatusCode::NOT_IMPLEMENTED,
-            "not in the discovery subset of Consul's API, see docs/agent.md",
+            "not in the discovery subset of Consul's API, see docs/agent-reference.md",
         ),
         _ => Error::not_found("unknown path, try /v1/catalog/services, /prometheus/targets or /metrics"),
     }
