@@ -526,7 +526,8 @@ impl History {
         let Ok(newest_chain) = self.chain(Target::Newest) else { return Vec::new() };
         let fulls: Vec<_> = self.objects.iter().filter(|object| object.is_full()).collect();
 
-        // Every state from `fulls[base]` on stays restorable.
+        // Choose the `base`: every state from `fulls[base]` on stays restorable. It must not be newer than `verified`,
+        // the full backup behind the newest state, or the one that restores the start of the period `keep.all`.
         let first_in_use =
             fulls.iter().position(|full| *full == verified || **full == newest_chain[0]).unwrap_or(0);
         let base_max = start_of_period(&fulls, keep.all, verified.time_ms).min(first_in_use);

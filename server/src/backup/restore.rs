@@ -257,6 +257,7 @@ impl Plan {
         applied.write(&mut batch);
         engine.write(&batch)?;
 
+        // A revision within a change file has no time in the catalogue.
         let as_of_ms = match self.target {
             Target::Time(time_ms) => Some(time_ms),
             target => self.chain.last().filter(|last| target.includes(last)).map(|last| last.time_ms),
@@ -321,7 +322,8 @@ impl Loader<'_> {
         Ok(Applied::load(self.engine)?.ok_or("backup has no applied position")?)
     }
 
-    /// Applies a change file up to the target, and advances `applied`.
+    /// Applies the change file `object` up to the target, and advances `applied`. `previous` precedes it in the chain.
+    /// Its keys are applied revision by revision, its leases and users only if the target includes the whole file.
     fn changes(&mut self, previous: &Object, object: &Object, applied: &mut Applied) -> Result<()> {
         let target = self.plan.target;
         let is_whole_file = target.includes(object);
@@ -331,6 +333,7 @@ impl Loader<'_> {
         let mut tables = WriteBatch::new();
         let mut meta_rows = WriteBatch::new();
         let mut scratch = Vec::new();
+        // Write the revisions as they arrive, and collect the other rows for later. `drop` ignores the progress.
         self.plan.repository.read(&self.plan.history, object, &drop, &mut |family, key, row| {
             if family != Family::Rev {
                 let rows = if family == Family::Meta { &mut meta_rows } else { &mut tables };
@@ -363,6 +366,7 @@ impl Loader<'_> {
             write_if_large(self.engine, &mut batch)
         })?;
 
+        // The file's meta rows hold the applied position at its end.
         let meta = MemoryEngine::new();
         meta.write(&meta_rows)?;
         let end = meta.applied()?;
@@ -373,7 +377,8 @@ impl Loader<'_> {
 
         if is_whole_file {
             *applied = end;
-            if meta.get(Family::Meta, WHOLE)?.is_some() {
+            let replaces_all_tables = meta.get(Family::Meta, WHOLE)?.is_some();
+            if replaces_all_tables {
                 self.delete_tables(&mut batch)?;
             }
             change_tables(&tables, &mut batch);

@@ -127,6 +127,8 @@ fn failed(error: object_store::Error) -> io::Error {
         let (_, after_tag) = text.split_once(tag)?;
         after_tag.split('<').next()
     };
+
+    // The text has the form `CONTEXT status code: STATUS: BODY`, where the body may be XML or missing.
     let body = text
         .split_once("status code: ")
         .and_then(|(_, status)| status.split_once(':'))

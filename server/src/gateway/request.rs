@@ -97,10 +97,13 @@ impl JsonRequest {
                     self.values.input = data;
                     self.values.next().transpose()
                 }
+                // The end of the body also ends the value.
                 None => Some(self.values.last()),
             };
         }
 
+        // Only the first poll after the body's end finds a text. Later ones wait for its conversion, or end the call's
+        // messages.
         let text = self.only.take().transpose()?;
         self.convert(text, cx).map(Result::transpose).map_err(BoxError::from)
     }
@@ -209,7 +212,9 @@ impl Values {
     /// # Errors
     /// `INVALID_ARGUMENT` for invalid syntax, `RESOURCE_EXHAUSTED` for a value above the limit.
     fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        if self.begun.is_empty() {
+        // `begun` holds the part of a value that earlier input has brought.
+        let is_between_values = self.begun.is_empty();
+        if is_between_values {
             let blanks = self.input.iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n'));
             let count = blanks.count();
             self.input.advance(count);
@@ -226,7 +231,8 @@ impl Values {
         }
 
         let is_complete = value_end.is_some();
-        if is_complete && self.begun.is_empty() {
+        // A value within one piece of input needs no copy.
+        if is_complete && is_between_values {
             return Ok(Some(part));
         }
         self.begun.extend_from_slice(&part);

@@ -166,6 +166,7 @@ impl JsonResponse {
                 return Poll::Ready(None);
             }
 
+            // Convert the received gRPC bytes in `wire` first. Read more only if they yield no JSON.
             let wire_bytes = self.wire.len();
             let part = self.convert()?;
             if self.wire.is_empty() {
@@ -211,7 +212,8 @@ impl JsonResponse {
 
     /// Converts the bytes received so far, up to the end of the message or the size limit of a chunk.
     fn convert(&mut self) -> Result<Vec<u8>, Status> {
-        // With whole lines, clients that never read would make memory grow faster than they can be closed.
+        // A stream sends each message as one line, in one chunk if the member has capacity. Without it, whole lines for
+        // clients that never read would make memory grow faster than they can be closed.
         let sends_whole_lines = self.method.server_streams() && self.client.has_member_capacity();
         let limit = if sends_whole_lines { LINE_BYTES_MAX } else { PART_BYTES };
 

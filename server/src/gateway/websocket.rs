@@ -142,8 +142,9 @@ async fn receive(mut requests: SplitStream<Socket>, sender: mpsc::Sender<Bytes>)
 
 /// Sends each line of a response as one message, then closes the socket.
 async fn respond(mut responses: SplitSink<Socket, Message>, mut body: ResponseBody) {
-    // The WebSocket library keeps a buffer as large as the longest line.
+    // The current line, which may span several frames of the body.
     let mut text = Vec::new();
+    // The charge never shrinks, because the WebSocket library keeps a buffer as large as the longest line.
     let mut charge = current_usage().charge(0);
     while let Some(Ok(frame)) = std::future::poll_fn(|cx| std::pin::Pin::new(&mut body).poll_frame(cx)).await
     {

@@ -62,12 +62,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for AnyAuthority<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let Self { stream, incoming, .. } = self.get_mut();
         loop {
-            if incoming.give(buf) || buf.remaining() == 0 {
+            let has_returned_bytes = incoming.give(buf);
+            if has_returned_bytes || buf.remaining() == 0 {
                 return Poll::Ready(Ok(()));
             }
 
             let before = buf.filled().len();
             ready!(Pin::new(&mut *stream).poll_read(cx, buf))?;
+            // Once the inspection has ended, the new bytes stay in `buf` as they are.
             if incoming.passes() {
                 return Poll::Ready(Ok(()));
             }
@@ -189,7 +191,8 @@ impl Incoming {
         self.position = Position::Passing;
     }
 
-    /// Processes the next bytes from the client.
+    /// Processes the next bytes from the client. Holds a frame header, and a HEADERS frame under inspection, until it
+    /// is complete. Appends all other bytes to `ready` unchanged.
     fn take(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let pass_count = match self.position {

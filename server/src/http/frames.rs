@@ -142,7 +142,9 @@ impl Frames {
             bytes = rest;
         }
 
-        while self.preface.is_some() && !bytes.is_empty() {
+        // Each iteration completes the header of a frame, if a part is missing, and then skips its payload.
+        let is_http2 = self.preface.is_some();
+        while is_http2 && !bytes.is_empty() {
             if self.header_bytes < FRAME_HEADER_BYTES {
                 let (part, rest) = bytes.split_at(bytes.len().min(FRAME_HEADER_BYTES - self.header_bytes));
                 self.header[self.header_bytes..][..part.len()].copy_from_slice(part);
@@ -186,8 +188,9 @@ impl Frames {
             DATA | UNKNOWN_TYPES.. => {
                 // The last frame of a stream is part of its call.
                 let is_extra = self.frame_type() == DATA && !self.has_flag(FLAG_END_STREAM);
-                let frames = self.usage.body_queued(is_extra.into(), self.payload_bytes);
-                self.slots.raise_to(frames * SLOT_BYTES);
+                let extra_frames = usize::from(is_extra);
+                let buffered_frames = self.usage.body_queued(extra_frames, self.payload_bytes);
+                self.slots.raise_to(buffered_frames * SLOT_BYTES);
             }
             HEADERS => self.headers_begin(),
             GOAWAY => self.end(Ending::Goodbye),

@@ -170,6 +170,7 @@ impl Body for RequestBody {
             self.idle_until = None;
         }
 
+        // Charge the memory that the current message will take once it is decoded, `growth` times its size.
         let frame_bytes = match &frame {
             Poll::Ready(Some(Ok(frame))) => frame.data_ref().map_or(0, Bytes::len),
             _ => 0,
@@ -241,6 +242,7 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin> Body for CountedReque
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        // Data that was held back below comes first, once it has its turn in the queue of heavy messages.
         if let Some(data) = ready!(self.decoding.poll(cx)) {
             return Poll::Ready(Some(Ok(Frame::data(data?))));
         }

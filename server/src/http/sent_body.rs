@@ -73,8 +73,9 @@ impl SentBody {
             report.sent_bytes.store(self.sent_bytes, Relaxed);
         }
 
-        // Small events stay out of the total of unread bytes, which all threads share.
+        // Small events count as `Work`, which stays out of the total of unread bytes that all threads share.
         let purpose = if bytes.len() < SMALL_BYTES { Purpose::Work } else { self.purpose };
+        // The charge, the permit and the report now live until the transport drops these bytes.
         let mut bytes = Bytes::from_owner(Unsent {
             _charge: self.call.usage().charge_for(purpose, bytes.len()),
             _permit: permit,

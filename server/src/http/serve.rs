@@ -101,6 +101,7 @@ async fn serve(stream: Stream, router: Router, mut stopping: watch::Receiver<boo
                 connection.await
             }
         };
+        // An upgrade ends the HTTP connection. If there was one, the socket continues as a WebSocket.
         Box::pin(router.serve_websocket()).await;
         ended
     };

@@ -47,10 +47,12 @@ pub async fn in_background<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
     let permit = client::permit(length).await;
+    // If the call builds a large response, the work keeps the call's turn for that, too.
     let response_turn = RequestContext::with(|call| call.turn.clone());
     let held = (permit, response_turn);
 
     let queue = if length == WorkLength::Long { &LONG_WORK } else { &SHORT_WORK };
+    // This turn is for a thread. Work enters without a key or a size.
     let mut turn = queue.with(|queue| queue.enter(&[], 0)).expect("only the call permits bound it");
     let _timer = StageTimer::start(|stages| &mut stages.read);
     let is_queued = turn.is_queued();
@@ -64,7 +66,8 @@ pub async fn in_background<T: Send + 'static>(
         });
         Task(thread).result().await
     };
-    // The turn belongs to a task, because a response is not polled while its client does not read.
+    // Queued work waits in a task of its own. A response is not polled while its client does not read, so it could
+    // receive the turn and hold it unused.
     if is_queued { Task(tokio::spawn(run)).result().await } else { run.await }
 }
 

@@ -152,6 +152,7 @@ impl FairQueue {
     /// Registers a write, which starts at once if the window has room, and queues otherwise. `connection` differs among
     /// the open connections. Returns `None` if the share of `owner` is used up.
     fn enter_as(self: &Arc<Self>, owner: Owner, connection: u64, key: &[u8], bytes: usize) -> Option<Turn> {
+        // The write counts at its longest configured prefix, or else in the last entry of `counts`.
         let matching =
             self.prefixes.iter().enumerate().filter(|(_, prefix)| key.starts_with(prefix.as_bytes()));
         let configured = matching.max_by_key(|(_, prefix)| prefix.len());
@@ -220,10 +221,11 @@ impl State {
     /// Removes the write whose turn it is: the oldest one of the first flow of the first owner. Advances the virtual
     /// clocks of both levels. Returns `None` if the queue is empty.
     fn pop(&mut self) -> Option<Queued> {
-        let ((finish, _), owner) = self.schedule.pop_first()?;
+        // Both schedules are ordered by virtual finish time, which is measured in bytes, and then by arrival.
+        let ((owner_finish, _), owner) = self.schedule.pop_first()?;
         let flows = self.owners.get_mut(&owner)?;
         let ((flow_finish, _), id) = flows.schedule.pop_first()?;
-        self.clock = finish;
+        self.clock = owner_finish;
         flows.clock = flow_finish;
 
         let number = *flows.flows[&id].writes.keys().next()?;
@@ -232,7 +234,7 @@ impl State {
         // If the owner has more writes, its next turn is later by the size of this one.
         if let Some(flows) = self.owners.get_mut(&owner) {
             flows.schedule(id);
-            flows.position = (finish + write.bytes as u128, number);
+            flows.position = (owner_finish + write.bytes as u128, number);
             self.schedule.insert(flows.position, owner);
         }
         Some(write)

@@ -108,7 +108,8 @@ impl MemoryMonitor {
 
         // While memory is growing, free more than the excess: a connection closes only when its task is next polled,
         // and other connections keep allocating until then.
-        // Accounts can be far too high, so also close a part of the ledger: all of it at a 16th above the limit.
+        // The ledger, the sum of the connections' estimated memory, can be far too high. So free at least a part of it
+        // that rises with the excess: all of it at a 16th above the limit.
         let parts = size(excess * 16 * LEDGER_PARTS as u64 / limit).min(LEDGER_PARTS);
         let part_of_ledger = self.table.memory_bytes() / LEDGER_PARTS * parts;
         let to_free =

@@ -81,7 +81,8 @@ impl CoreThread {
 
         loop {
             let wakeup = self.node.next_wakeup(clock::now());
-            if !self.inbox.take(clock::to_instant(wakeup), &mut inputs) {
+            let is_inbox_open = self.inbox.take(clock::to_instant(wakeup), &mut inputs);
+            if !is_inbox_open {
                 return;
             }
 

@@ -345,7 +345,8 @@ impl NodeHandle {
         };
 
         let is_small = cost_bytes <= SMALL_COMMAND_BYTES && !work.needs_allowance;
-        if decision.is_none() && is_small && !self.has_quotas() {
+        // A small command without an audit record or a quota leaves nothing to finish after a cancellation.
+        if !is_audited && is_small && !self.has_quotas() {
             return self.replicate(caller, command, arrived).await;
         }
 
@@ -421,6 +422,7 @@ impl NodeHandle {
                 turn = Box::pin(self.wait_for_engine(key, cost_bytes, latest)).await?;
             }
 
+            // With `--compact-near-quota`, a put near the quota may have to wait for room, or be slowed down once.
             let Some(space) = self.space() else { break turn };
             let Some(delay) = space.delay(self, cost_bytes, was_paced) else { break turn };
             let is_put = puts_any(command, &|_| true);

@@ -136,6 +136,8 @@ impl Space {
         let now = Instant::now();
         let owner = Owner::current();
         let accounts = self.current_accounts(node, now);
+        // A heavy owner writes above the permitted rate. While there is room, it is slowed down only if others are
+        // present.
         let is_paced =
             if has_room { accounts.harms_others(now, &owner) } else { accounts.is_heavy(now, &owner) };
         is_paced.then_some(Delay::Pace)

@@ -367,6 +367,7 @@ impl StorageThread {
                 Err(RecvTimeoutError::Disconnected) => return self.stop(),
             };
 
+            // `write` also takes the following batches from the queue, and returns the first other job that it meets.
             if let Some(Job::Store(first)) = job {
                 job = self.write(first, context)?;
             }
@@ -460,6 +461,7 @@ impl StorageThread {
         if engine.kind() == EngineKind::Btree && self.bytes_since_flush >= self.flush_every_bytes {
             self.bytes_since_flush = 0;
             self.flush_if_there_is_space()?;
+            // Makes `publish_usage` measure again at once.
             self.usage_at = None;
         }
 
@@ -631,6 +633,7 @@ impl StorageThread {
         if self.gc_state.is_none() && self.compact_revision > self.garbage.borrow().finished {
             let state = gc::load(self.engine.as_ref())?;
             self.gc_state = gc::plan(state, self.compact_revision, self.stored_revision.min(self.gc_limit));
+            // `state` is the stored progress of the last scan, which may already have collected this compaction.
             let covers_compaction = state.is_some_and(|state| state.to >= self.compact_revision);
             if self.gc_state.is_none() && covers_compaction {
                 self.garbage_finished(self.compact_revision);
@@ -649,8 +652,10 @@ impl StorageThread {
     /// Returns the bytes that the next step of garbage collection may read.
     fn pace_garbage(&mut self, log: &LogMetrics, written_bytes: usize) -> usize {
         let now = Instant::now();
-        if self.gc_began.is_none() {
-            // Earlier syncs may belong to a different load.
+        // The pace follows the longest sync of the log in each window.
+        let is_first_step = self.gc_began.is_none();
+        if is_first_step {
+            // Discard earlier syncs, which may belong to a different load.
             log.take_longest_sync();
             self.gc_pace = GcPace::default();
             self.gc_paced_at = now;

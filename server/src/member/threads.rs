@@ -329,6 +329,8 @@ fn node_config(
 
     NodeConfig {
         unstored_bytes_max: backlog_bytes,
+        // Applying pauses at one and a half times the backlog at which new writes wait. Ordinary writes thus stop
+        // before the log, where they do not delay reads.
         backlog_bytes_max: backlog_bytes / 2 * 3,
         tick: Duration::from_millis(config.heartbeat_ms),
         election_ticks: usize::try_from(config.election_ms / config.heartbeat_ms).unwrap_or(usize::MAX),

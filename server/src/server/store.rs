@@ -125,7 +125,8 @@ pub fn open(
     let tls = &certificates.peers;
 
     let lacks_member_table = applied.conf_state.voters.is_empty();
-    if lacks_member_table && new_member.is_none() {
+    let is_interrupted_join = lacks_member_table && new_member.is_none();
+    if is_interrupted_join {
         let admission = resume_join(settings, identity, tls)?;
         new_member = Some(NewMember::admitted(admission, settings)?);
     } else if has_data {
@@ -144,7 +145,8 @@ pub fn open(
     if let Some(forced) = &forced {
         super::force::write(&*engine, forced)?;
     }
-    // After a crash before this line the flag acts again, on a member that is still alone.
+    // The marker makes the next start ignore `--force-new-cluster`. After a crash before this line the flag acts again,
+    // on a member that is still alone.
     dir.set_marker(Marker::Forced, config.force_new_cluster)?;
 
     tracing::info!(

@@ -59,9 +59,11 @@ pub async fn watch_the_disk(node: NodeHandle) {
         let mut space = DiskSpace { free_bytes, ..space };
 
         // During a rewrite, the free space says little about the time after it: the alarm may begin, but not end.
-        // `rewrite_bytes` is the space that a rewrite needs; `None` if one ran just before or after the measurement.
+        // `rewrite_bytes` must stay free for the engine to rewrite its database, as in a defragmentation. It is `None`
+        // if a rewrite ran just before or after the measurement.
         let rewrite_bytes = rewrite_bytes_before.and(node.engine().current().rewrite_bytes());
-        if rewrite_bytes.is_none() && !space.is_low() {
+        let is_rewriting = rewrite_bytes.is_none();
+        if is_rewriting && !space.is_low() {
             continue;
         }
         space.free_bytes = space.free_bytes.saturating_sub(rewrite_bytes.unwrap_or(0));

@@ -197,7 +197,8 @@ impl Reclaimer<'_> {
         // A member that lags or replays its log may not have seen the last compaction.
         self.node.read_index().await?;
 
-        // The last compaction may be enough. At the quota, writes wait, and there is no time to try it out.
+        // First reclaim the space of the last compaction, which may be enough. At the quota, writes wait, and there is
+        // no time to try that out.
         let is_unreclaimed = self.node.reader().compact_revision() > self.reclaimed_revision;
         let is_urgent = self.node.database_bytes() >= self.space.quota_bytes && !self.space.is_full();
         if is_unreclaimed && !is_urgent {
@@ -217,13 +218,15 @@ impl Reclaimer<'_> {
         }
 
         self.compact(&before).await?;
-        // A backup in progress keeps removed rows in the database.
+        // An open view, as of a backup in progress, keeps removed rows in the database. The size after such a round
+        // cannot show that the store is full.
         let had_views = self.has_views();
         self.reclaim().await?;
         let is_conclusive = !had_views && !self.has_views();
 
         let after = self.measure().await?;
         self.thresholds.live_bytes = after.size_bytes.saturating_sub(after.history_bytes());
+        // The least live size includes data that the survey of rows omits, such as leases and users.
         self.other_bytes = after.least_live_bytes().saturating_sub(after.live_bytes());
         self.space.set_full(is_conclusive && after.least_live_bytes() >= self.thresholds.full_bytes());
         Ok(())
@@ -245,6 +248,7 @@ impl Reclaimer<'_> {
     async fn compact(&self, measured: &Measurement) -> Result<(), CallError> {
         let live_bytes = measured.live_bytes() + self.other_bytes;
         let kept_bytes = Thresholds { live_bytes, ..self.thresholds }.kept_bytes();
+        // Convert the history to keep from bytes in the database to bytes of rows.
         let kept_row_bytes = (kept_bytes as f64 / measured.overhead()) as u64;
         // Without such a revision, there is nothing to compact.
         let Some(revision) = measured.rows.revision_to_keep(kept_row_bytes) else { return Ok(()) };

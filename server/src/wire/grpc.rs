@@ -237,7 +237,8 @@ impl Messages {
         let mut count = 0;
         let mut bytes = 0;
         while !data.is_empty() {
-            if self.missing > 0 {
+            let is_within_message = self.missing > 0;
+            if is_within_message {
                 let content_bytes = self.missing.min(data.len());
                 self.missing -= content_bytes;
                 bytes += content_bytes as u64;
@@ -245,6 +246,7 @@ impl Messages {
                 continue;
             }
 
+            // Between two messages, collect the prefix: one byte of flag, and four of length.
             let prefix_part_bytes = (PREFIX_BYTES - self.prefix_bytes).min(data.len());
             self.prefix[self.prefix_bytes..self.prefix_bytes + prefix_part_bytes]
                 .copy_from_slice(&data[..prefix_part_bytes]);

@@ -110,6 +110,7 @@ impl Round {
         let view = engine.view();
         let applied = view.applied()?;
 
+        // `self.history` names the history of this member's last round, and is empty if it has run none.
         let is_listed =
             listing.iter().any(|history| history.name == self.history && !history.marks.is_empty());
         let history = self.own_history(&listing, &capture::marks(&*view, &self.members)?);
@@ -123,6 +124,7 @@ impl Round {
             }
         }
 
+        // Only a sole voter is sure to have all writes up to now.
         let time_ms = match role {
             Role::OnlyVoter => jiff::Timestamp::now().as_millisecond(),
             Role::LastLeader | Role::Follower => {
@@ -142,7 +144,9 @@ impl Round {
         drop(engine);
 
         // The stop may have interrupted the round that began a history. A second one would make a restore ambiguous.
-        if cursor.history.marks.is_empty() && !is_listed && !self.history.is_empty() {
+        let begins_history = cursor.history.marks.is_empty();
+        let has_unlisted_history = !is_listed && !self.history.is_empty();
+        if begins_history && has_unlisted_history {
             cursor.history.name.clone_from(&self.history);
         }
         self.repository.mark(&mut cursor.history, &marks, cluster)?;

@@ -210,7 +210,8 @@ impl Schedule {
                 Err(error) => fail(&node, &error, requests),
             }
 
-            // Otherwise a compaction would end the change files until the next full backup is complete.
+            // Keep the rows above the saved revision from garbage collection. Otherwise a compaction would end the
+            // change files until the next full backup is complete.
             saved_revision = self.cursor.as_ref().and_then(|cursor| cursor.last).map(|last| last.revision);
             node.storage().hold_garbage(saved_revision.unwrap_or(HOLD_NOTHING));
         }
@@ -295,6 +296,8 @@ impl Schedule {
             full_after,
         };
 
+        // The thread reports twice: the captured changes at once, and the outcome of a full backup later, which
+        // `finish_upload` receives.
         let (captured_sender, captured) = oneshot::channel();
         let (result_sender, result) = oneshot::channel();
         spawn(move || round.run(engine, cursor, listing, captured_sender, result_sender))?;
@@ -331,7 +334,8 @@ impl Schedule {
         })
         .await?;
 
-        if cursor.last.is_some() {
+        let is_current_state_saved = cursor.last.is_some();
+        if is_current_state_saved {
             metrics.current_ms.set(time_ms.unsigned_abs());
         }
         self.cursor = Some(cursor);
@@ -555,8 +559,10 @@ impl Round {
                 cursor.last = Some(current_state);
                 cursor.tables = Some(tables);
             }
-            // A compaction may have removed the row of the fingerprint meanwhile.
+            // Nothing was applied since `last`. Keep its point, because a compaction may have removed the row of the
+            // fingerprint meanwhile.
             Some(last) => current_state.point = last.point,
+            // There is no saved state that a change file could continue.
             None => {}
         }
 
@@ -625,7 +631,7 @@ impl Cursor {
         let candidates = candidates.filter(|history| !history.objects.last().is_some_and(has_diverged));
 
         // A copy of a data directory has the same marks, and writes a history of its own. Its position can overtake
-        // that of the original, so the content decides first.
+        // that of the original, so rank by the name of the last round's history, then content, and position last.
         let own_history = candidates.max_by_key(|history| {
             let last = history.objects.last();
             let has_last_write =
@@ -636,7 +642,8 @@ impl Cursor {
 
         // A bump compacts the store, so all revisions since a recovery are above the compacted one.
         let first_revision = applied.compact_revision.max(0);
-        // The bump must not hide that a member was behind the backups when it was forced.
+        // The cluster may lack the writes of other histories above `start`. After a forced start that saw no backups,
+        // that is the revision before the bump, which must not hide that the member was behind.
         let start = capture::unchecked_revision(view)?.unwrap_or(first_revision);
         let others = || listing.iter().filter(|other| other.name != round.history);
         // A new history records that it may lack the writes of others, unless the operator has abandoned those.

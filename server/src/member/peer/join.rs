@@ -376,6 +376,7 @@ pub fn admission(
     // `used` are the responses of members with data. `blank` are those with only the first rows of a new cluster.
     let (used, mut blank): (Vec<_>, Vec<_>) =
         known.iter().filter(|info| !info.members.is_empty()).cloned().partition(has_data);
+    // `Admission::Found` means that this member founds the cluster, by writing its first rows.
     if used.is_empty() {
         blank.retain(|info| !is_earlier(info, token));
         check_new(&blank, cluster, own_name, identity)?;
@@ -395,7 +396,7 @@ pub fn admission(
         let urls = listed_urls(cluster, own_name).join(",");
         return Err(JoinError::Unlisted { cluster: cluster_id, name: own_name.to_owned(), urls });
     };
-    // Only initial members have a name before their first start.
+    // Only initial members have a name before their first start, so this place is for a member that was added later.
     if own_member.name.is_empty() {
         return Err(JoinError::Awaited { cluster: cluster_id, id: member_id });
     }

@@ -350,7 +350,8 @@ impl Events {
             let _ = self.hash_messages.try_send((from, message));
             return Flow::Continue;
         }
-        if self.turns.receive(from, &bytes) {
+        let was_turn_message = self.turns.receive(from, &bytes);
+        if was_turn_message {
             return Flow::Continue;
         }
         if let Some(event) = UrlEvent::decode(from, &bytes) {

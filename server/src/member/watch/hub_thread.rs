@@ -271,7 +271,9 @@ impl HubThread {
         loop {
             let until = if has_more_work { Instant::now() } else { next_wakeup(hub) };
             has_more_work = false;
-            if !self.handle.take(until, &mut inputs, &mut stored) {
+            // Also sets `stored` to the last revision in the engine.
+            let is_running = self.handle.take(until, &mut inputs, &mut stored);
+            if !is_running {
                 return Ok(());
             }
 

@@ -126,11 +126,13 @@ pub fn check_not_behind(
     unchecked_revision: Option<i64>,
     applied: &Applied,
 ) -> Result<(), StartError> {
+    // `consent` is the value for `--abandon-history`. There is none if it is given already, or there are no backups.
     let Some(consent) = missing_consent(&config.backups, histories) else { return Ok(()) };
     let own_histories =
         Vec::from_iter(histories.iter().filter(|history| history.is_written() && history.has_mark(marks)));
 
-    // The bump of an earlier recovery must not hide the writes that it has skipped.
+    // The bump of an earlier recovery must not hide the writes that it has skipped: those of other histories above the
+    // revision `skipped_after`.
     let last_own = own_histories.last();
     let skipped_after = last_own.map_or(unchecked_revision, |own| own.behind);
     let was_skipped = |history: &History| {

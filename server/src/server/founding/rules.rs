@@ -148,7 +148,8 @@ impl Founder<'_> {
             return Ok(Step::Wait(Awaited::Silence));
         }
 
-        // A member of an existing cluster connects here. Only with `auto` can this member wait to be added to it.
+        // A dialler is a member that connects to this one. An unknown one that is not an initial member belongs to an
+        // existing cluster. Only with `auto`, which sets `newcomer`, can this member wait to be added to it.
         if let Some(dialler) = evidence.unknown_diallers().find(|dialler| !self.is_initial(dialler)) {
             let Some(newcomer) = &mut self.newcomer else { return Err(JoinError::Dialled(*dialler)) };
             newcomer.cluster_exists = true;
@@ -161,6 +162,7 @@ impl Founder<'_> {
                 [only] => self.recover(only, consent, evidence),
                 _ => Step::Wait(Awaited::Choice),
             }),
+            // This member sees no backups. A witness is a member whose latest response has not ruled them out.
             Listing::Clear => match self.witnesses.first() {
                 Some(name) => Ok(Step::Wait(Awaited::BackupsOf(name.clone()))),
                 None => self.follow_flags(evidence),
@@ -248,6 +250,7 @@ impl Founder<'_> {
         if self.state == ClusterState::Existing {
             return Ok(Step::LookUp);
         }
+        // `newcomer` is set only with `auto` and several initial members. Otherwise the rules of `new` apply.
         let Some(newcomer) = &mut self.newcomer else { return self.admission(evidence).map(Step::Start) };
 
         // A blank member with another initial cluster does not count, because that may name a member with data.
