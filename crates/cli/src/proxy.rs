@@ -212,6 +212,7 @@ impl GrpcProxyArgs {
             cert_file: self.cert,
             key_file: self.key,
             trusted_ca_file: self.cacert,
+            // With `auto_tls` and no certificate, a connector trusts every server.
             auto_tls: self.insecure_skip_tls_verify == Some(true),
             ..TlsOptions::default()
         };

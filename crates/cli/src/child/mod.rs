@@ -171,11 +171,12 @@ impl Running {
         // Stops the group in order: SIGTERM arrives `grace` before the session would expire.
         let run = async {
             let grace = kill_after.min(session.ttl() / GRACE_TTL_DIVISOR);
+            let ignore_time_left = drop;
             let mut has_succeeded = false;
             let failure = tokio::select! {
                 biased;
                 failure = lost => Some(failure),
-                () = until_remaining(session, grace, drop) => Some(expired()),
+                () = until_remaining(session, grace, ignore_time_left) => Some(expired()),
                 () = stop => None,
                 status = group.wait_for_leader() => {
                     has_succeeded = status?.success();

@@ -59,6 +59,9 @@ pub(super) struct Watchdog {
 impl Watchdog {
     /// Starts a watchdog, and prepares `command` to run in a new process group under it. With `held`, the group
     /// and that session end together.
+    ///
+    /// The watchdog reads from a socket: a line with the lease to revoke, the id of the group, and then each time that
+    /// the group may still run.
     pub fn guard(command: &mut Command, held: Option<(&Session, &ConnectOptions)>) -> io::Result<Self> {
         let (mut socket, input) = UnixStream::pair()?;
         let process = Command::new(os::own_program()?)
@@ -117,7 +120,8 @@ fn read_number(input: &mut impl Read) -> io::Result<i32> {
     Ok(i32::from_ne_bytes(number))
 }
 
-/// Runs this process as a watchdog.
+/// Runs this process as a watchdog: kills a process group when the parent ends or stops extending the group's time, and
+/// then revokes the lease. The input is a line with a [`Release`], the id of the group, and then times in milliseconds.
 pub fn run() -> Result<()> {
     // systemd signals all processes of a unit, and the command may take its time to exit.
     // SAFETY: ignoring a signal installs no handler.

@@ -211,6 +211,7 @@ pub fn report(error: &clap::Error) -> Result<()> {
     let invalid = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
     // clap appends the placeholder of its value to a flag.
     let culprit = invalid.split(' ').next().unwrap_or_default();
+    // The culprit is a flag, or a positional argument in angle brackets.
     let exit = match (error.kind(), culprit) {
         (
             ErrorKind::MissingRequiredArgument | ErrorKind::ArgumentConflict | ErrorKind::UnknownArgument,

@@ -82,12 +82,13 @@ fn hide_surplus_argument(mut error: clap::Error) -> clap::Error {
 /// Removes the names of the command and its subcommand from `words`. Returns their definitions, after `root`.
 pub fn take_commands<'a>(root: &'a Command, words: &mut Vec<OsString>) -> Vec<&'a Command> {
     let mut commands = vec![root];
-    // The subcommand that a plural implies, unless another one follows.
+    // The plural of a command implies its subcommand `list`, unless another subcommand follows.
     let mut implied = None;
     let mut at = 0;
     while let Some(word) = words.get_mut(at).filter(|word| *word != "--") {
         if let Some((name, value)) = split_flag(word) {
-            // As in etcdctl, the flag of a later command is assumed to have a value.
+            // Skips a flag and its value. A flag that is unknown so far may belong to a later command, and is assumed
+            // to have a value, as in etcdctl.
             let has_value = !is_help(word) && find_flag(&commands, name).is_none_or(takes_next_word);
             let value_is_next_word = has_value && value.is_none();
             at += if value_is_next_word { 2 } else { 1 };
@@ -102,12 +103,13 @@ pub fn take_commands<'a>(root: &'a Command, words: &mut Vec<OsString>) -> Vec<&'
             }
         }
 
-        let Some((command, list)) = find_command(commands[commands.len() - 1], &word.to_string_lossy())
+        let Some((command, implied_list)) =
+            find_command(commands[commands.len() - 1], &word.to_string_lossy())
         else {
             break;
         };
         commands.push(command);
-        implied = list;
+        implied = implied_list;
         words.remove(at);
     }
 

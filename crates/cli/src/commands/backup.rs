@@ -338,7 +338,9 @@ fn find_problems(repository: &Repository, histories: &[History], read: &AtomicU6
             let Err(error) = repository.verify(history, object, &count) else { continue };
 
             // The leader may delete old objects meanwhile, so a failure counts only if a new listing has the object.
-            if is_listed(&listing, object) {
+            // An object that the last listing already lacks needs no new one.
+            let may_still_exist = is_listed(&listing, object);
+            if may_still_exist {
                 listing = repository.histories()?;
             }
             if is_listed(&listing, object) {

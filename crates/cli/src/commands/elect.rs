@@ -75,6 +75,8 @@ pub struct ElectArgs {
 }
 
 impl ElectArgs {
+    /// Campaigns, leads and resigns; with `--listen`, only observes. Without `--once`, a command that has failed or has
+    /// lost its leadership starts again after another campaign.
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let mut stop_requests = StopRequests::listen_to_all()?;
         // Only `--listen` has no value.
@@ -106,6 +108,8 @@ impl ElectArgs {
 
         // This listener receives each signal too, and ends the leadership.
         let mut stop_leading = StopRequests::listen_to_all()?;
+        // Whether any run has lasted for `STARTED_AFTER`. Until then, the command gets only `START_ATTEMPTS` failures
+        // that neither a loss nor an outage explains.
         let mut has_started = false;
         let mut unexplained_failures = 0;
         loop {
@@ -151,7 +155,11 @@ impl ElectArgs {
             if is_unexplained && has_attempts_left {
                 // The command may have met an outage that this process has missed.
                 tracing::warn!(name = self.name, error, "command failed, campaigning again");
-            } else if !run.should_retry(was_lost, &error) {
+                continue;
+            }
+
+            // Accepts a loss or an outage as the reason for another campaign, and logs the decision.
+            if !run.should_retry(was_lost, &error) {
                 return Err(failure);
             }
         }

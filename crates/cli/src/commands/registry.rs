@@ -268,7 +268,7 @@ impl RegisterArgs {
         stop_requests: &mut StopRequests,
     ) -> Result<()> {
         let mut events = registration.events();
-        let loss = async {
+        let reason_of_loss = async {
             loop {
                 match events.next().await {
                     Some(RegistrationEvent::Reregistered { .. }) => {
@@ -279,7 +279,7 @@ impl RegisterArgs {
                 }
             }
         };
-        let loss = async { Failure::new(format!("instance no longer registered: {}", loss.await)) };
+        let loss = async { Failure::new(format!("instance no longer registered: {}", reason_of_loss.await)) };
 
         let kept = async {
             if self.command.is_empty() {

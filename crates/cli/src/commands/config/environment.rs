@@ -107,7 +107,8 @@ impl EnvironmentArgs {
 
         for_each_leaf(tree, &mut Vec::new(), &mut |path, value| {
             let refuse = |why: &str| Err(format!("{why} path={:?}", shown(&path)));
-            // A long name is repeated in each path below it, so omitted values cost time too.
+            // Bounds the time of this walk: a long name is repeated in each path below it. So the paths of values that
+            // get no variable count too.
             path_bytes += path.len();
             if path_bytes > PATHS_BYTES_MAX {
                 return refuse("names are too long for the environment, shorten them");

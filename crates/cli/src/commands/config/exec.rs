@@ -134,14 +134,15 @@ impl Supervisor<'_> {
     async fn run(mut self, mut stop_requests: StopRequests) -> Result<()> {
         loop {
             let lasting_failure = self.trial.lasting_failure();
-            // A service manager signals the command too, whose end is then no failure.
+            // The stop request has priority: a service manager signals the command too, whose end is then no failure.
             tokio::select! {
                 biased;
                 () = stop_requests.next() => return outcome(self.running.stop(self.args.child.kill_after).await?),
                 status = self.running.wait(), if !self.has_ended => {
                     let status = status?;
                     self.has_ended = true;
-                    if !self.judge_exit(status).await {
+                    let starts_again = self.judge_exit(status).await;
+                    if !starts_again {
                         return outcome(status);
                     }
                 }
@@ -152,7 +153,8 @@ impl Supervisor<'_> {
                     ConfigEvent::Changed(change) => self.apply(change).await?,
                     event => note_event(&event),
                 },
-                // Repeats the search for a fallback, which an outage may have hidden.
+                // The command has never worked. Reporting its failure again repeats the search for a fallback
+                // configuration, which an outage may have hidden.
                 verdict = lasting_failure, if !self.has_worked && !self.has_ended => {
                     self.config.confirm(&self.current, verdict).await;
                 }

@@ -40,7 +40,8 @@ pub fn text_of(marked: &Value) -> String {
     }
 }
 
-/// Removes the marks from JSON. A literal loses its quotes, and keeps its spelling if JSON allows that.
+/// Removes the marks from the strings in JSON. A literal is a number or a boolean that is held as a marked string to
+/// keep its spelling, such as `0.50` or `False`. It loses its quotes, and keeps its spelling if JSON allows that.
 pub fn unmark_json(mut json: &str) -> String {
     let mut out = String::new();
     while let Some(start) = json.find('"') {

@@ -214,6 +214,7 @@ async fn reach_member(
     };
     let given = attempts.iter().map(|attempt| attempt.clone().map(identify).boxed_local());
     let given = first_success(given.collect()).shared();
+    // The given endpoints get a head start. Afterwards, they race with the advertised URLs.
     if let Ok(Some(Ok(reached))) = tokio::time::timeout(HEAD_START, given.clone()).await {
         return Ok(reached);
     }

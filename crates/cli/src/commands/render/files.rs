@@ -148,6 +148,8 @@ impl FileArgs {
             return Ok(None);
         }
 
+        // The content goes into a copy beside the target, which `commit` renames. Only an existing file can do without
+        // the copy, because it can be written in place.
         let copy = temporary(&target.with_file_name(""), content);
         let Some(old) = old else {
             let copy = copy?;
@@ -176,7 +178,7 @@ impl FileArgs {
         let is_alike = copy.as_ref().is_some_and(|copy| imitate(copy.as_file()).is_ok());
         let can_rename = is_alike && old.nlink() == 1 && !self.in_place;
         if !can_rename {
-            // Fail before any file has changed.
+            // Tests that the write in place is permitted, to fail before any file has changed.
             File::options().write(true).open(&target)?;
         }
         Ok(Some(Staged { target, content, previous, access, copy, can_rename }))

@@ -219,6 +219,7 @@ impl RenderArgs {
         let (_, first_file) = &self.files[0];
         let mut mark = ReloadMark::open(first_file)?;
         let mut retry_at = None;
+        // The texts with which the program has failed to reload, while it works with the old files.
         let mut refused: Option<Refused> = None;
 
         loop {
@@ -265,7 +266,9 @@ impl RenderArgs {
                 if let Err(failure) = result {
                     note(failure.message());
                     retry_at = Some(Instant::now() + RETRY_AFTER);
-                    if sources.reject(failure.message(), may_retry).await {
+                    let has_fallback = sources.reject(failure.message(), may_retry).await;
+                    if has_fallback {
+                        // Skips the pause, so that the next update applies the last good values at once.
                         return note("release rejected, continuing with the last good one");
                     }
                 } else {
@@ -313,6 +316,7 @@ impl RenderArgs {
             checked.push((file, staged));
         }
 
+        // The mark records that a reload is due. It is set before the first write, and reset if the writes are undone.
         let was_reload_due = mark.is_set();
         if !self.reload.is_empty() && !checked.is_empty() {
             mark.set();

@@ -45,8 +45,10 @@ fn role_of(token: &Token<'_>, previous: Role) -> Role {
         Token::BlockStart => Role::Tag,
         Token::Ident(word) => match (previous, *word) {
             (Role::Link, _) => Role::Atom,
+            // In `x is not defined`, both `is` and `not` lead to the name of the test.
             (Role::Is, "not") | (_, "is") => Role::Is,
             (Role::Is, _) => Role::TestName,
+            // The first word of a tag names its statement, such as `for`.
             (Role::Tag, _) | (_, "not" | "in") => Role::Separator,
             _ if follows_operand && KEYWORDS.contains(word) => Role::Separator,
             _ => Role::Atom,
@@ -54,6 +56,7 @@ fn role_of(token: &Token<'_>, previous: Role) -> Role {
         Token::Int(_) | Token::Int128(_) | Token::Float(_) => Role::Atom,
         Token::Str(_) | Token::String(_) => Role::Quoted,
         Token::Dot | Token::Pipe => Role::Link,
+        // A sign, as in `2 * -1` or `x is gt -1`.
         Token::Minus if !follows_operand || previous == Role::TestName => Role::Link,
         Token::Eq | Token::Ne | Token::Lt | Token::Lte | Token::Gt | Token::Gte => Role::Comparison,
         Token::Plus | Token::Minus => Role::Sum,
@@ -77,7 +80,10 @@ fn is_outside_expressions(token: &Token<'_>) -> bool {
     )
 }
 
-/// Returns the template to run. One with a syntax error stays as it is, so that the engine reports the original.
+/// Returns the template with calls inserted for its operators: `a ~ b` becomes `_text(a) ~ _text(b)`. One with a syntax
+/// error stays as it is, so that the engine reports the original.
+///
+/// Each token becomes a piece. Brackets are rewritten when they close, so the innermost first, and the rest at the end.
 pub fn rewrite(source: &str) -> String {
     if parse(source, "", SyntaxConfig::default()).is_err() {
         return source.to_owned();
@@ -85,6 +91,7 @@ pub fn rewrite(source: &str) -> String {
 
     let mut pieces: Vec<Piece<'_>> = Vec::new();
     let mut open_brackets = Vec::new();
+    // The offset in `source` up to which the pieces have its text.
     let mut end = 0;
     let in_expression = false;
     for (token, span) in tokenize(source, in_expression, SyntaxConfig::default()).map_while(Result::ok) {
@@ -101,7 +108,8 @@ pub fn rewrite(source: &str) -> String {
         end = span.end_offset as usize;
 
         let mut text = source[start..end].to_owned();
-        // `filters` cannot wrap these two: the engine exports them without their limits and named arguments.
+        // These two filters get their input converted here, by the filter `_text`. The module `filters` cannot wrap
+        // them: the engine exports them without their limits and named arguments.
         if matches!(&*text, "indent" | "replace") && pieces.last().is_some_and(|piece| piece.text == "|") {
             text.insert_str(0, "_text|");
         }
@@ -174,6 +182,7 @@ fn rewrite_operators(expression: &mut [Piece<'_>]) {
     }
 
     if conversion.is_none() {
+        // `a < b` becomes `_compare(a, "<", b)`.
         for operator in expression.iter_mut().filter(|piece| is_operator(piece)) {
             operator.text = format!(", {:?},", operator.text);
         }

@@ -95,7 +95,10 @@ impl<'a> Sources<'a> {
         if !self.feeds.contains_key(source) {
             let feed = self.open(source).await?;
             self.feeds.insert(source.clone(), feed);
-            self.has_gap |= self.revision > 0;
+            // The first read of keys fixes the revision of an update. A watch that opens later misses the changes
+            // in between, so `changed` must start another update.
+            let is_revision_fixed = self.revision > 0;
+            self.has_gap |= is_revision_fixed;
         }
 
         if let Feed::Config(ConfigFeed { current, .. }) = &self.feeds[source] {
@@ -103,7 +106,8 @@ impl<'a> Sources<'a> {
             return Ok(if is_empty { Value::UNDEFINED } else { from_tree(&current.new) });
         }
 
-        // The watches advance one by one, so their contents could show half a transaction.
+        // Keys are read from the store at one revision, and not from their watches. These advance one by one, so their
+        // contents could show half a transaction.
         if let Some((layout, service)) = registry_of(source) {
             return self.registered(&layout, service).await;
         }
@@ -113,6 +117,7 @@ impl<'a> Sources<'a> {
     /// Returns the value of a key, or the values below a prefix by the rest of their keys.
     async fn keys(&mut self, source: &Source) -> Result<Value> {
         let response = self.store.get_bounded(Get::new(keys_of(source)).at_revision(self.revision)).await?;
+        // The first read of an update fixes the revision for the later ones.
         if self.revision == 0 {
             self.revision = response.header.revision;
         }
@@ -217,24 +222,34 @@ impl<'a> Sources<'a> {
         }
     }
 
-    /// Reports a failed update for the releases on trial, or else for all. With `may_retry`, [`Self::retry`] gives them
-    /// another trial. Returns whether a configuration has returned to its last good values.
+    /// Reports a failed update to the publishers, and returns whether a configuration has fallen back to its last good
+    /// values. The caller then updates the files again.
+    ///
+    /// The suspects are the releases on trial, which have no verdict yet. If there are none, all releases are suspects.
+    /// With `may_retry`, [`Self::retry`] gives the rejected releases another trial.
     pub async fn reject(&mut self, reason: &str, may_retry: bool) -> bool {
-        let trials = self.configs().filter(|config| config.is_on_trial).count();
+        let releases_on_trial = self.configs().filter(|config| config.is_on_trial).count();
+        // At the start, all namespaces are on trial together, so a good release may be rejected with a bad one.
+        let is_cause_unclear = releases_on_trial > 1;
+
         for feed in self.feeds.values_mut() {
             let Feed::Config(config) = feed else { continue };
-            if trials > 0 && !config.is_on_trial {
+            let is_suspect = config.is_on_trial || releases_on_trial == 0;
+            if !is_suspect {
                 continue;
             }
 
             config.is_on_trial = false;
-            if config.watch.confirm(&config.current, Err(reason.to_owned())).await {
-                // At the start, all namespaces are on trial together, and this one may not be the cause.
-                config.may_retry = may_retry || trials > 1;
-                // Receives the last good values, which are then on trial.
+            let verdict = Err(reason.to_owned());
+            let has_fallback = config.watch.confirm(&config.current, verdict).await;
+            if has_fallback {
+                config.may_retry = may_retry || is_cause_unclear;
+                // The watch delivers the last good values as its next change, which puts them on trial.
                 feed.changed().await;
             }
         }
+
+        // The loop has ended all earlier trials, so only a fallback can be on trial now.
         self.has_trial()
     }
 

@@ -36,7 +36,7 @@ pub struct Pod {
 /// Returns the pod to replace now, if there is one. `voters` is the number of voters, if a member has reported it.
 pub fn next(pods: &[Pod], voters: Option<usize>) -> Option<&Pod> {
     let outdated = || pods.iter().rev().filter(|pod| pod.is_outdated && !pod.is_terminating);
-    // This needs no quorum, so an upgrade can mend pods that do not start.
+    // A pod that is down does not vote. Replacing it needs no quorum, so an upgrade can mend pods that do not start.
     if let Some(pod) = outdated().find(|pod| pod.health == Health::Down) {
         return Some(pod);
     }
@@ -50,8 +50,10 @@ pub fn next(pods: &[Pod], voters: Option<usize>) -> Option<&Pod> {
         return (steady >= majority || is_sole_voter).then_some(pod);
     }
 
-    // Five voters could spare two. Waiting for all of them limits a broken release to one.
-    let can_spare_one = steady >= voters && (steady > majority || is_sole_voter);
+    // Five voters could spare two. Waiting until all are steady limits a broken release to one voter.
+    let are_all_steady = steady >= voters;
+    let keeps_majority = steady > majority;
+    let can_spare_one = are_all_steady && (keeps_majority || is_sole_voter);
     outdated().find(|pod| pod.health == Health::Steady && can_spare_one)
 }
 

@@ -33,7 +33,7 @@ pub async fn run(kubernetes: &Kubernetes, name: &str) -> Result<()> {
 
 /// Replaces at most one pod, and returns the line for the log.
 async fn round(kubernetes: &Kubernetes, name: &str, serving_since: &mut ServingSince) -> Result<String> {
-    // A round without probes is no evidence that a pod has kept serving.
+    // An early return leaves `serving_since` empty: a round without probes is no evidence that a pod has kept serving.
     let previous = std::mem::take(serving_since);
     let Rollout { mut pods, steady_after } = kubernetes.rollout(name).await?;
     if !pods.iter().any(|pod| pod.is_outdated) {
@@ -60,8 +60,9 @@ async fn round(kubernetes: &Kubernetes, name: &str, serving_since: &mut ServingS
         ));
     };
 
-    // An eviction excludes a drain at the same moment. With an unready pod, the budget already blocks drains. It would
-    // also block this step, even if that pod is no voter and waits for this rollout.
+    // An eviction respects the PodDisruptionBudget, so a node drain cannot stop another pod at the same moment. With an
+    // unready pod, the budget already blocks drains. It would also block the eviction, even if that pod is no voter and
+    // waits for this rollout, so the pod is deleted instead.
     if pods.iter().all(|pod| pod.is_ready) {
         kubernetes.evict(pod).await?;
     } else {
