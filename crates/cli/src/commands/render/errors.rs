@@ -2,6 +2,7 @@
 
 use std::error::Error as StdError;
 use std::fmt::{self, Write as _};
+use std::ops::Range;
 
 use minijinja::{Error, ErrorKind};
 
@@ -49,7 +50,7 @@ pub fn failure(outer: &Error, absent: &[String]) -> Failure {
     let mut message = format!("template failed: {reason}; template={name} line={line}");
 
     let source = error.template_source().unwrap_or_default();
-    if let Some(expression) = error.range().and_then(|range| source.get(range)) {
+    if let Some(expression) = error.range().and_then(|range| expression_at(source, range)) {
         let expression: String = expression.chars().take(EXPRESSION_CHARS_MAX).collect();
         let _ = write!(message, " expression=`{}`", expression.replace('\n', " "));
     }
@@ -62,4 +63,37 @@ pub fn failure(outer: &Error, absent: &[String]) -> Failure {
         let _ = write!(message, " missing={absent:?}");
     }
     Failure::new(message)
+}
+
+/// Returns the expression at `range`, with the names that lead up to it. In a chain of calls and lookups, the engine's
+/// range covers only the last two links: `("edge").timeout` of `config("edge").timeout`.
+fn expression_at(source: &str, range: Range<usize>) -> Option<&str> {
+    let expression = source.get(range.clone())?;
+    let begins_with_link = expression.starts_with(['(', '[', '.']);
+    if !begins_with_link {
+        return Some(expression);
+    }
+
+    let is_in_dotted_name = |letter: char| letter.is_alphanumeric() || matches!(letter, '_' | '.');
+    let start = source[..range.start].trim_end_matches(is_in_dotted_name).len();
+    source.get(start..range.end)
+}
+
+#[cfg(test)]
+mod tests {
+    use minijinja::{Environment, Value};
+
+    use super::*;
+
+    #[test]
+    fn a_failed_lookup_is_quoted_with_the_name_of_its_function() {
+        let mut environment = Environment::new();
+        environment.set_debug(true);
+        environment.add_function("config", |_namespace: &str| Value::UNDEFINED);
+
+        let error = environment.render_str(r#"a: {{ config("edge").timeout }}"#, ()).unwrap_err();
+        let failure = failure(&error, &[]);
+        let message = failure.message();
+        assert!(message.contains(r#"expression=`config("edge").timeout`"#), "{message}");
+    }
 }
