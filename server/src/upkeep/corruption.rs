@@ -27,7 +27,7 @@ const UNKNOWN: MemberId = MemberId(0);
 /// Other members may have slower disks, so the leader waits for this multiple of the time that its own hash took.
 const SLOWER_PEER_FACTOR: u32 = 3;
 
-/// Runs the checks while this member is the leader, and answers the leader's checks otherwise. Never returns.
+/// Runs the checks while this member is the leader, and answers the leader's checks otherwise.
 pub async fn check_for_corruption(node: NodeHandle, mut messages: Receiver<(MemberId, HashMessage)>) {
     let config = &node.settings().config;
     let mut periodic = Box::pin(sleep(config.corrupt_check_time));

@@ -41,7 +41,7 @@ pub fn parse_with<C: Parser>(root: Command, mut words: Vec<OsString>) -> Result<
 }
 
 /// Returns the words that clap parses in place of `words`, which do not include the program.
-fn canonical_words(root: &Command, mut words: Vec<OsString>) -> Result<Vec<OsString>, clap::Error> {
+pub fn canonical_words(root: &Command, mut words: Vec<OsString>) -> Result<Vec<OsString>, clap::Error> {
     let commands = take_commands(root, &mut words);
     let mut line = CommandLine::sort(&commands, words)?;
     if conventions().rewrites_command_line {

@@ -60,8 +60,8 @@ impl CompletionArgs {
     }
 }
 
-struct Candidate {
-    word: String,
+pub struct Candidate {
+    pub word: String,
     description: Option<String>,
 }
 
@@ -90,7 +90,7 @@ pub fn run(root: Command, words: &[OsString]) -> Result<()> {
 }
 
 /// Returns `None` if the last word is free text.
-fn candidates(mut root: Command, words: &[OsString]) -> Option<Vec<Candidate>> {
+pub fn candidates(mut root: Command, words: &[OsString]) -> Option<Vec<Candidate>> {
     let [_program, earlier @ .., current] = words else { return None };
     let current = current.to_str()?;
 
@@ -187,49 +187,5 @@ impl<'a> Typed<'a> {
         let choices = argument.get_value_parser().possible_values()?;
         let visible = choices.filter(|choice| !choice.is_hide_set());
         Some(visible.map(|choice| Candidate::new(choice.get_name(), choice.get_help())).collect())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::args::Cli;
-
-    fn completed(line: &str) -> Option<String> {
-        let words: Vec<_> = ["folkmoot"].into_iter().chain(line.split(' ')).map(OsString::from).collect();
-        let candidates = candidates(Cli::command(), &words)?;
-        Some(candidates.into_iter().map(|candidate| candidate.word).collect::<Vec<_>>().join(" "))
-    }
-
-    #[test]
-    fn commands_flags_and_choices_are_completed() {
-        for (line, expected) in [
-            ("regi", "registry"),
-            ("--endpoints a:1 --debug regi", "registry"),
-            ("help regi", "registry"),
-            ("registry --namespace registry dr", "drain"),
-            ("get k --pre", "--prefix"),
-            ("job list --endp", "--endpoints"),
-            ("get --keepalive", ""),
-            ("get -w js", "json"),
-            ("get --write-out=js", "--write-out=json"),
-            ("completion z", "zsh"),
-        ] {
-            assert_eq!(completed(line).as_deref(), Some(expected), "{line}");
-        }
-    }
-
-    #[test]
-    fn files_and_the_words_of_a_child_are_left_to_the_shell() {
-        for line in [
-            "snapshot save ",
-            "get --cacert ",
-            "get --cacert=",
-            "lock l ./run --t",
-            "config exec n -- ./run --t",
-            "get -=x",
-        ] {
-            assert_eq!(completed(line), None, "{line}");
-        }
     }
 }

@@ -10,12 +10,9 @@ use clap::{Arg, Command};
 use super::sorted::{CommandLine, error, find_flag};
 use crate::units::Unit;
 
-#[cfg(test)]
-mod tests;
-
 const LIST: &[&str] = &["list", "ls"];
 /// A command with one of the names in a row also has the others.
-const SYNONYMS: [&[&str]; 9] = [
+pub const SYNONYMS: [&[&str]; 9] = [
     &["delete", "del", "remove", "rm"],
     LIST,
     &["put", "set"],
@@ -123,7 +120,7 @@ fn is_flag(word: &OsStr) -> bool {
 }
 
 /// Returns the name of an argument's value in the help.
-fn placeholder(argument: &Arg) -> &str {
+pub fn placeholder(argument: &Arg) -> &str {
     argument.get_value_names().and_then(<[_]>::first).map_or("", |name| name.as_str())
 }
 

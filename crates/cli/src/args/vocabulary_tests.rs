@@ -1,10 +1,13 @@
 //! Checks the rules of the vocabulary for every command and every flag.
 
-use clap::CommandFactory as _;
+use std::ffi::{OsStr, OsString};
+
+use clap::error::ErrorKind;
+use clap::{Arg, Command, CommandFactory as _};
 use folkmoot_client::Session;
 
-use super::*;
-use crate::args::Cli;
+use super::Cli;
+use crate::command_line::vocabulary::{SYNONYMS, placeholder};
 use crate::command_line::{canonical_words, parse};
 
 /// Names that no visible flag has, because another one has their meaning.

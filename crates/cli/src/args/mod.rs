@@ -10,6 +10,11 @@ use crate::console::ConsoleArgs;
 use crate::globals::Globals;
 use crate::serve::ServeArgs;
 
+#[cfg(test)]
+mod completion_tests;
+#[cfg(test)]
+mod vocabulary_tests;
+
 /// A key-value and coordination store that speaks the etcd v3 API: server and client
 #[derive(Parser)]
 #[command(
@@ -115,10 +120,10 @@ mod tests {
 
     #[test]
     fn every_flag_of_etcds_tools_exists_unless_it_is_listed_as_missing() {
-        let page = include_str!("../../../docs/compatibility.md");
+        let page = include_str!("../../../../docs/compatibility.md");
         let mut root = Cli::command();
         root.build();
-        for line in include_str!("../../../testing/compat/etcd-3.7/command-flags.txt").lines() {
+        for line in include_str!("../../../../testing/compat/etcd-3.7/command-flags.txt").lines() {
             let (flags, names): (Vec<_>, Vec<_>) = line.split(' ').partition(|word| word.starts_with('-'));
             let Some(command) = names[1..].iter().try_fold(&root, |parent, name| find_command(parent, name))
             else {
