@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::{env, fs, io};
 
+/// Writes `files.rs`: a slice with the name and the gzipped content of each file of the built web app. The slice is
+/// empty if the app has not been built.
 fn main() -> io::Result<()> {
     // This folder exists in a fresh clone. Cargo would run the script each time for a missing one.
     println!("cargo::rerun-if-changed=../../console/dist");

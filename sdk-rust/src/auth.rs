@@ -201,6 +201,7 @@ impl Auth {
 
     /// Grants a role access to these keys.
     pub async fn role_grant(&self, role: &str, keys: impl Into<Keys>, access: Access) -> Result<()> {
+        // The default namespace is empty: the client's own prefix is not added to the keys.
         let (key, range_end) = keys.into().wire(&Default::default());
         let perm_type = match access {
             Access::Read => authpb::permission::Type::Read,

@@ -150,7 +150,8 @@ impl Client {
     /// # Errors
     /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) if the history begins later, and on etcd.
     pub async fn revision_at(&self, keys: &Keys, time_ms: i64) -> Result<RevisionAt> {
-        let request = pb::RevisionAtRequest { key: keys.wire(self.keys()).0, time_ms };
+        let (key, _range_end) = keys.wire(self.keys());
+        let request = pb::RevisionAtRequest { key, time_ms };
         let rpc = |channel, request| async move { HistoryClient::new(channel).revision_at(request).await };
         let response =
             self.connections()?.unary(CallOptions::read(), request, rpc).await.map_err(needs_folkmoot)?;
@@ -164,8 +165,9 @@ impl Client {
     /// if that version is a deletion. Returns the restored version.
     ///
     /// # Errors
-    /// [`NotFound`](ErrorKind::NotFound) if there is no such version; [`LeaseNotFound`](ErrorKind::LeaseNotFound) if its
-    /// lease has ended; [`Conflict`](ErrorKind::Conflict) if the key changes meanwhile.
+    /// [`NotFound`](ErrorKind::NotFound) if there is no such version, or if `to` is not before the key's last change;
+    /// [`LeaseNotFound`](ErrorKind::LeaseNotFound) if the version's lease has ended; [`Conflict`](ErrorKind::Conflict)
+    /// if the key changes meanwhile.
     ///
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied.

@@ -147,7 +147,8 @@ impl LeaseDeadline {
     pub fn tick(&self, now: BootInstant) {
         let times = self.times.lock();
         let is_expired = now >= times.deadline;
-        let is_silent = now.since(times.last_keepalive) > self.ttl / 2;
+        let silence_max = self.ttl / 2;
+        let is_silent = now.since(times.last_keepalive) > silence_max;
         let is_down = times.down_since.is_some_and(|since| now.since(since) > DOWN_MAX);
         drop(times);
 
@@ -196,7 +197,8 @@ impl LeaseDeadline {
             ErrorKind::SessionLost,
             format!("the session is lost: {} lease={:x}", reason.text(), self.lease),
         );
-        if self.end_with(error) {
+        let is_first_to_end = self.end_with(error);
+        if is_first_to_end {
             tracing::warn!(lease = format!("{:x}", self.lease), ?reason, "a session is lost");
             self.state.send_replace(SessionState::Lost(reason));
         }

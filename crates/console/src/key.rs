@@ -124,6 +124,7 @@ impl Range {
     pub fn union(mut ranges: Vec<Self>) -> Vec<Self> {
         ranges.sort_by(|one, other| one.start.cmp(&other.start));
 
+        // An `end` of `None` is unbounded: such a range absorbs all later ones.
         let mut merged = Vec::<Self>::new();
         for range in ranges {
             match merged.last_mut() {

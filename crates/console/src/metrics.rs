@@ -53,7 +53,7 @@ pub async fn read(caller: &Caller, endpoint: &str) -> Option<Counters> {
 
 /// Returns the page `/metrics` of a member; `None` after any failure.
 async fn fetch(caller: &Caller, endpoint: &str) -> Option<Bytes> {
-    // Without TLS, etcd passes all of HTTP/2 to gRPC.
+    // Without TLS, etcd passes all of HTTP/2 to gRPC, so plain connections request the page with HTTP/1.
     if endpoint == OWN_MEMBER {
         let connect = caller.connect.as_ref()?;
         let socket = connect().and_then(register).ok()?;

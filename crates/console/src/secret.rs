@@ -34,10 +34,12 @@ pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
 
     let key = key.to_ascii_lowercase();
     let value = value.to_ascii_lowercase();
+    // The second form has its slashes escaped, as JSON allows.
+    let scheme_ends = ["://", r":\/\/"];
     is_configuration(&key)
         || WORDS.iter().any(|word| contains(&key, word))
         || MARKS.iter().any(|mark| contains(&value, mark))
-        || ["://", r":\/\/"].iter().any(|start| rests_after(&value, start).any(has_url_password))
+        || scheme_ends.iter().any(|end| rests_after(&value, end).any(has_url_password))
         || WORDS.iter().any(|word| rests_after(&value, word).any(is_assigned))
 }
 

@@ -40,6 +40,7 @@ impl Keys {
     pub fn range<K: AsRef<[u8]>>(range: impl RangeBounds<K>) -> Self {
         // Appending a zero byte to a key gives its immediate successor.
         let after = |key: &K| [key.as_ref(), b"\0"].concat();
+        // In etcd's ranges, a single zero byte stands for an open start or an open end.
         let key = match range.start_bound() {
             Bound::Included(key) => key.as_ref().to_owned(),
             Bound::Excluded(key) => after(key),

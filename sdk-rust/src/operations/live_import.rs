@@ -260,7 +260,9 @@ impl Follower {
     /// Advances the replica to etcd's newest revision, and fails if their hashes differ. Hashes that are not comparable
     /// pass.
     async fn compare_hashes(&mut self, replica: &mut dyn Replica) -> Result<()> {
-        let theirs = self.etcd.hash_kv(&self.endpoint, 0).await?;
+        const NEWEST_REVISION: i64 = 0;
+
+        let theirs = self.etcd.hash_kv(&self.endpoint, NEWEST_REVISION).await?;
         self.advance(replica, theirs.header.revision).await?;
 
         match replica.hash(theirs.compact_revision).map_err(failed)? {
@@ -336,6 +338,7 @@ impl Follower {
         let copy = replica.auth();
         let is_same = match self.etcd.messages().auth_status(pb::AuthStatusRequest {}).await {
             Ok(status) => status.enabled == copy.is_enabled && status.auth_revision == copy.revision,
+            // etcd 3.4 does not report its auth revision, so the users and roles themselves are compared.
             Err(error) if error.message().starts_with("unknown method") => {
                 self.has_same_rights(&copy).await?
             }

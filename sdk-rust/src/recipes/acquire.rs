@@ -80,6 +80,7 @@ impl Client {
         check_name(name)?;
 
         let attempt = async {
+            // A private session ends with its lock. If the lock is not acquired, the session must be closed here.
             let session = self.session_with_ttl(options.ttl).private().open_or_revoke().await?;
             let guard = session.mutex(name).owner(owner_or_default(options.value)).try_lock().await;
             if guard.is_err() {

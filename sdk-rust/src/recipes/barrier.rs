@@ -56,6 +56,7 @@ impl Client {
         check_name(name)?;
         let wait = async {
             let mut view = through_outages(|| PrefixView::of_keys(self, Keys::one(name))).await?;
+            // The barrier is closed while its key exists.
             while view.get(name.as_bytes()).is_some() {
                 view.next().await?;
             }
@@ -266,7 +267,8 @@ fn count_earlier(view: &PrefixView, waiter: &Waiter, count: u32, opened: i64) ->
 /// Leaves, and waits for all that had entered at the revision `opened`. Newer keys belong to the next round.
 pub(super) async fn leave(waiter: &Waiter, opened: i64) -> Result<()> {
     let Waiter { session, name, .. } = waiter;
-    if !waiter.leave().await? {
+    let had_key = waiter.leave().await?;
+    if !had_key {
         return Err(waiter.missing_key());
     }
 

@@ -147,7 +147,8 @@ impl Claim {
         let waiter = self.held.waiter().clone();
         let index = self.info.index;
         match &self.kind {
-            // The group already watches the keys of all partitions.
+            // The group already watches the keys of all partitions, so only the session is watched here. The channel
+            // `assigned` closes when the partition must move.
             Kind::Partition(assigned) => {
                 let mut assigned = assigned.clone();
                 let must_move = async move { assigned.changed().map(|_| moved(index)).await };

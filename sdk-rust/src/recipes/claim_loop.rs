@@ -93,6 +93,7 @@ impl Claims {
         };
 
         let mut claim = claimed.inspect_err(|error| log_end(name, error))?;
+        // The work of this index counts as running until the claim drops its receiver.
         let work = working.0.entry(claim.info().index).or_default();
         claim.working = Some(work.subscribe());
         Ok(claim)

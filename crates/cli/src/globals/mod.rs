@@ -174,6 +174,7 @@ impl Globals {
         })
     }
 
+    /// Returns the time limit of a connection attempt. A `--dial-timeout` of zero stands for `command_timeout`.
     fn dial_timeout(
         &self,
         variable: impl Fn(&str) -> Option<String>,

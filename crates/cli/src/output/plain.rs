@@ -124,7 +124,8 @@ pub fn member_state(member: &Member) -> &'static str {
     if member.name.is_empty() { "unstarted" } else { "started" }
 }
 
-/// Columns: id, state, name, peer URLs, client URLs, whether it is a learner.
+/// Returns the cells of a member's row: id, state, name, peer URLs, client URLs, and whether it is a learner. An
+/// observer has the word `observer` in the last cell.
 pub fn member(member: &Member) -> Vec<String> {
     vec![
         format!("{:x}", member.id),

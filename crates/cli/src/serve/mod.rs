@@ -269,6 +269,7 @@ fn certificate_options(url: &str, config: &Config) -> String {
         return String::new();
     }
 
+    // `ca.pem`, `client.pem` and `client.key` are placeholders for the user's own files.
     let authorities = match &tls.trusted_ca_file {
         Some(file) => file.clone(),
         None if tls.has_certificate() => "ca.pem".into(),

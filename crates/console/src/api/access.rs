@@ -106,6 +106,7 @@ fn granted_ranges(roles: &BTreeMap<String, Vec<Permission>>, access: Access) -> 
 /// Returns a permission as JSON, with the kind of its range.
 fn describe(permission: &Permission) -> Value {
     let Permission { access, key, range_end } = permission;
+    // In etcd's ranges, an empty end selects one key, and the end `\0` means that there is no upper bound.
     let kind = match (&key[..], &range_end[..]) {
         (b"" | b"\0", b"\0") => "all",
         (_, b"") => "key",

@@ -188,6 +188,7 @@ pub async fn activity(caller: &Caller, Activity { with_clients }: Activity) -> R
         let Ok(Reached { client, endpoint, .. }) = reached else { continue };
 
         let counters = metrics::read(caller, &endpoint).await;
+        // With a duration of zero, `top` returns the clients since the member's start.
         let top = if with_clients { client.top(&endpoint, Duration::ZERO).await.ok() } else { None };
         let clients = top.as_ref().map(|top| &top.clients[..top.clients.len().min(CLIENTS_MAX)]);
         activities.push(json!({ "member": hex(member.id), "counters": counters, "clients": clients }));
@@ -245,7 +246,8 @@ pub async fn change(caller: &Caller, change: Change) -> Result<()> {
     Ok(())
 }
 
-/// Returns the pieces of a backup from the voter that has applied most.
+/// Returns the pieces of a backup from the voter with the highest applied index. In a tie, the member that embeds the
+/// console is preferred.
 pub async fn snapshot(
     caller: &Caller,
 ) -> Result<impl Stream<Item = folkmoot_client::Result<Bytes>> + Send + Unpin + use<>> {

@@ -144,6 +144,7 @@ pub struct History {
 /// Returns `None` if there is none, or if it has been compacted.
 async fn version_at(store: &Client, key: &[u8], revision: i64) -> Result<Option<KeyVersion>> {
     let version = match store.history_at(key, revision, 1).await {
+        // etcd has no history service, so the key is read at that revision instead.
         Err(error) if error.kind() == ErrorKind::FailedPrecondition => {
             let response = store.get(Get::new(key).at_revision(revision)).await;
             response.map(|mut response| response.kvs.pop().map(version_without_author))

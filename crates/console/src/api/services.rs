@@ -153,7 +153,9 @@ pub struct Instances {
 /// maps.
 pub async fn instances(caller: &Caller, Instances { namespace, service }: Instances) -> Result<Rows<String>> {
     let store = caller.store()?;
-    let ranges = Readable(None).within(format!("services/{namespace}/{service}/").as_bytes());
+    let all_keys = Readable(None);
+    let ranges = all_keys.within(format!("services/{namespace}/{service}/").as_bytes());
+    // Returns whether the scan continues. After `false`, the list is marked as partial.
     let add = |rows: &mut Vec<String>, instance: Instance| {
         let Ok(text) = serde_json::to_string(&instance) else { return false };
         rows.push(text);

@@ -85,6 +85,7 @@ pub(super) fn remove_others(dir: &Path, current: EngineNumber) -> Result<(), Sto
         if number == current {
             continue;
         }
+        // An installation marks its directories. One without a marker may be an operator's copy.
         if disposable_marker(dir, number).exists() {
             remove(dir, number)?;
         } else {

@@ -35,6 +35,7 @@ impl Lock {
     /// Locks the directory `root`, which must exist.
     pub fn take(root: &Path) -> Result<Self, StorageError> {
         let path = root.join(LOCK);
+        // A lock file that this call creates is removed when the lock is dropped, unless `keep` was called.
         let is_temporary = !path.exists();
         let file = open(&path).context("open the lock file", &path)?;
 

@@ -193,7 +193,8 @@ impl DataDir {
     /// Gives the files that root has created to the owner of the directory, who must be able to start the member.
     pub(crate) fn restore_owner(&self) -> Result<(), StorageError> {
         let lock = self.root.join(LOCK);
-        // The data directory may be a volume of root's, in which the member owns only its folder.
+        // The data directory may be a volume of root's, in which the member owns only its folder. So the owner of that
+        // folder comes first. The second round changes only the files that still belong to root.
         for owner in [&self.path, &self.root] {
             for path in [&self.path, &lock].into_iter().filter(|path| path.exists()) {
                 files::give_to_owner_of(owner, path)?;
@@ -288,6 +289,7 @@ impl DataDir {
         snapshot::check_has_database(staged)?;
 
         let number = engines::next_number(&self.path, *engine);
+        // The last argument is a hook that runs before each step. It has nothing to do here.
         let installed = engines::install(&self.path, staged, *engine, number, &mut |_| Ok(()));
         if let Err(StorageError::NoSpace { .. }) = installed {
             engines::discard(&self.path, staged, number);

@@ -150,6 +150,7 @@ fn create(
     if let Some(rows) = rows {
         in_batches(rows, |batch| commit(&db, batch, Durability::None).map(drop))?;
     }
+    // An empty durable commit also makes all earlier commits durable.
     commit(&db, &WriteBatch::new(), Durability::Immediate)?;
     Ok(db)
 }

@@ -144,7 +144,7 @@ impl<R: Read + Seek> Reader<R> {
     /// Selects the valid meta page with the newest transaction, and checks that the file has all of its pages.
     pub fn open(mut file: R) -> Result<Self, StorageError> {
         let mut metas = Vec::from_iter(meta_candidates(&mut file).filter_map(decode_meta));
-        // A value can look like the meta page of a larger page size.
+        // A stored value can look like the meta page of a larger page size, so the first valid candidate sets the size.
         let page_bytes = metas.first().map(|meta| meta.page_bytes);
         metas.retain(|meta| Some(meta.page_bytes) == page_bytes);
         let has_one_meta = metas.len() == 1;
@@ -169,13 +169,16 @@ impl<R: Read + Seek> Reader<R> {
         let (mut header, inline) =
             bucket.split_at_checked(UNIT).ok_or_else(|| damaged("bucket is invalid", self.meta.root))?;
         let root = header.get_u64_le();
-        // A small bucket has its only leaf inside its value.
+        let depth = 0;
+        let mut last_key = Vec::new();
+
+        // A small bucket has its only leaf inside its value. That leaf has no page id, so errors name the file's root.
         if root == 0 {
-            return self.walk(self.meta.root, inline, 0, &mut Vec::new(), visit);
+            return self.walk(self.meta.root, inline, depth, &mut last_key, visit);
         }
 
         let page = self.page(root)?;
-        self.walk(root, &page, 0, &mut Vec::new(), visit)
+        self.walk(root, &page, depth, &mut last_key, visit)
     }
 
     /// Reads a page, together with its further pages.
@@ -377,6 +380,7 @@ impl<W: Write> Writer<W> {
 
     /// Writes all waiting elements, and returns the root page of their tree.
     fn end_tree(&mut self) -> io::Result<u64> {
+        // Each level below the top becomes a node, which adds an element to the level above. The top is the root.
         let mut height = 0;
         while height + 1 < self.levels.len() {
             self.pass_up(height, self.levels[height].lengths.len())?;

@@ -55,6 +55,7 @@ pub fn digest(file: &File, bytes: u64) -> std::io::Result<[u8; 32]> {
     let mut digest = Sha256::new();
     let mut buffer = vec![0; READ_BYTES];
     for offset in (0..bytes).step_by(buffer.len()) {
+        // Shortens the buffer only for the last piece.
         buffer.truncate((bytes - offset) as usize);
         file.read_exact_at(&mut buffer, offset)?;
         digest.update(&buffer);

@@ -102,6 +102,7 @@ pub fn read_log(dir: &Path, applied: u64) -> Result<LogTail, StorageError> {
             .ok_or_else(|| refused(format!("log is damaged file={}", path.display())))?;
     }
 
+    // Only a segment's metadata record sets the cluster id.
     if tail.cluster_id == 0 {
         Err(refused(format!("log is missing dir={}", dir.display())))
     } else {
@@ -112,6 +113,8 @@ pub fn read_log(dir: &Path, applied: u64) -> Result<LogTail, StorageError> {
 impl LogTail {
     /// Adds the next segment. Returns `None` if it is damaged.
     pub fn add_segment(&mut self, mut bytes: Bytes, applied: u64) -> Option<()> {
+        // A frame begins with a word that holds the lengths of its record and of its padding. etcd preallocates
+        // segments, so a word of zero ends the records.
         while let Ok(frame @ 1..) = bytes.try_get_u64_le() {
             let length = (frame & LENGTH_MASK) as usize;
             let padding = ((frame >> LENGTH_BITS) & PADDING_MASK) as usize;

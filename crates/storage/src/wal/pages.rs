@@ -23,7 +23,8 @@ impl Pages {
     /// `append` must not add more than that: the vector could move, and lose its alignment.
     pub fn fill(&mut self, length: usize, append: impl FnOnce(&mut Vec<u8>)) {
         if self.bytes.capacity() < length + PAGE_BYTES {
-            // Growing the vector would copy its old content.
+            // A new vector, because growing this one would copy its old content. Half of `length` is headroom for later
+            // calls, and the extra page allows an aligned start.
             self.bytes = Vec::with_capacity(length + length / 2 + PAGE_BYTES);
         }
 

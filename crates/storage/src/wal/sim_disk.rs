@@ -139,6 +139,7 @@ impl DiskState {
         Some((name.clone(), byte))
     }
 
+    /// Counts one disk operation. Fails once the simulated machine has stopped, which is when none are left.
     fn step(&mut self) -> Result<()> {
         match &mut self.operations_left {
             Some(0) => Err(Error::other("the machine has stopped")),

@@ -224,6 +224,7 @@ pub(super) struct SpareThread {
 }
 
 impl SpareThread {
+    /// Starts a thread of low priority that calls [`SparePool::prepare`] for each request. At most one request waits.
     pub fn spawn<D: Disk>(pool: SparePool<D>) -> std::io::Result<Self> {
         let (wanted, requests) = sync_channel(1);
         let closing = pool.clone();

@@ -163,6 +163,7 @@ impl Cache {
     /// If there are several files, only those that list one of this client's endpoints are considered.
     pub fn read(&self) -> Option<Cached> {
         let name = self.file_name();
+        // The cache has one folder for each cluster id.
         let folders = fs::read_dir(&self.dir).ok()?.flatten();
         let mut files: Vec<_> = folders.filter_map(|folder| self.load(&folder.path().join(&name))).collect();
         if files.len() > 1 {

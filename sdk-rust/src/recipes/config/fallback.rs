@@ -54,6 +54,7 @@ pub(super) async fn find(
     rollouts: Rollouts<'_>,
 ) -> Result<Option<Fallback>> {
     let (candidates, snapshots) = running_releases(client, namespaces, rollouts).await?;
+    // A candidate has one release number for each namespace. The set ascends, so the newest candidates are at its end.
     for releases in candidates.into_iter().rev().take(CANDIDATES_MAX) {
         if let Some(fallback) = load(client, namespaces, &snapshots, releases, rejected).await?
             && fallback.layers != *rejected

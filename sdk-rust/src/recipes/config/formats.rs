@@ -328,7 +328,9 @@ pub fn parse_as_written(suffix: &str, text: &str) -> Result<Value> {
 
 /// Parses a text that has at most one document. Returns null if it has none.
 fn parse_single(suffix: &str, text: &str, reading: Reading) -> Result<Value> {
-    let mut documents = parse(&format!("_.{suffix}"), text.as_bytes(), reading)?.documents;
+    // `parse` selects the format by the suffix of a path.
+    let placeholder_path = format!("_.{suffix}");
+    let mut documents = parse(&placeholder_path, text.as_bytes(), reading)?.documents;
     if documents.len() > 1 {
         return Err(Error::new(
             ErrorKind::InvalidConfig,

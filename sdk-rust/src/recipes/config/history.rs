@@ -120,6 +120,7 @@ pub(super) struct Snapshot {
 impl Snapshot {
     /// Returns the items of a release. Release 0 is the empty namespace.
     pub fn manifest(&self, number: i64) -> Result<Manifest<'_>> {
+        // A partial record is continued by the next one, so its state never existed.
         let is_whole = match self.ledger.0.get(&number) {
             Some(record) => !record.is_partial,
             None => number == 0,

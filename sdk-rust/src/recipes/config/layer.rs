@@ -11,6 +11,7 @@ use crate::view::PrefixView;
 
 /// Starts to follow a namespace. A role that may read only the items takes no part in rollouts.
 pub(super) async fn open(client: &Client, namespace: &str) -> Result<PrefixView> {
+    // A plain namespace is a prefix of ordinary keys: it has only items, and no releases or rollouts.
     if !is_plain(namespace) {
         match PrefixView::of_keys(client, live_keys(namespace)).await {
             // Follow only the items, below.

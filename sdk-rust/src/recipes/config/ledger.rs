@@ -149,6 +149,7 @@ impl Ledger {
         let current = digests(self.last());
 
         for (&number, record) in self.0.range(oldest..).rev() {
+            // A rollout does not change the stable items, and the state after a partial record never existed.
             if record.kind == ReleaseKind::Rollout || record.is_partial {
                 continue;
             }

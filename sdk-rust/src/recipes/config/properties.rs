@@ -93,7 +93,8 @@ impl Property {
         let key_end = find_unescaped(text, "=: \t\x0c").unwrap_or(text.len());
         let (key, rest) = text.split_at(key_end);
         let key = unescape(key).ok_or_else(|| invalid_escape(line))?;
-        let key = key.trim_matches(|next| next <= ' ');
+        let is_space_or_control = |character: char| character <= ' ';
+        let key = key.trim_matches(is_space_or_control);
         if key.is_empty() {
             return Err(format!("line has no key, remove it line={line}"));
         }
@@ -113,6 +114,7 @@ impl Property {
 
         let mut list = Vec::new();
         let mut rest = self.value.as_str();
+        // An empty value gives one element. A trailing comma adds none.
         while list.is_empty() || !rest.is_empty() {
             let end = find_unescaped(rest, ",").unwrap_or(rest.len());
             list.push(read(&rest[..end])?);

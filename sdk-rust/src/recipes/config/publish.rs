@@ -723,6 +723,7 @@ impl Publish {
 /// Returns the sets of items that must match `schema`.
 fn states_to_check(snapshot: &Snapshot, plan: &Plan, schema: &Bytes) -> Vec<Items> {
     let is_new_schema = snapshot.schema.as_ref() != Some(schema);
+    // A new schema applies to all readers, so it must also match the items that this release leaves in use.
     let mut states = match plan.kind {
         ReleaseKind::Schema if is_new_schema => vec![snapshot.items.clone(), snapshot.items_with_staged()],
         ReleaseKind::Rollout if is_new_schema => vec![snapshot.items.clone()],

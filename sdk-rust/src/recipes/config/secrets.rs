@@ -210,12 +210,13 @@ impl Secrets {
         self.hide_trees(&mut item.trees).then(|| item.text())
     }
 
-    /// Returns two versions of an item to show side by side.
+    /// Returns two versions of an item to show side by side, with their secrets hidden.
     pub fn change(&self, path: &str, before: Option<&[u8]>, after: Option<&[u8]>) -> ItemChange {
         let versions = [before, after].map(|value| value.map(|value| (value, self.hide_item(path, value))));
         let has_secret = versions.iter().flatten().any(|(_, hidden)| hidden.is_some());
 
-        // The other version is shown as JSON too, because it may have the secret in a comment.
+        // `hide_item` shows a version with a secret as JSON, which drops its comments. The other version is then shown
+        // as JSON too, because it may have the same secret in a comment.
         let plain = |value| {
             if has_secret && let Some(item) = Placed::new(path, value) {
                 return item.text();

@@ -56,7 +56,7 @@ pub fn choose(
 ) -> Result<ResolvedConfig, String> {
     let (variables, unknown_variables) = read_variables(environment);
 
-    // As in etcd, `--config-file` takes precedence over its environment variable.
+    // The last `--config-file` wins. As in etcd, it takes precedence over its environment variable.
     let is_file = |given: &&SettingValue| given.setting.flag == CONFIG_FILE && !given.value.is_empty();
     if let Some(file) = flags.iter().rev().chain(&variables).find(is_file) {
         let chosen = read_file(Path::new(&file.value))?;

@@ -304,6 +304,7 @@ impl Database for RocksEngine {
         Box::new(RocksView { engine: self, snapshot: self.db.snapshot() })
     }
 
+    /// Never returns `false`, which would mean that the engine does not support checkpoints.
     fn checkpoint(&self, path: &Path) -> Result<bool, StorageError> {
         if path.exists() {
             let exists = std::io::ErrorKind::AlreadyExists.into();

@@ -55,6 +55,7 @@ impl RowCache {
         key: &[u8],
         read: impl FnOnce() -> Result<Option<Bytes>, E>,
     ) -> Result<Option<Bytes>, E> {
+        // Only a sample of the misses adds its row, so that a list does not evict a row with every lookup.
         if rand::random_ratio(1, MISSES_PER_ADDED_ROW) {
             return self.get_or_add(key, read);
         }
