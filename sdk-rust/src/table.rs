@@ -234,12 +234,13 @@ impl Table {
     /// Replaces the content with a snapshot, and returns the difference.
     pub fn replace(&mut self, snapshot: Self) -> Change {
         let old = std::mem::replace(self, snapshot);
+        // The change reports only the records that the snapshot skipped, while the table keeps the running total.
         let skipped = self.skipped;
         self.skipped += old.skipped;
 
         let put = self.values().filter(|kv| old.get(&kv.key) != Some(*kv)).cloned().collect();
         let gone = old.values().filter(|kv| self.get(&kv.key).is_none()).cloned().collect();
-        // Consumers still hold the old copies of unchanged keys, so those are the ones to keep.
+        // Consumers still hold the old copies of unchanged keys. Keep those, so that no value is in memory twice.
         for (key, entry) in old.entries {
             if let Some(same) = self.entries.get_mut(&key).filter(|new| new.kv == entry.kv) {
                 *same = entry;
@@ -283,7 +284,7 @@ impl Table {
 
         update(&mut folder);
 
-        // A slice of a removed key would keep all of that key alive.
+        // Slice the name anew from a key that remains: a slice of a removed key would keep all of that key in memory.
         let Some(name) = folder.keys.first().map(|(_, oldest)| oldest.slice(..name.len())) else { return };
         folder.was_full |= folder.bytes > self.bytes_max / FOLDER_DIVISOR;
         self.bytes += FOLDER_BYTES;

@@ -158,12 +158,15 @@ impl PrefixView {
     /// Reads all keys again, watches from that revision, and returns the difference to the old content.
     async fn snapshot(&mut self) -> Result<Change> {
         let start = Instant::now();
-        let snapshot = scan::read(&self.client, &self.keys, self.table.selection.clone(), 0).await?;
+        let at_current_revision = 0;
+        let selection = self.table.selection.clone();
+        let snapshot = scan::read(&self.client, &self.keys, selection, at_current_revision).await?;
         let keys = self.keys.clone();
         let watcher = self.client.watch(keys).report_connection().open_at(snapshot.revision + 1)?;
 
         // Do not await below this point, so that cancellation cannot leave the state half updated.
         self.watcher = Some(watcher);
+        // The longer this snapshot took, the later the next one may bring displaced records back.
         self.reread_at = Instant::now() + REREAD_PAUSE.max(start.elapsed() * REREAD_FACTOR);
         Ok(self.table.replace(snapshot))
     }

@@ -183,7 +183,8 @@ impl WatchBuilder {
             // would have no revision to resume from.
             None => self.client.revision(&self.keys).await? + 1,
         };
-        self.start(next, usize::MAX)
+        let revision_bytes_max = usize::MAX;
+        self.start(next, revision_bytes_max)
     }
 
     /// Starts the watch of a recipe. A huge revision counts as compacted, so that the recipe reads its keys again.

@@ -107,7 +107,7 @@ fn is_admitted(name: &str, contender: &Contender, ahead: &[Contender]) -> bool {
 /// Returns a row for each holder in `queue`, which is sorted oldest first. Each row lists the waiters, until their
 /// copies reach [`REPEATED_BYTES_MAX`].
 fn admitted(name: &str, queue: &[Contender]) -> Vec<LockStatus> {
-    // A contender behind one that waits also waits.
+    // A contender behind one that waits also waits, so a binary search finds the first waiter.
     let positions = Vec::from_iter(0..queue.len());
     let holder_count = positions.partition_point(|&at| is_admitted(name, &queue[at], &queue[..at]));
     let (holders, waiters) = queue.split_at(holder_count);

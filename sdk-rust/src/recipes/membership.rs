@@ -119,7 +119,8 @@ pub(super) enum Recipe {
 }
 
 impl Recipe {
-    /// Records the recipe in the catalog, and joins its group.
+    /// Records the recipe in the catalog, and joins its group. The members of a job may differ in their schedules, but
+    /// those that share partitions must agree on their number.
     async fn join(&self, session: Session, name: &str) -> Result<Group> {
         match self {
             Self::Job(job) => {
@@ -205,7 +206,7 @@ impl Membership {
     /// Leaves the group, which ends all claims at once. If the store is unreachable, they end after the TTL.
     pub async fn leave(&mut self) {
         if let Some(mut group) = self.reset() {
-            // The record of a finished run may be in flight.
+            // The record of a finished run may be in flight, so give it time before the session ends its claim.
             let handle = group.session.connections().handle.clone();
             let recorded = async { tokio::time::timeout(RECORD_WAIT, job::until_released(&mut group)).await };
             let _ = runtime::within(&handle, recorded).await;

@@ -132,7 +132,7 @@ impl Shards {
         // A claim leaves the list if it is no longer valid, or if its work can start.
         let may_go = |claim: &Claim| claim.check().is_err() || !working.contains(claim.info().index);
         while let Some(position) = self.undelivered.iter().rposition(may_go) {
-            // Dropping a claim that must move already releases it.
+            // A claim that is no longer valid is dropped here, which releases it.
             let claim = self.undelivered.swap_remove(position);
             if claim.check().is_ok() {
                 return Some(claim);
@@ -230,7 +230,8 @@ impl Client {
         }
 
         let shards = Shards { count, owned: BTreeMap::new(), undelivered: Vec::new() };
-        Claims::new(self, name, Membership::source(Recipe::Shards(shards), ttl), Duration::ZERO)
+        let grace = Duration::ZERO;
+        Claims::new(self, name, Membership::source(Recipe::Shards(shards), ttl), grace)
     }
 }
 

@@ -117,7 +117,9 @@ impl Stm {
     #[doc(hidden)]
     pub async fn commit(&self) -> Result<Option<Self>> {
         let txn = self.txn();
-        if txn.success.is_empty() || self.0.client.commit(txn).await?.succeeded {
+        // All reads were at one revision, so a run without writes needs no commit.
+        let is_read_only = txn.success.is_empty();
+        if is_read_only || self.0.client.commit(txn).await?.succeeded {
             return Ok(None);
         }
 

@@ -143,6 +143,7 @@ impl HeldLock {
 
     /// Runs `work`, and releases. A loss drops `work`. `noun` names the resource in errors.
     pub async fn run<F: Future>(self, noun: &str, work: F) -> Result<F::Output> {
+        // Record this holder for `work`, so that acquiring the same lock within it fails rather than deadlocks.
         let mut scopes = SCOPES.try_with(Vec::clone).unwrap_or_default();
         scopes.push(self.waiter().clone());
 

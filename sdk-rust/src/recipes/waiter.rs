@@ -111,6 +111,7 @@ impl Waiter {
         let response = commit_with_retry(&self.session, &txn).await?;
 
         if self.maybe_in_flight {
+            // A delayed put could create the key again after this delete.
             orphan_cleanup::start(&self.session, self.folder(), response.header.revision);
         }
 
@@ -125,6 +126,7 @@ impl Waiter {
             .max_create_revision(self.created - 1)
             .sort(SortBy::Create, Order::Descending)
             .limit(1);
+        // Both branches do the same read. The condition only reports whether this waiter's key still exists.
         let txn = Txn::new().when(self.fence()).and_then(predecessor.clone()).or_else(predecessor);
         let response = commit_with_retry(&self.session, &txn).await?;
 
@@ -285,7 +287,8 @@ impl Waiter {
         let mut backoff = Backoff::default();
         loop {
             self.session.check()?;
-            match self.session.client().lease_ttl(lease, false).await {
+            let with_keys = false;
+            match self.session.client().lease_ttl(lease, with_keys).await {
                 // The lease is alive, so the predecessor has unlocked, and needs no delay.
                 Ok(Some(_)) => return Ok(()),
                 Ok(None) => break,

@@ -243,7 +243,8 @@ struct Attempt {
 }
 
 impl Attempt {
-    /// Records the error of the handshake, or of the first read after it.
+    /// Records the error of the handshake, or of the first read after it, if the member has rejected the client
+    /// certificate. This attempt then extends the run of consecutive rejected attempts, or starts a new run.
     fn failed(&self, error: &io::Error) {
         let Some(alert) = refusal(error) else { return };
         let mut state = self.of.0.lock();

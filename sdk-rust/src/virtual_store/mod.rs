@@ -90,6 +90,7 @@ fn fault() -> Option<Fault> {
     with_store(|store| store.fault)
 }
 
+/// Revokes the expired leases. While the store has no leader, it renews all leases instead, as a new leader would.
 fn expire_leases() {
     let has_no_leader = matches!(fault(), Some(Fault::Crash | Fault::Stall));
     with(|model| {
@@ -110,6 +111,7 @@ pub fn elapsed() -> Option<Duration> {
 
 /// Connects, if this thread has a store.
 pub fn connect() -> Option<io::Result<DuplexStream>> {
+    // `elapsed` returns `None` on a thread without a store.
     elapsed()?;
     Some(with_store(|store| {
         if store.fault == Some(Fault::Crash) {

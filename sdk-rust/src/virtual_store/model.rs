@@ -84,6 +84,7 @@ impl Model {
 
     /// Returns the events that the watch has not received yet, and advances it.
     pub fn events_for(&self, watch: &mut pb::WatchCreateRequest) -> Vec<Event> {
+        // An empty store is at revision 1, so the history begins with revision 2.
         let unseen = self.history.iter().skip((watch.start_revision - 2).max(0) as usize);
         // The filters NOPUT and NODELETE have the numbers of the types that they remove.
         let is_wanted = |event: &&Event| {
@@ -147,6 +148,7 @@ impl Model {
         })
     }
 
+    /// Fails if the store would refuse a put in the branch that `txn` takes. Changes nothing.
     fn check(&self, txn: &pb::TxnRequest) -> Result<(), Status> {
         let succeeds = txn.compare.iter().all(|compare| self.holds(compare));
         let ops = if succeeds { &txn.success } else { &txn.failure };

@@ -78,6 +78,7 @@ fn s_3_s_7_a_session_survives_a_short_outage_and_never_outlives_its_lease() {
             assert!(store::with(|store| store.leases.contains_key(&session.lease())));
             sleep(TICK).await;
         }
+        // The session must survive an outage of up to a third of its TTL, and must be lost after one of a whole TTL.
         assert!(case.length > case.ttl / 3 || session.check().is_ok());
         assert!(case.length < case.ttl || session.check().is_err());
     });
@@ -118,6 +119,7 @@ fn r_13_a_group_applies_the_changes_of_an_outage_and_removes_no_other_instance()
         let put = |id| group.put(Instance::new("s", "h:1").id(id));
         futures_util::future::try_join_all(["a", "b", "c"].map(put)).await.unwrap();
         let outage = case.outage();
+        // The calls queue the changes, so their futures need not be awaited.
         drop((put("d"), group.remove("s", "a")));
         outage.await;
         sleep(3 * case.ttl).await;
@@ -151,6 +153,7 @@ fn r_3_an_instance_is_not_up_before_its_check_passes() {
         let ready = Instant::now() + 7 * SECOND;
         let check = move || async move { if Instant::now() < ready { Health::Down } else { Health::Up } };
         let _registration = registry.register(Instance::new("s", "h:1")).health(check).await.unwrap();
+        // The check runs every 5 s, and must pass twice: after 10 s and after 15 s.
         for (pause, health) in [(0, Health::Down), (14, Health::Down), (2, Health::Up)] {
             sleep(pause * SECOND).await;
             assert_eq!(registry.resolve("s").await.unwrap()[0].health, health);

@@ -39,7 +39,8 @@ impl Auth {
     async fn change(&self, caller: &Caller, command: Command) -> Result<Option<pb::ResponseHeader>, Status> {
         let reply = match self.node.authenticator().load().check(caller, &Call::Administer) {
             Ok(()) => self.propose_within_memory(caller, command).await,
-            // Applying denies this change. It must not delay those of others.
+            // Leave the denial to the state machine. Bypass the lock of `propose_within_memory`, so that an
+            // unauthorized caller cannot delay the changes of others.
             Err(_) => self.node.propose(caller, command).await,
         };
         match reply.map_err(status)? {
@@ -52,6 +53,7 @@ impl Auth {
     async fn propose_within_memory(&self, caller: &Caller, command: Command) -> Result<Reply, CallError> {
         let node = self.node.clone();
         let caller = caller.clone();
+        // A proposed change is applied even if the call is cancelled, so the lock must be held until then.
         despite_cancellation(async move {
             let lock = node.budgets().auth_change.lock();
             let locked = tokio::time::timeout(node.settings().request_timeout, lock).await;

@@ -180,7 +180,8 @@ impl Kv {
     async fn read_txn(&self, caller: &Caller, txn: TxnRequest) -> Result<TxnResponse, Status> {
         let measured = self.node.metrics().read(Operation::ReadonlyTxn);
         if let Some(RequestOp::Range(first)) = txn.success.first() {
-            self.node.budgets().prefixes.count(&first.key, None);
+            let written_bytes = None;
+            self.node.budgets().prefixes.count(&first.key, written_bytes);
         }
         self.start_read(validate::is_serializable(&txn)).await.map_err(status)?;
 

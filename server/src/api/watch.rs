@@ -60,6 +60,7 @@ impl StreamingService<pb::WatchRequest> for Watch {
             stream: self.node.watch(),
             access,
             permits: WatchPermits::new(),
+            // The charge for memory starts empty, and grows with the largest response.
             buffer: current_usage().charge(0),
             node: self.node.clone(),
             requests: Some(request.into_inner()),
@@ -150,6 +151,8 @@ impl Responses {
     fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Result<Framed, Status>> {
         self.read_requests(cx)?;
         loop {
+            // Check the permissions after taking the frame, so that an earlier revocation applies to it. Check them
+            // also without a frame, so that an idle watch is cancelled too.
             let frame = self.stream.poll_frame(cx);
             self.access.follow_changes(cx, &self.stream)?;
             let Some(frame) = ready!(frame) else { return Poll::Ready(Err(status(Error::Stopped))) };
@@ -157,6 +160,7 @@ impl Responses {
             self.permits.follow(&frame);
             if let Some(frame) = self.access.pass(frame, &self.stream) {
                 self.node.metrics().events.add(frame.event_count() as u64);
+                // tonic's buffer can keep the size of the largest response, so the connection is charged for that.
                 self.buffer.raise_to(frame.size_bytes());
                 let header = self.node.header(frame.revision);
                 return Poll::Ready(Ok(Framed { frame, header }));

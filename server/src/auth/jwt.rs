@@ -295,6 +295,7 @@ fn identity_of(claims: &Value, now: u64) -> Option<Identity> {
         value.as_u64().or_else(|| value.as_f64().filter(|value| *value >= 0.0).map(|value| value as u64))
     };
     let is_valid = number("exp")? > now && number("nbf").is_none_or(|start| start <= now);
+    // The revision of an `Identity` is never 0.
     let revision = number("revision")?.max(1);
     is_valid.then_some(Identity { name: name.into(), revision })
 }
@@ -427,6 +428,7 @@ impl Signer {
                 let signer = key.choose_scheme(&[scheme])?;
                 let signature = signer.sign(message).ok()?;
                 match algorithm.curve_bytes() {
+                    // An ECDSA signature comes in ASN.1, but a JWT concatenates its two numbers.
                     Some(bytes) => from_asn1(&signature, bytes),
                     None => Some(signature),
                 }
@@ -450,6 +452,7 @@ impl Verifier {
             Self::Public(key) => {
                 let Some((_, verification)) = algorithm.of_key_pair() else { return false };
                 let converted = match algorithm.curve_bytes() {
+                    // A JWT concatenates the two numbers of an ECDSA signature, but the verifier expects ASN.1.
                     Some(bytes) => to_asn1(signature, bytes),
                     None => Some(signature.to_vec()),
                 };

@@ -168,6 +168,7 @@ impl Passwords {
     /// Runs `work` on a blocking thread when its turn comes. Fails with `TooManyRequests` if the queue is full, or the
     /// wait exceeds [`WAIT_MAX`].
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+        // The queue is made for writes. Work for threads enters it without a key or a size.
         let mut turn = self.queue.enter(&[], 0).ok_or_else(|| too_many(Limit::PendingLogins))?;
         tokio::time::timeout(WAIT_MAX, turn.started()).await.map_err(|_| too_many(Limit::PendingLogins))?;
 

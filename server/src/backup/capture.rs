@@ -42,7 +42,8 @@ pub(crate) fn unchecked_revision(view: &dyn RowSource) -> Result<Option<i64>> {
     // The revision, if there is one, follows the random number.
     let bytes = row.and_then(|row| row.get(size_of::<u64>()..)?.first_chunk().copied());
 
-    // The row outlives a later restore, which adds a second bump.
+    // The forced start has bumped the revision once. A later restore keeps the row and bumps the revision again, so a
+    // distance of two bumps shows that the row is obsolete.
     let current = view.applied()?.revision;
     let is_latest_recovery = |revision: &i64| current.abs_diff(*revision) < 2 * RECOVERY_REVISION_BUMP;
     Ok(bytes.map(i64::from_le_bytes).filter(is_latest_recovery))

@@ -251,6 +251,7 @@ pub(crate) fn bump_above(histories: &[History], revision: i64) -> u64 {
     let of_objects = histories.iter().flat_map(|history| &history.objects).map(|object| object.revision);
     let of_clusters = histories.iter().flat_map(|history| &history.cluster).map(|cluster| cluster.revision);
     let recorded = histories.iter().map(|history| history.recorded_revision);
+    // No cluster reaches `REVISION_MAX`. A name with a higher revision must not use up those of the restored cluster.
     let plausible =
         of_objects.chain(of_clusters).chain(recorded).filter(|candidate| *candidate <= REVISION_MAX);
     let highest = plausible.fold(revision, i64::max);

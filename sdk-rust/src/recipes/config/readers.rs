@@ -101,7 +101,9 @@ impl Config {
         let prefix = self.own_key(READERS)?;
         let revision = self.last_put().await?;
         let reports = Arc::new(Reports { prefix_bytes: prefix.len() });
-        let table = scan::read(&self.client, &Keys::prefix(prefix), Some(reports), 0).await?;
+        let at_current_revision = 0;
+        let table =
+            scan::read(&self.client, &Keys::prefix(prefix), Some(reports), at_current_revision).await?;
 
         let kvs: Vec<_> = table.values().cloned().collect();
         let readers = self.verified_reports(&kvs, revision).await?;

@@ -89,6 +89,7 @@ impl<'a> Mask<'a> {
 
     /// Hides each word that contains an escape, because the escape obscures which value the word comes from.
     fn hide_escapes(&mut self) {
+        // Matches the start of `\u00e4`, `\xe4`, `\344` or `%e4`.
         let is_escape = |pair: &[u8]| matches!(pair, [b'\\', b'u' | b'x' | b'0'..=b'7'] | [b'%', b'0'..=b'9' | b'a'..=b'f']);
 
         let mut at = 0;
@@ -104,6 +105,7 @@ impl<'a> Mask<'a> {
     fn apply(&self, original: &str) -> String {
         let mut redacted = String::new();
         let mut start = 0;
+        // Each piece is a whole word or a separator. Adjacent hidden pieces share one mask.
         for end in (1..=original.len()).filter(|end| !self.splits_word(*end)) {
             if !self.hidden[start..end].contains(&true) {
                 redacted += &original[start..end];

@@ -44,6 +44,7 @@ impl Eviction {
     pub fn around(snapshot: &Snapshot, target: i64) -> Self {
         let Snapshot { ledger, head, .. } = snapshot;
         let rollout = head.rollout.as_ref().map_or(0, |rollout| rollout.release);
+        // An item of one release may have its value stored in an earlier release, which must then stay.
         let mut needed = BTreeSet::new();
         for release in [head.release, rollout, ledger.last(), target] {
             needed.extend(ledger.manifest(release).into_values().map(|(_, stored_in)| stored_in));

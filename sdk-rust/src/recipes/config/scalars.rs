@@ -20,6 +20,7 @@ pub(super) fn plain(text: &str, reading: Reading) -> Value {
 
     match reading {
         Reading::Default if prints_as(&typed, text) => typed,
+        // The opposite of the default, for a field whose type rejects that: `0.50` is a number, and `123` a text.
         Reading::Alternative if !prints_as(&typed, text) => typed,
         Reading::Written => as_written(typed, text),
         _ => text.into(),

@@ -46,6 +46,7 @@ impl Placed {
         }
 
         let names = item.names();
+        // With the names `a` and `b`, a document becomes `{"a": {"b": document}}`, and the pointer is `/a/b`.
         let place = |value| names.iter().rfold(value, |value, name| json!({ *name: value }));
         Some(Self {
             trees: values.into_iter().map(place).collect(),
@@ -170,12 +171,15 @@ impl Secrets {
         Some(found)
     }
 
-    /// Returns whether a property such as `a.b[0]` would be a secret if its levels were nested.
+    /// Returns whether a property such as `a.b[0]` would be a secret if its levels were nested; `None` if a schema
+    /// cannot be evaluated. A name with too many levels to check counts as a secret.
     fn marks_name(&self, name: &str) -> Option<bool> {
         let segments: Vec<_> = spring::segments(name).take(LEVELS_MAX + 1).collect();
         if segments.len() > LEVELS_MAX {
             return Some(true);
         }
+
+        // `a.b[0]` becomes `{"a": {"b": [null]}}`.
         let tree = segments.iter().rfold(Value::Null, |inner, segment| match segment.index() {
             Some(_) => Value::Array(vec![inner]),
             None => Value::from_iter([(segment.text, inner)]),

@@ -49,6 +49,7 @@ pub(super) fn uniform(name: &str) -> String {
     for Segment { text, is_bracketed } in segments(name) {
         let text =
             if is_bracketed { text.to_owned() } else { text.replace(['-', '_'], "").to_ascii_lowercase() };
+        // Escape as in a JSON pointer, so that a slash only ever ends a segment.
         form += &text.replace('~', "~0").replace('/', "~1");
         form.push('/');
     }
@@ -105,7 +106,8 @@ pub(super) fn retain(
     });
 }
 
-/// Returns the uniform name of the outermost list in a name, and the index in it.
+/// Returns the uniform name of the outermost list in a name, and the index in it: `a/` and 2 for `a[2].b[0]`. Brackets
+/// that hold no number, as in `a[key]`, are skipped.
 fn list_of(name: &str) -> Option<(String, usize)> {
     name.match_indices('[').find_map(|(start, _)| {
         let rest = &name[start + 1..];
@@ -121,6 +123,7 @@ fn list_of(name: &str) -> Option<(String, usize)> {
 /// Returns the uniform names of the lists that are written element by element. Without `a[0]`, `a[404]` is a map.
 fn indexed_lists(map: &mut Map<String, Value>) -> HashSet<String> {
     let mut lists = HashSet::new();
+    // `retain` only visits the names here: the closure keeps every value.
     retain(map, "", &mut |name, _| {
         if let Some((list, 0)) = list_of(name) {
             lists.insert(list);
@@ -203,14 +206,16 @@ fn add_all(map: &mut Map<String, Value>, new: Map<String, Value>) {
 
 /// Adds a value without discarding another. If `a` has both a value and the key `b` below it, that key becomes `a.b`.
 fn add(map: &mut Map<String, Value>, key: String, value: Value) {
-    let below = match (map.entry(key.clone()).or_insert(Value::Null), value) {
+    let displaced = match (map.entry(key.clone()).or_insert(Value::Null), value) {
         (Value::Object(old), Value::Object(new)) => return add_all(old, new),
         (Value::Object(_), Value::Null) => return,
+        // The old value keeps the key, so the new object has no place.
         (old, new @ Value::Object(_)) if !old.is_null() => new,
         (old, new) => std::mem::replace(old, new),
     };
 
-    if let Value::Object(below) = below {
+    // The entries of a displaced object move up, under joined names. Any other displaced value is overridden.
+    if let Value::Object(below) = displaced {
         for (inner, value) in below {
             add(map, join(&key, &inner), value);
         }

@@ -205,6 +205,7 @@ impl<'a> Parsed<'a> {
         let choices = profiles::choices(&settings).map_err(invalid)?;
         self.size.check_choices(choices.len()).map_err(invalid)?;
 
+        // An error names the profiles only if the documents use any.
         let has_profiles = choices.iter().any(|named| !named.is_empty());
         for named in &choices {
             match check(named) {

@@ -124,7 +124,9 @@ impl Wait {
         let began = Instant::now();
         let mut evidence = Evidence::open(&self.config, self.revision).await?;
         let last_put = evidence.last_put;
-        if last_put <= self.revision {
+        let is_newest_release = last_put <= self.revision;
+        // `conclude` reports a release that is superseded, whether before or during the wait.
+        if is_newest_release {
             tokio::select! {
                 result = self.collect(&mut evidence, began) => result?,
                 () = self.until_changed(last_put) => {}
@@ -393,6 +395,7 @@ fn ready_changes(view: &mut PrefixView, first: ViewEvent) -> Result<(Vec<KeyValu
     for event in std::iter::once(Ok(first)).chain(ready).take(LOOKUPS_AT_ONCE) {
         let ViewEvent::Change(change) = event? else { continue };
         for kv in change.put {
+            // A key that is put again no longer counts as deleted.
             deleted.remove(&kv.key);
             puts.push(kv);
         }

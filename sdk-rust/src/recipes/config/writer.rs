@@ -34,6 +34,7 @@ pub(super) async fn writers(client: &Client, puts: &[(Bytes, i64)]) -> Result<Ve
     for chunk in puts.chunks(LOOKUPS_AT_ONCE) {
         let lookups: Vec<_> = chunk.iter().map(|(key, revision)| writer(client, key, *revision)).collect();
         match try_join_all(lookups).await {
+            // etcd records no writers.
             Err(error) if is_from_etcd(&error) => return Ok(vec![Writer::Anonymous; puts.len()]),
             found => writers.extend(found?),
         }

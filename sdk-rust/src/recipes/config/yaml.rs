@@ -172,7 +172,9 @@ impl<'a> Loader<'a> {
         Ok(Node::Sequence(nodes))
     }
 
+    /// Parses the entries of a mapping at the depth `level`, up to its end, and resolves its merge keys (`<<`).
     fn mapping(&mut self, level: usize) -> Result<Node, String> {
+        // The mapping itself counts towards the limits, as a node without text.
         self.count("", level)?;
         let mut entries = Vec::new();
         let mut names = HashSet::new();
@@ -199,7 +201,8 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Counts the node of an alias, and all nodes within it.
+    /// Counts the node of an alias, and all nodes within it, towards the limits of the document: each use of an alias
+    /// expands to a copy. A list or a mapping itself counts as a node without text.
     fn count_again(&mut self, node: &Node, level: usize) -> Result<(), String> {
         match node {
             Node::Scalar(scalar) => return self.count(&scalar.text, level),
@@ -276,7 +279,7 @@ fn check_tag(tag: Option<&Tag>, implied: &str) -> Result<(), String> {
         return Ok(());
     }
 
-    // An unquoted password that begins with `!` is a tag, too.
+    // An unquoted password that begins with `!` is a tag, too, so the error names only well-known tags.
     let common = ["!include", "!import", "!env", "!ref", "!secret", "!vault"];
     let is_common = common.contains(&&*tag.to_string().to_lowercase());
     let name = if is_common { format!(" tag={tag}") } else { String::new() };

@@ -167,6 +167,7 @@ impl Job {
             return Some(first);
         }
 
+        // Of the ticks that are due, only the newest runs. With `Skip`, it is dropped too if it is too late.
         let newest = self.schedule.until(now)?.max(first);
         let is_skipped = self.options.missed == MissedTicks::Skip && now - newest > LATE_MAX_MS;
         if is_skipped { self.schedule.after(now) } else { Some(newest) }
@@ -369,7 +370,9 @@ impl Client {
             let ClaimInfo { time_ms, attempt, .. } = *claim.info();
             work(Tick { time_ms, attempt, waiter: claim.held.waiter().clone() })
         };
-        self.job(name, schedule, options, Duration::ZERO)?.serve(stop, start).await
+        // The work is a future, so there is no process to kill.
+        let kill_after = Duration::ZERO;
+        self.job(name, schedule, options, kill_after)?.serve(stop, start).await
     }
 
     /// Returns the ticks of [`Client::every`], for language bindings. `kill_after` is the time after which the caller

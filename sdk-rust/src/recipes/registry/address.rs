@@ -33,6 +33,7 @@ fn host_and_port(address: &str) -> Option<(&str, u16)> {
 pub(super) fn is_callable(host: &str) -> bool {
     if let Ok(address) = host.parse::<IpAddr>().map(|address| address.to_canonical()) {
         return match address {
+            // 0.0.0.0/8 means "this network", and is no destination.
             IpAddr::V4(ip) => !(ip.octets()[0] == 0 || ip.is_multicast() || ip.is_broadcast()),
             IpAddr::V6(ip) => !(ip.is_unspecified() || ip.is_multicast() || ip.is_unicast_link_local()),
         };

@@ -297,6 +297,7 @@ impl GroupTask {
         }
 
         let entry = self.entries.entry(key.clone()).or_default();
+        // An added instance may take its key over from an earlier process. An update gains no such right.
         entry.is_new |= entry.record.is_none() && record.is_some();
         entry.record = record;
         entry.waiters.push(outcome);
@@ -339,6 +340,7 @@ impl GroupTask {
         }
 
         let open = self.client.session().ttl(self.ttl).allow_short_ttl().keep_lease_on_loss();
+        // The lease is not bound to the connection, so the records outlast a restart of this process within the TTL.
         let session = open.bind(false).open().await?;
         self.leases.push(session.lease());
         Ok(self.session.insert(session).clone())

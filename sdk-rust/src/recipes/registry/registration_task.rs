@@ -92,7 +92,8 @@ impl RegistrationTask {
         let session = self.sessions.last().expect("was just checked").clone();
         let revision = self.register(&session, attempt).await?;
 
-        // The record has this lease now, so it must stay even if its session was lost meanwhile.
+        // The record has left the older leases, which can be revoked. Take this session out of the list first: the
+        // record needs its lease, even if the session was lost meanwhile.
         self.sessions.pop();
         self.end_sessions();
         Ok((session, revision))

@@ -338,6 +338,7 @@ impl Pick {
         }
         self.done = true;
 
+        // A forked child may have inherited `engine` in a locked state.
         if !self.shared.is_foreign() {
             self.shared.engine.lock().done(&self.instance, outcome, latency, BootInstant::now());
         }
