@@ -185,8 +185,8 @@ impl Drop for Inner {
         }
 
         // SAFETY: the client is dropped only here, and not used afterwards.
-        let drop = || unsafe { ManuallyDrop::drop(&mut self.client) };
-        if let Err(panic) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(drop)) {
+        let drop_client = || unsafe { ManuallyDrop::drop(&mut self.client) };
+        if let Err(panic) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(drop_client)) {
             tracing::error!(error = %BridgeError::panicked(&*panic), "panic while dropping a client");
         }
     }

@@ -96,13 +96,14 @@ impl<T> OwnedByProcess<T> {
 
 impl<T> Drop for OwnedByProcess<T> {
     fn drop(&mut self) {
+        // A forked child leaks the value, which belongs to its parent.
         if self.is_foreign() {
             return;
         }
 
         // Enter the runtime, because dropping the value may spawn a task, for example to release a lock.
-        let entered = runtime().ok();
-        let _entered = entered.as_ref().map(Handle::enter);
+        let handle = runtime().ok();
+        let _entered = handle.as_ref().map(Handle::enter);
         // SAFETY: the value is dropped only here, and not used afterwards.
         let outcome = catch_unwind(AssertUnwindSafe(|| unsafe { ManuallyDrop::drop(&mut self.value) }));
         if let Err(panic) = outcome {

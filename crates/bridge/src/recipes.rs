@@ -25,7 +25,9 @@ impl Client {
         options: sdk::JobOptions,
     ) -> Result<Claims, BridgeError> {
         ffi_call(|| {
-            let ticks = self.sdk()?.job(&name, &schedule, options, Duration::ZERO)?;
+            // A binding cannot kill work, so the job allows no time for that.
+            let kill_after = Duration::ZERO;
+            let ticks = self.sdk()?.job(&name, &schedule, options, kill_after)?;
             Ok(Claims::new(Source::Work(ticks)))
         })
     }
@@ -263,9 +265,9 @@ impl Stm {
         let slot = self.0.get()?;
         *slot.lock() = None;
 
-        let next = ffi_future(async { Ok(run.commit().await?) }).await?;
-        let is_done = next.is_none();
-        *slot.lock() = next;
-        Ok(is_done)
+        let retry = ffi_future(async { Ok(run.commit().await?) }).await?;
+        let is_committed = retry.is_none();
+        *slot.lock() = retry;
+        Ok(is_committed)
     }
 }

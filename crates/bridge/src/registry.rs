@@ -228,6 +228,8 @@ struct Entry {
 
 impl Drop for Entry {
     fn drop(&mut self) {
+        // Once the application has received the registration, the garbage collector must not deregister an instance
+        // that is still serving. In any other case, dropping the registration ends it.
         if let Some(registration) = self.registration.get_mut().take()
             && *self.is_handed_over.get_mut()
             && registration.ended().now_or_never().is_none()

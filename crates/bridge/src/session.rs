@@ -40,6 +40,8 @@ struct State {
 
 impl Drop for State {
     fn drop(&mut self) {
+        // A caller that has read the id of the lease may have attached keys to it. The garbage collector must not
+        // delete those, so the session stays open.
         if *self.is_lease_used.get_mut() && self.session.check().is_ok() {
             let session = self.session.clone();
             let lease = format!("{:x}", session.lease());

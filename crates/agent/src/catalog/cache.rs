@@ -239,12 +239,12 @@ impl Replay {
     }
 
     /// Inserts or replaces an entry. It is built anew, because the journal does not hold its size.
-    fn put(&mut self, read: Entry, line_bytes: usize) {
-        let key = (read.instance.service.clone(), read.instance.id.clone());
+    fn put(&mut self, saved: Entry, line_bytes: usize) {
+        let key = (saved.instance.service.clone(), saved.instance.id.clone());
         self.remove(&key);
 
         let entry =
-            Entry { create_index: read.create_index, ..Entry::new(read.instance, read.index, read.ip) };
+            Entry { create_index: saved.create_index, ..Entry::new(saved.instance, saved.index, saved.ip) };
         if entry.bytes <= ENTRY_BYTES_MAX {
             self.bytes += line_bytes;
             self.service(&key.0).entries.insert(key, ReplayedEntry { entry: Arc::new(entry), line_bytes });

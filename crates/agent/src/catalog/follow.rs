@@ -237,6 +237,7 @@ impl Namespace {
         let mut hosts: Vec<_> = services_by_host.into_iter().collect();
         interleave_services(&mut hosts);
 
+        // No lookup starts after `end`, so that the slow names of one service do not delay the next round.
         let end = Instant::now() + LOOKUP_ROUND;
         let mut hosts = hosts.into_iter();
         let in_time = std::iter::from_fn(|| hosts.next().filter(|_| Instant::now() < end));
@@ -245,8 +246,8 @@ impl Namespace {
 
     /// Looks up a host, and sets its address in these services. After a failure, they keep the last one.
     async fn resolve_host(&self, (host, services): Host) {
-        static OF_ALL_VIEWS: Semaphore = Semaphore::const_new(ALL_LOOKUPS_MAX);
-        let Ok(ips) = crate::os::lookup(&host, OF_ALL_VIEWS.acquire().await).await else { return };
+        static LOOKUP_PERMITS: Semaphore = Semaphore::const_new(ALL_LOOKUPS_MAX);
+        let Ok(ips) = crate::os::lookup(&host, LOOKUP_PERMITS.acquire().await).await else { return };
 
         // The lowest address is stable if the name server rotates them, and prefers IPv4.
         let Some(ip) = ips.into_iter().filter(|ip| !ip.is_unspecified()).min() else { return };

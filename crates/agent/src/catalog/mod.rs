@@ -45,11 +45,13 @@ pub struct Namespace {
 /// Returns the exported name and the layout for a value of `--namespace`: `NAME`, or `[NAME=]FORMAT:[PREFIX]`.
 pub(crate) fn parse_namespace(text: &str) -> (&str, Layout) {
     let layout = Layout::of(text);
+    // `FORMAT:[PREFIX]` is exported under the name of its format.
     if layout.is_foreign()
         && let Some((format, _)) = text.split_once(':')
     {
         return (format, layout);
     }
+    // `NAME=FORMAT:[PREFIX]`
     if let Some((name, source)) = text.split_once('=')
         && source.contains(':')
     {
@@ -129,6 +131,7 @@ pub(crate) fn repeated_bytes(instance: &Instance, checks: usize) -> usize {
 }
 
 impl Entry {
+    /// Creates an entry, and estimates its size from the texts of the instance.
     fn new(instance: Instance, index: u64, ip: Option<IpAddr>) -> Self {
         let Instance { id, service, host, node, zone, version, tags, attrs, ports, checks, .. } = &instance;
         let name_bytes: usize = [id, service, host, node, zone, version].map(String::len).iter().sum();
@@ -408,6 +411,7 @@ impl View {
             let stays = service.emptied.is_none_or(|since| now < since + EMPTY_SERVICE_TIME);
             if !stays {
                 self.empty_services -= 1;
+                // Readers of this service now get `absent_index`, and their index must not go back.
                 self.absent_index = self.absent_index.max(service.index);
             }
             stays

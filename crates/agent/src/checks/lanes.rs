@@ -94,6 +94,7 @@ pub struct Runner<'a> {
 impl Runner<'_> {
     /// Sets the status of the check, which selects the lane of its slow probes.
     pub fn set_status(&mut self, status: Health) {
+        // A check that is in a slow lane moves to the new one at once. Any other keeps its lane until a probe is slow.
         let is_slow = self.pace == self.slow_pace;
         self.slow_pace = match status {
             Health::Up | Health::Degraded if self.passes_slowly => Pace::Slow,

@@ -142,6 +142,7 @@ pub async fn run(
     initial: Health,
     report: impl FnMut(Report),
 ) -> Infallible {
+    // All probes that run through this function share one unnamed owner and service, and so one queue in each lane.
     let owner = Owner::Service(String::new());
     run_in_turns(probe, schedule, targets, initial, LOCAL_LANES.runner(&owner, ""), report).await
 }
@@ -258,7 +259,8 @@ impl Damper {
         }
     }
 
-    /// Sets the number of successes that the next rise needs.
+    /// Sets the number of successes that the next rise needs. It doubles with each fall that follows another within
+    /// [`FLAP_WINDOW`], so that a flapping instance stays down for longer.
     fn record_fall(&mut self, now: Instant) {
         let flaps = self.last_fall.is_some_and(|last| now < last + FLAP_WINDOW);
         self.last_fall = Some(now);

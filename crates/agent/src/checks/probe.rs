@@ -60,6 +60,7 @@ enum Protocol {
 
 /// Returns the connector for these settings. All probes share it.
 fn connector(tls: &TlsProbe, protocol: Protocol) -> Attempt<&'static Connector> {
+    // One slot for each combination of `skip_verify` and protocol.
     static CONNECTORS: [[OnceLock<Connector>; 2]; 2] = [const { [const { OnceLock::new() }; 2] }; 2];
     let slot = &CONNECTORS[usize::from(tls.skip_verify)][protocol as usize];
     if let Some(connector) = slot.get() {

@@ -21,8 +21,10 @@ pub(super) fn parse(text: &str) -> Result<Map<String, Value>> {
     respell(&mut tokens)?;
 
     let fields: String = tokens.iter().map(|token| token.text.as_str()).collect();
+    // The braces make the whole file one object expression.
     let error_offset = match hcl_edit::parser::parse_expr(&format!("{{{fields}\n}}")) {
         Ok(Expression::Object(object)) => return to_fields(&object),
+        // Any other expression has no position of an error, so the start of the file is reported.
         Ok(_) => 0,
         Err(error) => error.location().offset(),
     };
@@ -84,7 +86,7 @@ fn split(mut text: &str) -> Result<Vec<Token>> {
     Ok(tokens)
 }
 
-/// Returns the bytes of the string at the start of `text`, with its quotes; `None` if it does not end on its line.
+/// Returns the length of the string at the start of `text`, with its quotes; `None` if it does not end on its line.
 fn string_length(text: &str) -> Option<usize> {
     let mut bytes = text.bytes().enumerate().skip(1);
     loop {
@@ -97,7 +99,7 @@ fn string_length(text: &str) -> Option<usize> {
     }
 }
 
-/// Returns the bytes of the heredoc at the start of `text`, with its closing marker; `None` if that is missing.
+/// Returns the length of the heredoc at the start of `text`, with its closing marker; `None` if that is missing.
 fn heredoc_length(text: &str) -> Option<usize> {
     let marker = text.lines().next()?.trim_start_matches(['<', '-']);
     let mut length = 0;

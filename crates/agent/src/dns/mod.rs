@@ -61,6 +61,7 @@ pub(crate) fn serve(zone: Zone, networks: &[IpNet], tcp: Listener, udp: UdpSocke
     tasks.spawn(tcp.serve(Acceptor::plain(), |mut stream, account: Account| async move {
         while server.admits(account.address) {
             let exchange = server.exchange(&mut stream, &account);
+            // A timeout or an I/O error ends the connection.
             let Ok(Ok(())) = tokio::time::timeout(TCP_IDLE_MAX, exchange).await else { break };
         }
     }));
@@ -113,6 +114,7 @@ impl Server {
     /// Answers a query at once, unless it is about a large service, which needs a turn.
     fn answer(&self, query: &[u8], client: IpAddr, transport: Transport) -> Answer {
         DNS_QUERIES.add(1);
+        // The closure rejects a large service before its records are encoded. `response` is then an error, and unused.
         let mut large_service = None;
         let response = self.zone.respond_if(query, client, transport, &mut |service| {
             large_service = (service.bytes > LIGHT_BYTES).then(|| service.name.clone());

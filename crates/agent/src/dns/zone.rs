@@ -390,7 +390,8 @@ fn srv_weight(weight: u32, heaviest: u32) -> u16 {
 /// Returns a query, and its question as it was sent.
 fn decode(request: &[u8]) -> Option<(Message, &[u8])> {
     let body = &request[HEADER_BYTES..];
-    // Without the header, a pointer in the question has no target and fails. It could not be echoed.
+    // The response echoes the bytes of the question, so they must not contain a compression pointer. Decoding them
+    // without the header rejects one, because it has no target.
     let mut decoder = BinDecoder::new(body);
     Query::read(&mut decoder).ok()?;
     let question = &body[..decoder.index()];

@@ -40,6 +40,7 @@ impl Scopes {
                 continue;
             }
             match word.strip_prefix("register:")? {
+                // The empty prefix matches every service.
                 "*" => scopes.register.push(String::new()),
                 prefix if prefix.is_empty() || prefix.contains('*') => return None,
                 prefix => scopes.register.push(prefix.into()),

@@ -47,7 +47,8 @@ impl Bodies {
         state: &watch::Sender<T>,
         index_of: impl Fn(&T) -> u64,
     ) -> (u64, Arc<Slot>) {
-        // Requests that wait for one change share a slot that stays empty until then, so a waiting request holds no body.
+        // Requests that wait for the same change take their slot now, so that they share one encoded result. It is not
+        // the slot of `key`, because holding that one would keep the current body in memory during the wait.
         let before = index_of(&state.borrow());
         let after_change = self.slot(format!("{key}/after/{before}"));
         blocking.wait(state, &index_of).await;

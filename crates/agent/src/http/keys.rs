@@ -71,19 +71,21 @@ fn below<'a, T>(map: &'a BTreeMap<String, T>, prefix: &str) -> impl Iterator<Ite
 impl Keys {
     /// Replaces all keys with a snapshot.
     pub fn replace<'a>(&mut self, prefix: &str, revision: i64, all: impl Iterator<Item = &'a KeyValue>) {
-        let previous = self.advance(revision);
+        let previous_index = self.advance(revision);
         let mut old = std::mem::take(&mut self.values);
         for kv in all {
             let name = name_of(prefix, kv);
+            // An unchanged key keeps its index, which `changed_key` may have raised above its revision.
             let is_unchanged =
                 |key: &Key| key.value == kv.value && key.modify_index >= kv.mod_revision.unsigned_abs();
             let key = match old.remove(&name) {
                 Some(key) if is_unchanged(&key) => key,
-                _ => self.changed_key(kv, previous),
+                _ => self.changed_key(kv, previous_index),
             };
             self.values.insert(name, key);
         }
 
+        // A snapshot does not show the deletions before it, so every prefix counts as changed now.
         self.forget_history();
         self.is_ready = true;
     }

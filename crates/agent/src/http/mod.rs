@@ -246,6 +246,7 @@ impl Api {
                 .header_read_timeout(IDLE_MAX)
                 .max_buf_size(HEAD_BYTES_MAX)
                 .title_case_headers(true);
+            // An error ends only this connection.
             let _ = builder.serve_connection(TokioIo::new(stream), service).await;
         };
         tokio::join!(self.follow_keys(), listener.serve(acceptor, connection));
@@ -275,7 +276,8 @@ impl Api {
         let params = Params::parse(head.uri.query().unwrap_or_default())?;
 
         if let [probe @ ("livez" | "readyz")] = parts[..] {
-            let _call = account.call();
+            // While such a guard lives, the connection is not idle. A full listener prefers to close idle ones.
+            let _active_connection = account.call();
             if probe == "readyz" {
                 self.check_readiness(&params)?;
             }
@@ -292,7 +294,7 @@ impl Api {
         match (&head.method, is_write(&parts)) {
             (&Method::GET | &Method::HEAD, false) => {
                 granted.require_read()?;
-                let _call = account.call();
+                let _active_connection = account.call();
                 if let Some(response) = redirect(&head.uri) {
                     return Ok(response);
                 }
@@ -306,7 +308,8 @@ impl Api {
                 let mut charge = account.charge(0);
                 let body = read_body(body, &mut charge).await?;
 
-                let _call = account.write_call();
+                // The connection counts as active only once its request is complete.
+                let _active_connection = account.write_call();
                 let below_agent = parts[2..].join("/");
                 Box::pin(self.write(below_agent, params, body, granted, account.owner())).await?;
                 Ok(respond(StatusCode::OK, TEXT, ""))
@@ -456,6 +459,7 @@ impl Api {
             }
             // Only the name is kept while the request waits, because a definition can be much larger than its JSON.
             ["service", "register"] => Definition::from_request(&body)?.instance.service,
+            // Other changes identify their instance or check by id, so those of one owner share one unnamed queue.
             _ => String::new(),
         };
         let turn = self.changes.take(&owner, family(&service)).await;
@@ -484,9 +488,11 @@ impl Api {
         match path.splitn(3, '/').collect::<Vec<_>>()[..] {
             ["service", "register"] => {
                 let mut definition = Definition::from_request(body)?;
-                // All programs of this host have the same address. The network of `::1` is `::`.
+                // An owner's IPv6 address is already reduced to its network, so `::1` appears as `::`.
                 let is_this_host =
                     matches!(owner, Owner::Address(ip) if ip == Ipv4Addr::LOCALHOST || ip.is_unspecified());
+                // All programs of this host have the same address, and must not compete for one share. Without a
+                // client, the instance and its probes use the shares of its service.
                 definition.client = (!is_this_host).then_some(owner);
                 local.register(definition, params.flag("replace-existing-checks")?, authorize).await
             }

@@ -125,8 +125,10 @@ fn abridged(services: &[Arc<Service>]) -> BTreeSet<&String> {
     }
 
     let names: Vec<_> = sizes.keys().copied().collect();
-    let heaviest = folkmoot_shares::heaviest(sizes.into_iter(), usize::MAX, REPEATED_BYTES_MAX);
-    heaviest.into_iter().map(|at| names[at]).collect()
+    // Selects the largest services until the others fit into `REPEATED_BYTES_MAX`, however many bytes that removes.
+    let excess_bytes = usize::MAX;
+    let positions = folkmoot_shares::heaviest(sizes.into_iter(), excess_bytes, REPEATED_BYTES_MAX);
+    positions.into_iter().map(|at| names[at]).collect()
 }
 
 /// Returns a JSON list. Encodes item by item, so that a large result is never in memory as a tree.

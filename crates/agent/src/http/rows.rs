@@ -242,6 +242,7 @@ impl<'a> Rows<'a> {
     /// Returns the registered checks, or one in their place. The worst is always the health of the instance.
     pub fn checks(&self, list: CheckList) -> Vec<Check<'a>> {
         let Instance { checks, health, .. } = self.instance;
+        // As in Consul, an instance that was registered at an agent without checks shows none.
         if checks.is_empty() && *health == Health::Up && is_from_agent(self.instance) {
             return Vec::new();
         }

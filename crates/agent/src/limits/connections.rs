@@ -210,8 +210,10 @@ impl ConnectionTable {
     fn close(&self, state: &mut State, number: u64, limit: &str) -> usize {
         let Some(row) = state.open.remove(&number) else { return 0 };
         let bytes = row.memory_bytes();
+        // Its own charges end now. Its part of shared responses is freed only when the connection has ended.
+        let shared_bytes = bytes - row.bytes;
         state.bytes -= row.bytes;
-        state.closing.insert(number, bytes - row.bytes);
+        state.closing.insert(number, shared_bytes);
         row.must_close.notify_one();
 
         if EVICTED_CONNECTIONS.is_worth_a_log_line() {

@@ -63,6 +63,7 @@ impl Pace<'_> {
                 return output;
             }
 
+            // Polls add their duration to the debt, which marks the task as busy. Waiting repays a part of it.
             let start = Instant::now();
             next_wake_up().await;
             self.debt = self.debt.saturating_sub(start.elapsed() / REST_DIVISOR);

@@ -210,7 +210,9 @@ impl LocalServices {
     /// Removes a check. Removing the one that stands for maintenance ends the maintenance.
     pub async fn deregister_check(self: &Arc<Self>, check: &str, authorize: Authorize<'_>) -> Result<()> {
         if let Some(id) = check.strip_prefix(MAINTENANCE_PREFIX) {
-            return self.set_maintenance(id, false, "", authorize).await;
+            let in_maintenance = false;
+            let reason = "";
+            return self.set_maintenance(id, in_maintenance, reason, authorize).await;
         }
 
         let id = {
@@ -220,7 +222,7 @@ impl LocalServices {
         };
         self.change(&id, authorize, |old| {
             let mut new = found(old, &id)?.editable()?;
-            new.checks.retain(|old| old.id != check);
+            new.checks.retain(|other| other.id != check);
             Ok(Some(Local::new(new, old)))
         })
         .await
@@ -277,8 +279,9 @@ impl LocalServices {
     /// Fails if a check has a forbidden target. A host that is not resolved in time passes, because each connection
     /// checks its address again.
     async fn check_targets(&self, checks: &[Check], owner: &Owner) -> Result<()> {
+        // Lookups queue by owner and host, so the runner needs no service name.
         let runner = self.lanes.runner(owner, "");
-        // Other registrations wait for the turn of this one.
+        // All lookups share one deadline, because other registrations wait until this one ends its turn.
         let deadline = Instant::now() + TARGET_LOOKUP_TIMEOUT;
 
         for check in checks {

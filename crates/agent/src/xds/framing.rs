@@ -52,7 +52,8 @@ impl Requests {
         request.map(Some).map_err(|error| Status::invalid_argument(format!("invalid request: {error}")))
     }
 
-    /// Returns the bytes that the prefix lacks or, once that is complete, the message.
+    /// Returns the number of bytes still to read: up to the end of the gRPC prefix or, once that is complete, up to the
+    /// end of the message.
     fn missing_bytes(&self) -> Result<usize, Status> {
         let Some(&[compression, length @ ..]) = self.message.first_chunk::<PREFIX_BYTES>() else {
             return Ok(PREFIX_BYTES - self.message.len());

@@ -58,7 +58,8 @@ pub fn cluster(name: &str, is_grpc: bool) -> Any {
 /// An unknown service gets an empty assignment. Without one, calls would hang for 15 s.
 pub fn assignment(name: &str, service: Option<&Service>) -> Any {
     let encode = |cluster_name, endpoints| ClusterLoadAssignment { cluster_name, endpoints }.encode_to_vec();
-    // Concatenated messages merge, so all streams share the endpoints however they spell the name.
+    // Protobuf merges concatenated messages. So the name is encoded alone, as this stream spells it, and is followed by
+    // the endpoints, which are encoded once for all streams.
     let mut value = encode(name.into(), Vec::new());
     if let Some(service) = service {
         let endpoints =

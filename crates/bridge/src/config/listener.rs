@@ -105,6 +105,7 @@ async fn next_change(watch: &mut ConfigWatch<Document>) -> Result<ConfigChange<D
 /// Blocks until the callback has ended. The error repeats no value, because publishers see it.
 fn run(callback: &dyn ConfigCheck, old: Option<&Document>, new: &Document) -> Result<(), String> {
     let (candidate, verdicts) = Candidate::new(old, new);
+    // A child that the callback forks inherits this mark, and so does not repeat the call.
     APPLYING.set(Some(new.id));
     callback.check(candidate);
     APPLYING.set(None);

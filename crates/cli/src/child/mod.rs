@@ -88,7 +88,9 @@ impl Running {
         variables: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
         input: Bytes,
     ) -> Result<Self> {
-        let mut running = Self::spawn(command, variables, &[], Stdio::piped(), None)?;
+        let withheld_variables = &[];
+        let held_session = None;
+        let mut running = Self::spawn(command, variables, withheld_variables, Stdio::piped(), held_session)?;
         let stdin = running.group.leader.stdin.take();
 
         // Write in a separate task, because the child may not read its input right away. It is not an error if the

@@ -37,6 +37,7 @@ impl Release {
     fn after(self, group: Pid) -> Result<()> {
         let killed = Instant::now();
         while os::is_group_running(group) {
+            // The lease is no longer renewed, so it has expired by now.
             if killed.elapsed() > self.ttl {
                 return Ok(());
             }

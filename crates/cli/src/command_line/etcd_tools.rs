@@ -168,7 +168,8 @@ fn adapt_arguments(line: &mut CommandLine, path: &str, command: &Command) {
         line.arguments.truncate(command.get_positionals().count());
     }
 
-    // After `--`, clap takes no argument for a flag.
+    // Moves all arguments behind `--`, where clap cannot mistake one that begins with a hyphen for a flag. This is not
+    // possible if the command reserves that place for an argument of its own.
     if !command.get_positionals().any(Arg::is_last_set) {
         line.escaped = Some(std::mem::take(&mut line.arguments));
     }

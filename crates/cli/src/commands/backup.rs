@@ -229,7 +229,8 @@ impl BackupArgs {
 }
 
 fn print_histories(context: &Context, url: &str) -> Result<()> {
-    let repository = open(url, &[])?;
+    let key_files = &[];
+    let repository = open(url, key_files)?;
     let histories = off_runtime(|| repository.histories())?;
     if histories.is_empty() {
         note(&repository.no_backups().to_string());

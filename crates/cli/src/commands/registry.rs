@@ -449,7 +449,8 @@ async fn note_no_services(context: &Context, namespace: &str) -> Result<()> {
 async fn list(context: &Context, registry: &Registry, namespace: &str, service: &str) -> Result<()> {
     let subscription = registry.subscribe(service).await?;
     let instances = subscription.instances();
-    note_skipped(&subscription, 0);
+    let already_reported = 0;
+    note_skipped(&subscription, already_reported);
 
     if instances.is_empty() {
         match registry.services().await {
@@ -463,10 +464,10 @@ async fn list(context: &Context, registry: &Registry, namespace: &str, service: 
 
 async fn watch(context: &Context, registry: &Registry, service: &str) -> Result<()> {
     let mut subscription = registry.subscribe(service).await?;
-    let mut reported = 0;
+    let mut reported_skips = 0;
     loop {
         let event = subscription.next().await?;
-        reported = note_skipped(&subscription, reported);
+        reported_skips = note_skipped(&subscription, reported_skips);
         match &event {
             ServiceEvent::Stale if !context.printer.is_json() => {
                 note("store unreachable, instances may be stale");

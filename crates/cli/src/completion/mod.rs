@@ -113,9 +113,11 @@ struct Typed<'a> {
 }
 
 impl<'a> Typed<'a> {
+    /// Parses the words before the one to complete. Returns `None` if they are invalid.
     fn read(root: &'a Command, mut words: Vec<OsString>) -> Option<Self> {
         let commands = take_commands(root, &mut words);
 
+        // A last flag that still lacks its value is set aside: the word to complete is that value.
         let open_flag = match words.last().and_then(|word| split_flag(word)) {
             Some((name, None)) => find_flag(&commands, name).filter(|flag| takes_next_word(flag)),
             _ => None,
@@ -164,6 +166,8 @@ impl<'a> Typed<'a> {
         visible.filter_map(candidate).collect()
     }
 
+    /// Returns the values of the next positional argument and, before the first one, the subcommands. Returns `None`
+    /// for free text.
     fn subcommands_and_arguments(&self, start: &str) -> Option<Vec<Candidate>> {
         let position = self.line.arguments.len();
         let argument = self.selected().get_positionals().nth(position);

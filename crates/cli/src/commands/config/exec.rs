@@ -167,9 +167,11 @@ impl Supervisor<'_> {
     async fn judge_exit(&mut self, status: ExitStatus) -> bool {
         let is_on_trial = !self.trial.is_decided();
         let verdict = match outcome(status) {
+            // Ctrl-C, or a stop signal after the trial, ends the command on purpose and is no verdict.
             Err(failure) if is_ctrl_c(&failure) || (is_signalled(&failure) && !is_on_trial) => return false,
             Err(_) => Err(format!("command failed with {status}")),
-            // It kept running with the earlier values, so this release would end one instance after the other.
+            // The command kept running with earlier values, so even a successful exit is a failure of this release.
+            // Accepting it would end one instance after the other.
             Ok(()) if is_on_trial && self.has_worked => Err("command ended during its trial".to_owned()),
             Ok(()) if is_on_trial => Ok(()),
             Ok(()) => return false,

@@ -50,6 +50,7 @@ impl TrialArgs {
     pub fn rules(&self, credentials: CredentialArgs) -> Result<Rules> {
         let mut probe = self.check.absolute_probe()?;
         if let Some(Probe::Command(words)) = &mut probe {
+            // Prepends `env -u NAME ...` to the command.
             let mut without_credentials = vec!["env".to_owned()];
             for name in credentials.withheld() {
                 without_credentials.extend(["-u".to_owned(), name]);
@@ -57,6 +58,7 @@ impl TrialArgs {
             words.splice(..0, without_credentials);
         }
 
+        // The longest time until the first verdict.
         let limit = if probe.is_some() { self.min_uptime.max(self.start_timeout) } else { self.min_uptime };
         let schedule = self.check.schedule(Schedule { interval: CHECK_INTERVAL, ..Schedule::default() });
         Ok(Rules { min_uptime: self.min_uptime, limit, probe, schedule })

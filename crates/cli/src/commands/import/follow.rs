@@ -59,9 +59,9 @@ async fn download(follower: &Follower, config: &Config) -> Result<File> {
         |error| failed(format!("cannot store the snapshot: {error}; dir={}", config.data_dir.display()));
     let mut file = folkmoot_server::scratch_file(&config.data_dir).map_err(unwritable)?;
 
-    let shown = file.try_clone()?;
+    let file_for_progress = file.try_clone()?;
     let _progress = Progress::new(move || {
-        format!("Downloading: {}", plain::size(shown.metadata().map_or(0, |file| file.len())))
+        format!("Downloading: {}", plain::size(file_for_progress.metadata().map_or(0, |file| file.len())))
     });
 
     let for_etcd = true;

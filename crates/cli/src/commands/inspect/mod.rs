@@ -110,6 +110,7 @@ impl InspectArgs {
         }
     }
 
+    /// Reads a sample of the keys at `revision` through `reader`. `--max-time` replaces `deadline`.
     async fn sample(
         &self,
         reader: Option<folkmoot_client::Client>,

@@ -87,6 +87,7 @@ fn format(state: &mut State, arguments: Rest<ValueOrKwargs>) -> Filtered {
 /// Refuses a list whose numbers the engine would order as texts.
 fn sortable(list: &Value) -> Filtered {
     let items: Vec<_> = list.try_iter()?.collect();
+    // A literal is a number or a boolean of a document that is kept as text, such as the version `1.10`.
     let has_number = items.iter().any(|item| item.is_number() || is_literal(item));
     if has_number && items.iter().any(|item| item.as_str().is_some()) {
         return Err(refusal(

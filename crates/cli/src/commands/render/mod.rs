@@ -373,7 +373,8 @@ impl RenderArgs {
         let mut running = Running::start_withholding(&command, variables.iter().copied(), self.credentials)?;
 
         let Ok(status) = timeout(self.timeout, running.wait()).await else {
-            running.stop(Duration::ZERO).await?;
+            let kill_after = Duration::ZERO;
+            running.stop(kill_after).await?;
             return Err(Failure::new(format!("{purpose} did not end in time; timeout={:?}", self.timeout)));
         };
         let status = status?;

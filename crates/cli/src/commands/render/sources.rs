@@ -138,6 +138,7 @@ impl<'a> Sources<'a> {
     /// Returns the usable instances of a service, or the names of all services.
     async fn registered(&mut self, layout: &Layout, service: Option<&str>) -> Result<Value> {
         let (revision, mut instances) = layout.get_at(&self.store, service, self.revision).await?;
+        // The first read of an update fixes the revision of all its later reads.
         self.revision = revision;
         if service.is_none() {
             let names: BTreeSet<_> = instances.into_iter().map(|instance| instance.service).collect();
@@ -192,7 +193,8 @@ impl<'a> Sources<'a> {
             return;
         }
 
-        // An update tries one release, so that a bad one cannot cause the rejection of another namespace's.
+        // While a release is on trial, only the feeds of keys are polled. A second release in the same update would
+        // share its verdict, so a bad one could cause the rejection of another namespace's.
         let has_trial = self.has_trial();
         let feeds = self.feeds.values_mut().filter(|feed| !has_trial || matches!(feed, Feed::Keys(_)));
         let changes: Vec<_> = feeds.map(|feed| Box::pin(feed.changed())).collect();

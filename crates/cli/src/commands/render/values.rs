@@ -43,10 +43,12 @@ pub fn from_tree(tree: &Json) -> Value {
         }
         Json::Array(items) => items.iter().map(from_tree).collect(),
         Json::String(text) => match Marked::decode(text) {
+            // As a boolean this would lose its spelling, and as a text it would be true in a condition.
             Marked { text: text @ ("False" | "FALSE"), is_literal } => {
                 Value::from_object(SpelledFalse { text: text.to_owned(), is_literal })
             }
-            // Unlike an object, a safe string works wherever a text does, as the version `1.10` must.
+            // A number or a boolean keeps its spelling, and the flag "safe" marks it as a literal. Unlike an object, a
+            // safe string works wherever a text does, as the version `1.10` must.
             Marked { text, is_literal: true } => Value::from_safe_string(text.to_owned()),
             Marked { text, .. } => text.into(),
         },
@@ -102,7 +104,7 @@ fn not_text() -> Error {
 /// Fails if the value or a part of it is undefined, which the engine would print even in its strict mode.
 pub fn check_defined(value: &Value) -> Result<(), Error> {
     match value.kind() {
-        // The engine's own error names the origin of the value.
+        // Reading any attribute provokes the engine's own error, which names the origin of the value.
         ValueKind::Undefined => value.get_attr("").map(drop),
         ValueKind::Invalid => Err(not_text()),
         ValueKind::Map => value.try_iter()?.try_for_each(|key| check_defined(&value.get_item(&key)?)),

@@ -110,6 +110,7 @@ impl Kubernetes {
 
     /// Returns the number of pods that would use all volume claims of a StatefulSet, and at least `replicas`.
     pub async fn pods_for_claims(&self, name: &str, replicas: u64) -> Result<u64> {
+        // Pods are numbered from 0, so the highest claim that is not being deleted decides.
         for number in (replicas..PODS_MAX).rev() {
             let object = format!("persistentvolumeclaims/data-{name}-{number}");
             let claim = self.call(Method::GET, "api/v1", &object, None).await?;

@@ -119,6 +119,7 @@ fn stalled(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
 fn disconnected(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
     let ids = &member.vitals()?.disconnected_peers;
     let responding = cluster.statuses().map(|(peer, _)| peer);
+    // A missing connection between two observers is not reported.
     let needed = responding.filter(|peer| !(peer.member.is_observer && member.member.is_observer));
     let names = labels(needed.filter(|peer| ids.contains(&peer.member.id)))?;
 

@@ -59,7 +59,9 @@ fn near_quota(member: &MemberReport, status: &StatusResponse, revision: i64) -> 
 }
 
 fn low_disk(member: &MemberReport, vitals: &Vitals) -> Option<Advice> {
-    if vitals.disk_free_bytes / DISK_RESERVES_MIN >= vitals.disk_reserved_bytes {
+    // Writes stop when only the reserve is free, so the advice comes earlier, at a multiple of it.
+    let has_enough_space = vitals.disk_free_bytes / DISK_RESERVES_MIN >= vitals.disk_reserved_bytes;
+    if has_enough_space {
         return None;
     }
 
