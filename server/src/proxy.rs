@@ -213,6 +213,7 @@ impl Proxy {
 
     /// Keeps the endpoints equal to the member list. Never returns.
     async fn follow_members(self: Arc<Self>) {
+        // A sync accepts only URLs with a scheme that one of the initial endpoints has.
         let schemes: Vec<Scheme> = self.members.lock().keys().map(|url| url.scheme).collect();
         loop {
             tokio::time::sleep(self.sync_interval).await;
@@ -241,6 +242,7 @@ impl Proxy {
             let proxy = Arc::clone(&proxy);
             async move { proxy.connect().await.map(TokioIo::new).ok_or("no member is reachable") }
         });
+        // The URL is a placeholder: the connector selects the member.
         let channel = Endpoint::from_static("http://localhost").connect_with_connector(connector).await?;
 
         // A member that is cut off must not bring back an old list.
@@ -304,7 +306,8 @@ impl Proxy {
     async fn dial(&self, url: &ServiceUrl) -> io::Result<Stream> {
         let socket = TcpStream::connect((url.host.as_str(), url.port)).await?;
 
-        // `is_own` alone would refuse remote members on a machine that may bind foreign addresses.
+        // `is_own` takes each address that can be bound for a local one. Some machines may bind foreign addresses, so
+        // also check that the connection stays on this machine.
         let local = socket.local_addr()?;
         let target = socket.peer_addr()?;
         let is_this_machine = local.ip() == target.ip() || target.ip().is_loopback();

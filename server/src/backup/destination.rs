@@ -81,6 +81,7 @@ fn create_dir(dir: &Path) -> io::Result<()> {
 
     create_dir(parent)?;
     DirBuilder::new().mode(OWNER_ONLY_DIR_MODE).recursive(true).create(dir)?;
+    // The new directory's entry is part of its parent.
     File::open(parent)?.sync_all()
 }
 

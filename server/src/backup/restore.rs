@@ -311,7 +311,9 @@ impl Loader<'_> {
     /// Loads a full backup without the members and alarms of its cluster. Returns its applied position.
     fn full(&mut self, object: &Object) -> Result<Applied> {
         let mut batch = WriteBatch::new();
-        self.plan.repository.read(&self.plan.history, object, &drop, &mut |family, key, row| {
+        let ignore_progress = |_bytes: u64| {};
+        let Plan { repository, history, .. } = &self.plan;
+        repository.read(history, object, &ignore_progress, &mut |family, key, row| {
             self.provenance.add_row(family, key, row);
             if family != Family::Sys || is_auth_row(key) {
                 batch.put(family, key, row);

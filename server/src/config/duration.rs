@@ -31,6 +31,7 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
 fn nanos_per(unit: &str) -> Option<f64> {
     match unit {
         "ns" => Some(1.0),
+        // The micro sign and the Greek letter mu look alike, but are different characters.
         "us" | "µs" | "μs" => Some(1e3),
         "ms" => Some(1e6),
         "s" => Some(1e9),

@@ -132,7 +132,7 @@ impl FeatureGates {
             return Ok(());
         };
 
-        let (flag, _) = self.former[gate];
+        let (flag, _is_enabled) = self.former[gate];
         Err(format!(
             "cannot specify both flags: --{flag}=(true|false) and --feature-gates={name}=(true|false) at the same \
              time, please just use --feature-gates={name}=(true|false)"

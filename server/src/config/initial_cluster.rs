@@ -191,9 +191,10 @@ fn difference(left: &[String], right: &[String]) -> String {
         };
         return format!("len({}) != len({})", quoted(left), quoted(right));
     }
-    let first = left.iter().zip(right).find(|(left, right)| left != right);
-    first.map_or_else(String::new, |(left, right)| {
-        format!("{left:?}(resolved from {left:?}) != {right:?}(resolved from {right:?})")
+    let first_mismatch = left.iter().zip(right).find(|(left_url, right_url)| left_url != right_url);
+    // The text has etcd's form. No name is resolved here, so each URL appears twice.
+    first_mismatch.map_or_else(String::new, |(left_url, right_url)| {
+        format!("{left_url:?}(resolved from {left_url:?}) != {right_url:?}(resolved from {right_url:?})")
     })
 }
 

@@ -211,6 +211,7 @@ impl Frames {
             let fields_max = self.limits.header_bytes / FIELD_COUNTED_BYTES_MIN;
             self.trailers.set(self.trailers.bytes() + fields_max * FIELD_BYTES);
         }
+        // h2's tables never shrink, so the charge stays at its peak.
         self.slots.raise_to(self.usage.open_calls() * SLOT_BYTES);
 
         self.in_headers = true;
@@ -232,8 +233,9 @@ impl Frames {
         let now = Instant::now();
         let sent = self.usage.sent_bytes.load(Relaxed);
         let Streak { count, since, counter: sent_before } = self.pings;
-        let is_early =
-            now - since < self.limits.ping_interval && sent - sent_before <= count * PING_REPLY_BYTES;
+        // The streak has `count` pings, the last at `since`. `sent_before` was taken at the first.
+        let sent_only_replies = || sent - sent_before <= count * PING_REPLY_BYTES;
+        let is_early = now - since < self.limits.ping_interval && sent_only_replies();
 
         self.pings = match is_early {
             true => Streak { count: count + 1, since: now, counter: sent_before },
@@ -252,7 +254,8 @@ impl Frames {
         }
 
         self.resets.count += 1;
-        let answered_in_period = answered - self.resets.counter;
+        let answered_before_period = self.resets.counter;
+        let answered_in_period = answered - answered_before_period;
         let unanswered = self.resets.count.saturating_sub(answered_in_period);
         if unanswered > self.limits.stream_resets as u64 { Err(Limit::StreamResets) } else { Ok(()) }
     }

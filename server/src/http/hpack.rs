@@ -63,6 +63,7 @@ impl<'a> FieldReader<'a> {
     fn integer(&mut self, prefix_bits: u32) -> Option<usize> {
         let mask = (1 << prefix_bits) - 1;
         let mut value = usize::from(self.byte()?) & mask;
+        // A prefix of all ones means that more bytes follow, with seven bits each.
         if value < mask {
             return Some(value);
         }
@@ -194,7 +195,8 @@ fn next_32_bits(coded: &[u8], at: usize) -> u32 {
 
 /// Decodes the symbol at the start of `bits`. Returns its code length and the decoded byte; `None` for EOS.
 fn huffman_symbol(bits: u32) -> Option<(usize, u8)> {
-    // The codes of one length are consecutive numbers, from `first_code` on.
+    // The code is canonical: the codes of one length are consecutive numbers, from `first_code` on. The next length
+    // begins at the following number, with zeros appended. The shortest length is tried first.
     let mut first_code = 0;
     let mut previous_length = 0;
     for (length, symbols) in HUFFMAN {

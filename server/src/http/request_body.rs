@@ -130,7 +130,8 @@ impl RequestBody {
 /// Returns the bytes of memory that one byte of a request can take once it is decoded.
 fn growth_of(method: Method) -> usize {
     match method {
-        // An empty URL has two bytes, and tonic keeps the decoded list until the body ends.
+        // An empty URL takes two bytes on the wire, and a whole `String` once decoded. tonic keeps the decoded list
+        // until the body ends.
         Method::MemberAdd | Method::MemberUpdate => 1 + size_of::<String>() / 2,
         // These copy their name into keys, ranges and a transaction.
         Method::Lock => 12,

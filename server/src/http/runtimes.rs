@@ -143,7 +143,8 @@ impl Runtimes {
     /// Accepts connections on a listener until the server stops.
     pub fn accept(&self, listener: Listener, service: Service, node: NodeHandle) -> std::io::Result<()> {
         let listener = {
-            let _inside = self.threads[0].handle.enter();
+            // A socket registers with the current runtime, which this guard sets.
+            let _runtime_context = self.threads[0].handle.enter();
             listener.register()?
         };
         let lanes: Vec<Lane> = self.threads.iter().map(|thread| thread.lane.clone()).collect();

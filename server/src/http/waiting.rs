@@ -59,7 +59,7 @@ pub fn turn_clients_away(listeners: &[Listener]) -> io::Result<()> {
     for listener in listeners.iter().filter(|listener| listener.serves != Serves::Metrics) {
         if let Some(socket) = listener.duplicate()? {
             tokio::spawn(accept(socket, |tcp| async {
-                // The client reports a failure.
+                // An error is not logged here, because the client reports it.
                 let _ = turn_away(tcp).await;
             }));
         }
@@ -71,7 +71,7 @@ pub fn turn_clients_away(listeners: &[Listener]) -> io::Result<()> {
 async fn turn_away(mut tcp: TcpStream) -> io::Result<()> {
     let mut start = [0; HTTP2_START.len()];
     tcp.read_exact(&mut start).await?;
-    // With TLS, the client has sent no request yet.
+    // Only plain HTTP/2 gets a GOAWAY frame. With TLS, the client has sent no request yet, so closing is enough.
     if start != HTTP2_START {
         return Ok(());
     }
@@ -115,6 +115,6 @@ async fn respond(tcp: TcpStream, acceptor: Acceptor, reason: String) {
 
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().keep_alive(false);
-    // The client reports a failure.
+    // An error is not logged here, because the client reports it.
     let _ = builder.serve_connection(TokioIo::new(stream), service).await;
 }

@@ -169,6 +169,7 @@ impl Engine for CancellableEngine {
             Ok(()) => visit(key, row),
             Err(_) => ScanStep::Stop,
         })?;
+        // A scan that was cancelled has stopped without an error, and must not pass for a complete one.
         self.check()
     }
 

@@ -141,6 +141,7 @@ impl Client {
         // Only one call at a time waits for the notification, so that a sent response does not wake them all.
         let _first = self.first_in_queue.lock().await;
         loop {
+            // Subscribe before the check, so that no notification is lost between the two.
             let sent = self.usage.response_sent.notified();
             if self.has_response_capacity() {
                 return;

@@ -277,6 +277,7 @@ impl<'a> CommitTimer<'a> {
         // The threads work in parallel, so their busy times may add up to more than the wait. Cap the total at the
         // length of the wait.
         let mut left = now - self.start;
+        // `clocks` has the same order, and `readings` has their values at the start of the wait.
         for (index, stage) in [&mut stages.sync, &mut stages.log, &mut stages.apply].into_iter().enumerate() {
             let busy = u64::try_from(self.clocks[index].nanos(now) - self.readings[index]).unwrap_or(0);
             let busy = Duration::from_nanos(busy).min(left);

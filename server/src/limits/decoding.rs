@@ -37,8 +37,11 @@ impl Decoding {
     pub fn start(&mut self, bytes: usize, convert: impl FnOnce() -> Result<Bytes, Status> + Send + 'static) {
         let client = self.client.clone().or_else(Client::current);
         let convert_in_turn = async move {
-            let mut turn = QUEUE.with(|queue| queue.enter(&[], bytes)).expect("only the open calls bound it");
+            let no_key: &[u8] = &[];
+            let mut turn =
+                QUEUE.with(|queue| queue.enter(no_key, bytes)).expect("only the open calls bound it");
             turn.started().await;
+            // The conversion blocks this thread, so let its other tasks run first.
             tokio::task::yield_now().await;
             let charge = current_usage().charge(bytes);
             (convert(), charge)

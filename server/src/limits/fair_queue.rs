@@ -211,7 +211,9 @@ impl State {
         let flows = self.owners.entry(owner.clone()).or_default();
         // An owner with queued writes is in the schedule already.
         if flows.flows.is_empty() {
-            flows.position = (self.clock + write.bytes as u128, self.arrivals);
+            // The schedule is ordered by virtual finish time, which counts in bytes, and then by arrival.
+            let finish_time = self.clock + write.bytes as u128;
+            flows.position = (finish_time, self.arrivals);
             self.schedule.insert(flows.position, owner.clone());
         }
         flows.push(id, self.arrivals, write);
@@ -275,7 +277,9 @@ impl Flows {
         let sharing = self.flows_of_connection[&id.connection].max(self.flows_of_prefix[&id.prefix_hash]);
         let cost = first.bytes as u128 * sharing as u128;
 
-        flow.position = (self.clock + cost, *number);
+        // The flow with the earliest virtual finish time goes first. The number of arrival breaks a tie.
+        let finish_time = self.clock + cost;
+        flow.position = (finish_time, *number);
         self.schedule.insert(flow.position, id);
     }
 

@@ -103,7 +103,8 @@ impl Budgets {
         // Release an earlier turn of this call, which could otherwise block the new one.
         RequestContext::with(|call| call.turn = None);
 
-        // With the turn first, a call could hold it while unread responses keep all permits of its connection.
+        // Take the permit before the turn. Otherwise a call could hold its turn, and so block other connections, while
+        // unread responses keep all permits of its own.
         let permit = client::permit(WorkLength::Long).await;
         let mut turn = self.responses.enter(&[], bytes).expect("only the call permits bound it");
         turn.started().await;

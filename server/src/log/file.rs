@@ -68,6 +68,7 @@ impl RotatedFile {
         })?;
 
         let file = Self { path: path.to_owned(), rotation, current, rotated };
+        // Clean up the files of earlier runs, too.
         file.wake();
         Ok(file)
     }

@@ -91,6 +91,7 @@ impl Output {
                 stdout.write_all(line).and_then(|()| stdout.flush())
             }
             Self::File(file) => {
+                // `&File` implements `Write`, which needs the reference itself to be mutable.
                 let mut file = file;
                 file.write_all(line)
             }

@@ -29,7 +29,8 @@ impl LogThrottle {
         self.admit_if(|lines, lines_max| lines < lines_max)
     }
 
-    /// Like [`Self::admit`], but `has_room` decides, from the lines of this period and their maximum.
+    /// Returns `None` if this line must be suppressed, and otherwise the number of lines suppressed since the last one.
+    /// `has_room` decides, from the number of lines in this period and their maximum.
     pub fn admit_if(&self, has_room: impl FnOnce(usize, usize) -> bool) -> Option<u64> {
         let mut state = self.state.lock();
         if state.period_start.is_none_or(|start| start.elapsed() >= self.period) {

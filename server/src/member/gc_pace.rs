@@ -40,10 +40,10 @@ impl GcPace {
     pub fn observe(&mut self, longest_sync: Option<Duration>) {
         let mut is_delayed = false;
         if let Some(sync) = longest_sync {
-            // The estimate falls to a shorter sync at once.
+            // `usual` estimates the sync time without the scan. It falls to a shorter sync at once.
             let mut usual = self.usual.map_or(sync, |usual| usual.min(sync));
-            // A delay that lasts at the lowest pace has another cause. At any other pace, a rising estimate would
-            // accept the scan's own delays.
+            // It rises only at the lowest pace, where a lasting delay has another cause than the scan. At any other
+            // pace, it would come to include the scan's own delays.
             if self.row_bytes == ROW_BYTES_MIN {
                 usual += (sync - usual) / USUAL_SMOOTHING;
             }
@@ -51,6 +51,7 @@ impl GcPace {
             is_delayed = sync > 2 * usual + JITTER;
         }
 
+        // As in TCP, the pace is halved after a delay, and otherwise grows by a fixed step.
         let row_bytes = if is_delayed { self.row_bytes / 2 } else { self.row_bytes + ROW_BYTES_GROWTH };
         self.row_bytes = row_bytes.clamp(ROW_BYTES_MIN, ROW_BYTES_MAX);
     }

@@ -90,7 +90,8 @@ impl ReplyQueue {
         self.wait_since(Instant::now())
     }
 
-    /// Like [`Self::wait`], for a request whose timeout counts from `since`.
+    /// Reserves a slot for the reply to a request whose timeout counts from `since`. Once the queue has stopped, the
+    /// returned wait fails at once.
     fn wait_since(&self, since: Instant) -> Wait<'_> {
         let mut waiters = self.waiters.lock();
         let stopped = waiters.stopped;

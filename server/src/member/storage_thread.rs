@@ -553,6 +553,7 @@ impl StorageThread {
         if is_busy {
             self.shrink_after(SHRINK_AFTER);
         } else if self.engine.current().has_large_buffers() && self.flush_if_there_is_space()? {
+            // The engine's threads free the buffers only after the flush, so a later call releases the memory.
             self.shrink_after(FREED_AFTER);
         } else {
             (self.release_memory)();

@@ -299,6 +299,7 @@ struct GzipParts(Option<GzDecoder<BufReader<File>>>);
 impl Read for GzipParts {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         loop {
+            // `self.0` decodes the current part of the gzip file, and is `None` after the last.
             let count = self.0.as_mut().map_or(Ok(0), |part| part.read(bytes))?;
             let has_ended = count == 0 && !bytes.is_empty();
             let Some(part) = self.0.take_if(|_| has_ended) else { return Ok(count) };

@@ -89,6 +89,7 @@ fn listing_bytes(request: &RangeRequest, listing: &Listing) -> usize {
     // Revision 0 means the current one.
     let has_copies = (1..listing.revision).contains(&request.revision);
     let mut bytes = 0;
+    // A list of the current revision in key order takes no memory of its own.
     if has_copies || !request.is_in_key_order() {
         listing.each_record(&mut |_, [key_bytes, _]| {
             bytes += if has_copies { RESPONSE_KEY_BYTES + key_bytes } else { SHARED_KEY_BYTES };
@@ -235,11 +236,12 @@ fn interval_of(compare: &Compare) -> RangeRequest {
 
 /// Returns whether a range may run directly on the runtime.
 fn is_light(node: &NodeHandle, request: &RangeRequest) -> bool {
-    if request.range_end.is_empty() {
+    let is_single_key = request.range_end.is_empty();
+    if is_single_key {
         return true;
     }
-    let current = request.revision <= 0 || request.revision == node.reader().revision();
-    if !current {
+    let is_current_revision = request.revision <= 0 || request.revision == node.reader().revision();
+    if !is_current_revision {
         // Old revisions are read row by row from the engine, however few keys there are.
         return false;
     }

@@ -36,8 +36,8 @@ impl SizedListing {
     pub fn new(request: &RangeRequest, listing: Listing) -> Self {
         let mut records_bytes = 0;
         let mut record_count = 0;
-        listing.each_record(&mut |kv, bytes| {
-            records_bytes += codec::kv::record_wire_bytes(kv, bytes);
+        listing.each_record(&mut |kv, key_and_value_bytes| {
+            records_bytes += codec::kv::record_wire_bytes(kv, key_and_value_bytes);
             record_count += 1;
         });
 

@@ -292,7 +292,8 @@ impl Server {
         runtimes.join();
         self.threads.stop();
 
-        // A defragmentation outlives its runtime, and must not change files after the directory is unlocked.
+        // A defragmentation outlives its runtime, and must not change files after the directory is unlocked. It holds
+        // `whole_store`, so cancel it until that lock is free.
         while self.node.budgets().whole_store.try_lock().is_err() {
             self.node.engine().current().cancel_compaction();
             std::thread::sleep(DEFRAGMENTATION_POLL);

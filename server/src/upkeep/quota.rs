@@ -31,6 +31,7 @@ const EIGHTHS_MIN: u64 = 2;
 
 /// Returns the percentage of their part of `--max-memory-bytes` that keys and leases take, rounded up.
 pub fn state_memory_percent(node: &NodeHandle) -> u64 {
+    // The part is some eighths of the limit, less the fixed buffers, but at least `EIGHTHS_MIN` eighths.
     let eighth = node.limits().memory_bytes / 8;
     let percent = |bytes: usize, eighths| {
         let bytes_max = eighth.saturating_mul(eighths).saturating_sub(BUFFER_BYTES).max(EIGHTHS_MIN * eighth);
@@ -42,6 +43,7 @@ pub fn state_memory_percent(node: &NodeHandle) -> u64 {
     let steady_bytes = index_bytes + node.status().counts().leases * LEASE_BYTES;
 
     let key_count = node.reader().key_count();
+    // Only the bytes above `LONG_NAME_BYTES` per key count as long names, which the engine copies as it deletes them.
     let long_name_bytes = index_bytes.saturating_sub(key_count * LONG_NAME_BYTES);
     let peak_bytes = steady_bytes + key_count * DELETION_BYTES + LONG_NAME_COPIES * long_name_bytes;
 

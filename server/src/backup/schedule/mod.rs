@@ -72,6 +72,7 @@ pub(crate) async fn request(node: &NodeHandle) -> std::result::Result<BackUpResp
     let (sender, receiver) = oneshot::channel();
     {
         let mut requests = node.backup_requests().lock();
+        // Drop the requests whose callers have stopped waiting.
         requests.retain(|request| !request.is_closed());
         requests.push(sender);
     }
@@ -241,6 +242,7 @@ impl Schedule {
             return None;
         }
         match self.retry_at {
+            // The pause is over, so retry at any age.
             Some(at) if at <= Instant::now() => Some(Duration::ZERO),
             Some(_) => None,
             // Half a round early, so that the round nearest to the due time begins it.
@@ -581,7 +583,9 @@ impl Round {
         let Applied { cluster_id, revision, term, .. } = rows.applied()?;
         let applied = LogPoint { index: LogIndex(object.point.index), term };
         let header = ArchiveHeader { cluster_id, member_id: self.member_id, revision, applied };
-        let mut out = CopyWriter::new(&file, self.cancel_token.clone(), 0)?;
+        // The writer still checks the free space as the file grows.
+        let expected_bytes = 0;
+        let mut out = CopyWriter::new(&file, self.cancel_token.clone(), expected_bytes)?;
         envelope::seal(&mut out, self.repository.keys.first(), &object.to_string(), |mut content| {
             let summary = write_archive(rows, &mut content, &header)?;
             Ok(content.write_all(&summary.sha256)?)

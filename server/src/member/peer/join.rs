@@ -181,7 +181,7 @@ pub fn block_on<T: Send>(work: impl Future<Output = T> + Send) -> Result<T, std:
         let fetching = std::thread::Builder::new().name("join".into()).spawn_scoped(scope, || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let output = runtime.block_on(work);
-            // A DNS lookup may outlast its request.
+            // A DNS lookup may outlast its request, and dropping the runtime would wait for it.
             runtime.shutdown_background();
             Ok(output)
         })?;
@@ -227,8 +227,9 @@ fn choose(
     cluster: &InitialCluster,
     own_name: &str,
 ) -> Result<(DirIdentity, ClusterInfo), JoinError> {
+    // If any peer has data, ignore all other responses. An empty peer may describe a new cluster of its own. This
+    // member must not join that one, because its vote could give the empty members a majority.
     if responses.iter().flatten().any(has_data) {
-        // The vote of this member must not complete the majority of an empty cluster.
         responses.retain(|response| response.as_ref().is_ok_and(has_data));
     }
 
@@ -238,12 +239,13 @@ fn choose(
     check_name(&known, cluster, own_name)?;
 
     let (info, own_id) = find_own_id(responses, cluster, own_name)?;
-    let has_served = |known: &ClusterInfo| {
-        let served = |member: &MemberInfo| member.id == own_id && member.disk_id.is_some();
-        known.cluster_id == info.cluster_id
-            && (known.members.iter().any(served) || known.removed.contains(&own_id))
+    // A member records its disk id in the member table when it first runs.
+    let has_run = |member: &MemberInfo| member.id == own_id && member.disk_id.is_some();
+    let shows_id_as_used = |response: &ClusterInfo| {
+        response.cluster_id == info.cluster_id
+            && (response.members.iter().any(has_run) || response.removed.contains(&own_id))
     };
-    if known.iter().any(has_served) {
+    if known.iter().any(shows_id_as_used) {
         return Err(bootstrapped(own_id, cluster, own_name));
     }
     Ok((DirIdentity { cluster_id: info.cluster_id, member_id: own_id }, info))

@@ -82,8 +82,8 @@ impl AddressBook {
 }
 
 impl Addresses {
-    /// Passes all addresses to the transport. First drops the contacts that are in the table or removed, and the
-    /// further URLs that their member has by now.
+    /// Passes all addresses to the transport. First drops the contacts (`others`) that are removed or in the member
+    /// table (`rows`), and each URL in `more_urls` that its member's own entry lists by now.
     fn publish(&mut self, handle: &PeerHandle) {
         let Self { rows, removed, others, more_urls } = self;
         others.retain(|other| rows.iter().all(|row| row.id != other.id) && !removed.contains(&other.id));

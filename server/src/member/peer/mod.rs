@@ -212,8 +212,9 @@ fn listen(
     tls: Option<&Acceptor>,
     runtime: &tokio::runtime::Handle,
 ) -> Result<Vec<PeerListener>, StartError> {
-    let _inside = runtime.enter();
-    let listen = |PeerSocket { urls, socket }| {
+    // tokio's `listen` needs a current runtime, which this guard sets.
+    let _runtime_context = runtime.enter();
+    let listen_on = |PeerSocket { urls, socket }| {
         let listener = socket.listen(BACKLOG).and_then(tokio::net::TcpListener::into_std);
         let listener = listener.map_err(|source| StartError::Listen {
             purpose: "peers",
@@ -222,7 +223,7 @@ fn listen(
         })?;
         Ok(PeerListener { listener, acceptor: acceptor_for(&urls, tls) })
     };
-    sockets.into_iter().map(listen).collect()
+    sockets.into_iter().map(listen_on).collect()
 }
 
 /// Returns whether the running member `id` may have voted or may have data.

@@ -30,7 +30,8 @@ const VALID_HEARTBEATS: u32 = 30;
 pub struct Turns(Mutex<BTreeMap<MemberId, (u64, Instant)>>);
 
 impl Turns {
-    /// Records a message of another member. Returns `false` if it is no announcement.
+    /// Records the ticket that another member announces for its turn, with the time, because announcements expire.
+    /// Returns `false` if the message is not such an announcement.
     pub(super) fn receive(&self, from: MemberId, message: &[u8]) -> bool {
         let Some(body) = message.strip_prefix(&[KIND]) else { return false };
         let Some(ticket) = body.first_chunk() else { return false };

@@ -75,6 +75,7 @@ impl FrameQueue {
     pub fn request_seen(self: &Arc<Self>) {
         let mut state = self.state.lock();
         state.unseen_requests -= 1;
+        // The stream stops reading at the limit, so only the step below the limit needs to wake it.
         let reads_again = state.unseen_requests + 1 == UNSEEN_REQUESTS_MAX;
         drop(state);
 

@@ -87,6 +87,7 @@ impl HubHandle {
         queue.inputs.extend(batches.drain(..).map(Input::Publish));
         let backlog_bytes = self.shared.backlog_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
 
+        // Without watchers, no client waits for the events, so the thread is woken only to bound the queue.
         let is_watched = self.shared.watcher_count.load(Ordering::Acquire) > 0;
         let is_long = queue.inputs.len() >= UNWATCHED_BATCHES_MAX || backlog_bytes >= UNWATCHED_BYTES_MAX;
         if is_watched || is_long {

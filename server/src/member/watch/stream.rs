@@ -55,7 +55,8 @@ impl WatchStream {
 
     /// Polls for the next frame; `None` once the hub has stopped.
     pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<WatchFrame>> {
-        // A large frame stays in the transport's memory, and so counts as unsent, until the transport polls again.
+        // Sent bytes are reported to the hub in batches. A full batch is reported only at the next poll, because its
+        // last frame may be large, and stays in the transport's memory until then.
         if self.unreported_bytes >= REPORT_BYTES {
             self.hub.sent(self.id, std::mem::take(&mut self.unreported_bytes), Wake::Now);
         }
@@ -64,7 +65,7 @@ impl WatchStream {
         let Polled::Frame(frame) = polled else { return Poll::Ready(None) };
 
         self.unreported_bytes += frame.size_bytes();
-        // The queue is empty, so no further frame may complete this batch: report it now.
+        // After the last frame in the queue, a partial batch might never fill up, so report it now.
         if is_last && self.unreported_bytes < REPORT_BYTES {
             self.hub.sent(self.id, std::mem::take(&mut self.unreported_bytes), Wake::IfLagging);
         }

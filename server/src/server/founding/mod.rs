@@ -184,7 +184,7 @@ impl Directory {
         if matches!(DataDir::has_data(&self.path), Ok(false)) {
             return Ok(false);
         }
-        // The call only probes the lock.
+        // `was_used` takes the directory's lock, so it fails while the writer holds that. Its value is not needed.
         match DataDir::was_used(&self.path) {
             Err(StorageError::Locked { .. }) => Ok(false),
             _ => DataDir::has_data(&self.path),

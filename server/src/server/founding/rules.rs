@@ -171,6 +171,8 @@ impl Founder<'_> {
         }
     }
 
+    /// Records which members have found backups, or have not listed them yet. A member that does not respond keeps its
+    /// last state.
     fn update_witnesses(&mut self, evidence: &Evidence<'_>) {
         for (member, response) in &evidence.responses {
             let Ok(info) = response else { continue };
@@ -193,7 +195,8 @@ impl Founder<'_> {
         let has_run = |info: &ClusterInfo| {
             info.leader.is_some() || info.members.iter().any(|member| member.disk_id.is_some())
         };
-        // A restored minority has no quorum to replace a member. It need not: no member has served in that cluster.
+        // With `auto`, an empty member normally waits to be replaced, but a restored minority has no quorum for that.
+        // If no member has run in that cluster yet, no replacement is needed: this one joins under its listed id.
         if self.newcomer.is_some()
             && !evidence.known().any(has_run)
             && let Ok(join @ Admission::Join(..)) = self.admission(evidence)
