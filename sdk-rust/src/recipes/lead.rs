@@ -180,9 +180,11 @@ impl LeaderRun {
         outage::has_occurred_since(self.started.max(BootInstant::now() - OUTAGE_EXPLAINS_FOR))
     }
 
-    /// Decides whether a run that has failed starts again, and logs that. `failure` is its error, with the stack.
+    /// Decides whether a run that has failed starts again, and logs that. `was_lost` says whether it lost the
+    /// leadership. `failure` is its error, with the stack.
     ///
-    /// Call it after the resignation, which also shows an outage that the work has not waited for.
+    /// Call it after resigning. An outage is noticed when a request fails or is slow. If the work gave up too early for
+    /// that, the request to resign can still reveal the outage.
     pub fn should_retry(&self, was_lost: bool, failure: &str) -> bool {
         let name = &self.name;
         if self.client.connections().is_err() {

@@ -520,31 +520,36 @@ impl History {
         None
     }
 
-    /// Returns the objects to delete now that `verified` was read back. The newest come first, so that an interrupted
-    /// deletion leaves no gap.
+    /// Returns the objects to delete now that `verified` was read back. Change files come first, from the newest to the
+    /// oldest, and then full backups, so that an interrupted deletion leaves no change file without its base.
     pub(super) fn expired(&self, keep: &Retention, verified: &Object) -> Vec<Object> {
         // Nothing expires while the newest state cannot be restored.
         let Ok(newest_chain) = self.chain(Target::Newest) else { return Vec::new() };
         let fulls: Vec<_> = self.objects.iter().filter(|object| object.is_full()).collect();
 
-        // Choose the `base`: every state from `fulls[base]` on stays restorable. It must not be newer than `verified`,
-        // the full backup behind the newest state, or the one that restores the start of the period `keep.all`.
+        // `fulls` is in order, oldest first. Every state from `fulls[cutoff]` on stays restorable, so the cutoff must
+        // not be after any of these:
+        // - `verified`;
+        // - `newest_chain[0]`, the full backup from which the newest state is restored;
+        // - the full backup that restores the start of the period `keep.all`.
         let first_in_use =
             fulls.iter().position(|full| *full == verified || **full == newest_chain[0]).unwrap_or(0);
-        let base_max = start_of_period(&fulls, keep.all, verified.time_ms).min(first_in_use);
-        // A change file that leads past a full backup begins before it, and would be deleted if that were the base.
-        let base = (0..=base_max).rfind(|at| !self.is_bypassed(fulls[*at])).unwrap_or(0);
+        let cutoff_max = start_of_period(&fulls, keep.all, verified.time_ms).min(first_in_use);
+        // Step back over full backups that a change file bypasses: it begins before the backup and ends after it.
+        // A cutoff there would delete that file, which later states may need.
+        let cutoff = (0..=cutoff_max).rfind(|at| !self.is_bypassed(fulls[*at])).unwrap_or(0);
 
         // Earlier full backups expire, except one in each unit of the thinned periods.
-        let mut old_fulls: BTreeSet<usize> = (0..base).collect();
+        let mut old_fulls: BTreeSet<usize> = (0..cutoff).collect();
         for period in &keep.thinned {
             for at in one_per_unit(&fulls, *period) {
                 old_fulls.remove(&at);
             }
         }
 
+        // All change files that begin before the cutoff expire.
         let is_old_change =
-            |object: &&Object| object.base().is_some_and(|from| from.index < fulls[base].point.index);
+            |object: &&Object| object.base().is_some_and(|from| from.index < fulls[cutoff].point.index);
         let old_changes = self.objects.iter().rev().filter(is_old_change);
         old_changes.chain(old_fulls.into_iter().map(|at| fulls[at])).copied().collect()
     }

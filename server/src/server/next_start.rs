@@ -23,8 +23,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 type Outcome = Result<(), String>;
 
-/// Starts a thread that repeats the checks until the member is dropped. It holds no part of the member, because a read
-/// may hang.
+/// Starts a thread that keeps checking the files and addresses that the next start needs, until the member is dropped.
+///
+/// The thread works on copies of the settings, so that a file read that hangs does not keep the member alive.
 pub(super) fn watch(node: &NodeHandle, backup_key: Option<KeyDigest>) -> io::Result<()> {
     let settings = Settings::clone(node.settings());
     let token_options = node.authenticator().jwt_options().cloned();

@@ -160,7 +160,8 @@ impl Api {
         let content_type = if read.output == Output::Raw { TEXT } else { JSON };
         self.require_keys()?;
 
-        // Reads below one top-level folder are one subject when they take turns.
+        // Consistent reads and the encoding of large results wait in queues. Each top-level folder has its own, so that
+        // reads of other folders overtake a flood.
         let folder = format!("/kv/{}", key.split('/').next().unwrap_or_default());
         if blocking.is_consistent
             && let Some(prefix) = &self.config.kv_prefix
@@ -169,14 +170,17 @@ impl Api {
             self.consult_store(account, &folder, catch_up).await?;
         }
 
+        // Wait for a change if the query blocks. Equal queries get the same `slot`, in which they share one body.
         let query = format!("kv/{read:?}");
         let (index, slot) =
             self.bodies.wait(query, &blocking, &self.keys, |keys| keys.index_of(key, matching)).await;
 
-        let bytes = self.keys.borrow().bytes_of(key, matching);
+        // The slot awaits `encode` only if it has no body for `index` or later yet.
+        let estimated_size = self.keys.borrow().bytes_of(key, matching);
         let keys = self.keys.subscribe();
-        let encoded = Box::pin(self.bodies.encode(account, &folder, bytes, move || read.encode(&keys)));
-        let (Head { status, index }, body) = slot.body(index, encoded).await?;
+        let encode =
+            Box::pin(self.bodies.encode(account, &folder, estimated_size, move || read.encode(&keys)));
+        let (Head { status, index }, body) = slot.body(index, encode).await?;
 
         let mut response = respond(status, content_type, account.send(body));
         if status == StatusCode::NOT_FOUND {
