@@ -107,11 +107,15 @@ on_each! {
         let dir = tempfile::tempdir().unwrap();
         let cached = |id| reader(&config, id).cache_dir(dir.path());
         publish(&config, "old").await;
-        config.typed::<Value>().cache_dir(dir.path()).once().open().await.unwrap();
+        let mut earlier = cached("a").open().await.unwrap();
+        accept(&mut earlier, "old").await;
+        earlier.withdraw().await;
         let mut starting = cached("a").open().await.unwrap();
         next(&mut starting, "old").await;
 
+        // A job gets the newest release, but leaves the values that have passed a trial in the cache.
         publish(&config, "new").await;
+        next(&mut config.typed().cache_dir(dir.path()).once().open().await.unwrap(), "new").await;
         let mut worker = cached("b").open().await.unwrap();
         next(&mut worker, "new").await;
 
@@ -135,6 +139,29 @@ on_each! {
         first.confirm(&on_trial, Ok(())).await;
         next(&mut second, "new").await;
         next(&mut reader(&config, "c").open().await.unwrap(), "new").await;
+    }
+
+    async fn cf_22_a_restart_stops_a_release_only_if_the_program_has_worked_with_its_cache(server) {
+        for has_worked in [false, true] {
+            let config = server.client().await.config(format!("worked-{has_worked}"));
+            let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+            publish(&config, "old").await;
+            for dir in &dirs {
+                config.typed::<Value>().cache_dir(dir.path()).once().open().await.unwrap();
+            }
+            publish(&config, "new").await;
+
+            let open = async |index: usize| reader(&config, "a").cache_dir(dirs[index].path()).open().await.unwrap();
+            let mut rejecting = open(0).await;
+            assert!(reject(&mut rejecting, "new").await);
+            if has_worked {
+                accept(&mut rejecting, "old").await;
+            }
+            rejecting.withdraw().await;
+
+            let _successor = open(0).await;
+            next(&mut open(1).await, if has_worked { "old" } else { "new" }).await;
+        }
     }
 
     async fn cf_4_a_rollout_is_a_fallback_only_for_the_readers_that_it_selected(server) {

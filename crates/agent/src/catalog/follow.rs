@@ -183,7 +183,7 @@ impl Namespace {
                     INVALID_RECORDS.add(change.skipped);
                     changed.extend(change.put.iter().chain(&change.gone).map(|kv| kv.key.to_vec()));
                 }
-                // A `Change` with the differences follows.
+                // A `Change` with the differences, if any, follows.
                 ViewEvent::Reset => {}
                 ViewEvent::Stale => {
                     self.set_stale(true);

@@ -42,6 +42,8 @@ pub(crate) struct Cached {
     pub layers: BTreeMap<String, Items>,
     /// The release of each namespace. New readers find their fallback through these numbers.
     pub releases: Vec<i64>,
+    /// Whether a reader in turns has written it, after a trial. Other readers cache all that is valid.
+    pub has_passed_trial: bool,
     pub rejected: Option<RejectedRelease>,
 }
 
@@ -51,6 +53,9 @@ pub(crate) struct RejectedRelease {
     pub version: String,
     /// `None` if another reader has rejected it, so this one has not tried it.
     pub reason: Option<String>,
+    /// Whether the program has worked with the cached values, so that its rejection is evidence against the release.
+    #[serde(default)]
+    pub stops_release: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -62,6 +67,8 @@ struct File {
     content: Content,
     #[serde(default)]
     releases: Vec<i64>,
+    #[serde(default)]
+    has_passed_trial: bool,
     rejected: Option<RejectedRelease>,
 }
 
@@ -141,6 +148,7 @@ impl Cache {
             sha256: content.digest(),
             content,
             releases: cached.releases.clone(),
+            has_passed_trial: cached.has_passed_trial,
             rejected: cached.rejected.clone(),
         };
 
@@ -178,7 +186,7 @@ impl Cache {
     fn load(&self, path: &Path) -> Option<Found> {
         let modified = fs::metadata(path).ok()?.modified().ok()?;
         let bytes = fs::read(path).ok()?;
-        let File { format, cluster_id, revision, sha256, content, releases, rejected } =
+        let File { format, cluster_id, revision, sha256, content, releases, has_passed_trial, rejected } =
             serde_json::from_slice(&bytes).ok()?;
         if format != FORMAT || sha256 != content.digest() || !self.is_ours(&content) {
             return None;
@@ -194,7 +202,7 @@ impl Cache {
         }
 
         let cluster_id = u64::from_str_radix(&cluster_id, 16).ok()?;
-        let cached = Cached { cluster_id, revision, layers, releases, rejected };
+        let cached = Cached { cluster_id, revision, layers, releases, has_passed_trial, rejected };
         let lists_own_endpoint = content.endpoints.iter().any(|endpoint| self.endpoints.contains(endpoint));
         Some(Found { cached, modified, lists_own_endpoint })
     }
@@ -219,6 +227,7 @@ mod tests {
             revision: 7,
             layers: BTreeMap::from([("gw".to_owned(), items)]),
             releases: vec![3],
+            has_passed_trial: true,
             rejected: None,
         }
     }

@@ -76,7 +76,7 @@ pub(super) struct Delivery<T> {
     /// Whether the program still has its first configuration, and that has passed a trial before.
     is_routine_start: bool,
     /// Whether an earlier process has rejected the newest release, and has worked with the cached values.
-    has_inherited_rejection: bool,
+    has_inherited_stop: bool,
     may_fall_back: bool,
     /// Number of the current request for a turn. A grant is valid only for its request.
     turn: u64,
@@ -114,15 +114,15 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         let is_on_trial = task.confirms_manually;
         let condition =
             if is_on_trial { Condition::OnTrial { was_failing: false } } else { Condition::Working };
-        let delivery = Self {
+        let mut delivery = Self {
             state,
             current,
             progress: progress.clone(),
             newest: received,
             target: None,
             is_routine_start: is_proven,
-            has_inherited_rejection: rejection.is_some(),
-            rejection: rejection.map(|reason| Failure { reason, blames_release: true }),
+            has_inherited_stop: false,
+            rejection: None,
             is_too_large: false,
             condition,
             accepted: (!is_on_trial).then(|| first.clone()),
@@ -131,6 +131,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             turn: 1,
             task,
         };
+        delivery.inherit(rejection);
+
         let task = handle.spawn(delivery.run(feed, calls, grants, stops)).abort_handle();
         Ok((Follower { pid: runtime::pid(), states, task, progress, call }, reported))
     }
@@ -186,8 +188,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         if !(has_same_items && has_same_version) {
             // A process that has started during an outage receives the rejected release only now.
             let remembered = self.task.remembered(&received).filter(|_| self.newest.is_none());
-            self.has_inherited_rejection = remembered.is_some();
-            self.rejection = remembered.map(|reason| Failure { reason, blames_release: true });
+            self.inherit(remembered);
             self.turn += 1;
             // A failure that began before this release is not its fault.
             if let Condition::Failing(failure) = &mut self.condition {
@@ -322,12 +323,18 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
 
         let is_renumbered =
             self.accepted.as_ref().is_some_and(|before| before.releases != self.delivered.releases);
-        if is_renumbered || !self.is_delivered_accepted() {
-            self.task.store(&self.delivered, self.rejected_release());
-        }
-
+        let is_new = is_renumbered || !self.is_delivered_accepted();
         self.accepted = Some(self.delivered.clone());
         self.condition = Condition::Working;
+
+        // A sibling that shares the cache may have replaced the values to which this program has returned.
+        if is_new || self.rejection.is_some() {
+            self.task.store(&self.delivered, self.rejected_release());
+        }
+        // Values from the cache are not stored again, but their success turns the rejection into a stop.
+        if self.rejection.is_some() {
+            self.task.remember(self.rejected_release());
+        }
     }
 
     /// Handles a failure of the delivered configuration. Returns whether another one replaces it.
@@ -380,8 +387,9 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
 
         // This rejection is from an earlier process. A newer program may need just that release.
         if self.may_fall_back && self.rejection.is_some() {
-            self.may_fall_back = false;
             self.set_rejection(None);
+            // If that release differs from the failed values, it is the one further try.
+            self.may_fall_back = self.has_target_values(&self.delivered);
         }
         // The program has never worked, so a newer release needs no turn.
         if let Some(target) = self.usable_target().filter(|_| !self.has_target_values(&self.delivered)) {
@@ -405,11 +413,23 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         fallback
     }
 
+    /// Replaces the program's rejection of the target by that of an earlier process, if there is one.
+    fn inherit(&mut self, rejected: Option<RejectedRelease>) {
+        self.has_inherited_stop = rejected.as_ref().is_some_and(|rejected| rejected.stops_release);
+        let reason = rejected.and_then(|rejected| rejected.reason);
+        self.rejection = reason.map(|reason| Failure { reason, blames_release: true });
+    }
+
+    /// Returns whether the program has worked. Otherwise its failure is no evidence against a release.
+    fn has_worked(&self) -> bool {
+        self.accepted.is_some() || self.has_inherited_stop
+    }
+
     /// Sets the program's rejection of the target, and records a change in the cache for the next process.
     fn set_rejection(&mut self, rejection: Option<Failure>) {
         if self.rejection != rejection {
             self.rejection = rejection;
-            self.has_inherited_rejection = false;
+            self.has_inherited_stop = false;
             self.task.remember(self.rejected_release());
         }
     }
@@ -420,16 +440,15 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         Some(RejectedRelease {
             version: self.newest.as_ref()?.version.clone(),
             reason: Some(failure.reason.clone()),
+            stops_release: self.has_worked(),
         })
     }
 
     /// Returns the response to the newest configuration, as far as there is evidence.
     fn response(&self) -> Response {
-        // A program that has never worked is no evidence against a release.
-        let has_worked = self.accepted.is_some() || self.has_inherited_rejection;
         let rejected = |reason: &str, blames_release: bool| Response::Rejected {
             reason: reason.to_owned(),
-            stops_release: blames_release && has_worked,
+            stops_release: blames_release && self.has_worked(),
         };
         if let Some(Err(reason)) = &self.target {
             // An invalid configuration is always the fault of its release.

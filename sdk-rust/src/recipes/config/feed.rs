@@ -109,7 +109,7 @@ impl Feed {
         while !self.views.is_empty() {
             match self.event().await {
                 Ok(ViewEvent::Stale) => return Some(Update::Stale),
-                // A `Change` with the differences follows.
+                // A `Change` with the differences, if any, follows.
                 Ok(ViewEvent::Reset) => {}
                 // The configuration may have changed during an outage, so it is read before it counts as fresh.
                 Ok(ViewEvent::Change(_) | ViewEvent::Fresh) => {

@@ -62,14 +62,15 @@ fn judge(reports: &[(i64, Report)], position: i64, version: &str, percent: u8) -
 
     // A reader without a version only extends this namespace, and takes its turns in another one.
     for (created_at, report) in reports.iter().filter(|(_, report)| !report.version.is_empty()) {
-        if report.version == version {
-            is_stopped |= report.stops_release;
-            is_proven |=
-                report.has_accepted(version) || report.trial_kind() == Some(TrialKind::RepeatsNewest);
-        }
+        let has_same_version = report.version == version;
+        is_stopped |= has_same_version && report.stops_release;
+        // A reader without turns accepts a release without a trial, which proves nothing.
         if report.turns.is_none() {
             continue;
         }
+
+        let repeats_newest = has_same_version && report.trial_kind() == Some(TrialKind::RepeatsNewest);
+        is_proven |= repeats_newest || report.has_accepted(version);
 
         readers_in_turns += 1;
         // Routine starts do not count, or else workers that recycle would never find a free turn.
@@ -135,6 +136,7 @@ mod tests {
 
         for (report, expected) in [
             (rejected, Claim { outcome: Outcome::Stopped, ..free }),
+            (Report { turns: None, ..accepted.clone() }, free),
             (accepted, Claim { is_proven: true, ..free }),
             (on_trial(TrialKind::RepeatsNewest), Claim { is_proven: true, ..free }),
             (on_trial(TrialKind::RepeatsEarlier), free),

@@ -52,8 +52,8 @@ pub(super) struct First<T> {
     pub candidate: Candidate<T>,
     /// Whether it has passed a trial before.
     pub is_proven: bool,
-    /// The reason for which an earlier process has rejected the newest release.
-    pub rejection: Option<String>,
+    /// An earlier process's own rejection of the newest release.
+    pub rejection: Option<RejectedRelease>,
 }
 
 impl<T> First<T> {
@@ -156,31 +156,33 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         reporter: Option<&mut Reporter>,
         time_limit: Duration,
     ) -> Result<First<T>> {
-        if let Some(reason) = self.remembered(newest)
+        if let Some(rejection) = self.remembered(newest)
             && let Some(cached) = self.load_cached().await
         {
+            let reason = rejection.reason.as_deref().unwrap_or_default();
             (self.notice)(&format!(
                 "newest release was rejected before, starting with the cached configuration; \
                  delete the cache to try it again; reason={reason:?}"
             ));
-            return Ok(First { rejection: Some(reason), ..First::new(cached) });
+            return Ok(First { rejection: Some(rejection), ..First::new(cached) });
         }
 
         // Start with an older cache if the program may still run with it, or if the newest release was stopped: a
         // restart must not skip the queue for that release.
-        let newest_is_cached = self.cached().is_some_and(|cached| cached.layers == newest.layers);
+        let cached = self.cached();
+        let has_older_cache = cached.as_ref().is_some_and(|cached| cached.layers != newest.layers);
         let was_stopped = self.turns.is_some() && !self.is_once && self.has_cached_rejection(&newest.version);
         let cache_comes_first = self.beginning == Beginning::Cached || was_stopped;
         if cache_comes_first
-            && !newest_is_cached
+            && has_older_cache
             && let Some(cached) = self.load_cached().await
         {
             return Ok(First::new(cached));
         }
 
         let live = First::new(self.load(newest, None).await?);
-        // Only accepted values are cached, so these have passed their trial here, and need no turn.
-        if newest_is_cached {
+        let has_passed_here = !has_older_cache && cached.is_some_and(|cached| cached.has_passed_trial);
+        if has_passed_here {
             return Ok(First { is_proven: true, ..live });
         }
         let Some((turns, reporter)) = self.turns.zip(reporter) else { return Ok(live) };
@@ -197,7 +199,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         }
 
         // A cache shows that this instance has run other values, so the release is new to it.
-        let is_proven = claim.is_proven && self.cached().is_none();
+        let is_proven = claim.is_proven && !has_older_cache;
         Ok(First { is_proven, ..live })
     }
 
@@ -213,7 +215,10 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             }
         };
 
-        if let Some(cached) = self.load_cached().await {
+        // A reader without trials may have cached the newest release.
+        if let Some(cached) = self.load_cached().await
+            && cached.loaded.layers != newest.layers
+        {
             (self.notice)(&format!("starting with the cached configuration, because {reason}"));
             return Some(cached);
         }
@@ -359,7 +364,13 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             return;
         }
 
-        if let Some(before) = self.cached()
+        let before = self.cached();
+        // A job that runs before its service, such as a migration, must not replace the service's last good values.
+        if self.is_once && before.as_ref().is_some_and(|before| before.has_passed_trial) {
+            return;
+        }
+
+        if let Some(before) = before
             && loaded.source == Source::Live
             && before.revision > loaded.revision
             && before.layers != loaded.layers
@@ -377,6 +388,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             revision: loaded.revision,
             layers: loaded.layers.clone(),
             releases: releases.clone(),
+            has_passed_trial: self.turns.is_some() && !self.is_once,
             rejected,
         });
     }
@@ -391,20 +403,21 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         }
     }
 
-    /// Returns the reason for which an earlier process has rejected this content.
-    pub fn remembered(&self, received: &Received) -> Option<String> {
+    /// Returns an earlier process's own rejection of this content.
+    pub fn remembered(&self, received: &Received) -> Option<RejectedRelease> {
         if !self.confirms_manually || self.is_once {
             return None;
         }
         let rejected = self.cached()?.rejected?;
-        rejected.reason.filter(|_| rejected.version == received.version)
+        let is_own = rejected.reason.is_some();
+        (is_own && rejected.version == received.version).then_some(rejected)
     }
 
     /// Records that another reader has stopped this version, so that a restart does not skip the queue for it.
     pub fn remember_stop(&self, version: String) {
         // The reader that has rejected it may share the cache.
         if !self.has_cached_rejection(&version) {
-            self.remember(Some(RejectedRelease { version, reason: None }));
+            self.remember(Some(RejectedRelease { version, reason: None, stops_release: false }));
         }
     }
 

@@ -173,7 +173,8 @@ impl Supervisor<'_> {
             // The command kept running with earlier values, so even a successful exit is a failure of this release.
             // Accepting it would end one instance after the other.
             Ok(()) if is_on_trial && self.has_worked => Err("command ended during its trial".to_owned()),
-            Ok(()) if is_on_trial => Ok(()),
+            // A short-lived worker proves its values only if it was healthy with them.
+            Ok(()) if is_on_trial && self.trial.has_been_healthy() => Ok(()),
             Ok(()) => return false,
         };
         self.confirm(verdict).await

@@ -80,6 +80,7 @@ pub(super) struct Rules {
 struct CheckState {
     /// After the thresholds. Degraded is not enough, because most commands fail with the exit status 1.
     is_up: bool,
+    has_been_up: bool,
     has_failed: bool,
     output: Option<String>,
 }
@@ -104,15 +105,17 @@ impl Rules {
     /// Begins the trial of a command that has just started. Results of earlier checks do not count for it.
     pub fn begin(&self) -> Trial {
         let (verdict, verdicts) = watch::channel(None);
+        let is_up = self.probe.is_none();
         let (check_sender, check_receiver) =
-            watch::channel(CheckState { is_up: self.probe.is_none(), ..CheckState::default() });
+            watch::channel(CheckState { is_up, has_been_up: is_up, ..CheckState::default() });
+        let check = check_receiver.clone();
 
         let rules = self.clone();
         let mut task = JoinSet::new();
         task.spawn(async move {
             tokio::join!(rules.check(&check_sender), rules.judge(check_receiver, &verdict));
         });
-        Trial { verdicts, _task: task }
+        Trial { verdicts, check, _task: task }
     }
 
     /// Runs the health check for ever, and publishes each result in `state`. Returns at once if there is no check.
@@ -121,6 +124,7 @@ impl Rules {
         let record = |report: Report| {
             state.send_modify(|state| {
                 state.is_up = report.status == Health::Up;
+                state.has_been_up |= state.is_up;
                 state.has_failed = report.has_failed;
                 if let Some(output) = report.output {
                     state.output = Some(output.to_owned());
@@ -155,6 +159,7 @@ impl Rules {
 /// The verdicts about one start of the command. The health check continues after the first, until this is dropped.
 pub(super) struct Trial {
     verdicts: watch::Receiver<Option<Verdict>>,
+    check: watch::Receiver<CheckState>,
     _task: JoinSet<()>,
 }
 
@@ -162,6 +167,11 @@ impl Trial {
     /// Returns whether the first verdict has been reached.
     pub fn is_decided(&self) -> bool {
         self.verdicts.borrow().is_some()
+    }
+
+    /// Returns whether the health check has passed since the start, or there is none.
+    pub fn has_been_healthy(&self) -> bool {
+        self.check.borrow().has_been_up
     }
 
     /// Returns the present verdict after a pause if it is a failure, and otherwise never.
