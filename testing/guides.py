@@ -153,7 +153,15 @@ def leaders(guide):
     first.interrupt()
     if second.prints(r"counted to (\d+)\n")[1] == "1":
         raise second.failure("did not continue the count")
+
+    third = guide.start("leader_sync.py")
+    third.prints("campaigning")
     second.interrupt()
+    if third.prints(r"counted to (\d+)\n")[1] == "1":
+        raise third.failure("did not continue the count")
+
+    third.process.terminate()
+    third.succeeds()
 
 
 STORIES = {
