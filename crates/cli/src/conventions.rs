@@ -93,6 +93,8 @@ pub struct Conventions {
     pub keys_only_has_empty_values: bool,
     /// `watch --interactive` fails at the end of its input.
     pub watch_fails_at_end_of_input: bool,
+    /// The smallest number that `lease grant` accepts. The store raises a small TTL to its minimum.
+    pub least_lease_ttl: i64,
     /// `lease keep-alive` succeeds when the lease ends, unless it has `--once`.
     pub keep_alive_ends_with_lease: bool,
     /// The default of `--ttl` in `lock` and `elect`.
@@ -178,6 +180,7 @@ impl Conventions {
 
             keys_only_has_empty_values: is_tool,
             watch_fails_at_end_of_input: is_tool,
+            least_lease_ttl: if is_tool { i64::MIN } else { 1 },
             keep_alive_ends_with_lease: is_tool,
             session_ttl: if is_tool { ETCDCTL_SESSION_TTL } else { Session::DEFAULT_TTL },
             lock_has_empty_value: is_tool,

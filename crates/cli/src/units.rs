@@ -5,8 +5,11 @@
 
 use std::time::Duration;
 
-use folkmoot_server::config::parse_duration;
+use folkmoot_server::config;
 
+use crate::conventions::conventions;
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const SIZES: [(&str, u64); 5] =
     [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40), ("B", 1)];
 
@@ -50,6 +53,18 @@ impl Unit {
     }
 }
 
+/// Parses a duration in etcd's syntax. Under the name `folkmoot`, it may begin with whole days, as in `1d12h`.
+pub fn parse_duration(text: &str) -> Option<Duration> {
+    let Some((days, rest)) = text.split_once('d').filter(|_| conventions().accepts_guesses) else {
+        return config::parse_duration(text);
+    };
+
+    // The small type keeps a deadline from overflowing.
+    let days: u16 = days.parse().ok()?;
+    let rest = if rest.is_empty() { Duration::ZERO } else { config::parse_duration(rest)? };
+    Some(DAY * u32::from(days) + rest)
+}
+
 /// Returns the number of times that `step` fits into the duration in `text`.
 fn count_steps(text: &str, step: Duration, step_name: &str, example: &str) -> Result<u128, String> {
     let Some(duration) = parse_duration(text) else {
@@ -80,6 +95,7 @@ mod tests {
     fn a_text_with_a_unit_becomes_a_number() {
         for (unit, text, number) in [
             (Unit::Seconds, "1m30s", 90),
+            (Unit::Seconds, "2d1s", 172_801),
             (Unit::Seconds, "2000ms", 2),
             (Unit::Seconds, "0.1m", 6),
             (Unit::Milliseconds, "1.5s", 1500),

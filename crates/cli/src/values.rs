@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use folkmoot_server::config::{parse_bool, parse_duration};
+use folkmoot_server::config::parse_bool;
+
+use crate::units::parse_duration;
 
 /// Parses a duration greater than zero.
 pub fn duration(text: &str) -> Result<Duration, String> {

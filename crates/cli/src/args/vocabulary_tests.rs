@@ -7,8 +7,8 @@ use clap::{Arg, Command, CommandFactory as _};
 use folkmoot_client::Session;
 
 use super::Cli;
-use crate::command_line::vocabulary::{SYNONYMS, placeholder};
-use crate::command_line::{canonical_words, parse};
+use crate::command_line::vocabulary::{SYNONYMS, VERBS, placeholder};
+use crate::command_line::{canonical_line, parse};
 
 /// Names that no visible flag has, because another one has their meaning.
 const RETIRED_FLAGS: [&str; 7] = ["to", "to-time", "to-revision", "revision", "time", "count", "ns"];
@@ -43,9 +43,15 @@ fn words(line: &str) -> Vec<OsString> {
 
 /// Returns the line that clap receives.
 fn canonical(line: &str) -> String {
-    let words =
-        canonical_words(&Cli::command(), words(line)).unwrap_or_else(|error| panic!("{line}: {error}"));
-    words.join(OsStr::new(" ")).to_string_lossy().into_owned()
+    let sorted =
+        canonical_line(&Cli::command(), words(line)).unwrap_or_else(|error| panic!("{line}: {error}"));
+    sorted.into_words().join(OsStr::new(" ")).to_string_lossy().into_owned()
+}
+
+/// Returns the message with which a line is refused.
+fn refusal(line: &str) -> String {
+    let error = parse::<Cli>(words(&format!("folkmoot {line}"))).err();
+    error.unwrap_or_else(|| panic!("{line} is accepted")).to_string()
 }
 
 /// Returns whether a command accepts `value` for one of its arguments, whatever else the line lacks.
@@ -120,14 +126,90 @@ fn every_command_has_its_synonyms_and_its_plural() {
 }
 
 #[test]
-fn no_command_takes_list_for_a_name() {
+fn no_command_takes_a_verb_for_a_name_unless_it_is_escaped() {
     let root = Cli::command();
     let takes_name = |command: &&Command| command.get_positionals().next().map(placeholder) == Some("NAME");
+    let synonyms = SYNONYMS.iter().filter(|names| VERBS.iter().any(|verb| names.contains(verb)));
+    let verbs: Vec<_> = synonyms.copied().flatten().chain(&VERBS).copied().collect();
+
     for name in root.get_subcommands().filter(takes_name).map(Command::get_name) {
-        let listing = canonical(&format!("{name} list"));
-        assert!(listing == "locks" || listing == "job list", "{name} list");
-        assert_eq!(canonical(&format!("{name} help")), format!("{name} --help"));
+        let (listing, rest) = match name {
+            "every" => ("job list", "1h ./run.sh"),
+            "elect" => ("locks", "host-a -- ./run.sh"),
+            "leader" => ("locks", ""),
+            _ => ("locks", "./run.sh"),
+        };
+        for &verb in &verbs {
+            let line = format!("{name} {verb}");
+            match verb {
+                "list" | "ls" => assert_eq!(canonical(&line), listing),
+                "help" => assert_eq!(canonical(&line), format!("{name} --help")),
+                _ => {
+                    for line in [format!("{line} {rest}"), line] {
+                        assert!(refusal(&line).contains(&format!("{name} -- {verb}")), "{line}");
+                    }
+                }
+            }
+
+            let escaped = words(&format!("{name} -- {verb} {rest}"));
+            let escaped = canonical_line(&root, escaped).expect("is a name").into_words();
+            let matches =
+                root.clone().no_binary_name(true).try_get_matches_from(escaped).expect("is complete");
+            let (_, matches) = matches.subcommand().expect("has a command");
+            assert_eq!(matches.get_one::<String>("name").map(String::as_str), Some(verb), "{name}");
+        }
     }
+
+    for line in ["lock --ttl 5 list", "lock list -- ./run.sh", "elect -l list"] {
+        assert!(refusal(line).contains("-- list"), "{line}");
+    }
+}
+
+#[test]
+fn only_del_takes_a_second_argument_as_the_end_of_a_range() {
+    for keys in ["a z", "a -- z", "-- a z", "- z", "a --prev-kv z", "del z"] {
+        for name in ["delete", "rm", "remove"] {
+            assert!(refusal(&format!("{name} {keys}")).contains("--range-end"), "{name} {keys}");
+        }
+        assert!(parse::<Cli>(words(&format!("folkmoot del {keys}"))).is_ok(), "{keys}");
+    }
+    assert!(!refusal("delete --help").contains("[RANGE_END]"));
+}
+
+#[test]
+fn a_wrong_guess_gets_advice_in_place_of_a_similar_word() {
+    for (line, advice) in [
+        ("status", "inspect"),
+        ("cluster health", "inspect"),
+        ("ls app/", "--keys-only"),
+        ("unlock deploy", "revoke"),
+        ("logs", "standard error"),
+        ("get k -o json", "-w json"),
+        ("put k v --ttl 30s", "lease grant"),
+        ("lease rm 1", "lease revoke"),
+        ("lease grant --ttl 10s", "lease grant 10s"),
+        ("lease grant -5", "not in 1.."),
+        ("alarm clear", "disarm"),
+        ("registry get users", "registry list"),
+        ("registry deregister users a", "drain"),
+        ("registry register web --port 8081", "HOST:PORT"),
+        ("backup create file", "snapshot save"),
+        ("config status", "readers"),
+        ("config rollback shop --rev 1", "--release N"),
+        ("config rollback shop 2", "--release N"),
+    ] {
+        let error = refusal(line);
+        assert!(error.contains(advice) && !error.contains("similar"), "{line}: {error}");
+    }
+}
+
+#[test]
+fn a_value_that_looks_like_a_flag_is_not_repeated() {
+    for command in ["put k", "config set shop token", "user add kim", "user passwd kim"] {
+        let error = refusal(&format!("{command} --SEKRET"));
+        assert!(!error.contains("SEKRET") && error.contains("put -- before"), "{error}");
+    }
+    assert!(refusal("put k v --leas 1").contains("'--leas'"));
 }
 
 #[test]
@@ -139,9 +221,15 @@ fn guesses_and_former_spellings_mean_the_regular_ones() {
         ("lock ls -w json --recorded", "locks --write-out=json --recorded"),
         ("every list --key-prefix a/", "job list --key-prefix a/"),
         ("lock -- list", "lock -- list"),
-        ("lock list ./run.sh", "lock list ./run.sh"),
-        ("lock list --ttl 1m", "lock --ttl=60 list"),
-        ("elect -l list", "elect --listen list"),
+        ("lock list jobs/ -w json", "locks jobs/ -w json"),
+        ("locks list jobs/", "locks jobs/"),
+        ("leader ls jobs/", "locks jobs/"),
+        ("elect list jobs/", "locks jobs/"),
+        ("lock --ttl 1m -- list ./run.sh", "lock --ttl=60 -- list ./run.sh"),
+        ("elect -l -- list", "elect --listen list"),
+        ("rm a --range-end z", "delete --range-end=z a"),
+        ("registry list -n prod", "registry list --namespace=prod"),
+        ("lease grant 1d", "lease grant 86400"),
         ("lock l ./run.sh --ttl 1m", "lock l ./run.sh --ttl 1m"),
         ("lease grant 1m", "lease grant 60"),
         ("lease grant --help", "lease grant --help"),

@@ -7,7 +7,6 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 
-use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, Parser};
 
 pub use self::sorted::{CommandLine, find_flag, is_help, split_flag, takes_next_word};
@@ -15,6 +14,7 @@ use crate::conventions::conventions;
 use crate::words;
 
 mod abbreviations;
+mod advice;
 pub mod etcd_tools;
 mod formats;
 mod sorted;
@@ -31,26 +31,27 @@ pub fn parse_with<C: Parser>(root: Command, mut words: Vec<OsString>) -> Result<
     let has_program = !root.is_no_binary_name_set() && !words.is_empty();
     let program = if has_program { Some(words.remove(0)) } else { None };
 
-    let words = canonical_words(&root, words)?;
-    let matches = root.try_get_matches_from(program.into_iter().chain(words));
-    let matches = matches.map_err(hide_surplus_argument)?;
+    let line = canonical_line(&root, words)?;
+    let path = line.path.join(" ");
+    let matches = root.try_get_matches_from(program.into_iter().chain(line.into_words()));
+    let matches = matches.map_err(|error| advice::amend(error, &path))?;
     if conventions().refuses_missing_format {
         formats::check(&matches)?;
     }
     C::from_arg_matches(&matches)
 }
 
-/// Returns the words that clap parses in place of `words`, which do not include the program.
-pub fn canonical_words(root: &Command, mut words: Vec<OsString>) -> Result<Vec<OsString>, clap::Error> {
-    let commands = take_commands(root, &mut words);
+/// Returns the line that clap parses in place of `words`, which do not include the program.
+pub fn canonical_line(root: &Command, mut words: Vec<OsString>) -> Result<CommandLine, clap::Error> {
+    let (commands, spelling) = take_commands(root, &mut words);
     let mut line = CommandLine::sort(&commands, words)?;
     if conventions().rewrites_command_line {
         etcd_tools::adapt_line(&mut line, commands[commands.len() - 1])?;
     }
     if conventions().accepts_guesses {
-        vocabulary::adapt_line(&mut line, &commands)?;
+        vocabulary::adapt_line(&mut line, &commands, &spelling)?;
     }
-    Ok(line.into_words())
+    Ok(line)
 }
 
 /// Parses a line of input, in which words may be quoted. Its first word is the command, not the program.
@@ -69,19 +70,11 @@ fn first_line(error: &clap::Error) -> String {
     line.trim_start_matches("error: ").trim_end_matches(':').to_owned()
 }
 
-/// Replaces an unexpected positional argument in the message by `***`. A surplus argument is often a password, or the
-/// rest of a value without quotes (C-11).
-fn hide_surplus_argument(mut error: clap::Error) -> clap::Error {
-    let argument = error.get(ContextKind::InvalidArg).map(ToString::to_string);
-    if error.kind() == ErrorKind::UnknownArgument && argument.is_some_and(|word| !word.starts_with('-')) {
-        error.insert(ContextKind::InvalidArg, ContextValue::String("***".into()));
-    }
-    error
-}
-
-/// Removes the names of the command and its subcommand from `words`. Returns their definitions, after `root`.
-pub fn take_commands<'a>(root: &'a Command, words: &mut Vec<OsString>) -> Vec<&'a Command> {
+/// Removes the names of the command and its subcommand from `words`. Returns their definitions, after `root`, and the
+/// last of the names as it was written.
+pub fn take_commands<'a>(root: &'a Command, words: &mut Vec<OsString>) -> (Vec<&'a Command>, String) {
     let mut commands = vec![root];
+    let mut spelling = String::new();
     // The plural of a command implies its subcommand `list`, unless another subcommand follows.
     let mut implied = None;
     let mut at = 0;
@@ -110,11 +103,11 @@ pub fn take_commands<'a>(root: &'a Command, words: &mut Vec<OsString>) -> Vec<&'
         };
         commands.push(command);
         implied = implied_list;
-        words.remove(at);
+        spelling = words.remove(at).to_string_lossy().into_owned();
     }
 
     commands.extend(implied);
-    commands
+    (commands, spelling)
 }
 
 /// Returns the subcommand that `word` selects. If the word is a plural, also returns that command's `list`.
@@ -130,6 +123,8 @@ fn find_command<'a>(parent: &'a Command, word: &str) -> Option<(&'a Command, Opt
 
 #[cfg(test)]
 mod tests {
+    use clap::error::ErrorKind;
+
     use super::*;
 
     #[derive(Parser, Debug, Default, PartialEq, Eq)]

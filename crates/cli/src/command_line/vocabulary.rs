@@ -7,7 +7,7 @@ use std::ffi::{OsStr, OsString};
 use clap::error::ErrorKind;
 use clap::{Arg, Command};
 
-use super::sorted::{CommandLine, error, find_flag};
+use super::sorted::{CommandLine, error, find_flag, split_flag};
 use crate::units::Unit;
 
 const LIST: &[&str] = &["list", "ls"];
@@ -24,15 +24,42 @@ pub const SYNONYMS: [&[&str]; 9] = [
     &["keep-alive", "keepalive"],
 ];
 /// Flags, each with the other spelling that it also has.
-const FLAG_SYNONYMS: [(&str, &str); 1] = [("rev", "revision")];
-/// Commands whose first argument is a name, each with the command that `COMMAND list` means.
-const LISTINGS: [(&str, &[&str]); 5] = [
-    ("lock", &["locks"]),
-    ("locks", &["locks"]),
-    ("elect", &["locks"]),
-    ("leader", &["locks"]),
-    ("every", &["job", "list"]),
+const FLAG_SYNONYMS: [(&str, &str); 2] = [("rev", "--revision"), ("namespace", "-n")];
+/// etcdctl's name for `delete`. Only after it, a second argument is the end of a range.
+const RANGE_DELETE: &str = "del";
+
+/// Words that a user may take for a subcommand. Each stands for its synonyms too.
+pub const VERBS: [&str; 19] = [
+    "list", "help", "get", "put", "add", "delete", "status", "info", "describe", "watch", "acquire",
+    "release", "unlock", "campaign", "resign", "observe", "run", "pause", "resume",
 ];
+
+/// A command whose first argument is a name, in the place where other commands have a subcommand.
+struct NameTaker {
+    command: &'static str,
+    /// The command that `COMMAND list` means.
+    listing: &'static [&'static str],
+    /// The tip for a verb that is refused.
+    advice: &'static str,
+}
+
+const LOCK_ADVICE: &str =
+    "`folkmoot lock NAME` holds a lock until it is stopped; `folkmoot locks` lists the holders";
+const LEADER_ADVICE: &str =
+    "`folkmoot elect NAME VALUE` campaigns until it is stopped; `folkmoot leader NAME` prints the leader";
+const JOB_ADVICE: &str = "`folkmoot job` shows, starts, pauses and deletes jobs";
+const NAME_TAKERS: [NameTaker; 5] = [
+    NameTaker { command: "lock", listing: &["locks"], advice: LOCK_ADVICE },
+    NameTaker { command: "locks", listing: &["locks"], advice: LOCK_ADVICE },
+    NameTaker { command: "elect", listing: &["locks"], advice: LEADER_ADVICE },
+    NameTaker { command: "leader", listing: &["locks"], advice: LEADER_ADVICE },
+    NameTaker { command: "every", listing: &["job", "list"], advice: JOB_ADVICE },
+];
+
+/// Returns whether two words are equal, or names of the same command.
+pub(super) fn are_synonyms(one: &str, other: &str) -> bool {
+    one == other || SYNONYMS.iter().any(|names| names.contains(&one) && names.contains(&other))
+}
 
 /// Returns the subcommand that has `word` as its name or as a synonym.
 pub fn find_command<'a>(parent: &'a Command, word: &str) -> Option<&'a Command> {
@@ -48,7 +75,7 @@ pub(super) fn find_plural<'a>(parent: &'a Command, word: &str) -> Option<(&'a Co
     Some((group, group.find_subcommand("list")?))
 }
 
-/// Returns whether `spelling` is a synonym of the flag `long`.
+/// Returns whether `spelling`, which includes its hyphens, is a synonym of the flag `long`.
 pub(super) fn is_flag_synonym(long: &str, spelling: &[u8]) -> bool {
     FLAG_SYNONYMS.iter().any(|(name, synonym)| *name == long && synonym.as_bytes() == spelling)
 }
@@ -62,13 +89,27 @@ fn is_list(word: &OsStr) -> bool {
     LIST.iter().any(|name| word == *name)
 }
 
-/// Rewrites a line into the one that clap accepts for it. `commands` lead from the root to the selected command.
+fn is_verb(word: &OsStr) -> bool {
+    VERBS.iter().any(|verb| are_synonyms(verb, &word.to_string_lossy()))
+}
+
+/// Rewrites a line into the one that clap accepts for it. `commands` lead from the root to the selected command, which
+/// the user has written as `spelling`.
 ///
 /// # Errors
-/// Fails if a value has an invalid unit.
-pub(super) fn adapt_line(line: &mut CommandLine, commands: &[&Command]) -> Result<(), clap::Error> {
-    if redirect(line, commands[0]).is_some() {
-        return Ok(());
+/// Fails if a value has an invalid unit, or if the line would do something that its author is unlikely to mean.
+pub(super) fn adapt_line(
+    line: &mut CommandLine,
+    commands: &[&Command],
+    spelling: &str,
+) -> Result<(), clap::Error> {
+    refuse_second_key(line, spelling)?;
+
+    if let Some(taker) = NAME_TAKERS.iter().find(|taker| line.path == [taker.command]) {
+        if line.arguments.first().is_some_and(|word| is_verb(word)) {
+            return follow_verb(line, commands[0], taker);
+        }
+        unescape_name(line, commands[commands.len() - 1]);
     }
 
     for (long, value) in &mut line.flags {
@@ -87,36 +128,67 @@ pub(super) fn adapt_line(line: &mut CommandLine, commands: &[&Command]) -> Resul
     Ok(())
 }
 
-/// Makes `lock list` list the locks, and `lock help` print the help, instead of waiting for a lock with that name.
+/// Refuses `rm a z`, which looks as if it deleted two keys, but would delete all keys between them.
+fn refuse_second_key(line: &CommandLine, spelling: &str) -> Result<(), clap::Error> {
+    let deletes_keys = matches!(&line.path[..], [name] if are_synonyms(name, RANGE_DELETE));
+    let keys = line.arguments.iter().take_while(|word| !is_flag(word)).chain(line.escaped.iter().flatten());
+    if !deletes_keys || spelling == RANGE_DELETE || keys.count() <= 1 {
+        return Ok(());
+    }
+
+    let text = format!(
+        "{spelling} takes one key: run it once for each key, or select a range with --prefix or --range-end END"
+    );
+    Err(error(ErrorKind::TooManyValues, &text))
+}
+
+/// Makes `lock list` list the locks, and `lock help` print the help. The first argument of `line` is a verb.
 ///
-/// Returns `None` and changes nothing if the word is a name: `--` or another argument follows, or the line has a flag
-/// that the listing lacks.
-fn redirect(line: &mut CommandLine, root: &Command) -> Option<()> {
-    let (_, listing) = LISTINGS.iter().find(|(name, _)| line.path == [*name])?;
-    let mut commands = vec![root];
-    for name in *listing {
-        commands.push(commands[commands.len() - 1].find_subcommand(name)?);
-    }
-
-    let (word, later_words) = line.arguments.split_first()?;
-    let is_only_argument = line.escaped.is_none() && later_words.first().is_none_or(|word| is_flag(word));
-    let has_flags =
-        line.flags.iter().all(|(long, _)| find_flag(&commands, format!("--{long}").as_bytes()).is_some());
-    if !(resembles_subcommand(word) && is_only_argument && has_flags) {
-        return None;
-    }
-
-    if is_list(word) {
-        line.path = listing.iter().map(|name| (*name).to_owned()).collect();
-        line.arguments.remove(0);
-    } else {
+/// # Errors
+/// Fails for other verbs, and for a listing with a flag or a `--` that suggests that the verb was meant as a name.
+fn follow_verb(line: &mut CommandLine, root: &Command, taker: &NameTaker) -> Result<(), clap::Error> {
+    let verb = line.arguments.remove(0);
+    if verb == "help" {
         line.arguments = vec!["--help".into()];
+        return Ok(());
     }
-    Some(())
+
+    let mut listing = vec![root];
+    for name in taker.listing {
+        listing.extend(listing[listing.len() - 1].find_subcommand(name));
+    }
+    let has_all_flags =
+        line.flags.iter().all(|(long, _)| find_flag(&listing, format!("--{long}").as_bytes()).is_some());
+    if is_list(&verb) && has_all_flags && line.escaped.is_none() {
+        line.path = taker.listing.iter().map(|name| (*name).to_owned()).collect();
+        return Ok(());
+    }
+
+    let NameTaker { command, advice, .. } = taker;
+    let verb = verb.display();
+    let text = format!(
+        "{command} takes a name, and '{verb}' looks like a subcommand\n\n  tip: {advice}\n  \
+         tip: if it is the name, put -- between the flags and the name: `folkmoot {command} -- {verb}`"
+    );
+    Err(error(ErrorKind::InvalidSubcommand, &text))
+}
+
+/// Supports `elect -- list VALUE -- COMMAND`. In such a command, clap takes all words after `--` for the child's.
+fn unescape_name(line: &mut CommandLine, command: &Command) {
+    if !line.arguments.is_empty() || !command.get_positionals().any(Arg::is_last_set) {
+        return;
+    }
+    let Some(escaped) = line.escaped.take_if(|words| words.first().is_some_and(|word| is_verb(word))) else {
+        return;
+    };
+
+    let mut parts = escaped.splitn(2, |word| word == "--").map(<[_]>::to_vec);
+    line.arguments = parts.next().unwrap_or_default();
+    line.escaped = parts.next();
 }
 
 fn is_flag(word: &OsStr) -> bool {
-    word.as_encoded_bytes().starts_with(b"-")
+    split_flag(word).is_some()
 }
 
 /// Returns the name of an argument's value in the help.

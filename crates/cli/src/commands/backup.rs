@@ -57,7 +57,8 @@ Examples:
     /// Create the data directory of a new member from the backups at a destination
     ///
     /// Restores the newest state, or that of --at or --rev. The revision continues above all histories at the
-    /// destination, so that fencing tokens keep growing and watchers reload.
+    /// destination, so that fencing tokens keep growing and watchers reload. Under the name etcdctl, the
+    /// revision is kept by default.
     ///
     /// The member forms a cluster of its own, unless --initial-cluster lists others: restore each of them to
     /// the same state with the same options, or they reject each other.

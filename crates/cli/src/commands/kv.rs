@@ -38,8 +38,12 @@ impl IntervalArgs {
     /// # Errors
     /// Returns a usage error if a range end is combined with a flag that implies one.
     pub fn keys(&self) -> Result<Keys> {
+        self.keys_before(self.range_end.as_ref())
+    }
+
+    fn keys_before(&self, range_end: Option<&OsString>) -> Result<Keys> {
         let key = self.key.as_bytes();
-        Ok(match &self.range_end {
+        Ok(match range_end {
             Some(_) if self.prefix || self.from_key => {
                 return Err(Failure::usage("a range end cannot be combined with --prefix or --from-key"));
             }
@@ -285,16 +289,22 @@ fn stdin_is_null() -> Result<bool> {
 }
 
 /// Delete a key or a range of keys, and print their number
+///
+/// Takes one key. Only the spelling `del`, as in etcdctl, takes a second argument: the end of a range.
 #[derive(Args)]
+#[command(mut_arg("range_end", |end| end.hide(conventions().accepts_guesses)))]
 #[command(after_help = "\
 Examples:
   folkmoot delete config/text
   folkmoot delete jobs/ --prefix                   all keys with this prefix
-  folkmoot delete jobs/100 jobs/200                from 100 on, before 200
+  folkmoot delete jobs/100 --range-end jobs/200    from 100 on, before 200
   folkmoot delete config/text --prev-kv            prints the old value")]
 pub struct DelArgs {
     #[command(flatten)]
     interval: IntervalArgs,
+    /// Delete all keys from KEY on, and before END
+    #[arg(long = "range-end", value_name = "END", conflicts_with = "range_end")]
+    end: Option<OsString>,
     /// Print the deleted keys and values
     #[arg(long)]
     prev_kv: bool,
@@ -306,7 +316,8 @@ pub struct DelArgs {
 impl DelArgs {
     /// Returns the request that the flags describe.
     pub fn request(&self) -> Result<Delete> {
-        let delete = Delete::new(self.interval.keys()?);
+        let end = self.end.as_ref().or(self.interval.range_end.as_ref());
+        let delete = Delete::new(self.interval.keys_before(end)?);
         Ok(if self.prev_kv { delete.prev() } else { delete })
     }
 

@@ -36,8 +36,9 @@ Examples:
                                                    attaches a key to it
   folkmoot lease grant 1m -w json                  ID in decimal")]
     Grant {
-        /// Time to live, such as 30s or 5m; a number without a unit is seconds
+        /// Time to live: seconds, or under the name folkmoot also 30s or 5m
         #[arg(allow_negative_numbers = true)]
+        #[arg(value_parser = clap::value_parser!(i64).range(conventions().least_lease_ttl..))]
         ttl: i64,
     },
     /// Revoke a lease and delete its keys

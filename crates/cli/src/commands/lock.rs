@@ -36,8 +36,8 @@ const REVISION_VARIABLES: [&str; 2] = ["FOLKMOOT_LOCK_REV", "ETCD_LOCK_REV"];
 /// is killed, paused or cut off from the store, the group is killed before the TTL ends. If folkmoot
 /// is killed, the lock is released as soon as the group has ended.
 ///
-/// `folkmoot lock list` lists the holders, like `folkmoot locks`. For a lock that is named list, ls or help,
-/// put -- before the name: `folkmoot lock -- list`.
+/// Under the name folkmoot, `lock list` lists the holders, and a verb such as list, status or release is the
+/// name of a lock only after --: `folkmoot lock -- release ./release.sh`.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -80,7 +80,8 @@ pub struct LockArgs {
 /// Options of the session that holds a lock or a leadership.
 #[derive(Args)]
 pub struct SessionArgs {
-    /// Time until the lock or leadership is freed if this process stops responding: 30s, 1m, or seconds
+    /// Time until the lock or leadership is freed if this process stops responding: seconds, or under the name
+    /// folkmoot also 30s or 1m
     #[arg(long, value_name = "TTL", default_value_t = conventions().session_ttl.as_secs(),
         value_parser = clap::value_parser!(u64).range(1..=86_400))]
     ttl: u64,

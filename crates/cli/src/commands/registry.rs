@@ -74,7 +74,7 @@ Examples:
     /// Drain instances: keep them registered, send them no new requests
     ///
     /// Works for instances of any client. They remain drained, also after a lost session, until their
-    /// process reports another health or --undo is used.
+    /// process reports another health or --undo is used. The list of services counts them as PAUSED.
     #[command(after_help = "\
 Examples:
   folkmoot registry drain api a
@@ -218,7 +218,7 @@ impl RegistryArgs {
             }
             RegistryCommand::Drain { service, ids, undo } => {
                 let health = if undo { Health::Up } else { Health::Draining };
-                set_health(context, &registry.await?, &service, &ids, health).await
+                set_health(context, &registry.await?, &namespace, &service, &ids, health).await
             }
             RegistryCommand::Watch { service } => {
                 let follow = async { watch(context, &registry.await?, &service).await };
@@ -354,12 +354,16 @@ impl RegisterArgs {
 async fn set_health(
     context: &Context,
     registry: &Registry,
+    namespace: &str,
     service: &str,
     ids: &[String],
     wanted: Health,
 ) -> Result<()> {
     for id in ids {
-        registry.set_health(service, id, wanted).await?;
+        registry.set_health(service, id, wanted).await.map_err(|error| match error.kind() {
+            folkmoot_client::ErrorKind::NotFound => Failure::new(format!("{error} namespace={namespace:?}")),
+            _ => error.into(),
+        })?;
 
         let mut health = wanted;
         // An agent's instance returns to the health that its checks report.

@@ -115,7 +115,7 @@ struct Typed<'a> {
 impl<'a> Typed<'a> {
     /// Parses the words before the one to complete. Returns `None` if they are invalid.
     fn read(root: &'a Command, mut words: Vec<OsString>) -> Option<Self> {
-        let commands = take_commands(root, &mut words);
+        let (commands, _) = take_commands(root, &mut words);
 
         // A last flag that still lacks its value is set aside: the word to complete is that value.
         let open_flag = match words.last().and_then(|word| split_flag(word)) {

@@ -124,6 +124,8 @@ fn bash_completes_safe_names_and_runs_no_part_of_the_line() {
         (format!("--endpoints {endpoint} job runs "), "", "eu:daily report"),
         (format!("job runs --endpoints='{endpoint}' r"), "r", "report"),
         (format!("--endpoints {endpoint} job runs eu:d"), "d", "daily"),
+        (format!("--endpoints {endpoint} job runs \"r"), "r", "report"),
+        (format!("--endpoints {endpoint} job runs 'eu:d"), "eu:d", "eu:daily"),
         (format!("get \"{attack}\" --write-out=js"), "js", "json"),
     ] {
         expect(&line, expected, || complete_in_bash(&line, last_part));

@@ -114,6 +114,7 @@ fn operations_take_the_flags_of_their_commands() {
     let put = Put::new("a b", "c\nd").lease(0x1f).prev();
     assert_eq!(only_request(r#"put "a b" --lease=1f "c\nd" --prev-kv"#), Op::Put(put));
     assert_eq!(only_request("get a/ --prefix --limit 5"), Op::Get(Get::prefix("a/").limit(5)));
+    assert_eq!(only_request("rm a --range-end b"), Op::Delete(Delete::new(Keys::range("a".."b"))));
     assert_eq!(only_request("del a b --prev-kv"), Op::Delete(Delete::new(Keys::range("a".."b")).prev()));
 }
 

@@ -1,0 +1,100 @@
+//! Amends the errors of clap: adds advice for likely guesses, and removes words that may be secrets.
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+
+use super::vocabulary::are_synonyms;
+use crate::conventions::conventions;
+
+/// Replaces a word that may be a secret.
+const MASK: &str = "***";
+/// Commands whose value or password may begin with a hyphen, and then looks like an unknown flag.
+const TAKE_SECRETS: [&str; 4] = ["put", "config set", "user add", "user passwd"];
+
+const TOP_LEVEL: &str = "";
+const ANY_COMMAND: &str = "*";
+/// A command, the words that it refuses, and what to do instead. A word stands for its synonyms too.
+const ADVICE: [(&str, &[&str], &str); 15] = [
+    (TOP_LEVEL, &["status", "health", "cluster"], "`folkmoot inspect` checks the cluster"),
+    (TOP_LEVEL, &["list"], "`folkmoot get PREFIX --prefix --keys-only` lists keys"),
+    (TOP_LEVEL, &["unlock"], "stop the holder, or revoke its lease: `folkmoot locks -w json` shows both"),
+    (TOP_LEVEL, &["logs"], "a member logs to its standard error; `folkmoot history KEY` lists changes"),
+    (ANY_COMMAND, &["-o", "--output"], "-w selects the format, as in `-w json`"),
+    ("put", &["--ttl"], "a key expires with its lease: run `folkmoot lease grant 30s`, and pass --lease ID"),
+    ("lease", &["delete"], "`folkmoot lease revoke ID` ends a lease, and deletes its keys"),
+    ("lease grant", &["--ttl"], "the TTL is the argument: `folkmoot lease grant 10s`"),
+    ("alarm", &["clear", "delete"], "`folkmoot alarm disarm` clears the alarms"),
+    ("registry", &["get"], "`folkmoot registry list SERVICE` lists the instances"),
+    (
+        "registry",
+        &["deregister", "unregister", "delete"],
+        "stop the process that registered the instance, or run `folkmoot registry drain SERVICE ID`",
+    ),
+    (
+        "registry register",
+        &["--port"],
+        "the address is an argument: `folkmoot registry register web HOST:PORT`",
+    ),
+    (
+        "backup",
+        &["create", "save"],
+        "`folkmoot backup now` adds to the scheduled backups, and `folkmoot snapshot save FILE` writes a file",
+    ),
+    ("config", &["status"], "`folkmoot config readers NAMESPACE` shows the release that each program runs"),
+    (
+        "config rollback",
+        &["--rev", MASK],
+        "--release N selects a release; `folkmoot config history` lists them",
+    ),
+];
+
+/// Amends an error in the line of the command at `path`, such as `config set`.
+pub(super) fn amend(mut error: clap::Error, path: &str) -> clap::Error {
+    let Some(mut word) = refused_word(&error) else { return error };
+    let is_unknown = error.kind() == ErrorKind::UnknownArgument;
+
+    // A surplus argument is often a password, or the rest of a value without quotes (C-11).
+    if is_unknown && !word.starts_with('-') {
+        MASK.clone_into(&mut word);
+        error.insert(ContextKind::InvalidArg, ContextValue::String(MASK.into()));
+    }
+
+    let resembles_flag = error.get(ContextKind::SuggestedArg).is_some();
+    if let Some(advice) = advice(path, &word) {
+        replace_tips(&mut error, advice);
+    } else if is_unknown && word != MASK && !resembles_flag && TAKE_SECRETS.contains(&path) {
+        error.insert(ContextKind::InvalidArg, ContextValue::String(MASK.into()));
+        replace_tips(
+            &mut error,
+            "the command has no such flag; put -- before a value that begins with a hyphen",
+        );
+    }
+    error
+}
+
+/// Returns the subcommand, flag or argument that the error is about.
+fn refused_word(error: &clap::Error) -> Option<String> {
+    let context = match error.kind() {
+        ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
+        ErrorKind::UnknownArgument | ErrorKind::ValueValidation => ContextKind::InvalidArg,
+        _ => return None,
+    };
+    // clap appends the placeholder of its value to a flag.
+    error.get(context)?.to_string().split(' ').next().map(str::to_owned)
+}
+
+fn advice(path: &str, word: &str) -> Option<&'static str> {
+    if !conventions().accepts_guesses {
+        return None;
+    }
+    let (_, _, advice) = ADVICE.iter().find(|(command, guesses, _)| {
+        [path, ANY_COMMAND].contains(command) && guesses.iter().any(|guess| are_synonyms(guess, word))
+    })?;
+    Some(advice)
+}
+
+/// clap's own tips go by spelling alone, so they suggest `register` for `deregister`.
+fn replace_tips(error: &mut clap::Error, tip: &'static str) {
+    error.remove(ContextKind::SuggestedSubcommand);
+    error.remove(ContextKind::SuggestedArg);
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+}
