@@ -388,3 +388,19 @@ def test_m_14_a_lock_is_held_since_its_predecessor_left(stage):
     until(lambda: stage.log("second"))
     assert stage.cli("leader", "import") == f"{socket.gethostname()}:{second.pid}\n"
     assert read(stage, "locks")[0]["since_ms"] == read(stage, "history", key)[0]["time_ms"]
+
+
+def test_cf_22_an_early_exit_with_0_is_not_repeated_and_does_not_replace_the_cache(stage):
+    script = "echo mode=$MODE; test $MODE = good && sleep 600; exit 0"
+    command = ["config", "exec", "shop", "--only=MODE", f"--cache-dir={stage.folder}/cache"]
+    stage.cli("config", "set", "shop", "mode", "good")
+    first = start(stage, "first", *command, "--min-uptime=0", "--", "sh", "-c", script)
+    until_current(stage, "shop")
+    first.terminate()
+    until_releases(stage)
+
+    stage.cli("config", "set", "shop", "mode", "bad")
+    assert stage.cli(*command, "--min-uptime=10m", "--", "sh", "-c", script).split() == ["mode=bad"]
+    start(stage, "next", *command, "--", "sh", "-c", script)
+    until(lambda: "mode=good" in stage.log("next"))
+    assert "mode=bad" not in stage.log("next")

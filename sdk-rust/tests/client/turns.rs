@@ -164,6 +164,20 @@ on_each! {
         }
     }
 
+    async fn cf_4_a_new_reader_falls_back_although_the_others_have_ended_during_its_trial(server) {
+        let config = server.client().await.config("c");
+        publish(&config, "good").await;
+        let mut peer = config.typed::<Value>().confirm_manually().open().await.unwrap();
+        accept(&mut peer, "good").await;
+        eventually("its report", async || config.readers().await.unwrap().pop().filter(|peer| peer.release > 0)).await;
+
+        publish(&config, "bad").await;
+        let mut watch = reader(&config, "b").open().await.unwrap();
+        peer.withdraw().await;
+        assert!(reject(&mut watch, "bad").await);
+        assert_eq!(accept(&mut watch, "good").await, Source::Fallback);
+    }
+
     async fn cf_4_a_rollout_is_a_fallback_only_for_the_readers_that_it_selected(server) {
         let config = server.client().await.config("c");
         let is_good = |_: Option<&Value>, new: &Value| if new["mode"] == "good" { Ok(()) } else { Err("bad") };

@@ -28,6 +28,8 @@ static REJECTIONS: AtomicU64 = AtomicU64::new(1);
 /// A call of the program.
 pub(super) enum Request<T> {
     Confirm(Arc<T>, Result<(), String>),
+    /// The program has ended during its trial, and does not start again in this process.
+    Abandon(Arc<T>, String),
     Retry,
 }
 
@@ -78,6 +80,8 @@ pub(super) struct Delivery<T> {
     /// Whether an earlier process has rejected the newest release, and has worked with the cached values.
     has_inherited_stop: bool,
     may_fall_back: bool,
+    /// See [`First::spare`].
+    spare: Option<Candidate<T>>,
     /// Number of the current request for a turn. A grant is valid only for its request.
     turn: u64,
 }
@@ -90,7 +94,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         current: Arc<ArcSwap<Loaded<T>>>,
     ) -> Result<(Follower<T>, oneshot::Receiver<()>)> {
         let Start { feed, reporter, received, first } = start;
-        let First { candidate: first, is_proven, rejection } = first;
+        let First { candidate: first, is_proven, rejection, spare } = first;
         let handle = task.client.connections()?.handle.clone();
         let is_stale = received.is_none();
         let (state, states) =
@@ -127,6 +131,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             condition,
             accepted: (!is_on_trial).then(|| first.clone()),
             may_fall_back: first.loaded.source != Source::Fallback,
+            spare,
             delivered: first,
             turn: 1,
             task,
@@ -298,6 +303,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         let mut is_replaced = false;
         match request {
             Request::Retry => self.set_rejection(None),
+            Request::Abandon(value, reason) => self.abandon(&value, reason),
             // Without manual confirmation, the delivery has already accepted it.
             Request::Confirm(..) if !self.task.confirms_manually => {}
             // The outcome is about an earlier delivery, which has already been replaced.
@@ -334,6 +340,15 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         // Values from the cache are not stored again, but their success turns the rejection into a stop.
         if self.rejection.is_some() {
             self.task.remember(self.rejected_release());
+        }
+    }
+
+    /// Rejects the target if `value` is its first trial, so that the next process begins with the cache.
+    fn abandon(&mut self, value: &Arc<T>, reason: String) {
+        let is_delivered = Arc::ptr_eq(value, &self.delivered.loaded.value);
+        let is_first_trial = self.is_on_trial() && !self.is_routine_start;
+        if is_delivered && is_first_trial && self.has_target_values(&self.delivered) {
+            self.set_rejection(Some(Failure { reason, blames_release: true }));
         }
     }
 
@@ -408,7 +423,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         }
 
         // Also if the cache has the failed values: a sibling that shares it may have accepted them.
-        let fallback = self.task.load_fallback(&self.delivered.loaded.layers).await;
+        let fallback = self.task.load_fallback(&self.delivered.loaded.layers, self.spare.take()).await;
         self.may_fall_back = fallback.is_none();
         fallback
     }

@@ -136,6 +136,13 @@ impl<T> ConfigWatch<T> {
         self.call(Request::Confirm(change.new.clone(), outcome)).await.unwrap_or(false)
     }
 
+    /// Reports that the program has ended during the trial of `change`, and must not start again. Unlike an error in
+    /// [`confirm`](Self::confirm), this delivers no other configuration. Used by the CLI.
+    #[doc(hidden)]
+    pub async fn abandon(&self, change: &ConfigChange<T>, reason: String) {
+        self.call(Request::Abandon(change.new.clone(), reason)).await;
+    }
+
     /// Takes back the program's rejection of the newest release, which is then delivered again, in turn.
     ///
     /// # Cancel safety

@@ -39,9 +39,10 @@ struct Response {
 impl Response {
     /// Returns whether this process, which has not responded yet, starts with values that `predecessor` has confirmed.
     fn continues(&self, predecessor: &Self) -> bool {
-        self.reader.state == ReaderState::Lagging
-            && self.trial == Some(TrialKind::RepeatsNewest)
-            && predecessor.mod_revision < self.create_revision
+        // Without a cache, a process cannot show that its values have passed a trial, so its start counts as a turn.
+        let has_newest_values = matches!(self.trial, Some(TrialKind::RepeatsNewest | TrialKind::Turn));
+        let has_started_later = predecessor.mod_revision < self.create_revision;
+        self.reader.state == ReaderState::Lagging && has_newest_values && has_started_later
     }
 }
 
@@ -226,7 +227,7 @@ mod tests {
         assert!(!is_success(&[("other", CONFIRMED_AT + 1, TrialKind::RepeatsNewest)]));
         assert!(!is_success(&[("web", CONFIRMED_AT - 1, TrialKind::RepeatsNewest)]));
         assert!(!is_success(&[("web", CONFIRMED_AT + 1, TrialKind::RepeatsEarlier)]));
-        assert!(!is_success(&[("web", CONFIRMED_AT + 1, TrialKind::Turn)]));
+        assert!(is_success(&[("web", CONFIRMED_AT + 1, TrialKind::Turn)]));
     }
 
     #[test]

@@ -54,12 +54,15 @@ pub(super) struct First<T> {
     pub is_proven: bool,
     /// An earlier process's own rejection of the newest release.
     pub rejection: Option<RejectedRelease>,
+    /// The release that other readers ran at the start, if the cache has none to return to. They may all have ended
+    /// by the time that the trial fails.
+    pub spare: Option<Candidate<T>>,
 }
 
 impl<T> First<T> {
     fn new(candidate: Candidate<T>) -> Self {
         let is_proven = candidate.loaded.source != Source::Live;
-        Self { candidate, is_proven, rejection: None }
+        Self { candidate, is_proven, rejection: None, spare: None }
     }
 }
 
@@ -200,7 +203,13 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
 
         // A cache shows that this instance has run other values, so the release is new to it.
         let is_proven = claim.is_proven && !has_older_cache;
-        Ok(First { is_proven, ..live })
+        let mut spare = None;
+        if !has_older_cache && !is_proven && claim.outcome == Outcome::Granted {
+            // A failed search is repeated, and reported, if the fallback is needed.
+            let search = Box::pin(self.find_running(&newest.layers, Rollouts::Excluded));
+            spare = timeout(time_limit, search).await.unwrap_or(Ok(None)).unwrap_or(None);
+        }
+        Ok(First { is_proven, spare, ..live })
     }
 
     /// Returns the configuration with which a new process waits for a later turn; `None` if it has its turn now, or has
@@ -246,7 +255,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             (self.notice)(&format!("using the cached configuration: {error}"));
             return Some(cached);
         }
-        self.load_fallback(&received?.layers).await
+        self.load_fallback(&received?.layers, None).await
     }
 
     /// Builds the configuration from the store's content. The validator receives `old` as the previous one.
@@ -295,9 +304,15 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
 
     /// Builds the newest release that another reader runs, other than the `rejected` items. A rollout comes last, because
     /// it may have been aborted.
-    pub async fn load_fallback(&self, rejected: &BTreeMap<String, Items>) -> Option<Candidate<T>> {
+    /// `spare` takes its place if no other reader runs one any longer.
+    pub async fn load_fallback(
+        &self,
+        rejected: &BTreeMap<String, Items>,
+        spare: Option<Candidate<T>>,
+    ) -> Option<Candidate<T>> {
         let identity = self.identity.as_ref().filter(|_| !self.is_once)?;
-        let fallback = match self.load_running(rejected, Rollouts::Excluded).await {
+        let spare = spare.filter(|spare| spare.loaded.layers != *rejected);
+        let fallback = match self.load_running(rejected, Rollouts::Excluded).await.or(spare) {
             Some(stable) => stable,
             None => self.load_running(rejected, Rollouts::Selecting(identity)).await?,
         };
@@ -310,7 +325,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         Some(fallback)
     }
 
-    /// Builds the newest release that another reader runs, other than the `newest` items. Shows the reason for a failure.
+    /// Like [`Self::find_running`], but outlasts a short outage, and shows the reason for a failure.
     async fn load_running(
         &self,
         newest: &BTreeMap<String, Items>,
@@ -319,7 +334,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         let search = Box::pin(async {
             let mut backoff = Backoff::default();
             loop {
-                match fallback::find(&self.client, &self.namespaces, newest, rollouts).await {
+                match self.find_running(newest, rollouts).await {
                     Err(error) if error.is_retryable() => backoff.wait().await,
                     result => return result,
                 }
@@ -327,19 +342,25 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         });
 
         let failure = match timeout(FALLBACK_TIME_MAX, search).await {
-            Ok(Ok(None)) => return None,
-            Ok(Ok(Some(older))) => match self
-                .decode(older.layers, older.revision, Source::Fallback, None)
-                .await
-            {
-                Ok(loaded) => return Some(Candidate { loaded: Arc::new(loaded), releases: older.releases }),
-                Err(error) => error.to_string(),
-            },
+            Ok(Ok(running)) => return running,
             Ok(Err(error)) => error.to_string(),
             Err(elapsed) => elapsed.to_string(),
         };
         (self.notice)(&format!("cannot start with the release of another reader: {failure}"));
         None
+    }
+
+    /// Builds the newest release that another reader runs, other than the `newest` items.
+    async fn find_running(
+        &self,
+        newest: &BTreeMap<String, Items>,
+        rollouts: Rollouts<'_>,
+    ) -> Result<Option<Candidate<T>>> {
+        let Some(older) = fallback::find(&self.client, &self.namespaces, newest, rollouts).await? else {
+            return Ok(None);
+        };
+        let loaded = self.decode(older.layers, older.revision, Source::Fallback, None).await?;
+        Ok(Some(Candidate { loaded: Arc::new(loaded), releases: older.releases }))
     }
 
     /// Reads the cache file; `None` if there is none, or if it belongs to another cluster.

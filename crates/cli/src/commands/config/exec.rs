@@ -173,8 +173,15 @@ impl Supervisor<'_> {
             // The command kept running with earlier values, so even a successful exit is a failure of this release.
             // Accepting it would end one instance after the other.
             Ok(()) if is_on_trial && self.has_worked => Err("command ended during its trial".to_owned()),
-            // A short-lived worker proves its values only if it was healthy with them.
             Ok(()) if is_on_trial && self.trial.has_been_healthy() => Ok(()),
+            // Many programs exit with 0 after a wrong value. The command may also be a job, so it is not repeated.
+            Ok(()) if is_on_trial && !self.args.once => {
+                let reason =
+                    "command ended during its trial; if that is normal, pass --once or lower --min-uptime";
+                note(reason);
+                self.config.abandon(&self.current, reason.to_owned()).await;
+                return false;
+            }
             Ok(()) => return false,
         };
         self.confirm(verdict).await
@@ -187,6 +194,9 @@ impl Supervisor<'_> {
         match verdict {
             Ok(()) => self.has_worked = true,
             Err(reason) if is_replaced => note(&format!("release rejected: {reason}")),
+            Err(reason) if self.has_ended && !self.trial.is_decided() && !self.args.once => {
+                note(&format!("{reason} during its trial, and no other configuration is left to try"));
+            }
             // This process is about to end with the command's exit code.
             Err(_) if self.has_ended => {}
             Err(reason) => note(&format!("command keeps running, but its {reason}")),

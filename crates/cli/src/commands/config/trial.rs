@@ -106,8 +106,9 @@ impl Rules {
     pub fn begin(&self) -> Trial {
         let (verdict, verdicts) = watch::channel(None);
         let is_up = self.probe.is_none();
+        let has_been_up = is_up && self.min_uptime.is_zero();
         let (check_sender, check_receiver) =
-            watch::channel(CheckState { is_up, has_been_up: is_up, ..CheckState::default() });
+            watch::channel(CheckState { is_up, has_been_up, ..CheckState::default() });
         let check = check_receiver.clone();
 
         let rules = self.clone();
@@ -169,7 +170,7 @@ impl Trial {
         self.verdicts.borrow().is_some()
     }
 
-    /// Returns whether the health check has passed since the start, or there is none.
+    /// Returns whether the health check has passed since the start, or the trial demands nothing.
     pub fn has_been_healthy(&self) -> bool {
         self.check.borrow().has_been_up
     }
