@@ -27,8 +27,8 @@ mod vocabulary_tests;
     after_help = "\
 Examples:
   folkmoot serve                                   a member on 127.0.0.1:2379
-  folkmoot put config/version 42                   from another shell
-  folkmoot get config/ --prefix
+  folkmoot put myshop/version 42                   from another shell
+  folkmoot get myshop/ --prefix
   folkmoot lock deploy ./deploy.sh                 runs while holding the lock
 
 Each command has its own examples: folkmoot get --help

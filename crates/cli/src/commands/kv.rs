@@ -91,14 +91,14 @@ enum SortBy {
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  folkmoot get config/version                      key and value, one per line
-  folkmoot get config/ --prefix                    all keys with this prefix
-  folkmoot get config/version --print-value-only   only the value
+  folkmoot get myshop/version                      key and value, one per line
+  folkmoot get myshop/ --prefix                    all keys with this prefix
+  folkmoot get myshop/version --print-value-only   only the value
   folkmoot get jobs/ --prefix --sort-by create --limit 1
                                                    the oldest job
-  folkmoot get config/ --prefix --min-mod-rev 41   keys changed since 41
-  folkmoot get config/version --at '10m ago'       as it was then
-  folkmoot get config/version --rev 41 -w json     at revision 41, as JSON")]
+  folkmoot get myshop/ --prefix --min-mod-rev 41   keys changed since 41
+  folkmoot get myshop/version --at '10m ago'       as it was then
+  folkmoot get myshop/version --rev 41 -w json     at revision 41, as JSON")]
 pub struct GetArgs {
     #[command(flatten)]
     interval: IntervalArgs,
@@ -212,12 +212,12 @@ impl GetArgs {
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  folkmoot put config/version 42
-  folkmoot put config/text < text.txt              value from standard input
-  folkmoot put -- config/flags --fast              no flags after --
+  folkmoot put myshop/version 42
+  folkmoot put myshop/text < text.txt              value from standard input
+  folkmoot put -- myshop/flags --fast              no flags after --
   folkmoot put workers/a up --lease 694d77aa9e38260f
                                                    deleted with the lease
-  folkmoot put config/version 43 --prev-kv         prints the old value")]
+  folkmoot put myshop/version 43 --prev-kv         prints the old value")]
 pub struct PutArgs {
     /// Key
     key: OsString,
@@ -295,10 +295,10 @@ fn stdin_is_null() -> Result<bool> {
 #[command(mut_arg("range_end", |end| end.hide(conventions().accepts_guesses)))]
 #[command(after_help = "\
 Examples:
-  folkmoot delete config/text
+  folkmoot delete myshop/text
   folkmoot delete jobs/ --prefix                   all keys with this prefix
   folkmoot delete jobs/100 --range-end jobs/200    from 100 on, before 200
-  folkmoot delete config/text --prev-kv            prints the old value")]
+  folkmoot delete myshop/text --prev-kv            prints the old value")]
 pub struct DelArgs {
     #[command(flatten)]
     interval: IntervalArgs,

@@ -25,8 +25,8 @@ use crate::values::boolean;
 Examples:
   Migrate from etcd without stopping its clients:
     folkmoot make-mirror --endpoints etcd:2379 127.0.0.1:2379
-  folkmoot make-mirror dr:2379 --prefix config/    only keys with this prefix
-  folkmoot make-mirror dr:2379 --prefix config/ --dest-prefix site-a/config/
+  folkmoot make-mirror dr:2379 --prefix myshop/    only keys with this prefix
+  folkmoot make-mirror dr:2379 --prefix myshop/ --dest-prefix site-a/myshop/
                                                    with another prefix
   folkmoot make-mirror dr:2379 --rev 1201          continues after 1200")]
 pub struct MakeMirrorArgs {

@@ -19,7 +19,7 @@ use crate::failure::Result;
 #[command(after_help = "\
 Examples:
   folkmoot role permit api --register prod/api --discover prod --config api
-  folkmoot role permit importer --lock locks/import --lead jobs/report
+  folkmoot role permit importer --lock locks/import --lead leaders/report
   folkmoot role permit api --config-report api     config set --wait sees it
   folkmoot role permit deployer --publish users")]
 pub struct PermitArgs {

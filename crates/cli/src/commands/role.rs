@@ -70,7 +70,7 @@ Examples:
     /// Grant a role access to a key or a range of keys
     #[command(after_help = "\
 Examples:
-  folkmoot role grant-permission deployer read config/version
+  folkmoot role grant-permission deployer read myshop/version
   folkmoot role grant-permission deployer readwrite jobs/ --prefix
   folkmoot role grant-permission auditor read '' --prefix
                                                    all keys")]
@@ -86,7 +86,7 @@ Examples:
     /// Revoke the access of a role to a key or a range of keys, exactly as it was granted
     #[command(after_help = "\
 Examples:
-  folkmoot role revoke-permission deployer config/version
+  folkmoot role revoke-permission deployer myshop/version
   folkmoot role revoke-permission deployer jobs/ --prefix")]
     RevokePermission {
         /// Name

@@ -30,11 +30,11 @@ Examples:
 
   Change a value only if it is unchanged since revision 41:
     folkmoot txn <<'END'
-    mod(\"config/version\") = \"41\"
+    mod(\"myshop/version\") = \"41\"
 
-    put config/version 42
+    put myshop/version 42
 
-    get config/version
+    get myshop/version
 
     END")]
 pub struct TxnArgs {

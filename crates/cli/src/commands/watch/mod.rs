@@ -35,14 +35,14 @@ const VARIABLE_BYTES_MAX: usize = 100 << 10;
 Each event is printed as PUT or DELETE, the key, and the value, one per line.
 
 Examples:
-  folkmoot watch config/version                    from now on
-  folkmoot watch config/ --prefix --prev-kv        with the previous value
-  folkmoot watch config/ --prefix --rev 41         from revision 41 on
+  folkmoot watch myshop/version                    from now on
+  folkmoot watch myshop/ --prefix --prev-kv        with the previous value
+  folkmoot watch myshop/ --prefix --rev 41         from revision 41 on
   folkmoot watch jobs/ --prefix -w json            as JSON, one per line
   folkmoot watch proxy.conf -- sh -c 'cat > proxy.conf && ./reload'
                                                    runs at each change
   folkmoot watch -i                                several at once: type
-                                                   watch config/ --prefix")]
+                                                   watch myshop/ --prefix")]
 pub struct WatchArgs {
     #[command(flatten)]
     interval: Option<IntervalArgs>,
