@@ -84,6 +84,7 @@ pub(crate) use calls;
 
 calls! { Client {
     verify();
+    finish_cleanups();
     compact(revision: i64, physical: bool);
     lock_as(
         name: String,

@@ -23,6 +23,7 @@ from folkmoot import (
 )
 
 from .conftest import eventually
+from .testd import Store
 
 
 async def keys_of(client: Client, prefix: str) -> int:
@@ -274,3 +275,30 @@ async def test_leaders_are_elected_in_order_and_observed(client: Client) -> None
         assert await following.resign()
         assert not await following.resign()
         assert await following.lost() is None
+
+
+@pytest.mark.parametrize("recipe", ["lead", "lock", "semaphore", "read_lock"])
+async def test_m_4_a_wait_that_is_cancelled_just_before_the_close_leaves_no_key(
+    client: Client, store: Store, name: str, recipe: str
+) -> None:
+    async def wait(other: Client) -> None:
+        if recipe == "lead":
+            await other.lead("m", lambda _: asyncio.sleep(0))
+        elif recipe == "semaphore":
+            await other.semaphore("m", 2)
+        else:
+            await getattr(other, recipe)("m")
+
+    async def is_queued() -> bool:
+        return await keys_of(client, "m/") == 2
+
+    async with client.lock("m"):
+        # The deletion races with the close, so one round proves little.
+        for _ in range(10):
+            async with Client(store.endpoint, namespace=f"{name}/") as other:
+                waiting = asyncio.create_task(wait(other))
+                await eventually("the waiter's key", is_queued)
+                waiting.cancel()
+                with suppress(asyncio.CancelledError):
+                    await waiting
+            assert await keys_of(client, "m/") == 1

@@ -221,7 +221,7 @@ impl Drop for Inner {
         let connections = self.connections.clone();
         let lease = self.deadline.lease;
         let ttl = self.deadline.ttl;
-        self.connections.handle.spawn(async move {
+        self.connections.spawn_cleanup(async move {
             let outcome = revoke(&connections, lease, Some(ttl.min(CLOSE_MAX))).await;
             tracing::debug!(lease, ?outcome, "a dropped session was revoked");
         });

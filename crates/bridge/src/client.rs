@@ -233,6 +233,12 @@ impl Client {
         .await
     }
 
+    /// Waits briefly until cancelled calls have deleted their keys. Call it before [`Self::stop`].
+    pub async fn finish_cleanups(&self) -> Result<(), BridgeError> {
+        let client = self.sdk()?;
+        ffi_future(async { Ok(client.finish_cleanups().await?) }).await
+    }
+
     /// Waits for a lock that has a session of its own. `caller` is as for [`Mutex::lock`](crate::Mutex::lock).
     ///
     /// # Cancel safety

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from types import TracebackType
 from typing import NoReturn, TypeVar
 
@@ -11,6 +12,7 @@ from . import _encode as enc
 from ._call import Call, run, same, settle
 from ._config import Config
 from ._encode import Text
+from ._errors import FolkmootError
 from ._ops import Keys
 from ._recipes import Message, Partition, Stm, Tick, View
 from ._registry import Registry
@@ -122,6 +124,9 @@ class Client(ClientBase):
         # A close would end the grace of a tick, and leave its claim until the TTL.
         try:
             await wait_for_stops(self._stops)
+            # It would also leave the key of a cancelled wait. This fails if the client is closed already.
+            with suppress(FolkmootError):
+                await settle(self._native.finish_cleanups())
         finally:
             self.close()
 

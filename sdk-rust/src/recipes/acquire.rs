@@ -105,6 +105,18 @@ impl Client {
         self.lock(name).await?.run(work).await
     }
 
+    /// Waits briefly until cancelled calls have deleted their keys, which a close of the client would prevent (M-4).
+    ///
+    /// A binding's cancellation takes effect on another thread, so a call that still waits counts too.
+    #[doc(hidden)]
+    pub async fn finish_cleanups(&self) -> Result<()> {
+        let connections = self.connections()?;
+        let cleaned_up = async { tokio::time::timeout(WITHDRAWAL_MAX, connections.cleaned_up()).await };
+        // After the timeout, the keys expire with their leases.
+        let _ = runtime::within(&connections.handle, cleaned_up).await;
+        Ok(())
+    }
+
     /// Returns a builder for a session with this TTL, or with the default.
     pub(super) fn session_with_ttl(&self, ttl: Option<Duration>) -> SessionBuilder {
         self.session().options(SessionOptions { ttl, allow_short_ttl: false })
@@ -123,6 +135,8 @@ pub(super) async fn in_private_session<T, F: Future<Output = Result<T>>>(
 ) -> Result<T> {
     check_name(name)?;
     let handle = open.client().connections()?.handle.clone();
+    // Declared before the session, so that a cancellation starts the session's cleanup before this is dropped.
+    let _owed = open.client().connections()?.owe_cleanup();
 
     let mut last_session = None;
     let mut backoff = Backoff::default();
@@ -164,7 +178,7 @@ pub(super) fn log_end(name: &str, error: &Error) {
 }
 
 /// Limits a wait. `failure` begins the text of the error.
-pub(super) async fn in_time<T>(
+pub(crate) async fn in_time<T>(
     timeout: Option<Duration>,
     failure: &str,
     wait: impl Future<Output = Result<T>>,

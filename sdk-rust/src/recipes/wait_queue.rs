@@ -201,8 +201,8 @@ impl Drop for HeldLock {
         if let Some(gate) = &gate {
             waiter.session.begin_withdrawal(waiter.folder(), gate.pending.subscribe());
         }
-        let handle = waiter.session.connections().handle.clone();
-        handle.spawn(async move {
+        let connections = waiter.session.connections().clone();
+        connections.spawn_cleanup(async move {
             let outcome = leave(waiter, gate).await;
             tracing::debug!(?outcome, "a dropped guard was released");
         });
@@ -277,7 +277,7 @@ pub(crate) async fn acquire_as(
     let delivered = attempt(session, &folder, gate, |gate| {
         let (deliver, delivered) = oneshot::channel();
         let task = wait_until_admitted(session.clone(), request, gate, deliver);
-        session.connections().handle.spawn(task);
+        session.connections().spawn_cleanup(task);
         delivered
     });
     delivered.await.unwrap_or_else(|_| Err(Error::internal("lock task ended without a result")))

@@ -63,6 +63,8 @@ pub(crate) struct Connections {
     closed: AtomicBool,
     /// Notifies background tasks when the client is closed.
     closing: watch::Sender<bool>,
+    /// Has a receiver for each task that may still have to delete a key or revoke a lease.
+    cleanups: watch::Sender<()>,
 }
 
 impl Connections {
@@ -101,6 +103,7 @@ impl Connections {
             lost_responses: AtomicU64::new(0),
             closed: AtomicBool::new(false),
             closing: watch::Sender::new(false),
+            cleanups: watch::Sender::new(()),
         });
 
         if connections.has_names() {
@@ -263,6 +266,25 @@ impl Connections {
 
     pub fn closing(&self) -> watch::Receiver<bool> {
         self.closing.subscribe()
+    }
+
+    /// Makes [`Self::cleaned_up`] wait until the result is dropped.
+    pub fn owe_cleanup(&self) -> watch::Receiver<()> {
+        self.cleanups.subscribe()
+    }
+
+    /// Spawns a task for which [`Self::cleaned_up`] waits.
+    pub fn spawn_cleanup(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let owed = self.owe_cleanup();
+        self.handle.spawn(async move {
+            task.await;
+            drop(owed);
+        });
+    }
+
+    /// Waits until no cleanup is owed.
+    pub async fn cleaned_up(&self) {
+        self.cleanups.closed().await;
     }
 
     /// Returns the number of write attempts whose response was lost. If this number is the same before and after a

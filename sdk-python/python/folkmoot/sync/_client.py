@@ -4,12 +4,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from types import TracebackType
 from typing import NoReturn, TypeVar
 
 from .. import _convert as conv
 from .. import _encode as enc
 from .._encode import Text
+from .._errors import FolkmootError
 from .._ops import Keys
 from .._requests import AuthBase, ClientBase, acquire_options, receive_options
 from .._types import (
@@ -123,6 +125,9 @@ class Client(ClientBase):
         # A close would end the grace of a tick, and leave its claim until the TTL.
         try:
             wait_for_stops(self._stops)
+            # It would also leave the key of a cancelled wait. This fails if the client is closed already.
+            with suppress(FolkmootError):
+                settle(self._native.finish_cleanups())
         finally:
             self.close()
 
