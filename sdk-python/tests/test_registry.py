@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 
 import pytest
 
@@ -17,6 +18,7 @@ from folkmoot import (
 from folkmoot._requests import outward_address
 
 from .conftest import eventually
+from .testd import Store
 
 
 async def test_instances_are_registered_watched_and_picked(client: Client) -> None:
@@ -138,3 +140,11 @@ async def test_health_checks_are_called(client: Client, caplog: pytest.LogCaptur
 
 def test_registration_is_exported() -> None:
     assert Registration.__module__.startswith("folkmoot")
+
+
+async def test_r_4_an_outage_does_not_fail_the_end_of_a_registration(own_server: Store) -> None:
+    async with Client(own_server.endpoint, request_timeout=20) as client:
+        async with client.registry("prod").register("users", port=1, drain=0):
+            own_server.kill()
+            killed = time.monotonic()
+        assert time.monotonic() - killed < 10

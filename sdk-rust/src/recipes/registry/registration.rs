@@ -12,11 +12,15 @@ use super::health::{DesiredHealth, HealthSetter, report, result_of, run_checks};
 use super::instance::{Health, Instance, unique};
 use super::registration_task::{RegistrationTask, Stop};
 use crate::error::{Error, Result};
+use crate::outage::is_outage;
+use crate::recipes::acquire::in_time;
 use crate::runtime;
 use crate::session::Session;
 
 /// Most events that wait for the caller. Further ones are dropped.
 const EVENTS_MAX: usize = 64;
+/// Longest wait for a deregistration. It is below the default timeout of a command, so that the two do not race.
+const DEREGISTER_MAX: Duration = Duration::from_secs(4);
 
 /// The action to take if another instance is already registered under the same id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -284,8 +288,10 @@ impl Registration {
 
     /// Removes the instance from the registry.
     ///
+    /// Waits for the store for up to 4 s. An outage is only logged, because the record expires with its lease.
+    ///
     /// # Errors
-    /// [`Forked`](crate::ErrorKind::Forked) in a forked child.
+    /// The store's refusal, such as a missing permission; [`Forked`](crate::ErrorKind::Forked) in a forked child.
     ///
     /// # Cancel safety
     /// If the future is dropped, the instance is removed in the background.
@@ -299,7 +305,16 @@ impl Registration {
         if self.stop.send(response).await.is_err() {
             return Ok(());
         }
-        answered.await.unwrap_or(Ok(()))
+
+        let answered = async { answered.await.unwrap_or(Ok(())) };
+        let answered = in_time(Some(DEREGISTER_MAX), "instance not deregistered", answered);
+        match runtime::within(&self.handle, answered).await {
+            Err(error) if is_outage(&error) => {
+                tracing::warn!(%error, id = self.id, "deregistration not confirmed, the record expires after its TTL");
+                Ok(())
+            }
+            outcome => outcome,
+        }
     }
 }
 
