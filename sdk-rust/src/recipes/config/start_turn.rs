@@ -63,7 +63,8 @@ fn judge(reports: &[(i64, Report)], position: i64, version: &str, percent: u8) -
     // A reader without a version only extends this namespace, and takes its turns in another one.
     for (created_at, report) in reports.iter().filter(|(_, report)| !report.version.is_empty()) {
         let has_same_version = report.version == version;
-        is_stopped |= has_same_version && report.stops_release;
+        // The readers that wait repeat a stop, also after the rejecting one has ended.
+        is_stopped |= has_same_version && (report.stops_release || report.phase == Phase::Stopped);
         // A reader without turns accepts a release without a trial, which proves nothing.
         if report.turns.is_none() {
             continue;
@@ -132,9 +133,11 @@ mod tests {
     fn cf_22_a_stop_and_a_proof_hold_only_for_their_version() {
         let accepted = Report { phase: Phase::Settled, revision: 1, ..on_trial(TrialKind::Turn) };
         let rejected = Report { rejection: Some("no".into()), stops_release: true, ..accepted.clone() };
+        let relayed = Report { phase: Phase::Stopped, stops_release: false, ..rejected.clone() };
         let free = Claim { outcome: Outcome::Granted, is_proven: false };
 
         for (report, expected) in [
+            (relayed, Claim { outcome: Outcome::Stopped, ..free }),
             (rejected, Claim { outcome: Outcome::Stopped, ..free }),
             (Report { turns: None, ..accepted.clone() }, free),
             (accepted, Claim { is_proven: true, ..free }),
