@@ -116,7 +116,9 @@ pub fn credentials(
     match (user, password) {
         (None, None) => Ok(None),
         (None, Some(_)) if ignores_partial => Ok(None),
-        (None, Some(_)) => Err(Failure::usage("--password requires --user")),
+        (None, Some(_)) => Err(Failure::usage(
+            "--password requires --user, to log in; the password of a new user is `user add --new-user-password`",
+        )),
         (Some(name), Some(password)) => Ok(Some((name, password))),
         (Some(user), None) => match user.split_once(':') {
             Some(("", _) | (_, "")) if ignores_partial => Ok(None),

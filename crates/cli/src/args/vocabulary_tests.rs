@@ -38,7 +38,7 @@ fn commands() -> Vec<(String, Command)> {
 }
 
 fn words(line: &str) -> Vec<OsString> {
-    line.split_whitespace().map(OsString::from).collect()
+    line.split_whitespace().map(|word| if word == "''" { "" } else { word }).map(OsString::from).collect()
 }
 
 /// Returns the line that clap receives.
@@ -160,6 +160,7 @@ fn no_command_takes_a_verb_for_a_name_unless_it_is_escaped() {
         }
     }
 
+    assert!(refusal("lock Release deploy").contains("-- Release"));
     for line in ["lock --ttl 5 list", "lock list -- ./run.sh", "elect -l list"] {
         assert!(refusal(line).contains("-- list"), "{line}");
     }
@@ -177,6 +178,36 @@ fn only_del_takes_a_second_argument_as_the_end_of_a_range() {
 }
 
 #[test]
+fn only_del_takes_an_empty_key_for_all_keys() {
+    for flag in ["--prefix", "--from-key"] {
+        for name in ["delete", "rm", "remove"] {
+            assert!(
+                refusal(&format!("{name} '' {flag}")).contains(&format!("del '' {flag}")),
+                "{name} {flag}"
+            );
+        }
+        assert!(parse::<Cli>(words(&format!("folkmoot del '' {flag}"))).is_ok(), "{flag}");
+    }
+}
+
+#[test]
+fn a_secret_in_the_wrong_place_is_refused_and_not_repeated() {
+    for (line, advice) in [
+        ("set k=SEKRET", "KEY VALUE"),
+        ("config set shop token=SEKRET", "PATH VALUE"),
+        ("config set shop token=SEKRET port=5432", "PATH VALUE"),
+        ("user passwd kim:SEKRET", "only NAME"),
+        ("auth kim:SEKRET", "--user NAME"),
+        ("--user kim SEKRET get a", "--user NAME"),
+        ("--user=kim SEKRET get a", "--user NAME"),
+    ] {
+        let error = refusal(line);
+        assert!(error.contains(advice) && !error.contains("SEKRET"), "{line}: {error}");
+    }
+    assert!(refusal("--user kim membr list").contains("'membr'"));
+}
+
+#[test]
 fn a_wrong_guess_gets_advice_in_place_of_a_similar_word() {
     for (line, advice) in [
         ("status", "inspect"),
@@ -189,7 +220,17 @@ fn a_wrong_guess_gets_advice_in_place_of_a_similar_word() {
         ("lease rm 1", "lease revoke"),
         ("lease grant --ttl 10s", "lease grant 10s"),
         ("lease grant -5", "not in 1.."),
+        ("lease renew 1", "keep-alive"),
         ("alarm clear", "disarm"),
+        ("alarms clear", "disarm"),
+        ("compact 1h", "--auto-compaction-retention"),
+        ("leader", "folkmoot locks"),
+        ("job status", "job runs"),
+        ("job stop report", "job pause"),
+        ("registry undrain web a", "--undo"),
+        ("config revert shop", "config rollback"),
+        ("config unset shop limit", "config delete"),
+        ("delete a --range-end=", "--range-end is empty"),
         ("registry get users", "registry list"),
         ("registry deregister users a", "drain"),
         ("registry register web --port 8081", "HOST:PORT"),
@@ -221,6 +262,11 @@ fn guesses_and_former_spellings_mean_the_regular_ones() {
         ("lock ls -w json --recorded", "locks --write-out=json --recorded"),
         ("every list --key-prefix a/", "job list --key-prefix a/"),
         ("lock -- list", "lock -- list"),
+        ("set a=b v", "put a=b v"),
+        ("set -- a=b", "put -- a=b"),
+        ("set a=b --ignore-value", "put --ignore-value a=b"),
+        ("config set shop a b=c", "config set shop a b=c"),
+        ("config set shop -- a=b c", "config set shop -- a=b c"),
         ("lock list jobs/ -w json", "locks jobs/ -w json"),
         ("locks list jobs/", "locks jobs/"),
         ("leader ls jobs/", "locks jobs/"),

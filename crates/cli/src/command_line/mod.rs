@@ -31,10 +31,11 @@ pub fn parse_with<C: Parser>(root: Command, mut words: Vec<OsString>) -> Result<
     let has_program = !root.is_no_binary_name_set() && !words.is_empty();
     let program = if has_program { Some(words.remove(0)) } else { None };
 
+    let after_user = advice::word_after_user(&words);
     let line = canonical_line(&root, words)?;
     let path = line.path.join(" ");
     let matches = root.try_get_matches_from(program.into_iter().chain(line.into_words()));
-    let matches = matches.map_err(|error| advice::amend(error, &path))?;
+    let matches = matches.map_err(|error| advice::amend(error, &path, after_user.as_deref()))?;
     if conventions().refuses_missing_format {
         formats::check(&matches)?;
     }

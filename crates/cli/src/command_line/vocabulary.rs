@@ -3,6 +3,7 @@
 //! Each rule applies to every command, so a new command declares nothing. None applies under the names of etcd's tools.
 
 use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
 
 use clap::error::ErrorKind;
 use clap::{Arg, Command};
@@ -28,10 +29,44 @@ const FLAG_SYNONYMS: [(&str, &str); 2] = [("rev", "--revision"), ("namespace", "
 /// etcdctl's name for `delete`. Only after it, a second argument is the end of a range.
 const RANGE_DELETE: &str = "del";
 
-/// Words that a user may take for a subcommand. Each stands for its synonyms too.
-pub const VERBS: [&str; 19] = [
-    "list", "help", "get", "put", "add", "delete", "status", "info", "describe", "watch", "acquire",
-    "release", "unlock", "campaign", "resign", "observe", "run", "pause", "resume",
+/// Arguments that a user may join with their value: the command, the position, the separator, and the refusal.
+const JOINED_VALUES: [(&str, usize, u8, &str); 3] = [
+    ("put", 0, b'=', "the key contains '=', and no value follows: write KEY VALUE"),
+    ("config set", 1, b'=', "the path contains '=': write PATH VALUE, for one item at a time"),
+    ("user passwd", 0, b':', "the name contains ':': write only NAME, and enter the password at the prompt"),
+];
+
+/// Words that a user may take for a subcommand, in any case. Each stands for its synonyms too.
+pub const VERBS: [&str; 29] = [
+    "list",
+    "help",
+    "get",
+    "put",
+    "add",
+    "delete",
+    "status",
+    "info",
+    "describe",
+    "watch",
+    "acquire",
+    "release",
+    "unlock",
+    "campaign",
+    "resign",
+    "observe",
+    "run",
+    "pause",
+    "resume",
+    "break",
+    "revoke",
+    "free",
+    "force-release",
+    "clear",
+    "holders",
+    "who",
+    "current",
+    "step-down",
+    "stop",
 ];
 
 /// A command whose first argument is a name, in the place where other commands have a subcommand.
@@ -90,7 +125,8 @@ fn is_list(word: &OsStr) -> bool {
 }
 
 fn is_verb(word: &OsStr) -> bool {
-    VERBS.iter().any(|verb| are_synonyms(verb, &word.to_string_lossy()))
+    let word = word.to_string_lossy().to_ascii_lowercase();
+    VERBS.iter().any(|verb| are_synonyms(verb, &word))
 }
 
 /// Rewrites a line into the one that clap accepts for it. `commands` lead from the root to the selected command, which
@@ -103,7 +139,8 @@ pub(super) fn adapt_line(
     commands: &[&Command],
     spelling: &str,
 ) -> Result<(), clap::Error> {
-    refuse_second_key(line, spelling)?;
+    refuse_unintended_range(line, spelling)?;
+    refuse_joined_value(line)?;
 
     if let Some(taker) = NAME_TAKERS.iter().find(|taker| line.path == [taker.command]) {
         if line.arguments.first().is_some_and(|word| is_verb(word)) {
@@ -128,18 +165,55 @@ pub(super) fn adapt_line(
     Ok(())
 }
 
-/// Refuses `rm a z`, which looks as if it deleted two keys, but would delete all keys between them.
-fn refuse_second_key(line: &CommandLine, spelling: &str) -> Result<(), clap::Error> {
-    let deletes_keys = matches!(&line.path[..], [name] if are_synonyms(name, RANGE_DELETE));
-    let keys = line.arguments.iter().take_while(|word| !is_flag(word)).chain(line.escaped.iter().flatten());
-    if !deletes_keys || spelling == RANGE_DELETE || keys.count() <= 1 {
+/// Refuses `rm a z`, which looks as if it deleted two keys, but would delete all keys between them. Also refuses an
+/// empty bound of a range, which is often a variable that is not set.
+fn refuse_unintended_range(line: &CommandLine, spelling: &str) -> Result<(), clap::Error> {
+    if !matches!(&line.path[..], [name] if are_synonyms(name, RANGE_DELETE)) {
+        return Ok(());
+    }
+    if line.get("range-end").is_some_and(OsStr::is_empty) {
+        let text = "--range-end is empty: name the first key to keep, or use --from-key";
+        return Err(error(ErrorKind::InvalidValue, text));
+    }
+    if spelling == RANGE_DELETE {
         return Ok(());
     }
 
-    let text = format!(
-        "{spelling} takes one key: run it once for each key, or select a range with --prefix or --range-end END"
-    );
-    Err(error(ErrorKind::TooManyValues, &text))
+    let arguments = line.arguments.iter().take_while(|word| !is_flag(word));
+    let keys: Vec<_> = arguments.chain(line.escaped.iter().flatten()).collect();
+    let range_flag = ["prefix", "from-key"].into_iter().find(|long| line.get(long).is_some());
+    let text = match (&keys[..], range_flag) {
+        ([key], Some(long)) if key.is_empty() => format!(
+            "an empty key with --{long} selects all keys: to delete them, run `folkmoot {RANGE_DELETE} '' --{long}`"
+        ),
+        ([_, _, ..], _) => format!(
+            "{spelling} takes one key: run it once for each key, or select a range with --prefix or --range-end END"
+        ),
+        _ => return Ok(()),
+    };
+    Err(error(ErrorKind::InvalidValue, &text))
+}
+
+/// Refuses `put k=v`, which would wait for the value of the key `k=v`. The word is not repeated: it may hold a secret.
+fn refuse_joined_value(line: &CommandLine) -> Result<(), clap::Error> {
+    let path = line.path.join(" ");
+    let Some((_, position, separator, refusal)) = JOINED_VALUES.iter().find(|(command, ..)| *command == path)
+    else {
+        return Ok(());
+    };
+
+    let argument = line.arguments.iter().take_while(|word| !is_flag(word)).nth(*position);
+    let is_joined = argument.is_some_and(|word| word.as_bytes().contains(separator));
+    // A key may be any text, so only the lack of a value makes it suspect.
+    let word_count = line.arguments.len() + line.escaped.as_ref().map_or(0, Vec::len);
+    let is_complete_put = path == "put" && (word_count > 1 || line.get("ignore-value").is_some());
+    if !is_joined || is_complete_put {
+        return Ok(());
+    }
+
+    let text =
+        format!("{refusal}\n\n  tip: if the '{}' belongs to it, put -- before it", char::from(*separator));
+    Err(error(ErrorKind::InvalidValue, &text))
 }
 
 /// Makes `lock list` list the locks, and `lock help` print the help. The first argument of `line` is a verb.

@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
 use crate::output::plain::Show;
-use crate::output::{fields, json, plain};
+use crate::output::{fields, json, note, plain};
 use crate::values::lease_id;
 
 /// The key or the range of keys that a command refers to.
@@ -270,6 +270,10 @@ impl PutArgs {
 /// that an earlier command in the pipeline failed. `alternatives` lists all ways to pass a value, for the error
 /// message.
 pub fn value_from_stdin(alternatives: &str) -> Result<Vec<u8>> {
+    if io::stdin().is_terminal() && conventions().accepts_guesses {
+        note("reading the value from the terminal; end it with Ctrl-D, or cancel with Ctrl-C");
+    }
+
     let mut value = Vec::new();
     if !stdin_is_null()? {
         io::stdin().lock().read_to_end(&mut value)?;
@@ -290,7 +294,8 @@ fn stdin_is_null() -> Result<bool> {
 
 /// Delete a key or a range of keys, and print their number
 ///
-/// Takes one key. Only the spelling `del`, as in etcdctl, takes a second argument: the end of a range.
+/// Takes one key. Only the spelling `del`, as in etcdctl, takes a second argument: the end of a range. Only
+/// `del` takes an empty KEY with --prefix or --from-key, which deletes all keys.
 #[derive(Args)]
 #[command(mut_arg("range_end", |end| end.hide(conventions().accepts_guesses)))]
 #[command(after_help = "\
@@ -323,6 +328,12 @@ impl DelArgs {
 
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let request = self.request()?;
+        let end = self.interval.range_end.as_ref().filter(|end| !end.is_empty());
+        if let Some(end) = end.filter(|_| conventions().accepts_guesses) {
+            let (first, end) = (self.interval.key.display(), end.display());
+            note(&format!("deleting a range, not two keys: from '{first}' up to '{end}', which is kept"));
+        }
+
         let response = context.store().await?.delete(request).await?;
         context.printer.print_response(
             || plain::delete(&response, context.printer.is_hex()),

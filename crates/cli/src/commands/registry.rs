@@ -461,6 +461,7 @@ async fn list(context: &Context, registry: &Registry, namespace: &str, service: 
             Ok(names) if names.is_empty() => note_no_services(context, namespace).await?,
             names => note_empty(&format!("no instances of {service:?}"), "services", names),
         }
+        note("the argument is a service; -n NAMESPACE selects a namespace, and -A lists all");
     }
 
     context.printer.print_list(INSTANCE_TITLES, instances.iter().map(instance_row), || documents(&instances))
