@@ -222,15 +222,20 @@ async def oddities(run):
         await run.side.send("PUT", "agent/check/deregister/of-node")
 
 
-def content(value):
-    """Returns a result without the outputs of checks, which the agent does not publish."""
+def without(fields, value):
     if isinstance(value, dict):
-        return {key: content(inner) for key, inner in value.items() if key != "Output"}
+        return {key: without(fields, inner) for key, inner in value.items() if key not in fields}
     return value
+
+
+def content(path, response):
+    """Returns a result without the outputs of checks, which the agent does not publish."""
+    return {"status": response.status, "body": without({"Output"}, result_of(path, response))}
 
 
 async def watch(run, path, action, situations=()):
     """Notes whether an action moves the index of a read, and whether a blocking query follows that index."""
+    tags_before = dict(run.instances)
     before = await run.side.send("GET", path)
     query = asyncio.create_task(run.side.send("GET", f"{path}&index={index_of(before)}&wait=10m"))
     try:
@@ -238,7 +243,9 @@ async def watch(run, path, action, situations=()):
         has_returned = query.done()
         after = await run.side.send("GET", path)
         has_moved = index_of(after) != index_of(before)
-        is_same = before.status == after.status and content(result_of(path, before)) == content(result_of(path, after))
+        old = content(path, before)
+        new = content(path, after)
+        is_same = old == new
         # Consul can move an index without waking its queries, but only if the result stays the same.
         if has_moved and not is_same:
             await query
@@ -248,6 +255,9 @@ async def watch(run, path, action, situations=()):
     situations = [*situations]
     if is_same:
         situations.append("the result stays empty" if after.status == 404 else "the result stays the same")
+    elif run.instances == tags_before and without({"ServiceTags"}, old) == without({"ServiceTags"}, new):
+        # Consul copies the tags of an instance to a check only when it writes that check, as for a new output.
+        situations.append("a check only catches up with earlier tags")
     value = {
         "index moves": has_moved,
         "index falls": index_of(after) < index_of(before),
