@@ -230,9 +230,10 @@ stories: ## play STORIES=500 generated stories of good and bad releases with rea
 stories-control: ## check that the stories find the outages of readers without turns and trials
 	$(PLAY_STORIES) --stories 19 --control
 
-# Short stories that together have each kind of reader. Choose them again after a change of the generator.
+# Short stories that together have each kind of reader, and most incidents.
+# Choose them again after a change of the generator.
 stories-dose:
-	$(PLAY_STORIES) 64 88 857 1538 1658 1887 1890 2455 2477
+	$(PLAY_STORIES) 39 73 133 388 693 1486 1898 2744
 
 tour: tools
 	python3 testing/tour.py $(FOLKMOOT)
