@@ -130,6 +130,8 @@ pub struct Report<'a> {
     pub status: Health,
     /// Whether this result was a failure.
     pub has_failed: bool,
+    /// Whether this probe has found the program up, whatever the thresholds make of it.
+    pub has_passed: bool,
     /// A description of the result, if the status has changed or a new instance still fails.
     pub output: Option<&'a str>,
 }
@@ -203,6 +205,7 @@ pub(crate) async fn run_in_turns(
         report(Report {
             status,
             has_failed: health == Health::Down && !is_excused,
+            has_passed: health == Health::Up,
             output: is_news.then_some(&output),
         });
 

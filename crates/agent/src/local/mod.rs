@@ -246,7 +246,12 @@ impl LocalServices {
 
             run.last_heartbeat = Instant::now();
             run.note = reports::shortened(note);
-            let report = Report { status, has_failed: status == Health::Down, output: Some("heartbeat") };
+            let report = Report {
+                status,
+                has_failed: status == Health::Down,
+                has_passed: status == Health::Up,
+                output: Some("heartbeat"),
+            };
             self.set_status(&mut table, check, report)
         };
 
@@ -412,7 +417,7 @@ impl LocalServices {
         self: &Arc<Self>,
         table: &mut Table,
         check: &str,
-        Report { status, has_failed, output }: Report,
+        Report { status, has_failed, output, .. }: Report,
     ) -> Option<impl Future<Output = Result<()>> + use<>> {
         let (local, at, run) = table.check(check).ok()?;
         let is_failing = has_failed && !matches!(status, Health::Up | Health::Degraded);
@@ -495,7 +500,7 @@ impl LocalServices {
         // A failure is recorded again at each test, because only `set_status` enforces `deregister_after`.
         if Instant::now() >= deadline || status == Health::Down {
             let status = if status == Health::Starting { status } else { Health::Down };
-            let report = Report { status, has_failed: true, output: Some("TTL expired") };
+            let report = Report { status, has_failed: true, has_passed: false, output: Some("TTL expired") };
             self.set_status(&mut table, check, report);
         }
 

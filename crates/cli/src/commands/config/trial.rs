@@ -81,6 +81,7 @@ struct CheckState {
     /// After the thresholds. Degraded is not enough, because most commands fail with the exit status 1.
     is_up: bool,
     has_been_up: bool,
+    /// Before the thresholds: whether the latest check has not found the command up.
     has_failed: bool,
     output: Option<String>,
 }
@@ -126,7 +127,7 @@ impl Rules {
             state.send_modify(|state| {
                 state.is_up = report.status == Health::Up;
                 state.has_been_up |= state.is_up;
-                state.has_failed = report.has_failed;
+                state.has_failed = !report.has_passed;
                 if let Some(output) = report.output {
                     state.output = Some(output.to_owned());
                 }
