@@ -160,6 +160,8 @@ pub(super) enum TrialKind {
     /// The program tries values that are new to it, or returns from them.
     #[default]
     Turn,
+    /// A new process claims a turn. It may still begin with an earlier configuration.
+    Claim,
     /// A routine start with the newest configuration, which has passed a trial before.
     RepeatsNewest,
     /// A routine start with an earlier configuration.

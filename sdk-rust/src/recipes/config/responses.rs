@@ -227,6 +227,7 @@ mod tests {
         assert!(!is_success(&[("other", CONFIRMED_AT + 1, TrialKind::RepeatsNewest)]));
         assert!(!is_success(&[("web", CONFIRMED_AT - 1, TrialKind::RepeatsNewest)]));
         assert!(!is_success(&[("web", CONFIRMED_AT + 1, TrialKind::RepeatsEarlier)]));
+        assert!(!is_success(&[("web", CONFIRMED_AT + 1, TrialKind::Claim)]));
         assert!(is_success(&[("web", CONFIRMED_AT + 1, TrialKind::Turn)]));
     }
 

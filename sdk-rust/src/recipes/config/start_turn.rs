@@ -39,6 +39,7 @@ pub(super) async fn claim(
         revisions: newest.revisions.clone(),
         version: newest.version.clone(),
         phase: Phase::Trial,
+        trial: TrialKind::Claim,
         ..Progress::default()
     };
     let Some(position) = reporter.report(&on_trial).await? else {
@@ -75,7 +76,7 @@ fn judge(reports: &[(i64, Report)], position: i64, version: &str, percent: u8) -
 
         readers_in_turns += 1;
         // Routine starts do not count, or else workers that recycle would never find a free turn.
-        let has_turn = report.trial_kind() == Some(TrialKind::Turn);
+        let has_turn = matches!(report.trial_kind(), Some(TrialKind::Turn | TrialKind::Claim));
         if has_turn && *created_at < position {
             occupied_turns += 1;
         }
@@ -113,7 +114,7 @@ mod tests {
             later_claims in vec(0..8usize, 1..8),
             percent in 1..=100u8,
         ) {
-            let claims = later_claims.iter().map(|_| TrialKind::Turn);
+            let claims = later_claims.iter().map(|_| TrialKind::Claim);
             let kinds = routine_starts.iter().copied().chain(claims);
             let reports: Vec<_> = (0..).zip(kinds.map(on_trial)).collect();
 
