@@ -167,8 +167,9 @@ def test_cf_22_a_stop_holds_after_a_trial_with_the_same_id_until_the_release_is_
     assert "stopped" in refusal(stage, "config", "set", "shop", "mode", "new", "--wait")
     assert "mode=new" not in stage.log("waiting")
 
-    for _ in range(2):
-        stage.cli("config", "rollback", "shop")
+    stage.cli("config", "rollback", "shop")
+    assert "--release 2" in refusal(stage, "config", "rollback", "shop")
+    stage.cli("config", "rollback", "shop", "--release=2")
     until_releases(stage, ("current", 4), ("current", 4))
 
 
@@ -404,3 +405,12 @@ def test_cf_22_an_early_exit_with_0_is_not_repeated_and_does_not_replace_the_cac
     start(stage, "next", *command, "--", "sh", "-c", script)
     until(lambda: "mode=good" in stage.log("next"))
     assert "mode=bad" not in stage.log("next")
+
+
+def test_cf_22_a_trial_does_not_pass_while_its_latest_check_has_failed(stage):
+    # Only the first check succeeds, and the later ones never reach the threshold.
+    once = stage.write("once", "")
+    trial = ["--min-uptime=5s", "--start-timeout=5s", "--check-failures=100", f"--check-command=rm {once}"]
+    stage.cli("config", "set", "shop", "mode", "late")
+    start(stage, "exec", "config", "exec", "shop", "--only=MODE", *trial, "--", "sleep", "600")
+    until_releases(stage, ("rejected", 0))

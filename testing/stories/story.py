@@ -90,6 +90,8 @@ class Story:
 
         words = list(episode.command)
         waits = words[-1] in ("--wait", "--rollback-on-reject")
+        if words[0] == "rollback":
+            words += self.target_after_rollback()
         selected = [one for one in self.live() if self.selects(words, one.name)]
         # A reader that is still connecting cannot be known to the publisher.
         witnesses = {one.life_name: len(one.life.served) for one in selected if one.is_known}
@@ -119,6 +121,13 @@ class Story:
         if moment == "after":
             self.disturb(incident)
         return has_succeeded
+
+    def target_after_rollback(self) -> list[str]:
+        """Returns the flag that takes the newest release back, if that is a rollback itself."""
+        history = ["config", "history", self.namespace, "--write-out=json", f"--command-timeout={HANG_SECONDS}s"]
+        output = subprocess.check_output([self.site.folkmoot, f"--endpoints={self.member.endpoint}", *history])
+        newest = json.loads(output)[0]
+        return [f"--release={newest['number'] - 1}"] if newest["kind"] == "rollback" else []
 
     def selects(self, words: list[str], name: str) -> bool:
         """Returns whether a command addresses the instance (CF-8)."""

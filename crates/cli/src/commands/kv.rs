@@ -24,7 +24,7 @@ pub struct IntervalArgs {
     pub(super) key: OsString,
     /// End of the range, exclusive
     range_end: Option<OsString>,
-    /// Match all keys that begin with KEY; an empty KEY matches all keys
+    /// Match all keys that begin with KEY
     #[arg(long, conflicts_with = "from_key")]
     prefix: bool,
     /// Match KEY and all keys after it, in byte order

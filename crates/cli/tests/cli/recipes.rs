@@ -325,7 +325,8 @@ fn configuration_is_set_read_and_removed() {
         server.text(["config", "set", "gw", "debug", "true"]).starts_with("release 1 published at revision ")
     );
     let yaml = "rps: 10\nburst: 20\n";
-    text(&server.run_with(["config", "set", "gw", "limits.yaml"], yaml));
+    assert!(failure(&server.run(["config", "set", "gw", "limits.yaml"]), 2).contains("--file -"));
+    text(&server.run_with(["config", "set", "gw", "limits.yaml", "--file=-"], yaml));
     assert_eq!(server.text(["config", "get", "gw", "limits.yaml"]), yaml);
     assert_eq!(server.text(["config", "get", "gw"]), format!("debug\ntrue\nlimits.yaml\n{yaml}\n"));
     let tree = server.json(["config", "get", "gw", "--tree"]);

@@ -37,16 +37,16 @@ Examples:
   folkmoot config set gateway limits.yaml --file limits.yaml --rev 41
                                                    only if unchanged since 41
   folkmoot config get gateway limits.yaml | sed s/10/20/ |
-    folkmoot config set gateway limits.yaml        value from standard input")]
+    folkmoot config set gateway limits.yaml --file -")]
     Set {
         /// Namespace
         namespace: String,
         /// Item
         path: String,
-        /// Value [default: read from --file or standard input]
+        /// Value; required without --file
         #[arg(allow_negative_numbers = true)]
         value: Option<String>,
-        /// Read the value from this file
+        /// Read the value from this file; - for standard input
         #[arg(long, value_name = "FILE", conflicts_with = "value")]
         file: Option<PathBuf>,
         #[command(flatten)]
@@ -85,6 +85,8 @@ Examples:
         change: ChangeArgs,
     },
     /// Publish the items of an earlier release again; during a rollout, abort it
+    ///
+    /// If the newest release is a rollback itself, --release is required.
     #[command(after_help = "\
 Examples:
   folkmoot config rollback gateway                 takes the last change back
@@ -233,9 +235,14 @@ impl PublishCommand {
                 let (_, revision) = config.items().await?;
                 let value = match (value, file) {
                     (Some(value), _) => value.into_bytes(),
+                    (None, Some(file)) if file == Path::new("-") => value_from_stdin("on standard input")?,
                     (None, Some(file)) => content(&file)?,
+                    // In a loop of a shell, an empty variable would otherwise publish the rest of the loop's input.
                     (None, None) => {
-                        value_from_stdin("as the third argument, with --file or on standard input")?
+                        return Err(Failure::usage(
+                            "value missing: pass it as the third argument, with --file FILE, or with --file - on \
+                             standard input; an empty value is ''",
+                        ));
                     }
                 };
                 change.run(context, &config, config.publish().set(path, value), revision).await
@@ -251,9 +258,17 @@ impl PublishCommand {
             }
             Self::Apply { dir, namespace, change } => {
                 let folder_name = folder_name(&dir)?;
-                let config = store.config(namespace.unwrap_or(folder_name));
-                let (_, revision) = config.items().await?;
+                let namespace = namespace.unwrap_or(folder_name);
+                let config = store.config(&namespace);
+                let (items, revision) = config.items().await?;
                 let publish = add_folder(config.publish().replace(), &dir)?;
+
+                let without_file = items.iter().filter(|(path, _)| !dir.join(path).is_file()).count();
+                if without_file > 0 {
+                    note(&format!(
+                        "the release deletes the items that have no file; namespace={namespace:?} count={without_file}"
+                    ));
+                }
                 change.run(context, &config, publish, revision).await
             }
             Self::Rollout { namespace, change } => {
@@ -263,6 +278,9 @@ impl PublishCommand {
             }
             Self::Rollback { namespace, to, preview, release } => {
                 let config = store.config(namespace);
+                if to.is_none() {
+                    refuse_second_rollback(&config).await?;
+                }
                 if preview.dry_run {
                     let changes = config.preview_rollback(to, preview.show_secrets).await?;
                     return release.print_preview(context, &changes);
@@ -384,6 +402,21 @@ impl ReleaseArgs {
         }
         diff::print(context, changes)
     }
+}
+
+/// Fails if the newest release is a rollback. A retry, or a second operator, would publish the bad values again.
+async fn refuse_second_rollback(config: &Config) -> Result<()> {
+    let newest = config.newest_releases(1).await?.pop();
+    let Some(rollback) = newest.filter(|release| release.kind == ReleaseKind::Rollback) else {
+        return Ok(());
+    };
+
+    let taken_back = rollback.number - 1;
+    Err(Failure::new(format!(
+        "the newest release is a rollback already; choose one with --release N from `config history`, or pass \
+         --release {taken_back} to publish the values that it took back; release={}",
+        rollback.number
+    )))
 }
 
 fn schema_in(file: &Path) -> Result<String> {
