@@ -407,10 +407,12 @@ def test_cf_22_an_early_exit_with_0_is_not_repeated_and_does_not_replace_the_cac
     assert "mode=bad" not in stage.log("next")
 
 
-def test_cf_22_a_trial_does_not_pass_while_its_latest_check_has_failed(stage):
+@pytest.mark.parametrize("failure", ["exit 1", "sleep 600"])
+def test_cf_22_only_a_check_after_the_uptime_passes_a_trial(stage, failure):
     # Only the first check succeeds, and the later ones never reach the threshold.
     once = stage.write("once", "")
-    trial = ["--min-uptime=5s", "--start-timeout=5s", "--check-failures=100", f"--check-command=rm {once}"]
+    check = stage.write("check.sh", f"rm {once} || {failure}")
+    trial = ["--min-uptime=2s", "--start-timeout=2s", "--check-failures=100", f"--check-command=sh {check}"]
     stage.cli("config", "set", "shop", "mode", "late")
     start(stage, "exec", "config", "exec", "shop", "--only=MODE", *trial, "--", "sleep", "600")
     until_releases(stage, ("rejected", 0))

@@ -59,8 +59,15 @@ impl TrialArgs {
         }
 
         // The longest time until the first verdict.
-        let limit = if probe.is_some() { self.min_uptime.max(self.start_timeout) } else { self.min_uptime };
         let schedule = self.check.schedule(Schedule { interval: CHECK_INTERVAL, ..Schedule::default() });
+        let limit = if probe.is_none() {
+            self.min_uptime
+        } else if self.min_uptime.is_zero() {
+            self.start_timeout
+        } else {
+            let one_check = schedule.interval.saturating_add(schedule.timeout);
+            self.start_timeout.max(self.min_uptime.saturating_add(one_check))
+        };
         Ok(Rules { min_uptime: self.min_uptime, limit, probe, schedule })
     }
 }
@@ -142,7 +149,16 @@ impl Rules {
         sleep(self.min_uptime).await;
         let rest = self.limit.saturating_sub(self.min_uptime);
         let passes = |state: &CheckState| state.is_up && !state.has_failed;
-        let mut works = timeout(rest, check.wait_for(passes)).await.is_ok();
+        let needs_later_check = self.probe.is_some() && !self.min_uptime.is_zero();
+        let passed = async {
+            // The latest result may be older than a check that hangs, so only a result from now on counts.
+            if needs_later_check {
+                check.mark_unchanged();
+                check.changed().await?;
+            }
+            check.wait_for(passes).await.map(drop)
+        };
+        let mut works = timeout(rest, passed).await.is_ok();
 
         loop {
             let outcome = if works { Ok(()) } else { Err(check.borrow().failure()) };
