@@ -407,11 +407,11 @@ def test_cf_22_an_early_exit_with_0_is_not_repeated_and_does_not_replace_the_cac
     assert "mode=bad" not in stage.log("next")
 
 
-@pytest.mark.parametrize("failure", ["exit 1", "sleep 600"])
-def test_cf_22_only_a_check_after_the_uptime_passes_a_trial(stage, failure):
-    # Only the first check succeeds, and the later ones never reach the threshold.
+@pytest.mark.parametrize("ending", ["|| exit 1", "|| sleep 600", "&& sleep 2.5"])
+def test_cf_22_only_a_check_after_the_uptime_passes_a_trial(stage, ending):
+    # Only the first check can succeed, and the later ones never reach the threshold.
     once = stage.write("once", "")
-    check = stage.write("check.sh", f"rm {once} || {failure}")
+    check = stage.write("check.sh", f"rm {once} {ending}")
     trial = ["--min-uptime=2s", "--start-timeout=2s", "--check-failures=100", f"--check-command=sh {check}"]
     stage.cli("config", "set", "shop", "mode", "late")
     start(stage, "exec", "config", "exec", "shop", "--only=MODE", *trial, "--", "sleep", "600")

@@ -65,7 +65,7 @@ impl TrialArgs {
         } else if self.min_uptime.is_zero() {
             self.start_timeout
         } else {
-            let one_check = schedule.interval.saturating_add(schedule.timeout);
+            let one_check = schedule.timeout.saturating_add(CHECK_INTERVAL);
             self.start_timeout.max(self.min_uptime.saturating_add(one_check))
         };
         Ok(Rules { min_uptime: self.min_uptime, limit, probe, schedule })
@@ -83,17 +83,24 @@ pub(super) struct Rules {
 }
 
 /// The last result of a health check.
-#[derive(Default)]
 struct CheckState {
     /// After the thresholds. Degraded is not enough, because most commands fail with the exit status 1.
     is_up: bool,
     has_been_up: bool,
-    /// Before the thresholds: whether the latest check has not found the command up.
-    has_failed: bool,
+    /// Whether the latest check has begun after the minimum uptime, and has found the command up.
+    has_passed_after_uptime: bool,
     output: Option<String>,
 }
 
 impl CheckState {
+    fn record(&mut self, report: &Report) {
+        self.is_up = report.status == Health::Up;
+        self.has_been_up |= self.is_up;
+        if let Some(output) = report.output {
+            self.output = Some(output.to_owned());
+        }
+    }
+
     fn failure(&self) -> String {
         let output = match &self.output {
             Some(output) if !self.is_up => output,
@@ -116,7 +123,7 @@ impl Rules {
         let is_up = self.probe.is_none();
         let has_been_up = is_up && self.min_uptime.is_zero();
         let (check_sender, check_receiver) =
-            watch::channel(CheckState { is_up, has_been_up, ..CheckState::default() });
+            watch::channel(CheckState { is_up, has_been_up, has_passed_after_uptime: is_up, output: None });
         let check = check_receiver.clone();
 
         let rules = self.clone();
@@ -130,17 +137,26 @@ impl Rules {
     /// Runs the health check for ever, and publishes each result in `state`. Returns at once if there is no check.
     async fn check(&self, state: &watch::Sender<CheckState>) {
         let Some(probe) = &self.probe else { return };
+        let mut status = Health::Starting;
+
+        // A check that is slow or hangs describes an earlier moment, so a new one begins when the uptime is reached.
+        if !self.min_uptime.is_zero() {
+            let record = |report: Report| {
+                status = report.status;
+                state.send_modify(|state| state.record(&report));
+            };
+            let early_checks = checks::run(probe, self.schedule, &Targets::Any, Health::Starting, record);
+            // The checks never end by themselves.
+            let _ = timeout(self.min_uptime, early_checks).await;
+        }
+
         let record = |report: Report| {
             state.send_modify(|state| {
-                state.is_up = report.status == Health::Up;
-                state.has_been_up |= state.is_up;
-                state.has_failed = !report.has_passed;
-                if let Some(output) = report.output {
-                    state.output = Some(output.to_owned());
-                }
+                state.record(&report);
+                state.has_passed_after_uptime = report.has_passed;
             });
         };
-        let _: Infallible = checks::run(probe, self.schedule, &Targets::Any, Health::Starting, record).await;
+        let _: Infallible = checks::run(probe, self.schedule, &Targets::Any, status, record).await;
     }
 
     /// Sends the first verdict after the minimum uptime, once the health check passes or the limit is reached. Then
@@ -148,17 +164,8 @@ impl Rules {
     async fn judge(&self, mut check: watch::Receiver<CheckState>, verdict: &watch::Sender<Option<Verdict>>) {
         sleep(self.min_uptime).await;
         let rest = self.limit.saturating_sub(self.min_uptime);
-        let passes = |state: &CheckState| state.is_up && !state.has_failed;
-        let needs_later_check = self.probe.is_some() && !self.min_uptime.is_zero();
-        let passed = async {
-            // The latest result may be older than a check that hangs, so only a result from now on counts.
-            if needs_later_check {
-                check.mark_unchanged();
-                check.changed().await?;
-            }
-            check.wait_for(passes).await.map(drop)
-        };
-        let mut works = timeout(rest, passed).await.is_ok();
+        let passes = |state: &CheckState| state.is_up && state.has_passed_after_uptime;
+        let mut works = timeout(rest, check.wait_for(passes)).await.is_ok();
 
         loop {
             let outcome = if works { Ok(()) } else { Err(check.borrow().failure()) };
