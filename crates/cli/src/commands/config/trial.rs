@@ -31,6 +31,7 @@ pub(super) type Verdict = std::result::Result<(), String>;
 #[command(mut_arg("check_command", |arg| arg.help("Up on exit status 0; split at spaces, and run without a shell")))]
 #[command(mut_arg("check_interval", |arg| arg.help("Time between two checks, at least 1s [default: 1s]")))]
 #[command(mut_arg("check_failures", |arg| arg.help("Failures in a row after which the command is down [default: 3]")))]
+#[command(mut_arg("check_successes", |arg| arg.help("Successes in a row after which the command is up again [default: 1]")))]
 pub(super) struct TrialArgs {
     /// Time for which the command must run; 0 leaves the trial to the health check
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration_or_zero)]
@@ -59,7 +60,9 @@ impl TrialArgs {
         }
 
         // The longest time until the first verdict.
-        let schedule = self.check.schedule(Schedule { interval: CHECK_INTERVAL, ..Schedule::default() });
+        // A command that exits with 1 during a slow start is degraded, and one success must still pass the trial.
+        let defaults = Schedule { interval: CHECK_INTERVAL, successes: 1, ..Schedule::default() };
+        let schedule = self.check.schedule(defaults);
         let limit = if probe.is_none() {
             self.min_uptime
         } else if self.min_uptime.is_zero() {
