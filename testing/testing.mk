@@ -233,7 +233,7 @@ stories-control: ## check that the stories find the outages of readers without t
 # Short stories that together have each kind of reader, and most incidents.
 # Choose them again after a change of the generator.
 stories-dose:
-	$(PLAY_STORIES) 39 73 133 388 693 1486 1898 2744
+	$(PLAY_STORIES) 39 73 133 693 1486 1898 2744 19181
 
 tour: tools
 	python3 testing/tour.py $(FOLKMOOT)
