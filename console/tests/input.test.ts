@@ -116,7 +116,7 @@ test('markup from clients stays text on each page', async ({ stage, page }) => {
   stage.start(['elect', x, x])
   stage.env.FOLKMOOT_AUTHOR = stage.env.FOLKMOOT_READER_ID = x
   await Promise.all([
-    stage.run('config set', x, x, x, '-m', x),
+    stage.run('config set', '-m', x, '--', x, x, x),
     stage.put(x, x),
     stage.run('role add', x),
     stage.run('user add --no-password', x),
