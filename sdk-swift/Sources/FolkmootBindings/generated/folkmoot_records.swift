@@ -6887,7 +6887,8 @@ public enum Source: Equatable, Hashable {
      */
     case diskCache
     /**
-     * An older release that another reader runs. This reader has rejected the newest one at its start, and has no cache.
+     * An older release that another reader runs. At its start, this reader has rejected the newest one or had no turn for
+     * it, and had no usable cache.
      */
     case fallback
 
