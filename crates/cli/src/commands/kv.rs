@@ -330,7 +330,8 @@ impl DelArgs {
         let request = self.request()?;
         let end = self.interval.range_end.as_ref().filter(|end| !end.is_empty());
         if let Some(end) = end.filter(|_| conventions().accepts_guesses) {
-            let (first, end) = (self.interval.key.display(), end.display());
+            let first = self.interval.key.display();
+            let end = end.display();
             note(&format!("deleting a range, not two keys: from '{first}' up to '{end}', which is kept"));
         }
 
