@@ -2,6 +2,7 @@
 
 use folkmoot_client::embedding::{is_over_limit, limit_reads};
 use folkmoot_client::{Client, Get, KeyValue};
+use folkmoot_oncall::Scope;
 use serde::Deserialize;
 
 use crate::error::Result;
@@ -26,6 +27,11 @@ const KEYS_PER_CHILD: usize = 32;
 pub struct Readable(pub Option<Vec<Range>>);
 
 impl Readable {
+    /// Returns the same ranges in the form that problems and events take.
+    pub fn scope(&self) -> Scope {
+        Scope::from_ranges(self.within(b"").iter().map(Range::keys))
+    }
+
     /// Returns the readable parts of a prefix, in order.
     pub fn within(&self, prefix: &[u8]) -> Vec<Range> {
         let all = Range::prefix(prefix);

@@ -7,12 +7,17 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use bytes::Bytes;
-use folkmoot_client::ErrorKind;
-use folkmoot_client::recipes::config::{Config, ItemChange, Publish, Release, ReleaseKind, Secrets};
+use folkmoot_client::recipes::config::{
+    Config, ItemChange, Publish, ReaderState, Release, ReleaseKind, Secrets,
+};
+use folkmoot_client::{Client, ErrorKind};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
+use super::short;
+use super::states::{Filter, Names, States};
+use super::values::Table;
 use crate::caller::Caller;
 use crate::error::{Error, Result};
 use crate::scan::{Content, Readable, Scan};
@@ -21,7 +26,7 @@ use crate::secret::is_secret;
 const PREFIX: &str = "config/";
 const NAMESPACES_MAX: usize = 2000;
 /// The text that stands for a secret.
-const MASK: &str = "***";
+pub const MASK: &str = "***";
 
 #[derive(Deserialize)]
 pub struct List {
@@ -31,8 +36,12 @@ pub struct List {
 
 /// Returns the names of the configurations that the caller may read, and whether the list was cut short.
 pub async fn list(caller: &Caller, List { readable }: List) -> Result<Value> {
-    let store = caller.store()?;
-    let scan = Scan::new(&store, readable.within(PREFIX.as_bytes()), Content::Keys);
+    let (names, is_partial) = names(&caller.store()?, &readable).await?;
+    Ok(json!({ "names": names, "is_partial": is_partial }))
+}
+
+async fn names(store: &Client, readable: &Readable) -> Result<(Vec<String>, bool)> {
+    let scan = Scan::new(store, readable.within(PREFIX.as_bytes()), Content::Keys);
     let (children, next) = scan.children(PREFIX.len(), NAMESPACES_MAX).await?;
 
     let mut names = Vec::new();
@@ -40,13 +49,46 @@ pub async fn list(caller: &Caller, List { readable }: List) -> Result<Value> {
         let Ok(child) = str::from_utf8(&child.0[PREFIX.len()..]) else { continue };
         let Some(name) = child.strip_suffix('/') else { continue };
         match store.config(name).exists().await {
-            Ok(true) => names.push(name),
+            Ok(true) => names.push(name.to_owned()),
             Ok(false) => {}
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
             Err(error) => return Err(error.into()),
         }
     }
-    Ok(json!({ "names": names, "is_partial": next.is_some() }))
+    Ok((names, next.is_some()))
+}
+
+/// Returns the namespaces, each with its newest release, its rollout, and the response of its readers.
+pub async fn states(caller: &Caller, filter: Filter) -> Result<States> {
+    let store = &caller.store()?;
+    let (all, _) = names(store, &filter.readable).await?;
+    let mut matching = Names::new(&filter);
+    for name in all {
+        matching.add(name);
+    }
+    matching.states(|name| summary(store.config(name))).await
+}
+
+async fn summary(config: Config) -> folkmoot_client::Result<Value> {
+    // The author of each release costs a request, so the older ones are read only if they can hold the rollout.
+    let mut releases = config.newest_releases(1).await?;
+    if releases.iter().any(keeps_rollout) {
+        releases = config.history().await?;
+    }
+    let release = releases.first().map(|release| {
+        json!({
+            "number": release.number, "time_ms": release.time_ms,
+            "message": short(release.message.as_bytes()), "author": short(release.author.as_bytes()),
+        })
+    });
+    let rollout = rollout_in_progress(&releases).map(|release| short(release.target.as_bytes()));
+
+    let readers = config.readers().await?;
+    let count = |state| readers.iter().filter(|reader| reader.state == state).count();
+    Ok(json!({
+        "release": release, "rollout": rollout, "readers": readers.len(),
+        "lagging": count(ReaderState::Lagging), "rejecting": count(ReaderState::Rejected),
+    }))
 }
 
 #[derive(Deserialize)]
@@ -85,12 +127,7 @@ pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) ->
 
     let secrets = if reveal { Secrets::default() } else { config.secrets().await? };
     let items = Value::from_iter(items.iter().map(|(path, Item { value, is_staged })| {
-        let mut hidden = secrets.hide_item(path, value);
-        let visible = hidden.as_ref().map_or(&value[..], |text| text.as_bytes());
-        // An item may look like a secret, although no schema marks it.
-        if !reveal && is_secret(path.as_bytes(), visible) {
-            hidden = Some(MASK.into());
-        }
+        let hidden = if reveal { None } else { hidden_text(&secrets, path, value) };
         json!({
             "path": path, "is_staged": is_staged, "is_hidden": hidden.is_some(),
             "text": hidden.unwrap_or_else(|| String::from_utf8_lossy(value).into_owned()),
@@ -107,10 +144,50 @@ pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) ->
     }))
 }
 
+/// Returns the text to show in place of an item; `None` if it has no secret.
+pub fn hidden_text(secrets: &Secrets, path: &str, value: &[u8]) -> Option<String> {
+    let hidden = secrets.hide_item(path, value);
+    let visible = hidden.as_ref().map_or(value, |text| text.as_bytes());
+    // An item may look like a secret, although no schema marks it.
+    if is_secret(path.as_bytes(), visible) { Some(MASK.into()) } else { hidden }
+}
+
+/// Returns each single value of a configuration, and those that its rollout changes. Secrets are masked unless `reveal`
+/// is set.
+pub async fn values(caller: &Caller, Namespace { namespace, reveal }: Namespace) -> Result<Table> {
+    let config = caller.store()?.config(namespace);
+    let (items, _) = config.items().await?;
+    let releases = config.history().await?;
+    let show_secrets = true;
+    let staged = match rollout_in_progress(&releases) {
+        Some(rollout) => config.diff(None, Some(rollout.number), show_secrets).await?,
+        None => Vec::new(),
+    };
+    let secrets = if reveal { None } else { Some(config.secrets().await?) };
+
+    // The sort is stable, so the staged text of an item follows the current one.
+    let mut texts =
+        Vec::from_iter(items.into_iter().map(|(path, value)| (path, Item { value, is_staged: false })));
+    for ItemChange { path, after, .. } in staged {
+        texts.extend(after.map(|text| (path, Item { value: text.into(), is_staged: true })));
+    }
+    texts.sort_by(|(one, _), (other, _)| one.cmp(other));
+
+    let mut table = Table::default();
+    for (path, Item { value, is_staged }) in texts {
+        table.add(&path, &value, secrets.as_ref(), is_staged);
+    }
+    Ok(table)
+}
+
+/// Returns whether a rollout continues after this release.
+fn keeps_rollout(release: &Release) -> bool {
+    matches!(release.kind, ReleaseKind::Schema | ReleaseKind::Outside)
+}
+
 /// Returns the rollout that no later release has ended. The releases are sorted newest first.
 fn rollout_in_progress(releases: &[Release]) -> Option<&Release> {
-    let last =
-        releases.iter().find(|release| !matches!(release.kind, ReleaseKind::Schema | ReleaseKind::Outside));
+    let last = releases.iter().find(|release| !keeps_rollout(release));
     last.filter(|release| release.kind == ReleaseKind::Rollout)
 }
 

@@ -1,5 +1,8 @@
 //! The holders of locks, elections and the other recipes.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use folkmoot_client::{Client, Compare, Contender, ErrorKind, Is, LockStatus};
 use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
@@ -15,25 +18,61 @@ use crate::secret::is_secret;
 const LOCKS_MAX: usize = 500;
 const WAITERS_MAX: usize = 20;
 const CONCURRENT_READS: usize = 16;
+/// The kind of the row that stands for all partitions of a group.
+const SHARDS: &str = "shards";
 
 #[derive(Deserialize)]
 pub struct List {
     prefix: String,
+    /// Whether each partition has a row, and not each group.
+    #[serde(default)]
+    each_partition: bool,
     #[serde(default)]
     readable: Readable,
 }
 
 /// Returns the locks below a prefix, and whether the list was cut short.
-pub async fn list(caller: &Caller, List { prefix, readable }: List) -> Result<Value> {
+pub async fn list(caller: &Caller, List { prefix, each_partition, readable }: List) -> Result<Value> {
     let store = caller.store()?;
     let ranges = readable.within(prefix.as_bytes()).iter().map(Range::keys).collect();
-    let mut locks = store.locks_in(ranges, LOCKS_MAX + 1).await?;
+    let mut locks = match each_partition {
+        true => store.locks_in(ranges, LOCKS_MAX + 1).await?,
+        false => store.merged_locks_in(ranges, LOCKS_MAX + 1, merge_partitions).await?,
+    };
     let is_partial = locks.len() > LOCKS_MAX;
     locks.truncate(LOCKS_MAX);
 
     let locks: Vec<_> =
         stream::iter(locks).map(|lock| describe(&store, lock)).buffered(CONCURRENT_READS).collect().await;
     Ok(json!({ "locks": locks, "is_partial": is_partial }))
+}
+
+/// Replaces the partitions of a group by one row without a holder, whose waiters are the owner of each. Leaves the rows
+/// of any other recipe as they are.
+fn merge_partitions(rows: Vec<LockStatus>) -> Vec<LockStatus> {
+    let partition = rows.first().filter(|row| row.kind == "partition");
+    let Some((group, _index)) = partition.and_then(|row| row.name.rsplit_once('/')) else { return rows };
+    let name = group.to_owned();
+
+    let holder = Contender { key: Bytes::new(), owner: Bytes::new(), lease: 0, revision: 0 };
+    let waiters = rows.into_iter().map(|row| row.holder).collect();
+    vec![LockStatus { name, holder, since_ms: None, waiters, kind: SHARDS.into() }]
+}
+
+/// Returns the first members of a group, each with the number of its partitions.
+fn shares(partitions: &[Contender]) -> Value {
+    let mut by_lease = BTreeMap::new();
+    for partition in partitions {
+        let (_, count) = by_lease.entry(partition.lease).or_insert((partition, 0));
+        *count += 1;
+    }
+
+    let first = by_lease.values().take(WAITERS_MAX);
+    let mut shares = Vec::from_iter(first.map(|(member, count)| format!("{count} by {}", owner(member))));
+    if by_lease.len() > WAITERS_MAX {
+        shares.push(format!("the rest by {} more", by_lease.len() - WAITERS_MAX));
+    }
+    shares.into()
 }
 
 /// Returns the name to show for a holder or a waiter: its lease, if its own name is empty or looks like a secret.
@@ -51,7 +90,10 @@ async fn describe(store: &Client, LockStatus { name, holder, since_ms, waiters, 
     let lease = store.lease_ttl(holder.lease, with_keys).await.ok().flatten();
     let lease =
         lease.map(|lease| json!({ "left_s": lease.remaining.as_secs(), "ttl_s": lease.granted.as_secs() }));
-    let first_waiters = Value::from_iter(waiters.iter().take(WAITERS_MAX).map(owner));
+    let first_waiters = match kind == SHARDS {
+        true => shares(&waiters),
+        false => Value::from_iter(waiters.iter().take(WAITERS_MAX).map(owner)),
+    };
 
     json!({
         "name": short(name.as_bytes()), "key": Key::of(&holder.key), "holder": owner(&holder),

@@ -4,11 +4,17 @@
 mod access;
 mod cluster;
 mod config;
+mod events;
+mod jobs;
 mod keys;
 mod locks;
+mod problems;
+mod queues;
 mod services;
+mod states;
+mod values;
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use folkmoot_client::ErrorKind;
 use folkmoot_client::embedding::limit_reads;
@@ -125,12 +131,18 @@ calls! {
     Read Small cluster::activity;
     Change Small cluster::change;
     Read Data config::list;
+    Read Worker config::states;
     Read Worker config::get;
+    Read Worker config::values;
     Read Worker config::diff;
     Read Worker config::preview;
     Change Worker config::publish;
     Change Worker config::conclude;
     Change Worker config::delete;
+    Read Data events::list;
+    Read Data jobs::list;
+    Read Data jobs::get;
+    Change Data jobs::change;
     Read Wait keys::changed;
     Read Data keys::list;
     Read Data keys::search;
@@ -138,6 +150,11 @@ calls! {
     Change Data keys::write;
     Read Data locks::list;
     Change Data locks::release;
+    Read Data problems::list;
+    Change Small problems::change;
+    Read Data queues::list;
+    Read Data queues::get;
+    Change Data queues::change;
     Read Data services::list;
     Read Data services::instances;
     Change Worker services::drain;
@@ -214,6 +231,11 @@ pub async fn backup(caller: &Caller) -> Result<Response<Body>> {
     let disposition = HeaderValue::from_static("attachment; filename=\"backup.db\"");
     headers.insert(header::CONTENT_DISPOSITION, disposition);
     Ok(response)
+}
+
+/// Returns the time in milliseconds since 1970.
+fn now_ms() -> i64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as i64)
 }
 
 /// Returns the start of a text that a client controls, for a cell of a table.

@@ -214,6 +214,17 @@ impl Secrets {
         self.hide_trees(&mut item.trees).then(|| item.text())
     }
 
+    /// Returns the documents of an item with their secrets hidden, each at its place in a tree of its own; `None` if the
+    /// item cannot be parsed.
+    #[doc(hidden)]
+    pub fn documents(&self, path: &str, value: &[u8]) -> Option<Vec<Value>> {
+        let mut trees = Placed::new(path, value)?.trees;
+        if !self.is_empty() {
+            self.hide_trees(&mut trees);
+        }
+        Some(trees)
+    }
+
     /// Returns two versions of an item to show side by side, with their secrets hidden.
     pub fn change(&self, path: &str, before: Option<&[u8]>, after: Option<&[u8]>) -> ItemChange {
         let versions = [before, after].map(|value| value.map(|value| (value, self.hide_item(path, value))));

@@ -1,0 +1,107 @@
+//! Queues, their oldest messages, and their dead letters.
+
+use folkmoot_client::embedding::{is_over_limit, limit_reads};
+use folkmoot_client::{ErrorKind, MessageState, MessageStatus, QueueStatus, RecipeKind};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::states::{Filter, Names, States};
+use super::{READ_BYTES_MAX, short};
+use crate::caller::Caller;
+use crate::error::{Error, Result};
+use crate::key::Key;
+use crate::secret::is_secret;
+
+/// A page shows this many dead letters, and as many other messages. One call changes at most as many.
+const MESSAGES_MAX: u32 = 50;
+/// This start of a value is searched for a secret. It is much longer than the part that is shown.
+const SEARCHED_BYTES: usize = 2048;
+
+fn counts(QueueStatus { messages, held, retrying, dead }: QueueStatus) -> Value {
+    json!({ "messages": messages, "held": held, "retrying": retrying, "dead": dead })
+}
+
+/// Returns the queues, each with its numbers of messages.
+pub async fn list(caller: &Caller, filter: Filter) -> Result<States> {
+    let store = &caller.store()?;
+    let read = |name: String| async move { store.queue_status(&name).await.map(counts) };
+    Names::of_recipes(store, &filter, RecipeKind::Queue).await?.states(read).await
+}
+
+fn describe(queue: &str, id: &[u8], message: &MessageStatus) -> Value {
+    let state = match message.state {
+        MessageState::Ready => "ready",
+        MessageState::Held => "held",
+        MessageState::Retrying => "retrying",
+        MessageState::Dead => "dead",
+    };
+    let start = &message.value[..message.value.len().min(SEARCHED_BYTES)];
+    let excerpt = (!is_secret(queue.as_bytes(), start)).then(|| short(start));
+
+    json!({
+        "id": Key::of(id), "state": state, "size_bytes": message.value.len(), "excerpt": excerpt,
+        "attempts": message.attempts, "since_ms": message.since_ms, "error": message.error,
+    })
+}
+
+#[derive(Deserialize)]
+pub struct Get {
+    name: String,
+}
+
+/// Returns the numbers of a queue, and its oldest dead letters and messages, as far as one call may read them.
+pub async fn get(caller: &Caller, Get { name }: Get) -> Result<Value> {
+    let store = caller.store()?;
+    let status = store.queue_status(&name).await?;
+    let mut ids = store.dead_letter_ids(&name, MESSAGES_MAX).await?;
+    ids.extend(store.message_ids(&name, MESSAGES_MAX).await?);
+
+    let mut oldest = Vec::new();
+    for id in ids {
+        match store.message_status(&name, &id).await {
+            Ok(message) => oldest.push(describe(&name, &id, &message)),
+            // A receiver has acknowledged it meanwhile.
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            // The page compares its rows with the numbers, and says that it lacks some.
+            Err(error) if is_over_limit(&error) => break,
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(json!({ "counts": counts(status), "oldest": oldest }))
+}
+
+#[derive(Deserialize)]
+pub struct Change {
+    name: String,
+    action: Action,
+    ids: Vec<Key>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Action {
+    Retry,
+    Delete,
+}
+
+/// Retries or deletes messages, one after the other. An error says how many were changed before it.
+pub async fn change(caller: &Caller, Change { name, action, ids }: Change) -> Result<()> {
+    let selected = ids.len();
+    if selected > MESSAGES_MAX as usize {
+        return Err(Error::invalid(format!("too many messages, use folkmoot queue max={MESSAGES_MAX}")));
+    }
+
+    let store = caller.store()?;
+    for (changed, Key(id)) in ids.into_iter().enumerate() {
+        // Only one message is in memory at a time, so each gets the whole limit.
+        let result = match action {
+            Action::Retry => limit_reads(READ_BYTES_MAX, store.retry_message(&name, &id)).await,
+            Action::Delete => limit_reads(READ_BYTES_MAX, store.delete_message(&name, &id)).await,
+        };
+        if let Err(error) = result {
+            let message = format!("{}; changed={changed} selected={selected}", error.message());
+            return Err(Error { message, ..error.into() });
+        }
+    }
+    Ok(())
+}
