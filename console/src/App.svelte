@@ -1,5 +1,8 @@
 <script lang="ts">
   import Boxes from '@lucide/svelte/icons/boxes'
+  import Calendar from '@lucide/svelte/icons/calendar-clock'
+  import Clock from '@lucide/svelte/icons/clock'
+  import Inbox from '@lucide/svelte/icons/inbox'
   import KeyRound from '@lucide/svelte/icons/key-round'
   import Dashboard from '@lucide/svelte/icons/layout-dashboard'
   import Lock from '@lucide/svelte/icons/lock'
@@ -17,9 +20,12 @@
   import Cluster from './pages/Cluster.svelte'
   import Configuration from './pages/Configuration.svelte'
   import Coordination from './pages/Coordination.svelte'
+  import Jobs from './pages/Jobs.svelte'
   import Keys from './pages/Keys.svelte'
   import Overview from './pages/Overview.svelte'
+  import Queues from './pages/Queues.svelte'
   import Services from './pages/Services.svelte'
+  import Timeline from './pages/Timeline.svelte'
   import Confirmation from './parts/Confirmation.svelte'
   import Login from './parts/Login.svelte'
   import Problem from './parts/Problem.svelte'
@@ -28,8 +34,11 @@
 
   const pages = [
     { name: 'overview', Icon: Dashboard, Page: Overview },
+    { name: 'timeline', Icon: Clock, Page: Timeline },
     { name: 'services', Icon: Boxes, Page: Services },
     { name: 'configuration', Icon: Sliders, Page: Configuration },
+    { name: 'jobs', Icon: Calendar, Page: Jobs },
+    { name: 'queues', Icon: Inbox, Page: Queues },
     { name: 'coordination', Icon: Lock, Page: Coordination },
     { name: 'keys', Icon: KeyRound, Page: Keys },
     { name: 'access', Icon: Users, Page: Access },
@@ -134,6 +143,7 @@
     padding: var(--s5) var(--s3) var(--s3);
     border-right: 1px solid var(--line);
     background: var(--card);
+    overflow-y: auto;
   }
   .brand {
     min-height: 32px;
@@ -200,6 +210,8 @@
     }
     nav a {
       width: auto;
+      padding: 0 6px;
+      font-size: var(--small);
     }
     kbd,
     .account .grow,

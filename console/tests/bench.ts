@@ -76,3 +76,26 @@ test('10,000 instances of 1,000 services', async ({ stage, page }) => {
     () => input.fill('s999').then(() => 's999'),
   )
 })
+
+test('10,000 instances and 1,000 jobs', async ({ stage, page }) => {
+  await stage.members()
+  stage.start('registry register model 10.0.0.1:80 --id i'.split(' '))
+  let record = ''
+  while (!record) record = String(await stage.get('services/default/model/i'))
+  await stage.fill(10_000, (index) => [`services/default/s${index % 1000}/i${index}`, record])
+  const run = { schedule: '1h', tick_ms: 1, attempt: 1, runner: 'a', state: 'failed', error: 'no luck', started_ms: 1 }
+  await stage.fill(1000, (index) => [`job-${index}/last`, JSON.stringify(run)])
+  await stage.fill(1000, (index) => [`.folkmoot/recipes/job-${index}/job`, ''])
+  for (const [address, text] of [
+    ['overview', 'began'],
+    ['timeline', 'Author'],
+    ['jobs', 'Next tick'],
+  ] as const) {
+    await measure(
+      page,
+      address,
+      () => page.goto('about:blank'),
+      () => stage.open(address).then(() => text),
+    )
+  }
+})

@@ -25,7 +25,7 @@ for (const store of ['Folkmoot', 'etcd']) {
       const instance = stage.start(
         'registry register api 10.0.0.7:80 --id web-1 --zone eu --version 1.2 --weight 50 --ttl 60'.split(' '),
       )
-      await page.getByRole('link', { name: 'api' }).click()
+      await page.getByRole('link', { name: 'api', exact: true }).click()
       await expect(ui.row('web-1')).toContainText(/Up\s*10.0.0.7:80\s*eu\s*1.2\s*50/)
       for (const [button, health] of [
         ['Drain', 'DRAINING'],
@@ -52,7 +52,7 @@ for (const store of ['Folkmoot', 'etcd']) {
           FOLKMOOT_READER_ID: id,
         })
       }
-      await stage.open('configuration')
+      await stage.open('configuration?namespace=shop')
       await ui.type('burst: 5\nrps: many')
       await expect(page.locator('.cm-lintRange-error')).toHaveText('many')
       await expect(ui.button('Review')).toBeDisabled()
@@ -183,6 +183,20 @@ test('an alarm is shown and disarmed, and the downloaded backup can be restored'
   await stage.run('snapshot restore --data-dir restored', await download.path())
 })
 
+/** Returns the texts of the page that lie under a button of a table, or outside the width of the window. */
+function coveredTexts() {
+  const buttons = [...document.querySelectorAll('td button')].map((button) => button.getBoundingClientRect())
+  const texts = []
+  for (const cell of document.querySelectorAll('td:not(:has(button))')) {
+    const { left, right, top, bottom } = cell.getBoundingClientRect()
+    const isCovered = buttons.some(
+      (one) => one.left < right && left < one.right && one.top < bottom && top < one.bottom,
+    )
+    if (isCovered || right > innerWidth) texts.push(cell.textContent)
+  }
+  return texts
+}
+
 test('each page of the demo is accessible in both themes, and fits 400 pixels', async ({ stage, page, ui }) => {
   await stage.demo()
   await page.addInitScript(axe.source)
@@ -201,6 +215,8 @@ test('each page of the demo is accessible in both themes, and fits 400 pixels', 
       await page.setViewportSize({ width, height: 800 })
       expect.soft(await violations(), `${name} ${colorScheme}`).toEqual([])
       expect.soft(await page.evaluate(() => document.documentElement.scrollWidth), name).toBe(width)
+      if (width === 400 && !['search', 'dialog'].includes(name))
+        expect.soft(await page.evaluate(coveredTexts), name).toEqual([])
     }
   }
   for (const [name, address, text] of DEMO_PAGES) {

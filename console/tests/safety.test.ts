@@ -17,6 +17,20 @@ async function attempt(stage: Stage, name: string) {
     'config/publish': draft,
     'config/diff': { after: 1, reveal: true },
     'config/conclude': { seen: state, message: '', action: { rollback: 0 } },
+    'config/states': { filter: '' },
+    'events/list': { seconds: 60 },
+    'jobs/list': { filter: '' },
+    'jobs/get': { name: 'team/report' },
+    'jobs/change': { name: 'team/report', action: 'pause' },
+    'problems/change': {
+      action: 'dismiss',
+      kind: 'job-failed',
+      subject: { kind: 'job', name: 'team/report' },
+      revision,
+    },
+    'queues/list': { filter: '' },
+    'queues/get': { name: 'team/mail' },
+    'queues/change': { name: 'team/mail', action: 'delete', ids: ['1'] },
   }[name]
   if (exact) return stage.call(name, { namespace: 'shop', ...exact })
 
@@ -38,6 +52,8 @@ async function attempt(stage: Stage, name: string) {
 
 async function prepare(stage: Stage) {
   await stage.run('put team/motd hello')
+  await stage.run('put team/report/last null')
+  await stage.run('put team/mail/dead/1 hello')
   await stage.run('put other/plan hello')
   await stage.run('config set shop rps 1')
   await stage.run('put services/shop/api/a', '{"Addr":"10.0.0.1:1","Metadata":{}}')
@@ -50,12 +66,21 @@ test('a user who may only read sees only its keys, and cannot write', async ({ s
   await stage.open('keys?key=team/motd')
   await ui.logIn('kim')
   await expect(ui.editor).toHaveText('hello')
-  await expect(ui.main.getByRole('button')).toHaveText([/Search/, 'config/', 'services/', 'team/', 'Text', 'Hex'])
+  await expect(ui.main.getByRole('button')).toHaveText([
+    /Search/,
+    'config/',
+    'services/',
+    'team/',
+    'mail/',
+    'report/',
+    'Text',
+    'Hex',
+  ])
   for (const name of CHANGES) expect.soft(await attempt(stage, name), name).toMatchObject({ code: 'PERMISSION_DENIED' })
   expect((await stage.call('keys/search', { prefix: '', text: 'hello' })).code).toBe('PERMISSION_DENIED')
   await stage.open('keys?key=other/plan')
   await expect(ui.main).toContainText('You lack the permission')
-  await stage.open('configuration')
+  await stage.open('configuration?namespace=shop')
   await expect(ui.editor).toHaveAttribute('aria-readonly', 'true')
   expect(await page.evaluate(() => [document.cookie, localStorage.length, sessionStorage.length])).toEqual(['', 0, 0])
   expect(await page.context().cookies()).toMatchObject([{ httpOnly: true, sameSite: 'Strict', path: '/console/api' }])
@@ -154,7 +179,7 @@ for (const [store, program] of [
     )
     await prepare(stage)
     await stage.standalone()
-    await stage.open('configuration')
+    await stage.open('configuration?namespace=shop')
     await expect(ui.editor).toHaveText('1')
     expect((await attempt(stage, 'cluster/activity'))[0].counters.writes).toBeGreaterThan(0)
     await stage.users()
@@ -181,12 +206,12 @@ test('a secret reaches the browser only after a request for it', async ({ stage,
       key,
     ).toEqual([null, null])
   }
-  for (const name of ['config/get', 'config/diff']) {
+  for (const name of ['config/get', 'config/diff', 'config/values']) {
     const text = JSON.stringify(await stage.call(name, { namespace: 'shop', after: 3, reveal: false }))
     expect(text).toContain('***')
     expect(text).not.toContain('hunter')
   }
-  for (const address of ['configuration', 'keys?key=/registry/secrets/default/tls']) {
+  for (const address of ['configuration?namespace=shop', 'keys?key=/registry/secrets/default/tls']) {
     await stage.open(address)
     await expect(ui.main).toContainText('hidden')
     await page.getByRole('button', { name: 'Show secret' }).click()

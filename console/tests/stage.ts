@@ -96,7 +96,7 @@ export class Stage {
     this.env.FOLKMOOT_USER = 'root:root'
   }
 
-  private async gateway(path: string, body: object) {
+  async gateway(path: string, body: object) {
     const response = await fetch(`${this.url(1)}/v3/${path}`, { method: 'POST', body: JSON.stringify(body) })
     if (!response.ok) throw new Error(await response.text())
     return response.json()
@@ -106,11 +106,11 @@ export class Stage {
     await this.fill(1, () => [key, value])
   }
 
-  async fill(count: number, pair: (index: number) => [Bytes, Bytes]) {
+  async fill(count: number, pair: (index: number) => [Bytes, Bytes], lease = '0') {
     for (let from = 0; from < count; from += 125) {
       const pairs = Array.from({ length: Math.min(125, count - from) }, (_, index) => pair(from + index))
       await this.gateway('kv/txn', {
-        success: pairs.map(([key, value]) => ({ request_put: { key: base64(key), value: base64(value) } })),
+        success: pairs.map(([key, value]) => ({ request_put: { key: base64(key), value: base64(value), lease } })),
       })
     }
   }
@@ -188,11 +188,19 @@ export const test = base.extend<{ stage: Stage; ui: ReturnType<typeof steps> }>(
 /** The pages of the demo: name, address, and a text that shows that the data has arrived. */
 export const DEMO_PAGES = [
   ['overview', 'overview', '127.0.1.11'],
+  ['timeline', 'timeline', 'status 503'],
   ['services', 'services', 'storefront'],
-  ['instances', 'services?service=checkout', 'checkout-4'],
+  ['instances', 'services?service=payments', 'status 503'],
+  ['instance', 'services?service=payments&instance=payments-1@demo', 'Events of the last'],
+  ['namespaces', 'configuration', 'Release 14'],
+  ['values', 'configuration?namespace=checkout&tab=values', 'limits.burst'],
   ['items', 'configuration?namespace=checkout&item=limits.yaml', 'burst'],
   ['releases', 'configuration?namespace=checkout&tab=releases', 'rps: 250'],
   ['readers', 'configuration?namespace=checkout&tab=readers', 'checkout-4'],
+  ['jobs', 'jobs', 'backup'],
+  ['job', 'jobs?job=invoices', 'Succeeded'],
+  ['queues', 'queues', 'Retrying'],
+  ['queue', 'queues?queue=mail', 'receipt'],
   ['coordination', 'coordination', 'locks/inventory'],
   ['keys', 'keys?key=flags/new-search', 'team-search'],
   ['access', 'access?user=checkout&key=config/checkout/head', 'May not write'],

@@ -34,12 +34,67 @@ export type Member = {
 export type Cluster = {
   members: Member[]
   alarms: { member: string; kind: string }[]
-  advice: {
-    verdict: 'degraded' | 'failed'
-    problem: string
-    command: string
-    remedy: { condition: string; command: string } | null
-  }[]
+  advice: Advice[]
+}
+/** A problem of the store. */
+export type Advice = {
+  verdict: 'degraded' | 'failed'
+  problem: string
+  command: string
+  remedy: { condition: string; command: string } | null
+}
+export type Subject = {
+  kind: 'service' | 'config' | 'job' | 'election' | 'lock' | 'shards' | 'queue' | 'store'
+  /** Only a service has one. */
+  namespace?: string
+  name: string
+}
+export type Problem = {
+  kind: string
+  subject: Subject
+  since_ms: number | null
+  cause: string
+  next_step: string
+  command: string
+  revision: number
+  is_dismissed: boolean
+}
+export type TimelineEvent = {
+  time_ms: number | null
+  revision: number
+  subject: Subject
+  instance?: string | null
+  text: string
+  author: string
+  is_bad: boolean
+}
+export type Run = {
+  attempt: number
+  runner: string
+  state: 'running' | 'succeeded' | 'failed' | 'interrupted'
+  error: string | null
+  started_ms: number
+  ended_ms: number | null
+}
+export type Job = {
+  schedule: string | null
+  next_ms: number | null
+  replicas: number
+  is_paused: boolean
+  is_requested: boolean
+  /** Newest first. A list has only the last one. */
+  runs: Run[]
+}
+export type QueueCounts = { messages: number; held: number; retrying: number; dead: number }
+export type Message = {
+  id: Key
+  state: 'ready' | 'held' | 'retrying' | 'dead'
+  size_bytes: number
+  /** Null if the value looks like a secret. */
+  excerpt: string | null
+  attempts: number
+  since_ms: number | null
+  error: string | null
 }
 export type Histogram = { seconds: number; buckets: Record<string, number> }
 export type Traffic = {
@@ -75,6 +130,9 @@ export type Instance = {
   version: string
   zone: string
   tags: string[]
+  reason?: string
+  since_ms?: number
+  node?: string
   checks?: { id: string; name: string; status: Health }[]
 }
 export type Lock = {
@@ -87,6 +145,7 @@ export type Lock = {
     | 'semaphore'
     | 'job'
     | 'partition'
+    | 'shards'
     | 'message'
     | 'barrier'
     | 'blocked'
@@ -98,6 +157,7 @@ export type Lock = {
   since_ms: number | null
   lease: { left_s: number; ttl_s: number } | null
   waiter_count: number
+  /** A group of shards has one waiter for each owned partition, and lists its owners here. */
   waiters: string[]
 }
 /** A deletion has no size. A hidden version has no value. */
@@ -139,6 +199,15 @@ export type Configuration = {
   rollout: Release | null
   readers: Reader[]
 }
+export type ConfigurationState = {
+  release: Pick<Release, 'number' | 'message' | 'time_ms' | 'author'> | null
+  /** The readers of the rollout in progress. */
+  rollout: string | null
+  readers: number
+  lagging: number
+  rejecting: number
+}
+export type ConfigurationValue = { name: string; text: string; item: string; document: number; is_staged: boolean }
 export type ItemChange = { path: string; before: string | null; after: string | null }
 export type Audience = { labels: Record<string, string>; percent?: number }
 export type Publication = Audience & {
@@ -150,6 +219,8 @@ export type Publication = Audience & {
 }
 
 type Rows<T> = { rows: T[]; unreadable: number; is_partial: boolean }
+/** The first names that match a filter, each with its state or the reason why that could not be read. */
+type States<T> = { rows: { name: string; state: T | null; error: string | null }[]; omitted: number }
 type Action = { action: string } & Record<string, string | boolean>
 
 /** The arguments and the result of each call. */
@@ -167,6 +238,8 @@ export type Calls = {
   'cluster/activity': [{ with_clients: boolean }, Activity[]]
   'cluster/change': [Action, null]
   'config/list': [object, { names: string[]; is_partial: boolean }]
+  'config/states': [{ filter: string }, States<ConfigurationState>]
+  'config/values': [{ namespace: string; reveal: boolean }, { values: ConfigurationValue[]; is_partial: boolean }]
   'config/get': [{ namespace: string; reveal: boolean }, Configuration]
   'config/diff': [{ namespace: string; before?: number; after: number; reveal: boolean }, ItemChange[]]
   'config/preview': [Publication, null]
@@ -176,6 +249,13 @@ export type Calls = {
     { namespace: string; seen: string; message: string; action: 'promote' | 'abort' | { rollback: number } },
     Release,
   ]
+  'events/list': [
+    { seconds: number; selector: string | null; instance?: string },
+    { events: TimelineEvent[]; omitted: number; gap: string | null },
+  ]
+  'jobs/list': [{ filter: string }, States<Job>]
+  'jobs/get': [{ name: string }, { state: Job | null }]
+  'jobs/change': [{ name: string; action: 'run' | 'pause' | 'resume' }, null]
   'keys/changed': [{ prefix: Key; after: number }, number]
   'keys/list': [{ prefix: Key; from: Key | null }, { children: Key[]; next: Key | null }]
   'keys/search': [
@@ -187,8 +267,13 @@ export type Calls = {
     { versions: Version[]; end: 'limit' | 'compaction' | 'start'; is_hidden: boolean },
   ]
   'keys/write': [{ key: Key; based_on: number; change: 'delete' | { put: string } | { restore: number } }, null]
-  'locks/list': [{ prefix: string }, { locks: Lock[]; is_partial: boolean }]
+  'locks/list': [{ prefix: string; each_partition: boolean }, { locks: Lock[]; is_partial: boolean }]
   'locks/release': [{ key: Key; token: number }, null]
+  'problems/list': [{ prefix: string }, { problems: Problem[]; omitted: number }]
+  'problems/change': [{ action: 'dismiss' | 'restore' } & Pick<Problem, 'kind' | 'subject' | 'revision'>, null]
+  'queues/list': [{ filter: string }, States<QueueCounts>]
+  'queues/get': [{ name: string }, { counts: QueueCounts; oldest: Message[] }]
+  'queues/change': [{ name: string; action: 'retry' | 'delete'; ids: Key[] }, null]
   'services/list': [object, Rows<Service>]
   /** Each row is an `Instance` as JSON. */
   'services/instances': [{ namespace: string; service: string }, Rows<string>]

@@ -11,7 +11,7 @@ export function size(bytes: number): string {
   return `${number(bytes / 1000 ** power)} ${['B', 'kB', 'MB', 'GB', 'TB'][power]}`
 }
 
-export function age(ms: number): string {
+export function duration(ms: number): string {
   const units = [
     [86_400_000, 'd'],
     [3_600_000, 'h'],
@@ -19,7 +19,21 @@ export function age(ms: number): string {
     [1000, 's'],
   ] as const
   const unit = units.find(([length]) => ms >= length)
-  return unit ? `${Math.floor(ms / unit[0])} ${unit[1]} ago` : 'just now'
+  return unit ? `${Math.floor(ms / unit[0])} ${unit[1]}` : `${Math.round(ms)} ms`
+}
+
+export const age = (ms: number) => (ms < 1000 ? 'just now' : `${duration(ms)} ago`)
+
+const TIME = new Intl.DateTimeFormat('en-GB', { timeStyle: 'medium' })
+const DAY = new Intl.DateTimeFormat('en-GB', { day: 'numeric', month: 'short' })
+
+/** Returns a local time, with its day unless that is today. */
+export function clock(ms: number, now: number): string {
+  const date = new Date(ms)
+  // Clients write these times, and a formatter throws on one that is out of range.
+  if (Number.isNaN(date.getTime())) return 'invalid time'
+  const isToday = date.toDateString() === new Date(now).toDateString()
+  return isToday ? TIME.format(date) : `${DAY.format(date)} ${TIME.format(date)}`
 }
 
 export const capital = (text: string) => text.charAt(0).toUpperCase() + text.slice(1)

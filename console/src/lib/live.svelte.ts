@@ -6,6 +6,11 @@ import { app, call } from './app.svelte'
 
 const PAUSE_MS = 250
 const RETRY_MS = 1000
+/** A heavy call may take this share of the time, and save up this much for a burst of changes. */
+const HEAVY_SHARE = 0.05
+const HEAVY_BURST_MS = 2000
+/** A longer pause would let a new problem go unseen. */
+const HEAVY_PAUSE_MAX_MS = 10_000
 
 export const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms))
 
@@ -46,13 +51,27 @@ export function changes(prefix: () => Key): Trigger {
   return trigger
 }
 
+/** Limits the time that a heavy call takes, however often its data changes. */
+class Budget {
+  private left = HEAVY_BURST_MS
+  private last = 0
+
+  /** Books a call, and returns the pause before the next one. All times are in milliseconds. */
+  spend(start: number, end: number): number {
+    const saved = Math.min(HEAVY_BURST_MS, this.left + (start - this.last) * HEAVY_SHARE)
+    this.left = Math.max(saved - (end - start), -HEAVY_PAUSE_MAX_MS * HEAVY_SHARE)
+    this.last = end
+    return Math.max(0, -this.left / HEAVY_SHARE)
+  }
+}
+
 /** After a failure, `data` keeps the last result. */
 export class Live<N extends keyof Calls> {
   data = $state.raw<Calls[N][1]>()
   error = $state.raw<Failure>()
 
-  /** `args` returns null while there is nothing to request. */
-  constructor(name: N, args: () => Calls[N][0] | null, trigger?: Trigger) {
+  /** `args` returns null while there is nothing to request. A heavy call reads much of a large store. */
+  constructor(name: N, args: () => Calls[N][0] | null, trigger?: Trigger, { isHeavy = false } = {}) {
     const request = $derived(JSON.stringify(args()))
     let wake = () => {}
     $effect.pre(() => {
@@ -67,6 +86,7 @@ export class Live<N extends keyof Calls> {
       const current = JSON.parse(request)
       void app.completed
       if (!current || !app.isActive) return
+      const budget = new Budget()
       return spawn(async (signal) => {
         while (!signal.aborted) {
           const [start, woken] = [performance.now(), new Promise<void>((resolve) => (wake = resolve))]
@@ -74,11 +94,21 @@ export class Live<N extends keyof Calls> {
           if (signal.aborted) return
           if (result instanceof Failure) this.error = result
           else [this.data, this.error] = [result, undefined]
-          // An expensive call takes at most half of the backend's time.
-          await sleep(performance.now() - start)
+          // Any call takes at most half of the backend's time.
+          const end = performance.now()
+          await sleep(Math.max(end - start, isHeavy && !this.error ? budget.spend(start, end) : 0))
           await (this.error ? sleep(RETRY_MS) : woken)
         }
       })
     })
   }
+}
+
+/** Follows the problems of the subjects below a prefix. It polls, because a problem can begin without any change. */
+export function problemsBelow(prefix: () => string | null) {
+  const args = () => {
+    const current = prefix()
+    return current === null ? null : { prefix: current }
+  }
+  return new Live('problems/list', args, every(2000), { isHeavy: true })
 }

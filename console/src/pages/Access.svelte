@@ -154,11 +154,13 @@
 </Loaded>
 
 <style>
-  .name {
-    width: 18%;
-  }
-  .end {
-    width: 1%;
+  @media (min-width: 601px) {
+    .name {
+      width: 18%;
+    }
+    .end {
+      width: 1%;
+    }
   }
   .verdict {
     min-height: 2lh;
@@ -178,7 +180,7 @@
     margin-right: calc(-1 * var(--s2));
     padding: 0 var(--s1);
   }
-  /* The actions stick to the right edge here, and would cover the end of a long permission with its button. */
+  /* A long permission wraps, so that its button stays in view. */
   @media (max-width: 860px) {
     td.wrap {
       min-width: 0;

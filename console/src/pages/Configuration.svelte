@@ -1,8 +1,10 @@
 <script lang="ts">
-  import { app, confirm, drafts, link } from '../lib/app.svelte'
+  import { app, confirm, drafts, link, param } from '../lib/app.svelte'
   import { changes, Live } from '../lib/live.svelte'
+  import { eventsOf } from '../lib/subjects'
   import Empty from '../parts/Empty.svelte'
   import Loaded from '../parts/Loaded.svelte'
+  import List from './configuration/List.svelte'
   import Namespace from './configuration/Namespace.svelte'
 
   const trigger = changes(() => 'config/')
@@ -11,11 +13,8 @@
   const names = $derived(
     [...new Set([...(list.data?.names ?? []), ...drafts.configs.keys(), ...(namespace ? [namespace] : [])])].sort(),
   )
+  const filter = param('filter')
   const open = (namespace: string) => (location.hash = link('configuration', { namespace }))
-
-  $effect(() => {
-    if (!namespace && list.data && names[0]) location.replace(link('configuration', { namespace: names[0] }))
-  })
 
   const create = () =>
     confirm({
@@ -28,7 +27,9 @@
 </script>
 
 <div class="row">
-  <h1>Configuration</h1>
+  <h1>
+    {#if namespace}<a class="muted" href={link('configuration')}>Configuration /</a>{:else}Configuration{/if}
+  </h1>
   {#if namespace}
     <select aria-label="Namespace" bind:value={() => namespace, open}>
       {#each names as name (name)}<option value={name}>
@@ -37,6 +38,11 @@
     </select>
   {/if}
   <span class="grow muted">{list.data?.is_partial ? 'The list shows only the first namespaces.' : ''}</span>
+  {#if namespace}
+    <a class="related" href={eventsOf({ kind: 'config', name: namespace })}>Events</a>
+  {:else}
+    <input type="search" aria-label="Filter" placeholder="Filter" bind:value={filter.value} />
+  {/if}
   {#if !app.session?.is_read_only && app.session?.writable?.length !== 0}<button onclick={create}>
       New namespace
     </button>{/if}
@@ -45,7 +51,12 @@
   <Namespace namespace={own} {trigger} />
 {:else}
   <Loaded from={list}>
-    {#if !names.length}
+    {#each drafts.configs.keys() as name}
+      <p>Unpublished changes: <a href={link('configuration', { namespace: name })}>{name}</a></p>
+    {/each}
+    {#if list.data?.names.length}
+      <List filter={filter.value} {trigger} />
+    {:else}
       <Empty
         title={app.session?.readable ? 'No configuration that you may read' : 'No configuration yet'}
         text="Each change is a release that you can stage and take back."

@@ -1,17 +1,30 @@
 <script lang="ts">
   import type { Lock } from '../lib/api'
-  import { app, call, confirm, mayWrite, param } from '../lib/app.svelte'
-  import { sh } from '../lib/format'
-  import { every, Live } from '../lib/live.svelte'
+  import { app, call, confirm, link, mayWrite, param } from '../lib/app.svelte'
+  import { count, sh } from '../lib/format'
+  import { every, Live, problemsBelow } from '../lib/live.svelte'
   import Bar from '../parts/Bar.svelte'
   import Empty from '../parts/Empty.svelte'
   import Loaded from '../parts/Loaded.svelte'
+  import ProblemsOf from '../parts/ProblemsOf.svelte'
   import Table from '../parts/Table.svelte'
   import Time from '../parts/Time.svelte'
 
   const prefix = param('prefix')
   // A keepalive changes no key, so a watch would not update the time left.
-  const list = new Live('locks/list', () => ({ prefix: prefix.value }), every(700))
+  const list = new Live(
+    'locks/list',
+    () => ({ prefix: prefix.value, each_partition: app.params.has('partitions') }),
+    every(700),
+  )
+  const problems = problemsBelow(() => prefix.value)
+  const KINDS = ['election', 'lock', 'shards']
+
+  function pageOf({ kind, name }: Lock) {
+    if (kind === 'job') return link('jobs', { job: name })
+    if (kind === 'message') return link('queues', { queue: name })
+    if (kind === 'shards') return link('coordination', { prefix: `${name}/`, partitions: 'each' })
+  }
 
   function effect({ kind, waiters }: Lock) {
     if (kind === 'job') return ', and this run is interrupted'
@@ -48,33 +61,44 @@
           id={({ key, name }) => key || name}
         >
           {#snippet cells(lock)}
-            <td><strong>{lock.name}</strong></td>
-            <td>{lock.kind}</td>
-            {#if lock.token}
-              <td>{lock.holder}</td>
-              <td><Time ms={lock.since_ms} /></td>
-              <td class="end">{lock.token}</td>
-            {:else if lock.kind === 'blocked'}
-              <td colspan="3">by the key {lock.holder}</td>
-            {:else if lock.kind === 'oversized'}
-              <td colspan="3">not read, because its keys exceed 2 MiB</td>
-            {:else}
-              <td class="muted" colspan="3">{lock.kind === 'job' ? 'idle' : 'not full yet'}</td>
-            {/if}
             <td>
-              {#if lock.lease}<Bar total={lock.lease.ttl_s} parts={{ accent: lock.lease.left_s }} />{lock.lease.left_s} s{:else}–{/if}
+              {#if pageOf(lock)}<a href={pageOf(lock)}>{lock.name}</a>{:else}<strong>{lock.name}</strong>{/if}
             </td>
-            <td class="wrap">
-              {#each lock.waiters as waiter}<span class="tag">{waiter}</span>{:else}<span class="muted">
-                  none
-                </span>{/each}
-              {#if lock.waiter_count > lock.waiters.length}and {lock.waiter_count - lock.waiters.length} more{/if}
-            </td>
-            <td class="end">
-              {#if lock.token && mayWrite(lock.key)}<button class="bad" onclick={() => release(lock)}>
-                  Break
-                </button>{/if}
-            </td>
+            <td>{lock.kind}</td>
+            {#if lock.kind === 'shards'}
+              <td class="wrap" colspan="6">
+                {count(lock.waiter_count, 'partition')} owned: {#each lock.waiters as owner}<span class="tag">
+                    {owner}
+                  </span>{/each}
+              </td>
+            {:else}
+              {#if lock.token}
+                <td>{lock.holder}</td>
+                <td><Time ms={lock.since_ms} /></td>
+                <td class="end">{lock.token}</td>
+              {:else if lock.kind === 'blocked'}
+                <td colspan="3">by the key {lock.holder}</td>
+              {:else if lock.kind === 'oversized'}
+                <td colspan="3">not read, because its keys exceed 2 MiB</td>
+              {:else}
+                <td class="muted" colspan="3">{lock.kind === 'job' ? 'idle' : 'not full yet'}</td>
+              {/if}
+              <td>
+                {#if lock.lease}<Bar total={lock.lease.ttl_s} parts={{ accent: lock.lease.left_s }} />{lock.lease
+                    .left_s} s{:else}–{/if}
+              </td>
+              <td class="wrap">
+                {#each lock.waiters as waiter}<span class="tag">{waiter}</span>{:else}<span class="muted">
+                    none
+                  </span>{/each}
+                {#if lock.waiter_count > lock.waiters.length}and {lock.waiter_count - lock.waiters.length} more{/if}
+              </td>
+              <td class="end">
+                {#if lock.token && mayWrite(lock.key)}<button class="bad" onclick={() => release(lock)}>
+                    Break
+                  </button>{/if}
+              </td>
+            {/if}
           {/snippet}
         </Table>
         {#if is_partial}<footer>More locks are held. Enter a prefix to see them.</footer>{/if}
@@ -92,6 +116,7 @@
     {/if}
   {/snippet}
 </Loaded>
+<ProblemsOf from={problems} where={({ kind }) => KINDS.includes(kind)} />
 {#if list.error?.code === 'RESOURCE_EXHAUSTED'}<p>
     This page reads the names of all keys. In a large store, enter a prefix.
   </p>{/if}

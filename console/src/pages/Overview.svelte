@@ -1,15 +1,15 @@
 <script lang="ts">
   import { untrack } from 'svelte'
   import type { Activity } from '../lib/api'
-  import { app } from '../lib/app.svelte'
+  import { app, link } from '../lib/app.svelte'
   import { leaderOf, rates } from '../lib/cluster'
   import { count, number, size } from '../lib/format'
-  import { changes, every, Live } from '../lib/live.svelte'
+  import { every, Live, problemsBelow } from '../lib/live.svelte'
   import Bar from '../parts/Bar.svelte'
   import Chart from '../parts/Chart.svelte'
-  import Command from '../parts/Command.svelte'
   import Loaded from '../parts/Loaded.svelte'
   import MemberState from '../parts/MemberState.svelte'
+  import ProblemList from '../parts/ProblemList.svelte'
   import Status from '../parts/Status.svelte'
   import Table from '../parts/Table.svelte'
   import Tiles from '../parts/Tiles.svelte'
@@ -17,11 +17,10 @@
   const CHART_SECONDS = 300
   const cluster = new Live('cluster/status', () => ({}), every(700))
   const activity = new Live('cluster/activity', () => ({ with_clients: !!app.session?.is_root }), every(1500))
-  const services = new Live(
-    'services/list',
-    () => ({}),
-    changes(() => 'services/'),
-  )
+  const problems = problemsBelow(() => '')
+  // Both calls read the whole registry, and the problems matter more.
+  const hasProblemsLoaded = $derived(!!(problems.data ?? problems.error))
+  const services = new Live('services/list', () => (hasProblemsLoaded ? {} : null), every(5000), { isHeavy: true })
   const registered = $derived(services.data?.rows ?? [])
 
   let samples = $state.raw<(ReturnType<typeof rates> & { time: number })[]>([])
@@ -38,6 +37,12 @@
   const members = $derived(cluster.data?.members ?? [])
   const leader = $derived(leaderOf(members))
   const unknown = $derived(members.find(({ state }) => state === 'unknown'))
+  const isAllRead = $derived(!!cluster.data && !cluster.error && !unknown && !!problems.data && !problems.error)
+  const isHealthy = $derived(isAllRead && !cluster.data?.advice.length && !problems.data?.problems.length)
+  // A lost service has no instance, so only its problem counts it.
+  const lost = $derived(
+    problems.data?.problems.filter(({ kind, is_dismissed }) => kind === 'service-lost' && !is_dismissed).length ?? 0,
+  )
   const most = (name: 'index' | 'term' | 'revision' | 'size_bytes' | 'quota_bytes') =>
     Math.max(0, ...members.map(({ status }) => status?.[name] ?? 0))
   const spare = $derived.by(() => {
@@ -48,127 +53,127 @@
 
 <div class="row">
   <h1 class="grow">Overview</h1>
-  {#if cluster.data && !cluster.error && !unknown && !cluster.data.advice.length}<Status
+  {#if isHealthy}
+    <Status
       tone="ok"
-      text="The cluster is healthy"
-    />{/if}
-</div>
-<Loaded from={cluster}>
-  {#snippet children({ advice })}
-    {#if advice.length}
-      <section class="card">
-        <header><h2>Needs attention</h2></header>
-        <div class="stack pad">
-          {#each advice as { verdict, problem, command, remedy }, index}
-            <Status tone={verdict === 'failed' ? 'bad' : 'warn'} text={problem} />
-            {#if remedy || command !== advice[index + 1]?.command}<Command text={command} />{/if}
-            {#if remedy}
-              {#key remedy.condition}
-                <details>
-                  <summary class="muted">{remedy.condition}</summary>
-                  <Command text={remedy.command} />
-                </details>
-              {/key}
-            {/if}
-          {/each}
-        </div>
-      </section>
-    {/if}
-    <Tiles
-      tiles={[
-        [
-          'Members up',
-          `${members.filter(({ state }) => state === 'up').length} of ${members.length}`,
-          unknown
-            ? 'others unknown'
-            : spare < 0
-              ? 'no quorum'
-              : `tolerates ${spare ? count(spare, 'failure') : 'no failure'}`,
-        ],
-        ['Leader', leader?.name ?? 'None', `term ${number(most('term'))}, revision ${number(most('revision'))}`],
-        [
-          'Services available',
-          services.data && !services.error
-            ? `${number(registered.filter(({ up, degraded }) => up + degraded).length)} of ${number(registered.length)}`
-            : '–',
-          `${count(
-            registered.reduce((sum, { up }) => sum + up, 0),
-            'instance',
-          )} up`,
-        ],
-        [
-          'Database',
-          size(most('size_bytes')),
-          most('quota_bytes') ? `quota ${size(most('quota_bytes'))}` : 'no quota reported',
-        ],
-      ]}
+      text={app.session?.readable ? 'No problem is visible with your rights' : 'The cluster is healthy'}
     />
-    {#if activity.data?.every(({ counters }) => !counters)}
-      <p class="muted">No member serves /metrics at its client address, so there are no charts.</p>
-    {:else}
-      <div class="columns">
-        <Chart
-          title="Requests"
-          unit="/s"
-          {times}
-          series={{ 'Writes and txns': column('writes'), Reads: column('reads') }}
-        />
-        <Chart
-          title={samples.at(-1)?.source === 'syncs' ? 'Latency of disk syncs' : 'Latency'}
-          unit=" ms"
-          {times}
-          series={{ Mean: column('mean'), p99: column('p99') }}
-        />
-      </div>
-    {/if}
-    <section class="card">
-      <header><h2>Members</h2></header>
-      <Table
-        label="Members"
-        titles={['Name', 'State', 'Role', 'Address', 'Disk and quota', '>Lag in entries']}
-        rows={members}
-        id={(member) => member.id}
-      >
-        {#snippet cells(member)}
-          <MemberState {member} {leader} />
-          <td class="mono">{member.client_urls.join(' ')}</td>
-          {#if member.status}
-            {const { size_bytes, quota_bytes, applied_index } = $derived(member.status)}
-            <td>
-              {#if quota_bytes > 0}<Bar total={quota_bytes} parts={{ accent: size_bytes }} />{/if}{size(size_bytes)}
-            </td>
-            <td class="end">{number(Math.max(0, most('index') - applied_index))}</td>
-          {:else}
-            <td colspan="2" class="muted wrap">{member.reason}</td>
-          {/if}
-        {/snippet}
-      </Table>
-      {#if unknown}<footer>
-          This console cannot query all members. <code>folkmoot console --endpoints …</code> can, with
-          <code>--cacert</code>
-          and <code>--cert</code>.
-        </footer>{/if}
-    </section>
-    <section class="card">
-      <header><h2>Busiest clients</h2></header>
-      <Table
-        label="Busiest clients"
-        titles={['Address', 'User', '>Calls per second', '>Sent per second', '>Connections', '>Watches']}
-        rows={samples.at(-1)?.clients ?? []}
-        id={({ user, address }) => `${user}@${address}`}
-        portion={8}
-        empty={!app.session?.is_root
-          ? 'This list needs the role root.'
-          : activity.data?.every(({ clients }) => !clients)
-            ? 'etcd does not count its clients.'
-            : 'Measuring…'}
-      >
-        {#snippet cells(client)}
-          <td class="mono">{client.address || 'Unix socket'}</td><td>{client.user || '–'}</td>
-          <td class="end">{number(client.calls)}</td><td class="end">{size(client.sent_bytes)}</td>
-          <td class="end">{number(client.connections)}</td><td class="end">{number(client.watches)}</td>
-        {/snippet}
-      </Table>
-    </section>
-  {/snippet}
+  {/if}
+  <a class="related" href={link('timeline')}>What happened?</a>
+</div>
+{#if problems.error}
+  <div class="notice warn" role="alert">
+    <Status tone="warn" text="The problems of the applications could not be read: {problems.error.message}" />
+    {#if problems.data?.problems.length}<p class="muted small">The list shows the last known state.</p>{/if}
+  </div>
+{/if}
+<ProblemList problems={problems.data?.problems ?? []} omitted={problems.data?.omitted} advice={cluster.data?.advice} />
+{#if !hasProblemsLoaded}<p class="muted" aria-busy="true">Checking the applications…</p>{/if}
+<Loaded from={cluster}>
+  <Tiles
+    tiles={[
+      [
+        'Members up',
+        `${members.filter(({ state }) => state === 'up').length} of ${members.length}`,
+        unknown
+          ? 'others unknown'
+          : spare < 0
+            ? 'no quorum'
+            : `tolerates ${spare ? count(spare, 'failure') : 'no failure'}`,
+        link('cluster'),
+      ],
+      [
+        'Leader',
+        leader?.name ?? 'None',
+        `term ${number(most('term'))}, revision ${number(most('revision'))}`,
+        link('timeline', { subject: 'store:' }),
+      ],
+      [
+        'Services available',
+        services.data && !services.error
+          ? `${number(registered.filter(({ up, degraded }) => up + degraded).length)} of ${number(registered.length + lost)}`
+          : '–',
+        `${count(
+          registered.reduce((sum, { up }) => sum + up, 0),
+          'instance',
+        )} up`,
+        link('services'),
+      ],
+      [
+        'Database',
+        size(most('size_bytes')),
+        most('quota_bytes') ? `quota ${size(most('quota_bytes'))}` : 'no quota reported',
+        link('keys'),
+      ],
+    ]}
+  />
+  {#if activity.data?.every(({ counters }) => !counters)}
+    <p class="muted">No member serves /metrics at its client address, so there are no charts.</p>
+  {:else}
+    <div class="columns">
+      <Chart
+        title="Requests"
+        unit="/s"
+        {times}
+        series={{ 'Writes and txns': column('writes'), Reads: column('reads') }}
+      />
+      <Chart
+        title={samples.at(-1)?.source === 'syncs' ? 'Latency of disk syncs' : 'Latency'}
+        unit=" ms"
+        {times}
+        series={{ Mean: column('mean'), p99: column('p99') }}
+      />
+    </div>
+  {/if}
+  <section class="card">
+    <header><h2>Members</h2></header>
+    <Table
+      label="Members"
+      titles={['Name', 'State', 'Role', 'Address', 'Disk and quota', '>Lag in entries']}
+      rows={members}
+      id={(member) => member.id}
+    >
+      {#snippet cells(member)}
+        <MemberState {member} {leader} />
+        <td class="mono">{member.client_urls.join(' ')}</td>
+        {#if member.status}
+          {const { size_bytes, quota_bytes, applied_index } = $derived(member.status)}
+          <td>
+            {#if quota_bytes > 0}<Bar total={quota_bytes} parts={{ accent: size_bytes }} />{/if}{size(size_bytes)}
+          </td>
+          <td class="end">{number(Math.max(0, most('index') - applied_index))}</td>
+        {:else}
+          <td colspan="2" class="muted wrap">{member.reason}</td>
+        {/if}
+      {/snippet}
+    </Table>
+    {#if unknown}<footer>
+        This console cannot query all members. <code>folkmoot console --endpoints …</code> can, with
+        <code>--cacert</code>
+        and <code>--cert</code>.
+      </footer>{/if}
+  </section>
+  <section class="card">
+    <header><h2>Busiest clients</h2></header>
+    <Table
+      label="Busiest clients"
+      titles={['Address', 'User', '>Calls per second', '>Sent per second', '>Connections', '>Watches']}
+      rows={samples.at(-1)?.clients ?? []}
+      id={({ user, address }) => `${user}@${address}`}
+      portion={8}
+      empty={!app.session?.is_root
+        ? 'This list needs the role root.'
+        : activity.data?.every(({ clients }) => !clients)
+          ? 'etcd does not count its clients.'
+          : 'Measuring…'}
+    >
+      {#snippet cells(client)}
+        <td class="mono">{client.address || 'Unix socket'}</td><td>
+          {#if client.user}<a href={link('access', { user: client.user })}>{client.user}</a>{:else}–{/if}
+        </td>
+        <td class="end">{number(client.calls)}</td><td class="end">{size(client.sent_bytes)}</td>
+        <td class="end">{number(client.connections)}</td><td class="end">{number(client.watches)}</td>
+      {/snippet}
+    </Table>
+  </section>
 </Loaded>

@@ -1,9 +1,18 @@
 <script lang="ts">
   import { app } from '../lib/app.svelte'
+  import Instance from './services/Instance.svelte'
   import Instances from './services/Instances.svelte'
   import List from './services/List.svelte'
 
+  const namespace = $derived(app.params.get('namespace') ?? 'default')
   const service = $derived(app.params.get('service'))
+  const id = $derived(app.params.get('instance'))
 </script>
 
-{#if service}<Instances namespace={app.params.get('namespace') ?? 'default'} {service} />{:else}<List />{/if}
+{#if service && id}
+  <Instance {namespace} {service} {id} />
+{:else if service}
+  <Instances {namespace} {service} />
+{:else}
+  <List />
+{/if}

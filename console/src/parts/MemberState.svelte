@@ -1,6 +1,7 @@
 <!-- @component The first three cells of a member's row. -->
 <script lang="ts">
   import type { Member } from '../lib/api'
+  import { link } from '../lib/app.svelte'
   import { capital } from '../lib/format'
   import Status from './Status.svelte'
 
@@ -8,7 +9,7 @@
   const tones = { up: 'ok', down: 'bad', unknown: 'idle' } as const
 </script>
 
-<td><strong>{member.name || member.id}</strong> <span class="muted small">{member.zone}</span></td>
+<td><a href={link('cluster')}>{member.name || member.id}</a> <span class="muted small">{member.zone}</span></td>
 <td title={member.reason}>
   {#if member.name}<Status tone={tones[member.state]} text={capital(member.state)} />{:else}<Status
       tone="idle"

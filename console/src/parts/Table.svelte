@@ -23,6 +23,10 @@
     portion = 100,
     empty = 'Nothing matches the filter.',
   }: Props = $props()
+  /** On a phone, a row is a block, and each cell shows the title of its column. */
+  const labels = $derived(
+    titles.map((title, at) => `--title-${at + 1}: "${title === 'Actions' ? '' : title.replace('>', '')}"`).join(';'),
+  )
   let portions = $state(1)
   const shown = $derived.by(() => {
     // A row keeps its buttons while others come and go. Clients choose the ids, so they may repeat.
@@ -35,7 +39,7 @@
 {#if rows.length}
   <!-- svelte-ignore a11y_no_noninteractive_tabindex (the keyboard must be able to scroll it) -->
   <div role="region" aria-label={label} tabindex="0">
-    <table>
+    <table style={labels}>
       <thead>
         <tr>
           {#each titles as title}<th class={{ end: title[0] === '>' }}>

@@ -1,4 +1,4 @@
-<!-- @component One configuration: its rollout, and the tabs for items, releases and readers. -->
+<!-- @component One configuration: its rollout, and the tabs for items, values, releases and readers. -->
 <script lang="ts">
   import type { Configuration } from '../../lib/api'
   import { app, call, confirm, drafts, here, mayWrite } from '../../lib/app.svelte'
@@ -11,6 +11,7 @@
   import { audience, audienceOptions } from './audience'
   import Items from './Items.svelte'
   import Releases from './Releases.svelte'
+  import Values from './Values.svelte'
 
   const { namespace, trigger }: { namespace: string; trigger: Trigger } = $props()
   // svelte-ignore state_referenced_locally (each namespace gets its own component)
@@ -76,9 +77,10 @@
       </div>
     {/if}
     <nav class="row" aria-label="Configuration">
-      {#each ['items', 'releases', 'readers'] as const as name}
+      {#each ['items', 'values', 'releases', 'readers'] as const as name}
         <a href={here({ tab: name })} aria-current={name === tab}>
-          {capital(name)} <span class="tag">{config[name].length}</span>
+          {capital(name)}
+          {#if name !== 'values'}<span class="tag">{config[name].length}</span>{/if}
         </a>
       {/each}
       <span class="grow"></span>
@@ -93,6 +95,8 @@
     </nav>
     {#if tab === 'releases'}
       <Releases {namespace} {config} {reveal} {mayPublish} />
+    {:else if tab === 'values'}
+      <Values {namespace} {reveal} {trigger} />
     {:else if tab !== 'readers'}
       <Items {namespace} {config} {reveal} {mayPublish} />
     {:else if readers.length}

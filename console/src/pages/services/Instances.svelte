@@ -1,60 +1,44 @@
 <script lang="ts">
-  import type { Health, Instance } from '../../lib/api'
-  import { call, confirm, link, mayWrite, param } from '../../lib/app.svelte'
+  import type { Instance } from '../../lib/api'
+  import { link, mayWrite, param } from '../../lib/app.svelte'
   import { capital, count, matches, sh, toKey } from '../../lib/format'
-  import { changes, Live } from '../../lib/live.svelte'
+  import { changes, Live, problemsBelow } from '../../lib/live.svelte'
+  import { eventsOf, prefixOf, selectorOf, service as subjectOf } from '../../lib/subjects'
   import Empty from '../../parts/Empty.svelte'
   import Loaded from '../../parts/Loaded.svelte'
+  import ProblemsOf from '../../parts/ProblemsOf.svelte'
   import Status from '../../parts/Status.svelte'
   import Table from '../../parts/Table.svelte'
+  import Time from '../../parts/Time.svelte'
+  import { address, drain, isDrained, tones } from './instance'
 
   const { namespace, service }: { namespace: string; service: string } = $props()
-  const prefix = $derived(toKey(`services/${namespace}/${service}/`))
+  const subject = $derived(subjectOf(namespace, service))
+  const prefix = $derived(toKey(prefixOf(subject)))
+  const problems = problemsBelow(() => prefixOf(subject))
+  // By convention, a service reads the namespace that has its name.
+  const configs = new Live('config/list', () => ({}))
+  const config = $derived(configs.data?.names.find((name) => name === service))
   const instances = new Live(
     'services/instances',
     () => ({ namespace, service }),
     changes(() => prefix),
+    { isHeavy: true },
   )
   const filter = param('filter')
   const all = $derived(instances.data?.rows.map((row): Instance => JSON.parse(row)) ?? [])
-  const address = ({ addr, port }: Instance) => (addr.includes(':') ? `[${addr}]:${port}` : `${addr}:${port}`)
   const rows = $derived(
     all.filter((one) => matches(filter.value, one.id, address(one), one.zone, one.version, one.health, ...one.tags)),
   )
-  const tones = {
-    UP: 'ok',
-    DEGRADED: 'warn',
-    DOWN: 'bad',
-    STARTING: 'idle',
-    DRAINING: 'idle',
-    MAINTENANCE: 'idle',
-  } as const
-  const isDrained = (health: Health) => health === 'DRAINING' || health === 'MAINTENANCE'
-
-  function drain({ id, health }: Instance) {
-    const request = { namespace, service, id, undo: isDrained(health) }
-    const button = request.undo ? 'Undrain' : 'Drain'
-    const isLast = !request.undo && !all.some((other) => other.id !== id && other.health === 'UP')
-    const command =
-      sh`folkmoot registry drain ${service} ${id} --namespace ${namespace}` + (request.undo ? ' --undo' : '')
-    confirm({
-      title: `${button} ${id}`,
-      text: request.undo
-        ? 'The instance receives requests again.'
-        : `The instance stays registered, and receives no new requests.${isLast ? ' No other instance is up.' : ''}`,
-      button,
-      isDangerous: isLast,
-      command: () => command,
-      run: () => call('services/drain', request),
-      done: `${button}ed`,
-    })
-  }
 </script>
 
 <div class="row">
   <h1 class="grow"><a class="muted" href={link('services')}>Services /</a> {service}</h1>
+  <a class="related" href={link('configuration', { namespace: config })}>Configuration</a>
+  <a class="related" href={eventsOf(subject)}>Events</a>
   <input type="search" aria-label="Filter" placeholder="Filter" bind:value={filter.value} />
 </div>
+<ProblemsOf from={problems} where={(other) => selectorOf(other) === selectorOf(subject)} />
 <Loaded from={instances}>
   {#snippet children({ is_partial })}
     {#if all.length}
@@ -72,10 +56,18 @@
           {#snippet cells(instance)}
             {const key = $derived(prefix + toKey(instance.id))}
             <td>
-              <a href={link('keys', { key })}>{instance.id}</a>
+              <a href={link('services', { namespace, service, instance: instance.id })}>{instance.id}</a>
               {#each instance.tags.slice(0, 5) as tag}<span class="tag">{tag}</span>{/each}
             </td>
-            <td><Status tone={tones[instance.health]} text={capital(instance.health.toLowerCase())} /></td>
+            <td class={{ wrap: instance.reason }}>
+              <Status
+                tone={tones[instance.health]}
+                text={capital(instance.health.toLowerCase()) + (instance.reason ? `: ${instance.reason}` : '')}
+              />
+              {#if instance.health !== 'UP' && instance.since_ms}<div class="muted small">
+                  began <Time ms={instance.since_ms} />
+                </div>{/if}
+            </td>
             <td class="mono">{address(instance)}</td><td>{instance.zone || '–'}</td><td>
               {instance.version || '–'}
             </td><td class="end">{instance.weight}</td>
@@ -85,7 +77,7 @@
                 </div>{:else}–{/each}
             </td>
             <td class="end">
-              {#if mayWrite(key)}<button onclick={() => drain(instance)}>
+              {#if mayWrite(key)}<button onclick={() => drain(namespace, service, instance, all)}>
                   {isDrained(instance.health) ? 'Undrain' : 'Drain'}
                 </button>{/if}
             </td>
@@ -98,7 +90,7 @@
     {:else}
       <Empty
         title="No instances"
-        text="An instance disappears when its process ends."
+        text="An instance disappears when its process ends. The events of the service show how each one ended."
         commands={[sh`folkmoot registry register ${service} 10.0.0.7:8080 --namespace ${namespace}`]}
       />
     {/if}

@@ -2,7 +2,8 @@
   import type { Service } from '../../lib/api'
   import { app, link, param } from '../../lib/app.svelte'
   import { count, matches, number } from '../../lib/format'
-  import { changes, Live } from '../../lib/live.svelte'
+  import { changes, Live, problemsBelow } from '../../lib/live.svelte'
+  import { selectorOf, service as subjectOf, titleOf, worstOf } from '../../lib/subjects'
   import Bar from '../../parts/Bar.svelte'
   import Empty from '../../parts/Empty.svelte'
   import Loaded from '../../parts/Loaded.svelte'
@@ -14,16 +15,37 @@
     'services/list',
     () => ({}),
     changes(() => 'services/'),
+    { isHeavy: true },
   )
+  // Both calls read the whole registry, and the rows matter more.
+  const problems = problemsBelow(() => (services.data ? 'services/' : null))
+  const worst = $derived(worstOf(problems.data?.problems))
+  const problemOf = ({ namespace, name }: Service) => worst.get(selectorOf(subjectOf(namespace, name)))
+  /** A lost service has no key left, so only its problem names it. */
+  const lost = $derived.by(() => {
+    const listed = new Set(services.data?.rows.map(({ namespace, name }) => selectorOf(subjectOf(namespace, name))))
+    const missing = [...worst.values()].filter(
+      ({ subject }) => subject.kind === 'service' && !listed.has(selectorOf(subject)),
+    )
+    const nothing = { up: 0, degraded: 0, down: 0, paused: 0, versions: [], zones: [] }
+    // A partial list lacks services that still have instances.
+    return missing
+      .filter(({ kind }) => kind === 'service-lost' || !services.data?.is_partial)
+      .map(({ subject: { namespace = '', name } }): Service => ({ namespace, name, ...nothing }))
+  })
   const filter = param('filter')
   const states = [
     { tone: 'bad', text: 'Unavailable' },
     { tone: 'warn', text: 'Degraded' },
     { tone: 'ok', text: 'Healthy' },
   ] as const
-  const rank = ({ up, degraded, down }: Service) => (up + degraded === 0 ? 0 : degraded + down > 0 ? 1 : 2)
+  function rank(service: Service) {
+    const { up, degraded, down } = service
+    if (up + degraded === 0) return 0
+    return degraded + down > 0 || problemOf(service) ? 1 : 2
+  }
   const total = ({ up, degraded, down, paused }: Service) => up + degraded + down + paused
-  const all = $derived(services.data?.rows.toSorted((a, b) => rank(a) - rank(b)) ?? [])
+  const all = $derived([...lost, ...(services.data?.rows ?? [])].sort((a, b) => rank(a) - rank(b)))
   const sum = (of: (service: Service) => number | boolean) =>
     number(all.reduce((sum, service) => sum + Number(of(service)), 0))
   const rows = $derived(
@@ -48,7 +70,7 @@
             `in ${count(new Set(all.map(({ namespace }) => namespace)).size, 'namespace')}`,
           ],
           ['Instances', sum(total), `${sum(({ up }) => up)} up`],
-          ['Degraded', sum((one) => rank(one) === 1), 'services with a failing instance'],
+          ['Degraded', sum((one) => rank(one) === 1), 'services that work in part'],
           ['Unavailable', sum((one) => rank(one) === 0), 'services without a working one'],
         ]}
       />
@@ -61,8 +83,11 @@
         >
           {#snippet cells(service)}
             {const { namespace, name, up, degraded, down } = $derived(service)}
+            {const problem = $derived(problemOf(service))}
             <td><a href={link('services', { namespace, service: name })}>{name}</a></td>
-            <td><Status {...states[rank(service)]} /></td>
+            <td>
+              <Status {...states[rank(service)]} />{#if problem}<span class="tag problem">{titleOf(problem)}</span>{/if}
+            </td>
             <td>
               <Bar total={total(service)} parts={{ ok: up, warn: degraded, bad: down }} />{up} of {total(service)} up
             </td>
@@ -83,6 +108,7 @@
         ]}
       />
     {/if}
+    {#if problems.error}<Status tone="warn" text="Lost services may be missing: {problems.error.message}" />{/if}
     {#if is_partial}<Status
         tone="warn"
         text="The registry is too large for the console. Some instances or services are missing."
@@ -90,3 +116,9 @@
     {#if unreadable}<p class="muted">{count(unreadable, 'key')} below services/ without a readable instance.</p>{/if}
   {/snippet}
 </Loaded>
+
+<style>
+  .problem {
+    margin-left: var(--s2);
+  }
+</style>

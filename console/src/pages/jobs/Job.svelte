@@ -1,0 +1,92 @@
+<!-- @component One job: its problems, its next tick and its runs. -->
+<script lang="ts">
+  import type { Subject } from '../../lib/api'
+  import { app, call, confirm, link, mayWrite } from '../../lib/app.svelte'
+  import { duration, sh, toKey } from '../../lib/format'
+  import { every, Live, problemsBelow } from '../../lib/live.svelte'
+  import { eventsOf, prefixOf } from '../../lib/subjects'
+  import Empty from '../../parts/Empty.svelte'
+  import Loaded from '../../parts/Loaded.svelte'
+  import ProblemsOf from '../../parts/ProblemsOf.svelte'
+  import Table from '../../parts/Table.svelte'
+  import Tiles from '../../parts/Tiles.svelte'
+  import Time from '../../parts/Time.svelte'
+  import RunState from './RunState.svelte'
+  import { nextTick } from './schedule'
+
+  const { name }: { name: string } = $props()
+  const subject: Subject = $derived({ kind: 'job', name })
+  // The next tick moves on without a change of a key.
+  const live = new Live('jobs/get', () => ({ name }), every(1000))
+  const problems = problemsBelow(() => prefixOf(subject))
+  const job = $derived(live.data?.state)
+
+  const actions = {
+    run: {
+      button: 'Run now',
+      text: 'One extra run starts, also if the job is paused. It waits for a running tick.',
+      done: 'Run requested',
+    },
+    pause: { button: 'Pause', text: 'No further tick starts. A running tick continues.', done: 'Paused' },
+    resume: {
+      button: 'Resume',
+      text: 'The ticks of the pause count as missed, so by default the latest runs now.',
+      done: 'Resumed',
+    },
+  }
+  const change = (action: keyof typeof actions, name: string) =>
+    confirm({
+      ...actions[action],
+      title: `${actions[action].button}: ${name}`,
+      command: () => sh`folkmoot job ${action} ${name}`,
+      run: () => call('jobs/change', { name, action }),
+    })
+</script>
+
+<div class="row">
+  <h1 class="grow"><a class="muted" href={link('jobs')}>Jobs /</a> {name}</h1>
+  <a class="related" href={eventsOf(subject)}>Events</a>
+  {#if job && mayWrite(toKey(prefixOf(subject)))}
+    {const toggle = $derived(job.is_paused ? 'resume' : 'pause')}
+    <button onclick={() => change(toggle, name)}>{actions[toggle].button}</button>
+    <button disabled={!job.replicas} onclick={() => change('run', name)}>Run now</button>
+  {/if}
+</div>
+<ProblemsOf from={problems} where={(other) => other.kind === 'job' && other.name === name} />
+<Loaded from={live}>
+  {#if job}
+    {const success = $derived(job.runs.find(({ state }) => state === 'succeeded'))}
+    <Tiles
+      tiles={[
+        ['Next tick', nextTick(job, app.now), job.is_requested ? 'an extra run is requested' : ''],
+        ['Schedule', job.schedule ?? 'Unknown', ''],
+        ['Replicas', String(job.replicas), ''],
+        success
+          ? ['Last success', `${duration(Math.max(0, app.now - (success.ended_ms ?? success.started_ms)))} ago`, '']
+          : ['Last success', 'None', 'among the kept runs'],
+      ]}
+    />
+    <section class="card">
+      <header><h2>Runs, newest first</h2></header>
+      <Table
+        label="Runs"
+        titles={['Started', 'State', 'Duration', 'Error', '>Attempt', 'Runner']}
+        rows={job.runs}
+        id={({ started_ms, attempt }) => `${started_ms} ${attempt}`}
+        empty="The job has not run yet."
+      >
+        {#snippet cells(run)}
+          {const end = $derived(run.state === 'running' ? app.now : run.ended_ms)}
+          <td><Time ms={run.started_ms} withClock /></td>
+          <td><RunState {run} /></td>
+          <td>{end ? duration(Math.max(0, end - run.started_ms)) : '–'}</td>
+          <td class="wrap">{run.error ?? ''}</td>
+          <td class="end">{run.attempt}</td>
+          <td class="mono">{run.runner}</td>
+        {/snippet}
+      </Table>
+    </section>
+  {:else}
+    <Empty title="No such job" text="No replica has started it, or it was deleted." commands={['folkmoot job list']} />
+  {/if}
+</Loaded>

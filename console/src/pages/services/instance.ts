@@ -1,0 +1,38 @@
+/** The parts that the pages of a service and of an instance share. */
+
+import type { Health, Instance } from '../../lib/api'
+import { call, confirm } from '../../lib/app.svelte'
+import { sh } from '../../lib/format'
+
+export const tones = {
+  UP: 'ok',
+  DEGRADED: 'warn',
+  DOWN: 'bad',
+  STARTING: 'idle',
+  DRAINING: 'idle',
+  MAINTENANCE: 'idle',
+} as const
+
+export const address = ({ addr, port }: Instance) => (addr.includes(':') ? `[${addr}]:${port}` : `${addr}:${port}`)
+
+export const isDrained = (health: Health) => health === 'DRAINING' || health === 'MAINTENANCE'
+
+/** Drains or undrains an instance, after a confirmation. `all` are the instances of its service. */
+export function drain(namespace: string, service: string, { id, health }: Instance, all: Instance[]) {
+  const request = { namespace, service, id, undo: isDrained(health) }
+  const button = request.undo ? 'Undrain' : 'Drain'
+  const isLast = !request.undo && !all.some((other) => other.id !== id && other.health === 'UP')
+  const command =
+    sh`folkmoot registry drain ${service} ${id} --namespace ${namespace}` + (request.undo ? ' --undo' : '')
+  confirm({
+    title: `${button} ${id}`,
+    text: request.undo
+      ? 'The instance receives requests again.'
+      : `The instance stays registered, and receives no new requests.${isLast ? ' No other instance is up.' : ''}`,
+    button,
+    isDangerous: isLast,
+    command: () => command,
+    run: () => call('services/drain', request),
+    done: `${button}ed`,
+  })
+}

@@ -1,0 +1,54 @@
+<!-- @component The events of a period, newest first. -->
+<script lang="ts">
+  import type { Calls } from '../lib/api'
+  import { link } from '../lib/app.svelte'
+  import { count } from '../lib/format'
+  import { every, Live } from '../lib/live.svelte'
+  import { nameOf, pageOf } from '../lib/subjects'
+  import Loaded from './Loaded.svelte'
+  import Status from './Status.svelte'
+  import Table from './Table.svelte'
+  import Time from './Time.svelte'
+
+  const { title, query }: { title: string; query: Calls['events/list'][0] } = $props()
+  const list = new Live('events/list', () => query, every(2000), { isHeavy: true })
+</script>
+
+<Loaded from={list}>
+  {#snippet children({ events, omitted, gap })}
+    {#if gap}<div class="notice warn"><Status tone="warn" text={gap} /></div>{/if}
+    <section class="card">
+      <header><h2>{title}</h2></header>
+      <Table
+        label="Events"
+        titles={['Time', 'Event', 'Subject', 'Author']}
+        rows={events.toReversed()}
+        id={({ revision, time_ms, text }) => `${revision} ${time_ms} ${text}`}
+        empty="No event is recorded for this period."
+      >
+        {#snippet cells({ time_ms, text, subject, instance, author, is_bad })}
+          <td><Time ms={time_ms} withClock /></td>
+          <td class="wrap long">
+            {#if is_bad}<span class="unseen">Bad:</span><Status tone="bad" {text} />{:else}{text}{/if}
+          </td>
+          <td>
+            <a href={pageOf(subject)}>{nameOf(subject) || 'Cluster'}</a>
+            {#if instance && subject.kind === 'service'}
+              <a class="tag" href={link('services', { namespace: subject.namespace, service: subject.name, instance })}>
+                {instance}
+              </a>
+            {:else}
+              <span class="muted small">{subject.kind}</span>
+            {/if}
+          </td>
+          <td class="muted">{author || '–'}</td>
+        {/snippet}
+      </Table>
+      {#if omitted}
+        <footer>
+          {count(omitted, 'older event')} left out. Select a subject, or use <code>folkmoot events</code>.
+        </footer>
+      {/if}
+    </section>
+  {/snippet}
+</Loaded>

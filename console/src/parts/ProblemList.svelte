@@ -1,0 +1,137 @@
+<!-- @component Problems, each with its subject, start, cause and next step. Dismissed ones are folded away. -->
+<script lang="ts">
+  import type { Advice, Problem } from '../lib/api'
+  import { call, confirm, link, mayWrite } from '../lib/app.svelte'
+  import { count, number, sh, toKey } from '../lib/format'
+  import { eventsOf, nameOf, pageOf, prefixOf, selectorOf, titleOf } from '../lib/subjects'
+  import Command from './Command.svelte'
+  import Status from './Status.svelte'
+  import Time from './Time.svelte'
+
+  /** `advice` has the problems of the store. `omitted` counts those that the backend has left out. */
+  type Props = { problems: Problem[]; advice?: Advice[]; omitted?: number }
+  const { problems, advice = [], omitted = 0 }: Props = $props()
+  const PORTION = 20
+  let shown = $state(PORTION)
+  const open = $derived(problems.filter(({ is_dismissed }) => !is_dismissed))
+  const dismissed = $derived(problems.filter(({ is_dismissed }) => is_dismissed))
+
+  const mayDismiss = ({ subject }: Problem) =>
+    subject.kind !== 'store' && mayWrite(toKey(`.folkmoot/recipes/${prefixOf(subject)}`))
+
+  function toggle(problem: Problem) {
+    const { kind, subject, revision, is_dismissed } = problem
+    const action = is_dismissed ? 'restore' : 'dismiss'
+    const button = is_dismissed ? 'Restore' : 'Dismiss'
+    confirm({
+      title: `${button} “${titleOf(problem)}” of ${nameOf(subject)}`,
+      text: is_dismissed
+        ? 'The problem counts again, also in the metric of the members.'
+        : 'The problem no longer counts, for any user and in the metric of the members. A new occurrence appears again.',
+      button,
+      command: () => sh`folkmoot problems ${action} ${selectorOf(subject)} ${kind}`,
+      run: () => call('problems/change', { action, kind, subject, revision }),
+      done: is_dismissed ? 'Restored' : 'Dismissed',
+    })
+  }
+</script>
+
+{#snippet entries(list: Problem[])}
+  {#each list.slice(0, shown) as problem}
+    {const { subject, is_dismissed } = $derived(problem)}
+    <li>
+      <div class="row">
+        <a class="subject" href={pageOf(subject)}>{nameOf(subject) || 'Cluster'}</a>
+        <Status tone={is_dismissed ? 'idle' : 'bad'} text={titleOf(problem)} />
+        <span class="grow muted small">
+          {#if problem.since_ms}began <Time ms={problem.since_ms} withClock />{:else}start not recorded{/if}
+        </span>
+        <a class="small action" href={eventsOf(subject)}>Events</a>
+        {#if mayDismiss(problem)}
+          <button class="small" onclick={() => toggle(problem)}>{is_dismissed ? 'Restore' : 'Dismiss'}</button>
+        {/if}
+      </div>
+      <p>{problem.cause}</p>
+      <div class="step">
+        <p class="muted small">{problem.next_step}</p>
+        {#if problem.command}<Command text={problem.command} />{/if}
+      </div>
+    </li>
+  {/each}
+  {#if list.length > shown}
+    <li>
+      <div class="row small">
+        <span class="grow">{number(shown)} of {number(list.length)}</span>
+        <button class="small" onclick={() => (shown *= 2)}>Show more</button>
+      </div>
+    </li>
+  {/if}
+{/snippet}
+
+{#if advice.length || problems.length}
+  {const total = $derived(advice.length + open.length)}
+  <section class="card" aria-label="Problems">
+    <header><h2>{total ? count(total, 'problem') : 'No open problem'}</h2></header>
+    <ul>
+      {#each advice as { verdict, problem, command, remedy }, index}
+        <li>
+          <div class="row">
+            <a class="subject" href={link('cluster')}>Cluster</a>
+            <Status tone={verdict === 'failed' ? 'bad' : 'warn'} text={problem} />
+            <span class="grow"></span>
+            <a class="small action" href={link('timeline', { subject: 'store:' })}>Events</a>
+          </div>
+          {#if remedy || command !== advice[index + 1]?.command}<Command text={command} />{/if}
+          {#if remedy}
+            {#key remedy.condition}
+              <details>
+                <summary class="muted">{remedy.condition}</summary>
+                <Command text={remedy.command} />
+              </details>
+            {/key}
+          {/if}
+        </li>
+      {/each}
+      {@render entries(open)}
+    </ul>
+    {#if dismissed.length}
+      <details class="dismissed">
+        <summary class="muted">{number(dismissed.length)} dismissed</summary>
+        <ul>{@render entries(dismissed)}</ul>
+      </details>
+    {/if}
+    {#if omitted}<footer>{number(omitted)} more are not shown. <code>folkmoot problems</code> lists them.</footer>{/if}
+  </section>
+{/if}
+
+<style>
+  li {
+    display: grid;
+    grid-template-columns: minmax(0, 1fr);
+    gap: var(--s1);
+    padding: var(--s3) var(--s4);
+    overflow-wrap: anywhere;
+  }
+  li + li,
+  .dismissed li,
+  ul:has(li) + .dismissed {
+    border-top: 1px solid var(--line);
+  }
+  .subject {
+    font-weight: 600;
+  }
+  .action {
+    padding: var(--s1);
+  }
+  .step {
+    display: grid;
+    grid-template-columns: repeat(auto-fit, minmax(min(380px, 100%), 1fr));
+    gap: var(--s1) var(--s4);
+    align-items: center;
+  }
+  .dismissed > summary {
+    padding: var(--s2) var(--s4);
+    outline-offset: -2px;
+    cursor: pointer;
+  }
+</style>

@@ -1,0 +1,157 @@
+/** The stories of a person on call: what is wrong, since when, and why. */
+
+import type { Page } from '@playwright/test'
+import { expect, FOLKMOOT, type Stage, test } from './stage'
+
+const problem = (page: Page, text: string) =>
+  page.getByRole('region', { name: 'Problems' }).getByRole('listitem').filter({ hasText: text })
+const link = (page: Page, name: string) => page.getByRole('link', { name, exact: true })
+
+/** Writes a queue with dead letters, as an SDK would leave it. */
+async function deadLetters(stage: Stage, queue: string, ...values: string[]) {
+  await stage.put(`.folkmoot/recipes/${queue}/queue`, '')
+  const attempts = JSON.stringify({ due_ms: 1, count: 5, since_ms: 1, error: 'mailbox full' })
+  await stage.fill(values.length, (index) => [`${queue}/dead-attempts/id${index}`, attempts])
+  await stage.fill(values.length, (index) => [`${queue}/dead/id${index}`, values[index]!])
+}
+
+for (const store of ['Folkmoot', 'etcd']) {
+  test.describe(`on ${store}`, () => {
+    test.beforeEach(async ({ stage }) => {
+      await stage.members(1, [], store === 'etcd' ? (process.env.ETCD ?? 'etcd') : FOLKMOOT)
+      if (store === 'etcd') await stage.standalone()
+    })
+
+    test('a failed job is a problem that can be dismissed, and goes after a good run', async ({ stage, page, ui }) => {
+      await stage.open('overview')
+      await expect(ui.main).toContainText('healthy')
+      stage.start(['every', '--ttl', '60', 'report', '0 0 1 1 *', '--', 'test', '-e', 'mended'])
+      await link(page, 'Jobs').click()
+      await link(page, 'report').click()
+      await expect(ui.main).toContainText(/Next tick\s*(\d+ \w+ )?\d\d:\d\d:00, in /)
+      await ui.button('Run now').click()
+      await ui.confirm()
+      await expect(ui.row('Failed')).toContainText('ago')
+
+      await link(page, 'Overview').click()
+      await problem(page, 'Job failed').getByRole('button', { name: 'Dismiss' }).click()
+      await ui.confirm()
+      await expect(ui.main).toContainText('No open problem')
+      await expect(ui.main).not.toContainText('healthy')
+      await page.getByText('1 dismissed').click()
+      await ui.button('Restore').click()
+      await ui.confirm()
+      await expect(ui.main).toContainText('1 problem')
+
+      await link(page, 'report').click()
+      stage.file('mended', '')
+      for (const button of ['Pause', 'Run now', 'Resume']) {
+        await ui.button(button).click()
+        await ui.confirm()
+      }
+      await expect(ui.row('Succeeded')).toBeVisible()
+      await link(page, 'Overview').click()
+      await expect(ui.main).toContainText('healthy')
+    })
+
+    test('dead letters are retried and deleted, and a secret in one stays hidden', async ({ stage, page, ui }) => {
+      await deadLetters(stage, 'mail', 'first', 'password=hunter2', 'third')
+      await stage.open('overview')
+      await link(page, 'mail').click()
+      await expect(ui.row('id1')).toContainText(/value hidden.*mailbox full/s)
+      await ui.button('Retry', 'first').click()
+      await expect(ui.dialog).toContainText('folkmoot queue retry mail id0')
+      await ui.confirm()
+      await expect(ui.row('first')).toContainText('Ready')
+      await ui.button('Delete these 2').click()
+      await ui.confirm()
+      await link(page, 'Queues').click()
+      await expect(ui.row('mail').getByRole('cell')).toHaveText(['mail', '1', '0', '0', '0'])
+    })
+
+    test('a namespace has its state in a list, and its values in a table', async ({ stage, page, ui }) => {
+      await stage.run('config set shop limits.yaml', 'burst: 5\nrps: 10')
+      await stage.run('config set shop limits.yaml', 'burst: 5\nrps: 20', '--percent', '10', '-m', 'more traffic')
+      await stage.open('services?service=shop')
+      await expect(ui.main.getByRole('link', { name: 'Configuration' })).toHaveAttribute('href', /namespace=shop/)
+      await stage.open('configuration')
+      await expect(ui.row('shop')).toContainText(/Staged for 10%.*Release 2\s*more traffic/s)
+      await link(page, 'Values').click()
+      await expect(ui.row('limits.')).toContainText([/burst\s*5/, /rps\s*10/, /rps\s*20\s*staged/])
+    })
+  })
+}
+
+test('a crashed service keeps its row and its pages, and the timeline marks the crash', async ({ stage, page, ui }) => {
+  await stage.members()
+  await stage.run('config set shop rps 1')
+  const instance = stage.start('registry register api 10.0.0.7:80 --id web-1 --ttl 60'.split(' '))
+  await stage.open('services?service=api')
+  await link(page, 'web-1').click()
+  await expect(ui.main).toContainText('10.0.0.7:80')
+
+  // The registration continues with a shorter lease, so that the test need not wait for a long one.
+  const record = await stage.get('services/default/api/web-1')
+  instance.kill('SIGKILL')
+  const { ID: lease } = await stage.gateway('lease/grant', { TTL: 4 })
+  await stage.run(`put services/default/api/web-1 --lease ${BigInt(lease).toString(16)}`, String(record))
+  await expect(ui.main).toContainText('not registered')
+  await expect(ui.row('Bad:')).toContainText('web-1')
+
+  await link(page, 'Services').click()
+  await expect(ui.row('api')).toContainText('Service lost')
+  await link(page, 'api').click()
+  await expect(problem(page, 'Service lost')).toContainText('began')
+  await link(page, 'Events').first().click()
+  await expect(page).toHaveURL(/timeline\?subject=service%3Adefault\/api/)
+  await expect(ui.row('Bad:')).toBeVisible()
+  await expect(ui.row('shop')).toHaveCount(0)
+  await page.getByLabel('Subject').clear()
+  await page.getByLabel('Period').selectOption('15m')
+  await expect(page).toHaveURL(/timeline\?since=15m$/)
+  await link(page, 'shop').click()
+  await expect(ui.row('Release 1')).toBeVisible()
+})
+
+test('the overview does not say healthy while it cannot read the problems', async ({ stage, page, ui }) => {
+  await stage.members()
+  await stage.open('overview')
+  await expect(ui.main).toContainText('healthy')
+  await page.route('**/problems/list', (route) => route.abort())
+  await expect(ui.main).toContainText('could not be read')
+  await expect(ui.main).not.toContainText('healthy')
+})
+
+test('a group of shards is one row, also with more partitions than a list has rows', async ({ stage, page, ui }) => {
+  await stage.members()
+  const { ID: lease } = await stage.gateway('lease/grant', { TTL: 600 })
+  await stage.run(`put orders/members/${BigInt(lease).toString(16)} 600 --lease ${BigInt(lease).toString(16)}`)
+  await stage.fill(600, (index) => [`orders/partitions/${index}`, 'worker-1'], lease)
+  await stage.open('coordination')
+  await expect(ui.row('orders')).toHaveText([/600 partitions owned:\s*600 by worker-1/])
+  await link(page, 'orders').click()
+  await expect(ui.button('Break', 'orders/99')).toBeVisible()
+})
+
+test('a user sees only the problems, events and queues of readable keys', async ({ stage, page, ui }) => {
+  await stage.members()
+  for (const name of ['ours', 'theirs']) {
+    await deadLetters(stage, name, 'hello')
+    await stage.run(`config set ${name} rps 1`)
+  }
+  await stage.users(...['.folkmoot/recipes/', 'ours/', 'config/ours/'].map((prefix) => `read ${prefix} --prefix`))
+  await stage.open('overview')
+  await ui.logIn('kim')
+  for (const address of ['overview', 'timeline', 'queues', 'configuration']) {
+    await page.goto('about:blank')
+    await stage.open(address)
+    await expect(link(page, 'ours').first()).toBeVisible()
+    await expect(ui.main).not.toContainText('theirs')
+    await expect(ui.button('Dismiss')).toHaveCount(0)
+  }
+  // The ranges that a browser sends grant nothing.
+  for (const name of ['problems/list', 'events/list', 'queues/get']) {
+    const response = await stage.call(name, { prefix: '', seconds: 3600, name: 'theirs', readable: null })
+    expect(JSON.stringify(response), name).not.toMatch(/mailbox full|hello|queue-dead-letters.{0,50}theirs/)
+  }
+})
