@@ -7,7 +7,7 @@
 CONSOLE_PAGE := console/dist/app/index.html.gz
 IN_CONSOLE = cd console && FOLKMOOT=$(abspath $(FOLKMOOT)) $(IN_NODE)
 
-demo: build ### start three members with services, configuration, locks and traffic, and print the console's address
+demo: build ### start three members with services, configuration, jobs and an incident, and print the console's address
 	@command -v $(PYTHON) >/dev/null || scripts/setup python
 	$(PYTHON) scripts/demo $(FOLKMOOT) $(ARGS)
 
