@@ -141,7 +141,9 @@ pub struct Error(Box<Details>);
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
-    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+    /// Creates an error. For the crates that build on this one.
+    #[doc(hidden)]
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self(Box::new(Details {
             kind,
             message: message.into(),
@@ -151,7 +153,9 @@ impl Error {
         }))
     }
 
-    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+    /// Creates an error of the kind [`ErrorKind::InvalidArgument`].
+    #[doc(hidden)]
+    pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(ErrorKind::InvalidArgument, message)
     }
 
@@ -192,6 +196,14 @@ impl Error {
     pub(crate) fn caused_by(mut self, source: impl std::error::Error + Send + Sync + 'static) -> Self {
         self.0.source = Some(Arc::new(source));
         self
+    }
+
+    /// Returns the error as a field of a log line, which a subscriber can downcast to this type. It has no source,
+    /// because subscribers print sources, and those of a parser may quote a secret.
+    pub(crate) fn as_field(&self) -> Box<dyn std::error::Error + Send + Sync> {
+        let mut error = self.clone();
+        error.0.source = None;
+        Box::new(error)
     }
 
     /// Returns the reason for the error.

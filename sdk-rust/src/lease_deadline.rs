@@ -11,6 +11,8 @@ use tokio::sync::{Notify, watch};
 
 use crate::clock::BootInstant;
 use crate::error::{Error, ErrorKind, Result};
+use crate::holdings::Holdings;
+use crate::metrics::meters;
 use crate::{outage, runtime};
 
 /// Reason why a session was lost.
@@ -28,6 +30,15 @@ pub enum LostReason {
 }
 
 impl LostReason {
+    /// Returns the value of the attribute `reason` in the metrics.
+    fn label(self) -> &'static str {
+        match self {
+            Self::Expired => meters::EXPIRED,
+            Self::LeaseGone => meters::LEASE_GONE,
+            Self::ClusterReset => meters::CLUSTER_RESET,
+        }
+    }
+
     fn text(self) -> &'static str {
         match self {
             Self::Expired => "no keepalive was acknowledged in time",
@@ -91,6 +102,9 @@ pub(crate) struct LeaseDeadline {
     pub revoke_on_loss: bool,
     /// Whether the keepalives bind the lease to their connection (S-13).
     pub is_bound: bool,
+    /// Whether a recipe has opened the session, and replaces it after a loss.
+    pub is_internal: bool,
+    pub holdings: Holdings,
     /// Notified at each response to a keepalive.
     pub answered: Notify,
     times: Mutex<Times>,
@@ -108,6 +122,8 @@ impl LeaseDeadline {
             ttl,
             revoke_on_loss: true,
             is_bound: false,
+            is_internal: false,
+            holdings: Holdings::default(),
             answered: Notify::new(),
             times: Mutex::new(Times { deadline, last_keepalive: sent, down_since: None }),
             lost: watch::Sender::new(None),
@@ -197,11 +213,34 @@ impl LeaseDeadline {
             ErrorKind::SessionLost,
             format!("the session is lost: {} lease={:x}", reason.text(), self.lease),
         );
+        // Read before the guards are notified, because their holders then drop them.
+        let held = self.holdings.describe();
         let is_first_to_end = self.end_with(error);
         if is_first_to_end {
-            tracing::warn!(lease = format!("{:x}", self.lease), ?reason, "a session is lost");
+            meters::count_loss(reason.label());
+            self.log_loss(&held, reason.text());
             self.state.send_replace(SessionState::Lost(reason));
         }
+    }
+
+    /// Logs a loss by the names of the recipes that were `held` (C-15).
+    fn log_loss(&self, held: &[(&str, String)], reason: &str) {
+        for (noun, name) in held {
+            tracing::warn!(name, reason, "{noun} lost");
+        }
+
+        let lease = format!("{:x}", self.lease);
+        if held.is_empty() && !self.is_internal {
+            // The application may have attached keys to the lease, which has no other name.
+            tracing::warn!(lease, reason, "session lost");
+        } else {
+            tracing::debug!(lease, reason, "session lost");
+        }
+    }
+
+    /// Returns whether the session was lost, as opposed to active or closed.
+    pub fn is_lost(&self) -> bool {
+        self.lost.borrow().as_ref().is_some_and(|error| error.kind() == ErrorKind::SessionLost)
     }
 
     /// Marks the session as closed by this process.

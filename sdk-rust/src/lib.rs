@@ -55,12 +55,14 @@ mod error;
 #[cfg(feature = "uniffi")]
 mod ffi_types;
 mod history;
+mod holdings;
 pub mod kv;
 mod lease;
 mod lease_deadline;
 mod lease_keeper;
 mod maintenance;
 mod messages;
+pub mod metrics;
 mod namespace;
 mod operations;
 #[cfg(unix)]
@@ -76,6 +78,7 @@ mod stream;
 mod table;
 #[cfg(test)]
 mod test_support;
+mod trace;
 mod transport;
 mod view;
 #[cfg(all(test, feature = "virtual-time"))]
@@ -90,6 +93,8 @@ pub use auth::{Access, Auth, Permission};
 pub use client::{Client, ClientBuilder};
 pub use cluster::Member;
 pub use error::{Error, ErrorKind, Result};
+#[doc(hidden)]
+pub use history::{ChangeCursor, ChangesPage, DeletionsPage, KeyChange, MemberEvent, Stamp};
 pub use history::{KeyVersion, RevisionAt};
 pub use kv::{
     Compare, Delete, DeleteResponse, Event, EventKind, Get, GetResponse, Header, Is, KeyValue, Keys, Op,
@@ -118,6 +123,9 @@ pub use recipes::stm::Stm;
 pub use recipes::view::{View, ViewSnapshot};
 pub use runtime::private as runtime;
 pub use session::{BindLeases, LostReason, Session, SessionBuilder, SessionState};
+pub use trace::TraceParent;
+#[doc(hidden)]
+pub use trace::{start_with_parent, with_parent};
 pub use transport::tls::Tls;
 pub use watch::{WatchBatch, WatchBuilder, Watcher, WhenFull};
 #[doc(hidden)]

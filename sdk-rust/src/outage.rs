@@ -4,11 +4,14 @@
 //! work's own timeout. No inspection of the error finds them all, in seven languages. The requests themselves are the
 //! evidence instead. The record covers all clients of the process, because the work may use any of them.
 
+mod log;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+pub(crate) use self::log::{OutageLog, RetryLog, is_explained};
 use crate::clock::BootInstant;
 use crate::error::{Error, ErrorKind, Result};
 

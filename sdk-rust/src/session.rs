@@ -30,6 +30,8 @@ use crate::lease_deadline::LeaseDeadline;
 pub use crate::lease_deadline::{LostReason, SessionState};
 use crate::lease_keeper::KeepAliveGuard;
 use crate::lease_keeper::calls::revoke;
+use crate::metrics::{Probe, meters};
+use crate::trace;
 use crate::transport::Connections;
 pub use crate::transport::options::BindLeases;
 
@@ -62,6 +64,7 @@ pub struct SessionBuilder {
     revoke_on_loss: bool,
     bind: Option<bool>,
     is_private: bool,
+    is_internal: bool,
 }
 
 impl Client {
@@ -73,6 +76,7 @@ impl Client {
             revoke_on_loss: true,
             bind: None,
             is_private: false,
+            is_internal: false,
         }
     }
 }
@@ -111,18 +115,24 @@ impl SessionBuilder {
     /// Leaves the lease in the store when the session is lost, so that its keys can move to another session.
     pub(crate) fn keep_lease_on_loss(mut self) -> Self {
         self.revoke_on_loss = false;
-        self
+        self.internal()
     }
 
     /// Makes the session end with its only lock or leadership.
     pub(crate) fn private(mut self) -> Self {
         self.is_private = true;
+        self.internal()
+    }
+
+    /// Marks a session that a recipe replaces after a loss. That loss is logged only if the session held something.
+    pub(crate) fn internal(mut self) -> Self {
+        self.is_internal = true;
         self
     }
 
     /// Opens the session on a task of its own, which revokes the lease if the future was dropped meanwhile.
     pub(crate) async fn open_or_revoke(self) -> Result<Session> {
-        let task = self.client.connections()?.handle.spawn(self.open());
+        let task = self.client.connections()?.handle.spawn(trace::inherit(self.open()));
         task.await.map_err(|error| Error::internal(format!("session task failed: {error}")))?
     }
 
@@ -134,7 +144,7 @@ impl SessionBuilder {
     /// # Cancel safety
     /// If the future is dropped, a lease may remain until it expires.
     pub async fn open(self) -> Result<Session> {
-        let Self { client, options, revoke_on_loss, bind, is_private } = self;
+        let Self { client, options, revoke_on_loss, bind, is_private, is_internal } = self;
         let ttl = options.ttl.unwrap_or(Session::DEFAULT_TTL);
         if ttl < TTL_MIN && !options.allow_short_ttl {
             return Err(Error::invalid(format!(
@@ -157,11 +167,17 @@ impl SessionBuilder {
 
         let mut deadline = LeaseDeadline::new(lease.id, lease.ttl, sent);
         deadline.revoke_on_loss = revoke_on_loss;
+        deadline.is_internal = is_internal;
         let wants_binding = bind.unwrap_or(connections.options.bind_leases == Some(BindLeases::All));
         deadline.is_bound = wants_binding && connections.uses_tcp();
         let deadline = Arc::new(deadline);
 
         let kept = state.keeper.keep(&deadline);
+        let is_in = |wanted| {
+            let deadline = deadline.clone();
+            move || deadline.state() == wanted
+        };
+        let probes = meters::session(is_in(SessionState::Active), is_in(SessionState::Suspended));
         let inner = Inner {
             client,
             connections,
@@ -172,6 +188,7 @@ impl SessionBuilder {
             forgotten: Mutex::default(),
             withdrawals: Mutex::default(),
             orphan_cleanups: Mutex::default(),
+            probes: Mutex::new(probes),
         };
 
         if inner.deadline.is_bound {
@@ -202,6 +219,8 @@ struct Inner {
     /// End time of each running orphan cleanup, by queue name. A cleanup deletes queue keys created by delayed
     /// requests.
     orphan_cleanups: Mutex<HashMap<String, Instant>>,
+    /// The session's part in the metrics, and that of its forgotten leaderships.
+    probes: Mutex<Vec<Probe>>,
 }
 
 impl Drop for Inner {
@@ -388,6 +407,11 @@ impl Session {
     /// Keeps a gate locked until the session ends.
     pub(crate) fn keep_gate(&self, gate: OwnedMutexGuard<()>) {
         self.inner.forgotten.lock().push(gate);
+    }
+
+    /// Keeps a probe in the metrics until the session is dropped.
+    pub(crate) fn keep_probe(&self, probe: Probe) {
+        self.inner.probes.lock().push(probe);
     }
 
     /// Returns the gate for the queue `name`. It lets only one of this session's tasks into that queue at a time.

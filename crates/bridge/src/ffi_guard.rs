@@ -7,6 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use folkmoot_client::{TraceParent, with_parent};
 use tokio::runtime::Handle;
 
 use crate::error::BridgeError;
@@ -55,7 +56,8 @@ pub(crate) fn ffi_future<T, F: Future<Output = Result<T>>>(future: F) -> FfiFutu
 pub fn detached<T: Send + 'static>(
     call: impl Future<Output = Result<T, BridgeError>> + Send + 'static,
 ) -> impl Future<Output = Result<T, BridgeError>> + Send {
-    let task = runtime().map(|runtime| runtime.spawn(ffi_future(call)));
+    let call = with_parent(TraceParent::current(), ffi_future(call));
+    let task = runtime().map(|runtime| runtime.spawn(call));
     let failed =
         |error| BridgeError::new(folkmoot_client::ErrorKind::Internal, format!("task failed: {error}"));
     async move { task?.await.map_err(failed)? }

@@ -44,6 +44,11 @@
 //! **Logs**: [`log_to`] passes the log records of the client to a [`Log`], which bindings implement with the logger
 //! of their language.
 //!
+//! **Metrics**: [`metrics_snapshot`] returns all metrics with their descriptions, so no binding names one.
+//!
+//! **Traces**: a call that a binding wraps in [`with_parent`] joins the trace of that [`TraceParent`], also in the shared
+//! task. A call that starts at once, through [`detached`], needs [`start_with_parent`] instead.
+//!
 //! **Records** are all the remaining types. They are re-exported from `folkmoot-client`, so a new option or result
 //! needs no code here. Where this crate defines its own version of such a type, a comment explains why. Keys and values
 //! are [`Bytes`], revisions and lease ids `i64`, cluster and member ids `u64`, times `Duration`.
@@ -83,13 +88,15 @@ pub use election::{Election, LeaderStream};
 pub use error::BridgeError;
 pub use ffi_guard::{detached, runtime};
 pub use folkmoot_client::kv::{GetOptions, PutOptions};
+pub use folkmoot_client::metrics::{Metric, MetricKind, MetricSample, snapshot as metrics_snapshot};
 pub use folkmoot_client::recipes::config::{
     ConfigOptions, ItemChange, PublishOptions, ReaderState, ReaderStatus, Release, ReleaseKind,
     Source as ConfigSource,
 };
 pub use folkmoot_client::recipes::mutex::MutexOptions;
 pub use folkmoot_client::recipes::registry::{
-    Filter, Health, Instance, OnConflict, Policy, RegisterOptions, RegistrationEvent, ServiceEvent,
+    Filter, Health, HealthReport, Instance, OnConflict, Policy, RegisterOptions, RegistrationEvent,
+    ServiceEvent,
 };
 pub use folkmoot_client::session::SessionOptions;
 pub use folkmoot_client::watch::WatchOptions;
@@ -101,6 +108,7 @@ pub use folkmoot_client::{
     Put, PutResponse, ReceiveOptions, RunState, SessionState, SortBy, Txn, TxnResponse, ViewSnapshot,
     WatchBatch,
 };
+pub use folkmoot_client::{TraceParent, start_with_parent, with_parent};
 pub use held::Held;
 pub use log::{Log, LogLevel, LogRecord, log_to};
 pub use mutex::Mutex;

@@ -4,11 +4,13 @@ use std::fmt::{self, Write as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
+use crate::error::BridgeError;
 use crate::ffi_guard::runtime;
 
 /// Maximum number of records queued for the logger. Further records are dropped.
@@ -32,6 +34,12 @@ pub struct LogRecord {
     pub level: LogLevel,
     /// Text of the record, with its fields.
     pub message: String,
+    /// Text of the record, without its fields.
+    pub fact: String,
+    /// The fields, by name: texts, numbers and booleans.
+    pub fields: Map<String, Value>,
+    /// The field `error`, if it is an error of the client.
+    pub error: Option<BridgeError>,
 }
 
 /// Receives log records. It is called from a pool of blocking threads, so records logged close together may arrive out
@@ -70,7 +78,8 @@ impl Subscriber for Listener {
         };
         let mut text = Text::default();
         event.record(&mut text);
-        let record = LogRecord { level, message: text.message + &text.fields };
+        let Text { fact, suffix, fields, error } = text;
+        let record = LogRecord { level, message: format!("{fact}{suffix}"), fact, fields, error };
 
         // Run the logger on another thread. The current thread must not block: it may be renewing leases or holding an
         // interpreter lock.
@@ -98,20 +107,52 @@ impl Subscriber for Listener {
     fn exit(&self, _: &Id) {}
 }
 
-/// The message, and the other fields as ` name=value`.
+/// The parts of a [`LogRecord`].
 #[derive(Default)]
 struct Text {
-    message: String,
-    fields: String,
+    fact: String,
+    /// The fields as ` name=value`.
+    suffix: String,
+    fields: Map<String, Value>,
+    error: Option<BridgeError>,
+}
+
+impl Text {
+    fn add(&mut self, field: &Field, shown: &dyn fmt::Debug, value: Value) {
+        // Writing to a string cannot fail.
+        let _ = write!(self.suffix, " {}={shown:?}", field.name());
+        self.fields.insert(field.name().to_owned(), value);
+    }
 }
 
 impl Visit for Text {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        // Writing to a string cannot fail.
-        let _ = match field.name() {
-            "message" => write!(self.message, "{value:?}"),
-            name => write!(self.fields, " {name}={value:?}"),
-        };
+        let text = format!("{value:?}");
+        match field.name() {
+            "message" => self.fact = text,
+            _ => self.add(field, value, text.into()),
+        }
+    }
+
+    fn record_str(&mut self, field: &Field, value: &str) {
+        self.add(field, &value, value.into());
+    }
+
+    fn record_i64(&mut self, field: &Field, value: i64) {
+        self.add(field, &value, value.into());
+    }
+
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.add(field, &value, value.into());
+    }
+
+    fn record_bool(&mut self, field: &Field, value: bool) {
+        self.add(field, &value, value.into());
+    }
+
+    fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
+        self.error = value.downcast_ref::<folkmoot_client::Error>().cloned().map(BridgeError::from);
+        self.record_debug(field, &format_args!("{value}"));
     }
 }
 
@@ -139,8 +180,10 @@ mod tests {
             tracing::warn!(dir = %"/tmp", tries = 3, "it cannot be written");
         });
         let record = records.recv_timeout(Duration::from_secs(20)).expect("a record is logged");
-        let message = "it cannot be written dir=/tmp tries=3".to_owned();
-        assert_eq!(record, LogRecord { level: LogLevel::Warning, message });
+        assert_eq!(record.level, LogLevel::Warning);
+        assert_eq!(record.message, "it cannot be written dir=/tmp tries=3");
+        assert_eq!(record.fact, "it cannot be written");
+        assert_eq!(Value::from(record.fields), serde_json::json!({ "dir": "/tmp", "tries": 3 }));
         assert!(records.recv_timeout(Duration::from_millis(1)).is_err());
     }
 }

@@ -351,9 +351,11 @@ impl Stream {
         self.send_keepalives(now);
 
         if let Some(connection) = &self.connection
-            && self.entries.values().any(|entry| entry.finds_dead(connection.last_response, now))
+            && let Some(entry) =
+                self.entries.values().find(|entry| entry.finds_dead(connection.last_response, now))
         {
-            self.connections.silent(connection.index);
+            let waited = entry.unanswered.front().map_or(Duration::ZERO, |sent| now.since(*sent));
+            self.connections.silent_for(connection.index, waited);
             self.down();
         }
     }
@@ -550,6 +552,7 @@ impl Stream {
     /// Passes a response of the member `index` to its lease, as the acknowledgement of the oldest unanswered keepalive.
     fn on_response(&mut self, index: usize, response: pb::LeaseKeepAliveResponse) {
         self.connections.succeeded(index);
+        self.connections.outage_log.served();
         self.backoff.reset();
         let now = BootInstant::now();
         if let Some(connection) = &mut self.connection {
@@ -573,6 +576,9 @@ impl Stream {
     /// Handles the end of the connection to the member `index`. `status` is `None` if the member ended the stream
     /// without an error. If the connection broke, bound leases are renewed more often for [`HURRY_FOR`].
     fn on_down(&mut self, index: usize, status: Option<Status>) {
+        if let Some(status) = &status {
+            self.connections.log_stream_failure(index, status);
+        }
         if let Some(fault @ (Fault::NotSent | Fault::Broken)) = status.as_ref().map(status::fault) {
             self.connections.failed(index);
 
@@ -621,6 +627,7 @@ async fn renew_at(connections: Arc<Connections>, deadline: Arc<LeaseDeadline>, i
     match tokio::time::timeout(time_left, response).await {
         Ok(Ok(Some(response))) => {
             connections.succeeded(index);
+            connections.outage_log.served();
             deadline.acknowledged(sent, response.ttl, BootInstant::now());
             return true;
         }

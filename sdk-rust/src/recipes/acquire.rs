@@ -16,7 +16,8 @@ use super::waiter::WhenTaken;
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
-use crate::outage::is_outage;
+use crate::metrics::meters::{ACQUIRED, Timer};
+use crate::outage::{RetryLog, is_outage};
 use crate::runtime;
 use crate::session::{Session, SessionBuilder, SessionOptions};
 
@@ -58,10 +59,15 @@ impl Client {
     pub async fn lock_as(&self, name: &str, mode: LockMode, options: AcquireOptions) -> Result<Guard> {
         let waiter = &WaiterOptions { value: owner_or_default(options.value), ..WaiterOptions::default() };
         let attempt = |session| async move {
-            wait_queue::acquire_as(&session, name, mode, WhenTaken::Wait, waiter.clone()).await
+            wait_queue::acquire_as(&session, name, mode, WhenTaken::WaitAndRecord, waiter.clone()).await
         };
         let open = self.session_with_ttl(options.ttl);
-        in_private_session(open, name, options.timeout, "lock not acquired", attempt).await.map(Guard)
+
+        // One wait, however many sessions it takes.
+        let wait = Timer::lock_wait(name);
+        let held = in_private_session(open, name, options.timeout, "lock not acquired", attempt).await?;
+        wait.end(ACQUIRED);
+        Ok(Guard(held))
     }
 
     /// Acquires the lock with this name if it has no holder and no waiter. Does not wait through outages.
@@ -119,7 +125,7 @@ impl Client {
 
     /// Returns a builder for a session with this TTL, or with the default.
     pub(super) fn session_with_ttl(&self, ttl: Option<Duration>) -> SessionBuilder {
-        self.session().options(SessionOptions { ttl, allow_short_ttl: false })
+        self.session().options(SessionOptions { ttl, allow_short_ttl: false }).internal()
     }
 }
 
@@ -140,6 +146,7 @@ pub(super) async fn in_private_session<T, F: Future<Output = Result<T>>>(
 
     let mut last_session = None;
     let mut backoff = Backoff::default();
+    let mut retry_log = RetryLog::default();
     let attempts = async {
         loop {
             let result = match open.clone().private().open_or_revoke().await {
@@ -148,7 +155,7 @@ pub(super) async fn in_private_session<T, F: Future<Output = Result<T>>>(
             };
             match result {
                 Err(error) if is_loss(&error) || is_outage(&error) => {
-                    tracing::warn!(%error, name, "wait was interrupted, will retry");
+                    retry_log.failed(name, "wait was interrupted", &error);
                 }
                 result => return result,
             }
@@ -173,7 +180,7 @@ async fn close_in_time(session: Session) {
 /// Logs the error that ends a long-running recipe, which often runs as a task that no caller awaits.
 pub(super) fn log_end(name: &str, error: &Error) {
     if !matches!(error.kind(), ErrorKind::Closed | ErrorKind::InvalidArgument) {
-        tracing::error!(%error, name, "recipe has ended, fix the cause and start it again");
+        tracing::error!(error = error.as_field(), name, "recipe has ended, fix the cause and start it again");
     }
 }
 

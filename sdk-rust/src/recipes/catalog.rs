@@ -1,16 +1,20 @@
-//! The names and kinds of jobs, queues, groups and elections, below one reserved prefix (M-15).
+//! The names and kinds of jobs, queues, groups, elections and contended locks, below one reserved prefix (M-15).
 //!
 //! A record is the empty key `.folkmoot/recipes/<name>/<kind>`. No recipe depends on its record, so a client without the
 //! right to write it still works.
 
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
-use super::retry::commit_with_retry;
-use super::waiter::Waiter;
+use bytes::Bytes;
+
+use super::retry::{commit_with_retry, read_key};
+use super::waiter::{Waiter, until_deleted};
 use crate::client::Client;
-use crate::error::{Error, Result};
-use crate::kv::{Compare, Keys, Put, Txn};
-use crate::outage::is_outage;
+use crate::error::{Error, ErrorKind, Result};
+use crate::kv::{Compare, Delete, Is, Keys, Put, Txn};
+use crate::outage::{is_explained, is_outage};
 use crate::scan;
 use crate::selection::SmallValues;
 use crate::session::Session;
@@ -22,6 +26,11 @@ pub const CATALOG_PREFIX: &str = ".folkmoot/recipes/";
 const REMEMBERED_MAX: usize = 1024;
 /// A record is empty, but a later version may give it a value.
 const RECORD_BYTES_MAX: usize = 1024;
+/// Time for which a waiter waits before it records its lock.
+const LONG_WAIT: Duration = Duration::from_secs(5);
+/// Waiters spread their requests for the record over this time for each key of the queue, up to a limit.
+const SPREAD_PER_KEY: Duration = Duration::from_millis(100);
+const SPREAD_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// A kind of recipe that records its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +39,8 @@ pub enum RecipeKind {
     Election,
     /// A scheduled job.
     Job,
+    /// A lock, also a shared one. It is recorded while a waiter has waited for more than 5 s.
+    Lock,
     /// A queue of messages.
     Queue,
     /// A group that shares partitions.
@@ -37,12 +48,13 @@ pub enum RecipeKind {
 }
 
 impl RecipeKind {
-    const ALL: [Self; 4] = [Self::Election, Self::Job, Self::Queue, Self::Shards];
+    const ALL: [Self; 5] = [Self::Election, Self::Job, Self::Lock, Self::Queue, Self::Shards];
 
     fn segment(self) -> &'static str {
         match self {
             Self::Election => "election",
             Self::Job => "job",
+            Self::Lock => "lock",
             Self::Queue => "queue",
             Self::Shards => "shards",
         }
@@ -69,7 +81,9 @@ fn create(name: &str, kind: RecipeKind) -> Txn {
 }
 
 fn log_failure(name: &str, error: &Error) {
-    tracing::info!(%error, name, "recipe was not recorded, so lists may omit it or call it a lock");
+    if !is_explained(error) {
+        tracing::info!(%error, name, "recipe was not recorded, so lists may omit it or call it a lock");
+    }
 }
 
 /// Records a job or group, through the outages that its session survives.
@@ -115,8 +129,76 @@ pub(super) async fn record_leader(leader: &Waiter) -> Result<()> {
     leader.check()
 }
 
+/// Keeps a lock recorded from [`LONG_WAIT`] after the first poll until the future is dropped. `queue_keys` is the length
+/// of its queue.
+///
+/// One waiter holds the record on its lease, and the others watch it. After its deletion, the first one whose random
+/// delay ends writes it again. That waiter is rarely the next holder, so a long queue causes few writes.
+pub(super) async fn record_long_wait(session: &Session, name: &str, queue_keys: i64) -> Infallible {
+    tokio::time::sleep(LONG_WAIT).await;
+
+    let spread = SPREAD_PER_KEY.saturating_mul(u32::try_from(queue_keys).unwrap_or(u32::MAX)).min(SPREAD_MAX);
+    let mut record = LockRecord { session, key: RecipeKind::Lock.key(name).into(), may_be_own: false };
+    loop {
+        tokio::time::sleep(spread.mul_f64(rand::random())).await;
+        // Boxed, because each waiter would otherwise pay for the size of this future.
+        match Box::pin(record.until_missing()).await {
+            Ok(()) => {}
+            Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => {}
+            Err(error) => {
+                tracing::debug!(%error, name, "lock was not recorded, so the list of problems omits it");
+                return std::future::pending().await;
+            }
+        }
+    }
+}
+
+/// One waiter's part in the record of a lock. Dropping it deletes the record, if that is on the waiter's lease: a
+/// session may last long, and wait for many names.
+struct LockRecord<'a> {
+    session: &'a Session,
+    key: Bytes,
+    may_be_own: bool,
+}
+
+impl LockRecord<'_> {
+    /// Writes the record unless it exists, and waits until it is deleted.
+    async fn until_missing(&mut self) -> Result<()> {
+        let session = self.session;
+        let existing = read_key(session, &self.key).await?;
+        let mut revision = existing.header.revision;
+
+        if existing.kvs.is_empty() {
+            self.may_be_own = true;
+            let put = Put::new(&self.key, "").lease(session.lease());
+            let create = Txn::new().when(Compare::absent(self.key.clone())).and_then(put);
+            revision = commit_with_retry(session, &create).await?.header.revision;
+        }
+
+        let watch = session.client().watch(Keys::from(self.key.clone())).no_puts();
+        let mut deletions = watch.open_at(revision + 1)?;
+        until_deleted(&mut deletions).await
+    }
+}
+
+impl Drop for LockRecord<'_> {
+    fn drop(&mut self) {
+        if !self.may_be_own || self.session.connections().is_foreign() {
+            return;
+        }
+
+        let is_own = Compare::lease(self.key.clone(), Is::Equal, self.session.lease());
+        let delete = Txn::new().when(is_own).and_then(Delete::new(self.key.clone()));
+        let client = self.session.client().clone();
+        self.session.connections().handle.spawn(async move {
+            // If the deletion fails, the record ends with the session.
+            let _ = client.commit_idempotent(delete).await;
+        });
+    }
+}
+
 impl Client {
-    /// Returns the names and kinds of the jobs, queues, groups and elections whose names begin with `prefix`.
+    /// Returns the names and kinds of the recorded recipes whose names begin with `prefix`.
     ///
     /// Reads only their records, so it omits the recipes of clients that may not write one.
     ///

@@ -16,6 +16,7 @@ use super::waiter::Waiter;
 use crate::error::{Error, ErrorKind, Result};
 use crate::runtime;
 use crate::session::Session;
+use crate::trace::{self, TraceParent};
 
 /// Pause before the work of a partition starts again.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -74,6 +75,17 @@ pub(super) enum Kind {
     },
 }
 
+impl Kind {
+    fn public(&self) -> ClaimKind {
+        match self {
+            Self::Tick(_) => ClaimKind::Tick,
+            Self::Partition(_) => ClaimKind::Partition,
+            Self::Message(_) => ClaimKind::Message,
+            Self::Participant { .. } => ClaimKind::Participant,
+        }
+    }
+}
+
 /// A held tick, partition, message or place in a barrier, for language bindings. Dropping it releases it.
 #[doc(hidden)]
 #[derive(Debug)]
@@ -88,7 +100,8 @@ pub struct Claim {
 #[doc(hidden)]
 impl Claim {
     pub(super) fn new(waiter: Waiter, kind: Kind, info: ClaimInfo) -> Self {
-        Self { held: HeldLock::without_gate(waiter), kind, info, working: None }
+        let held = HeldLock::without_gate(waiter).logged_as(kind.public().noun());
+        Self { held, kind, info, working: None }
     }
 
     /// Lets the work count as running until the result is dropped, also after the work has ended its own claim.
@@ -103,12 +116,7 @@ impl Claim {
 
     /// Returns the kind of the subject.
     pub fn kind(&self) -> ClaimKind {
-        match self.kind {
-            Kind::Tick(_) => ClaimKind::Tick,
-            Kind::Partition(_) => ClaimKind::Partition,
-            Kind::Message(_) => ClaimKind::Message,
-            Kind::Participant { .. } => ClaimKind::Participant,
-        }
+        self.kind.public()
     }
 
     /// Returns the session that holds the claim.
@@ -159,8 +167,18 @@ impl Claim {
         }
     }
 
+    /// Returns the parent of the requests that end the claim. A loop's claims have none, because the loop outlives the
+    /// span in which it was started.
+    fn trace_parent(&self) -> Option<TraceParent> {
+        TraceParent::current().filter(|_| self.working.is_none())
+    }
+
     /// Releases the claim without a result. Returns whether it was still held.
     pub async fn release(self) -> Result<bool> {
+        trace::with_parent(self.trace_parent(), Box::pin(self.give_up())).await
+    }
+
+    async fn give_up(self) -> Result<bool> {
         if let Kind::Message(delivery) = self.kind {
             return delivery.give_back(self.held, None).await;
         }
@@ -185,7 +203,9 @@ impl Claim {
         let task = if connections.is_foreign() {
             None
         } else {
-            Some(connections.handle.spawn(self.end(error, cancelled)))
+            Some(
+                connections.handle.spawn(trace::with_parent(self.trace_parent(), self.end(error, cancelled))),
+            )
         };
 
         runtime::within(&connections.handle, async move {

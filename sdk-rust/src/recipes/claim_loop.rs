@@ -22,6 +22,7 @@ use super::message_queue::ReceiveOptions;
 use crate::client::Client;
 use crate::error::Result;
 use crate::runtime;
+use crate::trace;
 
 /// The work that runs in this process, by the index of its claim. Ticks and messages have the index 0.
 #[derive(Debug, Default)]
@@ -85,10 +86,12 @@ impl Claims {
         let Self { client, name, source, working, .. } = self;
         // These futures are large, and would otherwise lie on the stack of each caller.
         let claimed = match source {
-            Source::Group(membership) => Box::pin(membership.claim(client, name, working)).await,
+            Source::Group(membership) => {
+                trace::detach(Box::pin(membership.claim(client, name, working))).await
+            }
             Source::Queue(options) => {
                 working.all_ended().await;
-                Box::pin(client.claim_message(name, *options)).await
+                trace::detach(Box::pin(client.claim_message(name, *options))).await
             }
         };
 

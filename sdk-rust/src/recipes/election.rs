@@ -19,6 +19,7 @@
 
 use std::collections::VecDeque;
 use std::future::Future;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,6 +34,7 @@ use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Get, Is, KeyValue, Put, Txn};
+use crate::metrics::meters::{self, LeadershipMeter};
 use crate::session::{Session, SessionState};
 use crate::view::{PrefixView, ViewEvent};
 
@@ -129,6 +131,7 @@ impl Election {
     /// # Cancel safety
     /// Dropping the future withdraws the candidacy in the background. If the candidate has just won, it resigns.
     pub async fn campaign(&self, value: impl AsRef<[u8]>) -> Result<Leadership> {
+        meters::announce_election(&self.name);
         let value = owner_or_default(Bytes::copy_from_slice(value.as_ref()));
         let options = WaiterOptions { value, ..WaiterOptions::default() };
         let lock = wait_queue::acquire(&self.session, &self.name, options).await.map_err(not_leader)?;
@@ -238,6 +241,7 @@ pub struct Leadership {
     lock: HeldLock,
     /// Revision of the last `proclaim` write known to have been applied.
     proclaimed: tokio::sync::Mutex<i64>,
+    meter: LeadershipMeter,
 }
 
 impl Leadership {
@@ -249,7 +253,9 @@ impl Leadership {
 
     pub(super) fn new(lock: HeldLock) -> Self {
         let created = lock.waiter().created;
-        Self { lock, proclaimed: tokio::sync::Mutex::new(created) }
+        let deadline = lock.waiter().session.deadline().clone();
+        let meter = LeadershipMeter::won(&lock.waiter().name, move || !deadline.is_over());
+        Self { lock: lock.logged_as("leadership"), proclaimed: tokio::sync::Mutex::new(created), meter }
     }
 
     /// Returns the fencing token, which is greater than those of all earlier leaders.
@@ -336,7 +342,12 @@ impl Leadership {
     /// It also completes after a resignation, because that deletes the key.
     pub fn watch_lost(&self) -> impl Future<Output = Error> + Send + use<> {
         let waiter = self.lock.waiter().clone();
-        async move { not_leader(waiter.lost().await) }
+        let is_lost = self.meter.is_lost.clone();
+        async move {
+            let why = waiter.lost().await;
+            is_lost.store(true, Ordering::Relaxed);
+            not_leader(why)
+        }
     }
 
     /// Resigns, and waits for the store to confirm. Returns false if another client had already deleted the leader's
@@ -348,11 +359,14 @@ impl Leadership {
     /// # Cancel safety
     /// If the future is dropped, the resignation continues in the background.
     pub async fn resign(self) -> Result<bool> {
+        // The release can wait through an outage, but the program has stopped leading.
+        drop(self.meter);
         self.lock.release().await
     }
 
     /// Keeps the leadership until the session ends.
     pub fn forget(self) {
+        self.lock.waiter().session.keep_probe(self.meter.probe);
         self.lock.forget();
     }
 }

@@ -1,6 +1,7 @@
 //! The loop of [`Client::lead`] (E-8). All languages and the command line take its decisions from here.
 
 use std::fmt::Debug;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
@@ -15,8 +16,11 @@ use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::clock::BootInstant;
 use crate::error::{Error, Result};
+use crate::lease_deadline::LeaseDeadline;
+use crate::metrics::meters;
 use crate::outage;
 use crate::session::{Session, SessionBuilder};
+use crate::trace;
 
 /// Length of a leadership after which the backoff between campaigns starts anew.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
@@ -120,6 +124,7 @@ impl Candidate {
 
     /// Waits for the leadership, also through outages. Backs off after a short leadership.
     pub async fn campaign(&mut self) -> Result<Leadership> {
+        meters::announce_election(&self.name);
         match self.last_won {
             Some(won) if BootInstant::now().since(won) < STABLE_AFTER => self.backoff.wait().await,
             _ => self.backoff.reset(),
@@ -143,7 +148,8 @@ impl Candidate {
             catalog::record_leader(lock.waiter()).await?;
             Ok(Leadership::new(lock))
         };
-        let won = in_private_session(self.open.clone(), name, self.timeout, NOT_WON, attempt).await;
+        let winning = in_private_session(self.open.clone(), name, self.timeout, NOT_WON, attempt);
+        let won = trace::detach(Box::pin(winning)).await;
         self.last_won = Some(BootInstant::now());
         won.inspect_err(|error| log_end(&self.name, error))
     }
@@ -164,6 +170,7 @@ impl Candidate {
 pub struct LeaderRun {
     client: Client,
     name: String,
+    deadline: Arc<LeaseDeadline>,
     started: BootInstant,
 }
 
@@ -172,7 +179,8 @@ impl LeaderRun {
     /// Starts a run under this leadership.
     pub fn of(leadership: &Leadership) -> Self {
         let client = leadership.session().client().clone();
-        Self { client, name: leadership.name().to_owned(), started: BootInstant::now() }
+        let deadline = leadership.session().deadline().clone();
+        Self { client, name: leadership.name().to_owned(), deadline, started: BootInstant::now() }
     }
 
     /// Returns whether this process has met an outage that can explain a failure of the run.
@@ -190,6 +198,9 @@ impl LeaderRun {
         if self.client.connections().is_err() {
             // The program has closed its client.
             false
+        } else if was_lost && self.deadline.is_lost() {
+            // The session has logged the loss.
+            true
         } else if was_lost {
             tracing::warn!(name, "leadership lost, campaigning again");
             true

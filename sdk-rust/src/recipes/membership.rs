@@ -20,7 +20,7 @@ use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Get, Is, KeyValue, Keys, Put, Txn};
-use crate::outage::is_outage;
+use crate::outage::{RetryLog, is_outage};
 use crate::runtime;
 use crate::session::Session;
 use crate::view::PrefixView;
@@ -156,6 +156,7 @@ impl Membership {
         }
 
         let mut backoff = Backoff::default();
+        let mut retry_log = RetryLog::default();
         loop {
             let attempt = self.claim_once(client, name, working);
             let error = match runtime::within(&client.connections()?.handle, attempt).await {
@@ -170,7 +171,7 @@ impl Membership {
             if !is_loss(&error) && !is_outage(&error) {
                 return Err(error);
             }
-            tracing::warn!(%error, name, "wait for a tick or partition was interrupted, will retry");
+            retry_log.failed(name, "wait for a tick or partition was interrupted", &error);
             backoff.wait().await;
         }
     }

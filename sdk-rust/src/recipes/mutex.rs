@@ -35,7 +35,9 @@ use super::{keys, orphan_cleanup, retry};
 use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Get, Is, KeyValue, Keys, Order, Put, SortBy, Txn};
+use crate::metrics::meters::{ACQUIRED, Timer};
 use crate::session::Session;
+use crate::trace;
 
 /// A handle to a named lock. Creating it sends no request.
 #[derive(Clone, Debug)]
@@ -44,6 +46,8 @@ pub struct Mutex {
     name: String,
     options: MutexOptions,
     mode: LockMode,
+    /// The way in which [`Mutex::lock`] waits.
+    when_taken: WhenTaken,
 }
 
 /// The holder of a lock, or a client that waits for it.
@@ -80,6 +84,7 @@ impl Session {
             name: name.into(),
             options: MutexOptions::default(),
             mode: LockMode::Exclusive,
+            when_taken: WhenTaken::WaitAndRecord,
         };
         mutex.owner(environment::process())
     }
@@ -97,6 +102,13 @@ impl Mutex {
     #[doc(hidden)]
     pub fn mode(mut self, mode: LockMode) -> Self {
         self.mode = mode;
+        self
+    }
+
+    /// Writes only the keys that etcd's clients write, and so no record in the catalog.
+    #[doc(hidden)]
+    pub fn unrecorded(mut self) -> Self {
+        self.when_taken = WhenTaken::Wait;
         self
     }
 
@@ -127,7 +139,10 @@ impl Mutex {
     /// Dropping the future removes this waiter from the queue in the background. If the lock had just been acquired, it
     /// is released.
     pub async fn lock(&self) -> Result<Guard> {
-        self.acquire(WhenTaken::Wait).await
+        let wait = Timer::lock_wait(&self.name);
+        let guard = self.acquire(self.when_taken).await?;
+        wait.end(ACQUIRED);
+        Ok(guard)
     }
 
     async fn acquire(&self, when_taken: WhenTaken) -> Result<Guard> {
@@ -160,7 +175,7 @@ impl Mutex {
         let spawn = |gate| {
             let task =
                 take_if_free(self.session.clone(), self.name.clone(), self.options.value.clone(), gate);
-            self.session.connections().handle.spawn(task)
+            self.session.connections().handle.spawn(trace::inherit(task))
         };
         let joined = wait_queue::attempt(&self.session, &self.name, gate, spawn).await;
         let held = joined.map_err(|error| Error::internal(format!("lock task failed: {error}")))??;

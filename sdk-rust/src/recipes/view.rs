@@ -75,7 +75,7 @@ async fn follow(mut source: PrefixView, state: watch::Sender<State>) {
         {
             let became_stale = state.send_if_modified(|state| !std::mem::replace(&mut state.stale, true));
             if became_stale {
-                tracing::warn!(%error, "view is stale until its keys fit again");
+                tracing::warn!(error = error.as_field(), "view is stale until its keys fit again");
             }
             source.set_stale();
             tokio::time::sleep(REREAD_PAUSE).await;

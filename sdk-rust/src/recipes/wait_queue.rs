@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 use tokio::time::Instant;
 
+use super::catalog;
 use super::keys::{check_name, first, key_of, prefix};
 use super::orphan_cleanup::withdraw;
 use super::retry::{commit_with_retry, is_transient, or_lost};
@@ -18,8 +19,11 @@ use super::shared_lock::LockMode;
 use super::waiter::{Position, Waiter, WhenTaken, position};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
+use crate::holdings::Holding;
 use crate::kv::{Compare, Delete, Get, GetResponse, KeyValue, Put, Txn, TxnResponse};
+use crate::outage::RetryLog;
 use crate::session::Session;
+use crate::trace;
 
 /// How long a call that has timed out waits for the deletion of its key. The deletion then continues without it.
 pub const WITHDRAWAL_MAX: Duration = Duration::from_millis(500);
@@ -96,16 +100,32 @@ pub(crate) async fn attempt<F: Future>(
 pub(crate) struct HeldLock {
     waiter: Option<Waiter>,
     gate: Option<Gate>,
+    /// Names the resource in the log if its session is lost.
+    holding: Option<Holding>,
+    /// See [`HeldLock::put_before_release`].
+    last_put: Option<Box<Put>>,
 }
 
 impl HeldLock {
     pub fn new(waiter: Waiter, gate: Gate) -> Self {
-        Self { waiter: Some(waiter), gate: Some(gate) }
+        Self { waiter: Some(waiter), gate: Some(gate), holding: None, last_put: None }.logged_as("lock")
     }
 
     /// Holds a key that no other task of the session competes for.
     pub fn without_gate(waiter: Waiter) -> Self {
-        Self { waiter: Some(waiter), gate: None }
+        Self { waiter: Some(waiter), gate: None, holding: None, last_put: None }
+    }
+
+    /// Sets a put that precedes a drop, or a release without a result. Its absence shows that the holder has crashed.
+    pub fn put_before_release(&mut self, put: Put) {
+        self.last_put = Some(Box::new(put));
+    }
+
+    /// Sets the noun with which a loss of the session names this resource.
+    pub fn logged_as(mut self, noun: &'static str) -> Self {
+        let waiter = self.waiter();
+        self.holding = Some(waiter.session.deadline().holdings.add(noun, &waiter.name));
+        self
     }
 
     /// Leaves the deletion of the key to the caller.
@@ -114,16 +134,18 @@ impl HeldLock {
     }
 
     /// Deletes the key in one transaction with `txn`, which is applied only while the key is held.
-    pub async fn release_with(self, txn: Txn) -> Result<TxnResponse> {
+    pub async fn release_with(mut self, txn: Txn) -> Result<TxnResponse> {
+        self.last_put = None;
         let waiter = self.waiter();
         let txn = txn.when(waiter.fence()).and_then(Delete::new(waiter.key.clone()));
 
         let mut backoff = Backoff::default();
+        let mut retry_log = RetryLog::default();
         let response = loop {
             match commit_with_retry(&waiter.session, &txn).await {
                 // A release without the result would make finished work run again.
                 Err(error) if error.kind() == ErrorKind::ResourceExhausted => {
-                    tracing::warn!(%error, name = waiter.name, "result of the work was not stored, will retry");
+                    retry_log.failed(&waiter.name, "result of the work was not stored", &error);
                     backoff.wait().await;
                 }
                 response => break response?,
@@ -170,7 +192,7 @@ impl HeldLock {
 
         let handle = waiter.session.connections().handle.clone();
         // Run on this crate's own runtime, so that the delete completes even if the caller drops the future.
-        let leaving = handle.spawn(leave(waiter, gate));
+        let leaving = handle.spawn(trace::inherit(leave(waiter, gate, self.last_put.take())));
         leaving.await.map_err(|error| Error::internal(format!("release task failed: {error}")))?
     }
 
@@ -178,6 +200,9 @@ impl HeldLock {
     pub fn forget(mut self) {
         if let (Some(waiter), Some(gate)) = (self.waiter.take(), self.gate.take()) {
             waiter.session.keep_gate(gate.guard);
+            if let Some(holding) = self.holding.take() {
+                holding.keep();
+            }
             // No caller holds a private session, so this task keeps it alive until the key is lost.
             if waiter.session.is_private() {
                 waiter.session.connections().handle.clone().spawn(async move { waiter.lost().await });
@@ -202,15 +227,22 @@ impl Drop for HeldLock {
             waiter.session.begin_withdrawal(waiter.folder(), gate.pending.subscribe());
         }
         let connections = waiter.session.connections().clone();
+        let last_put = self.last_put.take().filter(|_| !std::thread::panicking());
         connections.spawn_cleanup(async move {
-            let outcome = leave(waiter, gate).await;
+            let outcome = leave(waiter, gate, last_put).await;
             tracing::debug!(?outcome, "a dropped guard was released");
         });
     }
 }
 
 /// Deletes the key, opens the gate, and ends a private session. Returns whether the key still existed.
-async fn leave(waiter: Waiter, gate: Option<Gate>) -> Result<bool> {
+async fn leave(waiter: Waiter, gate: Option<Gate>, last_put: Option<Box<Put>>) -> Result<bool> {
+    if let Some(put) = last_put {
+        // In a transaction of its own, because a full store rejects a put and accepts the deletion.
+        let txn = Txn::new().when(waiter.fence()).and_then(*put);
+        let _ = Box::pin(commit_with_retry(&waiter.session, &txn)).await;
+    }
+
     let left = waiter.leave().await;
     drop(gate);
     close_if_private(waiter.session).await;
@@ -277,7 +309,7 @@ pub(crate) async fn acquire_as(
     let delivered = attempt(session, &folder, gate, |gate| {
         let (deliver, delivered) = oneshot::channel();
         let task = wait_until_admitted(session.clone(), request, gate, deliver);
-        session.connections().spawn_cleanup(task);
+        session.connections().spawn_cleanup(trace::inherit(task));
         delivered
     });
     delivered.await.unwrap_or_else(|_| Err(Error::internal("lock task ended without a result")))
@@ -299,21 +331,23 @@ async fn wait_until_admitted(
             withdraw(&session, folder).await;
             return;
         }
-        Ok(Some(Joined { mut waiter, is_first, other_lease, behind })) => {
+        Ok(Some(Joined { mut waiter, is_first, other_lease, behind, queue_keys })) => {
             let wait = async {
                 // An exclusive waiter needs to watch only its predecessor.
-                if *limit == 1 && *when_taken == WhenTaken::Wait {
+                if *limit == 1 && *when_taken != WhenTaken::Fail {
                     waiter.wait(options.lock_delay, other_lease, behind).await
                 } else {
                     session.unless_lost(waiter.wait_for_admission(*limit, *when_taken)).await
                 }
             };
+            let is_recorded = *when_taken == WhenTaken::WaitAndRecord;
             // `None` means that the caller is gone.
             let waited = tokio::select! {
                 biased;
                 () = deliver.closed() => None,
                 () = std::future::ready(()), if is_first => Some(session.check()),
                 waited = wait => Some(waited),
+                never = catalog::record_long_wait(&session, name, queue_keys), if is_recorded => match never {},
             };
 
             let held = HeldLock::new(waiter, gate);
@@ -353,6 +387,8 @@ struct Joined {
     other_lease: Option<i64>,
     /// The position behind another key, if the transaction has read the whole queue.
     behind: Option<Position>,
+    /// Number of keys in the queue.
+    queue_keys: i64,
 }
 
 /// Builds the transaction that puts `key` if it is absent. Both branches then read it, and other keys of the queue.
@@ -443,6 +479,7 @@ async fn join(
             is_first: other_lease.is_none() && has_value,
             other_lease,
             behind,
+            queue_keys: others.count,
         }));
     }
 }

@@ -17,6 +17,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, EventKind, Get, Is, KeyValue, Keys, Order, Put, SortBy, Txn};
 use crate::runtime;
 use crate::session::Session;
+use crate::trace;
 use crate::watch::Watcher;
 
 /// Time after which a waiter or holder starts to watch its own key. Most locks are gone by then, and need no watch.
@@ -46,6 +47,8 @@ pub(crate) fn position(exists: bool, predecessor: Option<&KeyValue>) -> Position
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WhenTaken {
     Wait,
+    /// Wait, and record the lock in the catalog if that takes long.
+    WaitAndRecord,
     /// Fail with [`ErrorKind::WouldBlock`].
     Fail,
 }
@@ -162,7 +165,7 @@ impl Waiter {
 
         let mut waiter = self.clone();
         loop {
-            let response = read_key(&waiter.session, &waiter.key).await?;
+            let response = trace::detach(read_key(&waiter.session, &waiter.key)).await?;
             if response.first().is_none_or(|kv| kv.create_revision != waiter.created) {
                 return Ok(());
             }
@@ -337,7 +340,7 @@ pub(super) fn blocked_by(key: &Bytes) -> Error {
 }
 
 /// Waits for a deletion of the watched key.
-async fn until_deleted(watcher: &mut Watcher) -> Result<()> {
+pub(super) async fn until_deleted(watcher: &mut Watcher) -> Result<()> {
     while let Some(batch) = watcher.next().await {
         if batch?.events.iter().any(|event| event.kind == EventKind::Delete) {
             return Ok(());

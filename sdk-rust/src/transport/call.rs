@@ -47,6 +47,11 @@ impl CallOptions {
         Self::new(Safety::Once, Consistency::Unordered)
     }
 
+    /// Returns whether a response proves that the store works. A member without a leader still serves other reads.
+    pub fn needs_leader(self) -> bool {
+        self.safety != Safety::Read || self.consistency == Consistency::Linearizable
+    }
+
     pub fn timeout(mut self, timeout: Option<Duration>) -> Self {
         self.timeout = timeout;
         self
@@ -68,7 +73,11 @@ macro_rules! headed {
     };
 }
 
-headed! { folkmootpb: VersionsResponse RevisionAtResponse WritersResponse TopResponse BackUpResponse }
+headed! {
+    folkmootpb:
+    VersionsResponse RevisionAtResponse WritersResponse ChangesResponse DeletionsResponse MemberEventsResponse
+    TopResponse BackUpResponse
+}
 
 headed! {
     pb:

@@ -29,13 +29,15 @@ use super::token::{TokenStore, UsedToken};
 use super::unary_channel::{self, Method, TimedOut};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
-use crate::outage::RequestTimer;
+use crate::outage::{OutageLog, RequestTimer};
 use crate::runtime;
+use crate::trace::{self, TraceParent};
 
 /// Minimum time to wait for a member's response before the call is retried at another member.
 const ATTEMPT_MIN: Duration = Duration::from_secs(1);
 /// A serializable read fails after more stale responses than this for each member.
 const STALE_ROUNDS_MAX: usize = 2;
+const NO_RESPONSE: &str = "no response from the member in time";
 
 /// The state of a client in one process.
 #[derive(Debug)]
@@ -58,6 +60,7 @@ pub(crate) struct Connections {
     lookup_trigger: Arc<Notify>,
     pub(super) token: TokenStore,
     pub seen: RevisionTracker,
+    pub outage_log: OutageLog,
     /// Number of write attempts whose response was lost. These writes may still be applied, even after later requests.
     lost_responses: AtomicU64,
     closed: AtomicBool,
@@ -100,6 +103,7 @@ impl Connections {
             lookup_trigger: Arc::default(),
             token: TokenStore::default(),
             seen: RevisionTracker::default(),
+            outage_log: OutageLog::default(),
             lost_responses: AtomicU64::new(0),
             closed: AtomicBool::new(false),
             closing: watch::Sender::new(false),
@@ -156,7 +160,7 @@ impl Connections {
                 true
             }
             Err(error) => {
-                tracing::warn!(%error, "ignored an invalid member URL");
+                tracing::warn!(error = error.as_field(), "ignored an invalid member URL");
                 false
             }
         }
@@ -335,6 +339,29 @@ impl Connections {
         self.record_failure(index, Failure::Silent);
     }
 
+    /// Reports to the outage log that a member has not served a request, after the time `waited`.
+    fn log_unserved(&self, index: usize, waited: Duration, cause: &Error) {
+        // A close ends all streams, which says nothing about the store.
+        if self.check_open().is_ok() {
+            let members = self.pool.lock().in_use();
+            self.outage_log.failed(index, &members, waited, cause);
+        }
+    }
+
+    /// Reports to the outage log that a stream has ended with this status.
+    pub fn log_stream_failure(&self, index: usize, status: &Status) {
+        if status::fault(status).is_unavailability() {
+            self.log_unserved(index, Duration::ZERO, &self.explain(status.clone(), &self.link(index)));
+        }
+    }
+
+    /// Records that a member has not responded on a stream for the time `waited`.
+    pub fn silent_for(&self, index: usize, waited: Duration) {
+        self.silent(index);
+        let cause = Error::new(ErrorKind::DeadlineExceeded, NO_RESPONSE).at(&self.link(index).name);
+        self.log_unserved(index, waited, &cause);
+    }
+
     /// Counts a failure of a member, and starts to probe it if it has become a suspect. With DNS endpoints, also
     /// triggers a lookup, and falls back to the members from DNS if all others fail.
     fn record_failure(&self, index: usize, failure: Failure) {
@@ -396,6 +423,11 @@ impl Connections {
             let mut request = Request::new(message.clone());
             if let Some(token) = token {
                 request.metadata_mut().insert(super::token::header_of(&token), (*token).clone());
+            }
+            if let Some(parent) = TraceParent::current()
+                && let Ok(value) = parent.as_str().parse()
+            {
+                request.metadata_mut().insert(trace::HEADER, value);
             }
             let response = rpc(link.channel.clone(), request);
             async move {
@@ -494,6 +526,9 @@ impl Connections {
             match reply {
                 Ok(Ok(response)) => {
                     self.succeeded(index);
+                    if call.needs_leader() {
+                        self.outage_log.served();
+                    }
                     match self.check_header(response.header(), revision_mark, call.consistency) {
                         Freshness::Fresh => return Ok(response),
                         Freshness::Stale => {
@@ -547,7 +582,7 @@ impl Connections {
 
                     self.silent(index);
                     let text = match was_sent {
-                        true => "no response from the member in time",
+                        true => NO_RESPONSE,
                         false => "member did not accept the request in time",
                     };
                     fault = if was_sent { Fault::Ambiguous } else { Fault::NotSent };
@@ -556,6 +591,12 @@ impl Connections {
             }
 
             tracing::debug!(?fault, %error, "a call failed");
+            if fault.is_unavailability() {
+                self.log_unserved(index, now.elapsed(), &error);
+            } else if call.needs_leader() {
+                self.outage_log.served();
+            }
+
             let may_have_written =
                 matches!(fault, Fault::Broken | Fault::Ambiguous) && call.safety != Safety::Read;
             if may_have_written {

@@ -18,16 +18,27 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Looks up the names immediately, then at intervals and when a member fails.
 pub(crate) async fn follow(connections: Weak<Connections>) {
+    let mut was_failing = false;
     loop {
         let Some(strong) = connections.upgrade().filter(|connections| connections.check().is_ok()) else {
             return;
         };
         let mut closing = strong.closing();
         let trigger = strong.lookup_trigger();
-        tokio::select! {
-            () = look_up(&strong) => {}
+        let failure = tokio::select! {
+            failure = look_up(&strong) => failure,
             _ = closing.changed() => return,
+        };
+        // An outage triggers a lookup each second, so only a change is logged (C-15).
+        match &failure {
+            Some(error) if !was_failing => {
+                tracing::warn!(error = error.as_field(), "DNS lookup failed, using the members found last");
+            }
+            None if was_failing => tracing::warn!("DNS lookup succeeds again"),
+            _ => {}
         }
+        was_failing = failure.is_some();
+
         // Do not keep the connections alive during the pause.
         drop(strong);
 
@@ -43,8 +54,8 @@ pub(crate) async fn follow(connections: Weak<Connections>) {
     }
 }
 
-/// Looks up all names once.
-pub(crate) async fn look_up(connections: &Connections) {
+/// Looks up all names once. Returns the first failure.
+pub(crate) async fn look_up(connections: &Connections) -> Option<Error> {
     let endpoints = connections.options.endpoints.iter().enumerate();
     let lookups = endpoints.filter(|(_, given)| given.is_name()).map(|(index, given)| async move {
         let lookup = connections.options.resolver.look_up(given);
@@ -61,12 +72,13 @@ pub(crate) async fn look_up(connections: &Connections) {
             Ok(targets) => connections.set_found(index, targets),
             Err(error) => {
                 let error = error.at(&given.name());
-                tracing::warn!(%error, "DNS lookup failed, using the members found last");
+                tracing::debug!(%error, "DNS lookup failed");
                 failure = failure.or(Some(error));
             }
         }
     }
-    connections.looked_up(failure);
+    connections.looked_up(failure.clone());
+    failure
 }
 
 /// Resolves DNS names with the settings of the system, which are read again for each lookup.

@@ -72,6 +72,11 @@ impl Pool {
         self.slots.iter().filter(|slot| !slot.retired).count()
     }
 
+    /// Returns the indexes of the members in use, including suspects.
+    pub fn in_use(&self) -> Vec<usize> {
+        (0..self.slots.len()).filter(|index| !self.slots[*index].retired).collect()
+    }
+
     /// Returns whether every active member failed its most recent call.
     pub fn all_fail(&self) -> bool {
         self.slots.iter().all(|slot| slot.retired || slot.failures > 0)

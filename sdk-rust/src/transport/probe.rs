@@ -4,12 +4,14 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use folkmoot_proto::etcdserverpb as pb;
+use tokio::time::Instant;
 
 use super::call::CallOptions;
 use super::connections::Connections;
 use super::unary_channel::Method;
 use crate::backoff::Backoff;
 use crate::error::Result;
+use crate::outage::is_outage;
 
 const PAUSE_FIRST: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -18,26 +20,34 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 pub(crate) async fn follow(connections: Weak<Connections>, index: usize) {
     let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_MAX);
     let mut was_reported = false;
+    let suspected = Instant::now();
     loop {
         let Some(strong) = connections.upgrade().filter(|connections| connections.check().is_ok()) else {
             return;
         };
         let mut closing = strong.closing();
+        // While no member serves the client, the outage log reports them all in one line (C-15).
+        let did_others_serve = strong.outage_log.is_serving_since(suspected);
         let response = tokio::select! {
             response = probe(&strong, index) => response,
             _ = closing.changed() => return,
         };
+        // An idle client sends no other request that would show the end of an outage.
+        if !response.as_ref().is_err_and(is_outage) && !strong.is_suspect(index) {
+            strong.outage_log.served();
+        }
 
         let url = strong.link(index).name.clone();
         // Stop probing once the member has responded, to the probe or to another call, or is no longer in use.
         if !strong.is_suspect(index) {
             if was_reported {
-                tracing::info!(%url, "member responds again");
+                tracing::warn!(%url, "member responds again");
             }
             return;
         }
-        if !was_reported && let Err(error) = response {
-            tracing::warn!(%url, %error, "member does not respond, using other members first");
+        let is_news = !was_reported && did_others_serve && strong.outage_log.is_serving_since(suspected);
+        if is_news && let Err(error) = response {
+            tracing::warn!(%url, error = error.as_field(), "member does not respond, using other members first");
             was_reported = true;
         }
 

@@ -27,6 +27,13 @@ pub(crate) enum Fault {
     Refused,
 }
 
+impl Fault {
+    /// Returns whether the member was unable to serve the request, as opposed to rejecting it.
+    pub fn is_unavailability(self) -> bool {
+        matches!(self, Self::NotSent | Self::Broken | Self::Busy | Self::Ambiguous)
+    }
+}
+
 /// Returns the innermost source of an error. The outer errors only state that a call failed.
 pub(crate) fn innermost<'a>(error: &'a (dyn StdError + 'static)) -> &'a (dyn StdError + 'static) {
     let mut cause = error;

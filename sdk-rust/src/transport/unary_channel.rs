@@ -33,6 +33,7 @@ use super::batching::Batching;
 use super::endpoint::{CONNECTION_WINDOW_BYTES, PING_INTERVAL, PING_TIMEOUT, USER_AGENT, WINDOW_BYTES};
 use super::status::ClosedEarly;
 use super::token::UsedToken;
+use crate::trace::{self, TraceParent};
 
 pub(super) type BoxError = Box<dyn StdError + Send + Sync>;
 
@@ -255,7 +256,7 @@ impl UnaryChannel {
         }
     }
 
-    /// Returns the HTTP/2 head of a call, with the token if there is one.
+    /// Returns the HTTP/2 head of a call, with the token and the parent span if there are any.
     fn request(&self, method: Method, token: &UsedToken) -> http::Request<()> {
         let mut request = http::Request::new(());
         *request.method_mut() = http::Method::POST;
@@ -271,6 +272,11 @@ impl UnaryChannel {
             && let Ok(value) = HeaderValue::from_bytes(token.as_encoded_bytes())
         {
             request.headers_mut().insert(super::token::header_of(token), value);
+        }
+        if let Some(parent) = TraceParent::current()
+            && let Ok(value) = HeaderValue::from_str(parent.as_str())
+        {
+            request.headers_mut().insert(trace::HEADER, value);
         }
         request
     }

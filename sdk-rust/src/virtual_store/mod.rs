@@ -171,6 +171,9 @@ async fn serve(
     let (head, mut body) = request.into_parts();
     let method = head.uri.path().rsplit('/').next()?;
     with(|model| model.calls.push(method.into()));
+    if head.headers.contains_key("traceparent") {
+        with(|model| model.traced_calls.push(method.into()));
+    }
 
     let response = http::Response::builder().header("content-type", "application/grpc").body(()).ok()?;
     let mut output = respond.send_response(response, false).ok()?;

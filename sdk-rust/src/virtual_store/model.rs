@@ -35,6 +35,8 @@ pub struct Model {
     pub is_full: bool,
     /// The method of each call, in order.
     pub calls: Vec<String>,
+    /// The methods of the calls that had a `traceparent`.
+    pub traced_calls: Vec<String>,
     /// Replaces the record of [`crate::outage`], which all tests of the process would share.
     pub last_outage: AtomicU64,
 }

@@ -2,6 +2,8 @@
 
 #![allow(clippy::print_stderr)]
 
+mod metrics;
+mod observability;
 mod outages;
 mod work;
 
@@ -158,6 +160,28 @@ fn r_3_an_instance_is_not_up_before_its_check_passes() {
             sleep(pause * SECOND).await;
             assert_eq!(registry.resolve("s").await.unwrap()[0].health, health);
         }
+    });
+}
+
+#[test]
+fn r_16_a_new_reason_is_written_once_a_minute_and_is_no_event() {
+    run(5 * SECOND, async |client| {
+        let registry = client.registry("n");
+        let start = Instant::now();
+        let check =
+            move || async move { Health::Down.because(format!("after {}s", start.elapsed().as_secs())) };
+        let _registration = registry.register(Instance::new("s", "h:1")).health(check).await.unwrap();
+        let first = registry.resolve("s").await.unwrap().remove(0);
+        let mut subscription = registry.subscribe("s").await.unwrap();
+        subscription.next().await.unwrap();
+
+        assert!(tokio::time::timeout(100 * SECOND, subscription.next()).await.is_err());
+        let last = subscription.instances().remove(0);
+        assert_ne!(last.reason, first.reason);
+        assert_eq!(last.since_ms, first.since_ms);
+        // The registration, the first new reason, and one a minute later.
+        let stored = client.get(crate::Get::prefix("services/")).await.unwrap();
+        assert_eq!(stored.kvs[0].version, 3);
     });
 }
 

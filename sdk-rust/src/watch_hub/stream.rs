@@ -187,7 +187,7 @@ impl Stream {
                     Err(status) => return self.broken(index, status).await,
                 },
                 () = &mut deadline => {
-                    connections.silent(index);
+                    connections.silent_for(index, PROGRESS_TIMEOUT);
                     self.avoid = Some(index);
                     return "no response from the member";
                 }
@@ -220,6 +220,7 @@ impl Stream {
                 message = responses.message() => match message {
                     Ok(Some(response)) => {
                         connections.succeeded(index);
+                        connections.outage_log.served();
                         self.backoff.reset();
                         is_progress_requested = false;
                         silence.as_mut().reset(Instant::now() + SILENCE_MAX);
@@ -287,6 +288,7 @@ impl Stream {
             return "token rejected";
         }
 
+        self.connections.log_stream_failure(index, &status);
         match status::fault(&status) {
             Fault::NotSent | Fault::Broken => self.connections.failed(index),
             Fault::Refused | Fault::Denied => {

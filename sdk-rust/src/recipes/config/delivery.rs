@@ -20,6 +20,7 @@ use super::report::{Phase, Progress, Response, TrialKind};
 use super::task::{Candidate, ConfigTask, First, Start};
 use super::watcher::{Rejection, Source};
 use crate::error::{Error, Result};
+use crate::metrics::meters::ReleaseMeter;
 use crate::runtime;
 
 /// Numbers the rejections. A forked child continues the sequence that its readers have seen.
@@ -153,6 +154,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     ) {
         // The stream keeps an unfinished update while a call is served.
         let mut updates = pin!(stream::unfold(feed, |mut feed| async { Some((feed.next().await?, feed)) }));
+        let mut meters: Vec<_> = self.task.namespaces.iter().map(|name| ReleaseMeter::new(name)).collect();
         if !self.task.is_once
             && let Some(received) = self.newest.clone()
         {
@@ -161,6 +163,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
 
         loop {
             self.report();
+            self.update_meters(&mut meters);
             tokio::select! {
                 update = updates.next(), if !self.task.is_once => match update {
                     Some(Update::Received(received)) => self.receive(received).await,
@@ -508,6 +511,15 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         releases.collect()
     }
 
+    /// Passes the releases that the program has received last to the meters, of which each namespace has one.
+    fn update_meters(&self, meters: &mut [ReleaseMeter]) {
+        let is_stale = self.state.borrow().is_stale;
+        for (index, meter) in meters.iter_mut().enumerate() {
+            let release = self.delivered.releases.get(index).copied().unwrap_or(0);
+            meter.update(release.max(0), is_stale);
+        }
+    }
+
     /// Passes the reader's state to the reporter, if it has changed. There is none before the store has responded.
     fn report(&self) {
         let Some(newest) = &self.newest else { return };
@@ -538,15 +550,10 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         });
     }
 
-    /// Logs and publishes whether the store is unreachable, if that has changed.
+    /// Publishes whether the store is unreachable, if that has changed. The client logs the outage (C-15).
     fn announce_stale(&self, is_stale: bool) {
         self.state.send_if_modified(|state| {
             let has_changed = state.is_stale != is_stale;
-            if has_changed && is_stale {
-                tracing::warn!("store unreachable, configuration may be stale");
-            } else if has_changed {
-                tracing::info!("store reachable again");
-            }
             state.is_stale = is_stale;
             has_changed
         });
@@ -562,7 +569,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     }
 
     fn announce_rejection(&self, revision: i64, error: Error) {
-        tracing::warn!(%error, "configuration rejected, keeping the last valid one");
+        tracing::warn!(error = error.as_field(), "configuration rejected, keeping the last valid one");
         let number = REJECTIONS.fetch_add(1, Ordering::Relaxed);
         self.state.send_modify(|state| state.rejected = Some((number, Rejection { revision, error })));
     }

@@ -12,6 +12,7 @@ use super::{layer, ledger};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
+use crate::outage::RetryLog;
 use crate::pages::is_too_large;
 use crate::view::{PrefixView, REREAD_PAUSE, ViewEvent};
 
@@ -49,6 +50,7 @@ pub(super) struct Feed {
     /// One for each namespace, or none.
     views: Vec<PrefixView>,
     backoff: Backoff,
+    retry_log: RetryLog,
     /// Time before the next attempt to connect.
     pause: Duration,
 }
@@ -67,6 +69,7 @@ impl Feed {
             debounce,
             views: Vec::new(),
             backoff: Backoff::default(),
+            retry_log: RetryLog::default(),
             pause: Duration::ZERO,
         }
     }
@@ -113,12 +116,13 @@ impl Feed {
                 Ok(ViewEvent::Reset) => {}
                 // The configuration may have changed during an outage, so it is read before it counts as fresh.
                 Ok(ViewEvent::Change(_) | ViewEvent::Fresh) => {
+                    self.retry_log.succeeded();
                     self.settle().await;
                     return Some(Update::Received(self.received()));
                 }
                 Err(error) if error.kind() == ErrorKind::Closed => return None,
                 Err(error) => {
-                    tracing::warn!(%error, "configuration watch failed, reading the configuration again");
+                    self.retry_log.failed(&self.namespaces.join(","), "configuration watch failed", &error);
                     self.views.clear();
                 }
             }
@@ -134,7 +138,7 @@ impl Feed {
             }
             // Also if the store has rejected the request, the latest configuration is unknown.
             Err(error) => {
-                tracing::debug!(%error, "configuration could not be read, will retry");
+                self.retry_log.failed(&self.namespaces.join(","), "configuration could not be read", &error);
                 self.pause = self.backoff.next();
                 Some(Update::Stale)
             }

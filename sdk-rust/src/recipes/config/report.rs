@@ -24,7 +24,7 @@ use crate::session::Session;
 /// Time for which the report of a dead reader remains.
 const TTL: Duration = Duration::from_secs(10);
 /// Publishers skip a larger report. The next two limits keep a reader below it, also with escapes.
-const REPORT_BYTES_MAX: usize = 20 << 10;
+pub(super) const REPORT_BYTES_MAX: usize = 20 << 10;
 const IDENTITY_BYTES_MAX: usize = 4 << 10;
 const REJECTION_CHARS_MAX: usize = 2500;
 
@@ -420,7 +420,7 @@ impl Reporter {
         }
         let lease = match &self.session {
             Some(session) => session.lease(),
-            None => self.session.insert(self.client.session().ttl(TTL).open().await?).lease(),
+            None => self.session.insert(self.client.session().ttl(TTL).internal().open().await?).lease(),
         };
 
         let mut is_permitted = false;

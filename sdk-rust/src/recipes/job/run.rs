@@ -9,6 +9,7 @@ use super::record::{JobKeys, Record, RunState};
 use crate::clock::now_ms;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::Txn;
+use crate::metrics::meters::{FAILED, INTERRUPTED, SUCCEEDED, Timer};
 use crate::recipes::claim::shortened;
 use crate::recipes::schedule::Schedule;
 use crate::recipes::wait_queue::HeldLock;
@@ -31,6 +32,7 @@ pub(crate) struct Run {
     overdue: watch::Receiver<Option<Error>>,
     /// Dropping it ends the task.
     supervised: watch::Receiver<()>,
+    timer: Timer,
 }
 
 impl Run {
@@ -54,7 +56,7 @@ impl Run {
                 _ = futures_util::future::join(warnings, enforcement) => {}
             }
         });
-        Self { record, overdue, supervised }
+        Self { record, overdue, supervised, timer: Timer::job_run(&runner.name) }
     }
 
     /// Fails after the time limit.
@@ -84,6 +86,15 @@ impl Run {
         let overdue = self.check().err().map(|overdue| overdue.message().to_owned());
         // Ends the supervising task, so that the time limit cannot record a second end.
         drop(self.supervised);
+
+        let outcome = match (&overdue, &error) {
+            (Some(_), _) => FAILED,
+            // The result cannot be recorded, so the store shows an interrupted run too.
+            _ if held.waiter().check().is_err() => INTERRUPTED,
+            (None, Some(_)) => FAILED,
+            (None, None) => SUCCEEDED,
+        };
+        self.timer.end(outcome);
         record_end(held, self.record, overdue.or(error)).await;
     }
 }
@@ -143,6 +154,10 @@ async fn record_end(held: HeldLock, mut record: Record, error: Option<String>) {
             tracing::error!(name, tick_ms, error, "job failed")
         }
         (Ok(_), error) => tracing::warn!(name, tick_ms, error, "claim was gone at the end of the run"),
-        (Err(error), _) => tracing::warn!(name, tick_ms, %error, "end of the run was not recorded"),
+        // The session has logged the loss of the tick.
+        (Err(error), _) if error.kind() == ErrorKind::SessionLost => {}
+        (Err(error), _) => {
+            tracing::warn!(name, tick_ms, error = error.as_field(), "end of the run was not recorded")
+        }
     }
 }

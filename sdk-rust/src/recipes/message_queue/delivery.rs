@@ -102,7 +102,12 @@ impl Receiver<'_> {
                     Ok(None) => {}
                     // One huge key of another producer must not end all receivers.
                     Err(error) if is_too_large(&error) => {
-                        tracing::error!(%error, name = self.keys.name, id_bytes = candidate.id.len(), "message is skipped");
+                        tracing::error!(
+                            error = error.as_field(),
+                            name = self.keys.name,
+                            id_bytes = candidate.id.len(),
+                            "message is skipped"
+                        );
                         skipped.insert(candidate.id.clone());
                         continue 'read;
                     }
@@ -259,7 +264,7 @@ impl Receiver<'_> {
                 if is_too_large(&error)
                     || matches!(error.kind(), ErrorKind::ResourceExhausted | ErrorKind::PermissionDenied) =>
             {
-                tracing::error!(%error, name, id = %id.escape_ascii(), "dead letter was not stored, the message stays");
+                tracing::error!(error = error.as_field(), name, id = %id.escape_ascii(), "dead letter was not stored, the message stays");
                 Ok(false)
             }
             Err(error) => Err(error),

@@ -16,6 +16,8 @@ use crate::backoff::Backoff;
 use crate::clock::BootInstant;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::KeyValue;
+use crate::metrics::meters::PickMeter;
+use crate::outage::RetryLog;
 use crate::runtime;
 use crate::view::{PrefixView, ViewEvent};
 
@@ -34,7 +36,7 @@ pub enum ServiceEvent {
     Delta {
         /// New instances.
         added: Vec<Instance>,
-        /// Instances whose record has changed, with the new content.
+        /// Instances whose record has changed, with the new content. A new reason alone is no change.
         updated: Vec<Instance>,
         /// Removed instances, with their last content.
         removed: Vec<Instance>,
@@ -146,8 +148,10 @@ impl Subscription {
                 };
                 match self.known.insert(kv.key.clone(), Box::new(instance.clone())) {
                     None => added.push(instance),
-                    Some(old) if *old != instance => updated.push(instance),
-                    // The key was put again, but the instance is the same.
+                    Some(old) if *old != instance && !old.differs_only_in_reason(&instance) => {
+                        updated.push(instance);
+                    }
+                    // The key was put again, but the instance is the same for its callers.
                     Some(_) => {}
                 }
             }
@@ -181,6 +185,7 @@ struct Shared {
     service: String,
     engine: Mutex<Picker>,
     revision: AtomicI64,
+    picks: PickMeter,
 }
 
 impl Shared {
@@ -218,11 +223,13 @@ impl Drop for SubscriptionTask {
 /// Passes the changes of a service to the balancer, until the client is closed.
 async fn follow(mut subscription: Subscription, shared: Arc<Shared>) {
     let mut backoff = Backoff::default();
+    let mut retry_log = RetryLog::default();
     loop {
         match subscription.next().await {
             Ok(event) => {
                 backoff.reset();
                 if let ServiceEvent::Delta { added, updated, removed, revision, .. } = event {
+                    retry_log.succeeded();
                     shared.engine.lock().update(added.into_iter().chain(updated), &removed);
                     shared.revision.store(revision, Ordering::Relaxed);
                 }
@@ -231,7 +238,7 @@ async fn follow(mut subscription: Subscription, shared: Arc<Shared>) {
             // The cause may be temporary, such as a revoked permission. Without a retry, the balancer would send calls
             // to dead instances for ever.
             Err(error) => {
-                tracing::warn!(%error, service = shared.service, "service subscription failed, will retry");
+                retry_log.failed(&shared.service, "service subscription failed", &error);
                 backoff.wait().await;
             }
         }
@@ -252,6 +259,7 @@ impl Balancer {
             service: service.to_owned(),
             engine: Mutex::new(Picker::new(policy, zone)),
             revision: subscription.revision().into(),
+            picks: PickMeter::new(service),
         });
         shared.engine.lock().set(subscription.instances());
 
@@ -280,6 +288,7 @@ impl Balancer {
 
         let now = BootInstant::now();
         let picked = self.shared.engine.lock().pick(now, key.as_ref(), &mut rand::rng());
+        self.shared.picks.count(picked.is_some());
         match picked {
             Some(instance) => Ok(Pick { shared: self.shared.clone(), instance, begun: now, done: false }),
             None => {
@@ -362,7 +371,13 @@ mod tests {
             let mut engine = Picker::new(Policy::RoundRobin, String::new());
             engine.set([Instance::new("gw", "h:1")]);
             let engine = Mutex::new(engine);
-            let shared = Arc::new(Shared { pid, service: "gw".to_owned(), engine, revision: 1_i64.into() });
+            let shared = Arc::new(Shared {
+                pid,
+                service: "gw".to_owned(),
+                engine,
+                revision: 1_i64.into(),
+                picks: PickMeter::new("gw"),
+            });
             let task = runtime::private().expect("threads can be started").spawn(async {});
             let following = SubscriptionTask { shared: shared.clone(), task: task.abort_handle() };
             Balancer { shared, _following: Arc::new(following) }
