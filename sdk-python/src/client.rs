@@ -74,7 +74,7 @@ macro_rules! calls {
                 let handle = self.0.clone();
                 $($(let $arg = $pass;)?)*
                 let call = async move { handle.$name($($arg),*).await };
-                $(let call = folkmoot_bridge::$wrapper(call);)?
+                $(let call = $crate::trace::start_now(py, || folkmoot_bridge::$wrapper(call))?;)?
                 start(py, call)
             })*
         }
@@ -177,8 +177,12 @@ calls! { Client {
         self.0.endpoints().raise(py)
     }
 
-    fn stop(&self) {
-        self.0.stop();
+    fn fail_registrations(&self, py: Python<'_>, reason: String) {
+        py.detach(|| self.0.fail_registrations(reason));
+    }
+
+    fn stop(&self, py: Python<'_>) {
+        py.detach(|| self.0.stop());
     }
 
     fn is_stopped(&self) -> bool {

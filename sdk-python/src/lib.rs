@@ -17,10 +17,12 @@ mod config;
 mod convert;
 mod error;
 mod exit;
+mod metrics;
 mod pending;
 mod recipes;
 mod registry;
 mod stream;
+mod trace;
 
 use pyo3::prelude::*;
 
@@ -37,6 +39,8 @@ mod _native {
     #[pymodule_export]
     use crate::exit::{after_fork, at_exit};
     #[pymodule_export]
+    use crate::metrics::metrics_snapshot;
+    #[pymodule_export]
     use crate::pending::Pending;
     #[pymodule_export]
     use crate::recipes::{Claims, Election, Held, Mutex, Session, Stm, View};
@@ -44,6 +48,8 @@ mod _native {
     use crate::registry::{Balancer, Pick, Probe, Registration, Registry};
     #[pymodule_export]
     use crate::stream::Stream;
+    #[pymodule_export]
+    use crate::trace::trace_with;
 
     use pyo3::prelude::*;
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use crate::completion_queue;
 use crate::convert::ToPy;
 use crate::error::{Raise as _, raised};
-use crate::exit;
-use folkmoot_bridge::{BridgeError, Running, spawn, spawn_short};
+use crate::{exit, trace};
+use folkmoot_bridge::{BridgeError, Running, spawn, spawn_short, with_parent};
 use parking_lot::{Condvar, Mutex};
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
@@ -69,7 +69,7 @@ where
     T: ToPy + Send + 'static,
     F: Future<Output = Result<T, BridgeError>> + Send + 'static,
 {
-    let (shared, call) = prepare(future);
+    let (shared, call) = prepare(with_parent(trace::current(py)?, future));
     let task = spawn(call).raise(py)?;
     Ok(Pending { pid: std::process::id(), shared, task })
 }
@@ -80,7 +80,7 @@ where
     T: ToPy + Send + 'static,
     F: Future<Output = Result<T, BridgeError>> + Send + 'static,
 {
-    let (shared, call) = prepare(future);
+    let (shared, call) = prepare(with_parent(trace::current(py)?, future));
     let task = spawn_short(call).raise(py)?;
     Ok(Pending { pid: std::process::id(), shared, task })
 }

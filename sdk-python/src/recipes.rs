@@ -79,15 +79,15 @@ calls! { Held {
     lost();
 } and {
     fn release(&self, py: Python<'_>) -> PyResult<Pending> {
-        start(py, self.0.release())
+        start(py, crate::trace::start_now(py, || self.0.release())?)
     }
 
     fn leave(&self, py: Python<'_>) -> PyResult<Pending> {
-        start(py, self.0.leave())
+        start(py, crate::trace::start_now(py, || self.0.leave())?)
     }
 
     fn finish(&self, py: Python<'_>, error: Option<String>) -> PyResult<Pending> {
-        start(py, self.0.finish(error))
+        start(py, crate::trace::start_now(py, || self.0.finish(error))?)
     }
 
     fn info(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
@@ -142,7 +142,7 @@ calls! { Claims {
     drain();
 } and {
     fn leave(&self, py: Python<'_>) -> PyResult<Pending> {
-        start(py, self.0.leave())
+        start(py, crate::trace::start_now(py, || self.0.leave())?)
     }
 } }
 

@@ -9,8 +9,10 @@ from typing import NoReturn, TypeVar
 
 from . import _convert as conv
 from . import _encode as enc
+from . import _tracing
 from ._call import Call, run, same, settle
 from ._config import Config
+from ._crash import crash_reason
 from ._encode import Text
 from ._errors import FolkmootError
 from ._ops import Keys
@@ -128,6 +130,9 @@ class Client(ClientBase):
             with suppress(FolkmootError):
                 await settle(self._native.finish_cleanups())
         finally:
+            # The close would end the remaining registrations in order.
+            if (reason := crash_reason(error)) is not None:
+                self._native.fail_registrations(reason)
             self.close()
 
     # asyncio only
@@ -321,7 +326,9 @@ class Client(ClientBase):
         name, options = enc.text(name, "name"), acquire_options(enc.data(owner, "owner"), ttl, timeout)
 
         async def acquire() -> LockGuard:
-            return LockGuard(await settle(self._native.lock_as(name, mode, options, current_caller())))
+            with _tracing.spans.lock_wait(name, mode[0]):
+                held = await settle(self._native.lock_as(name, mode, options, current_caller()))
+            return LockGuard(held)
 
         return Acquire(acquire)
 
@@ -395,7 +402,12 @@ class Client(ClientBase):
             enc.optional_seconds(time_limit, "time_limit", zero=False),
             enc.optional_seconds(grace, "grace"),
         )
-        await for_each_claim(claims, Tick, work, self._stops, needs_threads=bool(grace))
+
+        async def run_tick(tick: Tick) -> None:
+            with _tracing.spans.tick(name, tick.time_ms, tick.attempt, tick.check):
+                await perform(work, tick)
+
+        await for_each_claim(claims, Tick, run_tick, self._stops, needs_threads=bool(grace))
 
     async def last_run(self, name: str) -> JobRun | None:
         """Return the latest run of a job, or ``None``."""

@@ -13,7 +13,7 @@ from typing import Any, Generic, NoReturn, TypeVar, Union
 
 from . import _native as native
 from ._call import Call, run, same, settle
-from ._errors import CallCancelled, FolkmootError
+from ._errors import CallCancelled, FolkmootError, SessionLost
 from ._held import Fenced, SessionBase, caller_id, failure, with_stack
 from ._txn import Txn
 
@@ -68,7 +68,9 @@ class Held(ABC):
             if error is None:
                 raise
             # Only log this, so that it does not mask the exception raised by the block.
-            log.warning("release failed: %s", problem)
+            # The native part has logged the loss of a session.
+            if not isinstance(problem, SessionLost):
+                log.warning("release failed: %s", problem)
 
 
 class Acquire(Generic[H], Coroutine[Any, Any, H]):

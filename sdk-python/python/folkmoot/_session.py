@@ -8,6 +8,7 @@ from types import TracebackType
 from . import _convert as conv
 from . import _encode as enc
 from . import _native as native
+from . import _tracing
 from ._call import Call, run, same
 from ._encode import Text
 from ._errors import FolkmootError
@@ -64,7 +65,9 @@ class Mutex:
         seconds = enc.optional_seconds(timeout, "timeout")
 
         async def acquire() -> LockGuard:
-            return LockGuard(await run(Call(self._native.lock(seconds, current_caller()), same)))
+            with _tracing.spans.lock_wait(self._name, "lock"):
+                held = await run(Call(self._native.lock(seconds, current_caller()), same))
+            return LockGuard(held)
 
         return Acquire(acquire)
 

@@ -10,6 +10,8 @@ from typing import NoReturn, TypeVar
 
 from .. import _convert as conv
 from .. import _encode as enc
+from .. import _tracing
+from .._crash import crash_reason
 from .._encode import Text
 from .._errors import FolkmootError
 from .._ops import Keys
@@ -129,6 +131,9 @@ class Client(ClientBase):
             with suppress(FolkmootError):
                 settle(self._native.finish_cleanups())
         finally:
+            # The close would end the remaining registrations in order.
+            if (reason := crash_reason(error)) is not None:
+                self._native.fail_registrations(reason)
             self.close()
 
     def verify(self) -> None:
@@ -317,7 +322,9 @@ class Client(ClientBase):
         name, options = enc.text(name, "name"), acquire_options(enc.data(owner, "owner"), ttl, timeout)
 
         def acquire() -> LockGuard:
-            return LockGuard(settle(self._native.lock_as(name, mode, options, current_caller())))
+            with _tracing.spans.lock_wait(name, mode[0]):
+                held = settle(self._native.lock_as(name, mode, options, current_caller()))
+            return LockGuard(held)
 
         return acquire()
 
@@ -391,7 +398,12 @@ class Client(ClientBase):
             enc.optional_seconds(time_limit, "time_limit", zero=False),
             enc.optional_seconds(grace, "grace"),
         )
-        for_each_claim(claims, Tick, work, self._stops, needs_threads=bool(grace))
+
+        def run_tick(tick: Tick) -> None:
+            with _tracing.spans.tick(name, tick.time_ms, tick.attempt, tick.check):
+                perform(work, tick)
+
+        for_each_claim(claims, Tick, run_tick, self._stops, needs_threads=bool(grace))
 
     def last_run(self, name: str) -> JobRun | None:
         """Return the latest run of a job, or ``None``."""

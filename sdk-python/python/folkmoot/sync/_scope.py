@@ -14,7 +14,7 @@ from typing import NoReturn, TypeVar
 
 from .. import _encode as enc
 from .. import _native as native
-from .._errors import CallCancelled, FolkmootError
+from .._errors import CallCancelled, FolkmootError, SessionLost
 from .._held import Fenced, SessionBase, caller_id, failure, with_stack
 from ._call import Call, run, same, settle, wait_for
 from ._txn import Txn
@@ -70,7 +70,9 @@ class Held(ABC):
             if error is None:
                 raise
             # Only log this, so that it does not mask the exception raised by the block.
-            log.warning("release failed: %s", problem)
+            # The native part has logged the loss of a session.
+            if not isinstance(problem, SessionLost):
+                log.warning("release failed: %s", problem)
 
 
 def wait_lost(pending: native.Pending[FolkmootError | None], timeout: object) -> FolkmootError | None:

@@ -9,6 +9,7 @@ from types import TracebackType
 from .. import _convert as conv
 from .. import _encode as enc
 from .. import _native as native
+from .. import _tracing
 from .._encode import Text
 from .._errors import FolkmootError
 from .._types import Contender, Leader, LeaderEvent, SessionState
@@ -65,7 +66,9 @@ class Mutex:
         seconds = enc.optional_seconds(timeout, "timeout")
 
         def acquire() -> LockGuard:
-            return LockGuard(run(Call(self._native.lock(seconds, current_caller()), same)))
+            with _tracing.spans.lock_wait(self._name, "lock"):
+                held = run(Call(self._native.lock(seconds, current_caller()), same))
+            return LockGuard(held)
 
         return acquire()
 
