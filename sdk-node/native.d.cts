@@ -185,10 +185,11 @@ export declare class Puts {
 
 export declare class Registration {
   id(): string
-  setHealth(health: string): void
+  setHealth(health: string, reason: string): void
   events(): RegistrationStream
   drain(graceMs: number, cancel?: number | undefined | null): Promise<undefined>
   deregister(cancel?: number | undefined | null): Promise<undefined>
+  fail(reason: string, cancel?: number | undefined | null): Promise<undefined>
 }
 
 export declare class RegistrationStream {
@@ -297,7 +298,7 @@ export interface Alarm {
 export declare function answerCandidate(number: number, refusal?: string | undefined | null, misfit?: string | undefined | null): void
 
 /** Returns the result of a health check. Only the first result for a request has an effect. */
-export declare function answerProbe(number: number, health: string): void
+export declare function answerProbe(number: number, health: string, reason: string): void
 
 export declare function cancelDrop(number: number): void
 
@@ -464,6 +465,8 @@ export interface Instance {
   /** In seconds. */
   ttl: number
   addr: string
+  reason: string
+  sinceMs: number
 }
 
 export interface Item {
@@ -582,8 +585,23 @@ export interface MemberStatus {
   isLearner: boolean
 }
 
-/** Passes warnings and errors of the client to a function. */
-export declare function onWarning(callback: (arg: string) => void): void
+export interface Metric {
+  name: string
+  unit: string
+  description: string
+  isCounter: boolean
+  samples: Array<MetricSample>
+}
+
+export interface MetricSample {
+  attributes: Record<string, string>
+  value: number
+}
+
+export declare function metricsSnapshot(): Array<Metric>
+
+/** Passes the log records of the client to a function, as JSON. */
+export declare function onLog(callback: (arg: string) => void): void
 
 /** Exactly one field is set. `txn` has one element. */
 export interface OpIn {
@@ -713,6 +731,9 @@ export interface ServiceEvent {
   revision: bigint
   resync: boolean
 }
+
+/** Sets the `traceparent` of the calls that this thread starts. An invalid one counts as none. */
+export declare function setTraceParent(header?: string | undefined | null): void
 
 export interface TlsIn {
   caFile?: string

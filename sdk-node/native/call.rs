@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use folkmoot_bridge::BridgeError;
+use folkmoot_bridge::{BridgeError, with_parent};
 use napi::bindgen_prelude::*;
-use napi::threadsafe_function::{ThreadsafeFunction, ThreadsafeFunctionCallMode};
+use napi::threadsafe_function::ThreadsafeFunction;
 use napi_derive::napi;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -92,6 +92,7 @@ where
     O: ToNapiValue + Send + 'static,
 {
     let cancel = cancel.and_then(|number| CANCELS.get(number));
+    let future = with_parent(super::trace::current(), future);
     env.spawn_future(async move {
         let outcome = match cancel {
             None => future.await,
@@ -153,33 +154,4 @@ pub fn each<T, O: From<T>>(list: Vec<T>) -> Vec<O> {
 
 pub fn buffer(bytes: &folkmoot_bridge::Bytes) -> Buffer {
     Buffer::from(bytes.to_vec())
-}
-
-/// Warning listeners, one for each thread that has loaded this module. Each warning goes to only one listener.
-static LISTENERS: Mutex<Vec<Weak<String>>> = Mutex::new(Vec::new());
-
-struct Warnings;
-
-impl folkmoot_bridge::Log for Warnings {
-    fn log(&self, record: folkmoot_bridge::LogRecord) {
-        if record.level == folkmoot_bridge::LogLevel::Info {
-            return;
-        }
-        let mut listeners = LISTENERS.lock();
-        // Calling a listener fails if its thread has exited. Remove it and try the next one.
-        while let Some(first) = listeners.first() {
-            if first.call(record.message.clone(), ThreadsafeFunctionCallMode::NonBlocking) == Status::Ok {
-                return;
-            }
-            listeners.remove(0);
-        }
-    }
-}
-
-/// Passes warnings and errors of the client to a function.
-#[napi]
-pub fn on_warning(callback: Function<String, ()>) -> Result<()> {
-    LISTENERS.lock().push(weak(&callback)?);
-    folkmoot_bridge::log_to(Arc::new(Warnings));
-    Ok(())
 }

@@ -19,11 +19,17 @@ mod call;
 mod client;
 mod config;
 mod kv;
+mod log;
+mod metrics;
 mod puts;
 mod recipes;
 mod registry;
 mod session;
 mod status;
 mod stream;
+mod trace;
 
-pub use call::{cancel_drop, cancel_fire, cancel_new, on_warning};
+pub use call::{cancel_drop, cancel_fire, cancel_new};
+pub use log::on_log;
+pub use metrics::metrics_snapshot;
+pub use trace::set_trace_parent;

@@ -59,7 +59,7 @@ impl Puts {
                 shared.tell.call((), ThreadsafeFunctionCallMode::NonBlocking);
             }
         };
-        bridge::spawn_short(call).map_err(fail)?;
+        bridge::spawn_short(bridge::with_parent(super::trace::current(), call)).map_err(fail)?;
         Ok(())
     }
 

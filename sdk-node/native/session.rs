@@ -261,7 +261,7 @@ impl Held {
 
     #[napi]
     pub fn release<'e>(&self, env: &'e Env, cancel: Option<u32>) -> Result<PromiseRaw<'e, bool>> {
-        call(env, cancel, self.0.release(), |held| held)
+        call(env, cancel, super::trace::start_now(|| self.0.release()), |held| held)
     }
 
     #[napi]
@@ -271,7 +271,7 @@ impl Held {
 
     #[napi]
     pub fn leave<'e>(&self, env: &'e Env) -> Result<PromiseRaw<'e, ()>> {
-        call(env, None, self.0.leave(), |()| ())
+        call(env, None, super::trace::start_now(|| self.0.leave()), |()| ())
     }
 
     #[napi]
@@ -281,7 +281,7 @@ impl Held {
         error: Option<String>,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, ()>> {
-        call(env, cancel, self.0.finish(error), |()| ())
+        call(env, cancel, super::trace::start_now(|| self.0.finish(error)), |()| ())
     }
 
     #[napi]

@@ -1,17 +1,10 @@
 /** @internal Calls of the native layer. */
 
 import { setMaxListeners } from 'node:events'
-import { cancelDrop, cancelFire, cancelNew, onWarning } from '../native.cjs'
+import { cancelDrop, cancelFire, cancelNew } from '../native.cjs'
 import { translated } from './errors.js'
 import { allWithJson } from './json.js'
-
-/** @internal Emits a process warning. */
-export function warn(text: string, code = 'FOLKMOOT'): void {
-  process.emitWarning(text, { type: 'FolkmootWarning', code })
-}
-
-// Warnings of the native layer, such as a lost session.
-onWarning((text) => warn(text))
+import { inTrace } from './tracing.js'
 
 /** Options of all calls that wait. */
 export interface CallOptions {
@@ -27,7 +20,7 @@ export async function call<T>(
   const signal = options?.signal
   if (signal === undefined) {
     try {
-      return allWithJson(await native(undefined))
+      return allWithJson(await inTrace(() => native(undefined)))
     } catch (thrown) {
       throw translated(thrown)
     }
@@ -39,7 +32,7 @@ export async function call<T>(
   const abort = () => cancelFire(cancel)
   onAbort(signal, abort)
   try {
-    return allWithJson(await native(cancel))
+    return allWithJson(await inTrace(() => native(cancel)))
   } catch (thrown) {
     if (signal.aborted) throw signal.reason
     throw translated(thrown)

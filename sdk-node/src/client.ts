@@ -19,6 +19,7 @@ import {
   type WaitOptions,
 } from './held.js'
 import * as kv from './kv.js'
+import { checkLogger, type Logger, useLogger } from './log.js'
 import { callerOf, LockGuard, type LockOptions, scoped } from './mutex.js'
 import { put as plainPut } from './puts.js'
 import {
@@ -37,6 +38,7 @@ import { Registry } from './registry.js'
 import { Session } from './session.js'
 import type { Activity, KeyVersion, LockStatus } from './status.js'
 import { opened, type Stream, type StreamOptions } from './stream.js'
+import { tracing } from './tracing.js'
 
 /**
  * TLS settings. Each file can also be given as PEM text. Files are read when the client is created, and again
@@ -87,6 +89,11 @@ export interface ClientOptions {
   autoSyncMs?: number | undefined
   /** `registrations` by default. With `all`, a faulty proxy can let two leaders work for a moment. */
   bindLeases?: BindLeases | undefined
+  /**
+   * Receives the log records, which are otherwise process warnings. All clients of a process share one log, so the
+   * latest logger applies to all of them. Set it in the main thread.
+   */
+  logger?: Logger | undefined
 }
 
 /** Options of a watch. */
@@ -144,6 +151,7 @@ function connectIn(options: ClientOptions): native.ConnectIn {
     'requestTimeoutMs',
     'autoSyncMs',
     'bindLeases',
+    'logger',
     'signal',
   ])
   const { endpoints, auth } = options
@@ -213,7 +221,9 @@ export class Client implements AsyncDisposable {
   }
   /** Creates a client without connecting to the store. */
   static create(to: ClientOptions | string | string[] = {}): Client {
-    const given = connectIn(optionsOf(to))
+    const options = optionsOf(to)
+    const given = connectIn(options)
+    if (options.logger !== undefined) useLogger(checkLogger(options.logger))
     return new Client(atOnce(() => native.Client.create(given)))
   }
 
@@ -365,9 +375,8 @@ export class Client implements AsyncDisposable {
     check.known('options of lock', options, ['owner', 'ttl', 'timeoutMs', 'signal'])
     const given = acquireIn(check.bytes('owner', options?.owner ?? ''), options)
     const caller = callerOf(check.text('name', name))
-    return new LockGuard(
-      keep(await call(options, (cancel) => this.#native.lock(name, mode, limit, given, caller, cancel))),
-    )
+    const wait = () => call(options, (cancel) => this.#native.lock(name, mode, limit, given, caller, cancel))
+    return new LockGuard(keep(await tracing.spans.lockWait(name, mode, wait)))
   }
   /** Runs `work` under {@link Client.lock}. A loss rejects at once; pass `lostSignal` to all that `work` awaits. */
   withLock<T>(name: string, work: (guard: LockGuard) => Promise<T> | T, options?: LockOptions): Promise<T> {
@@ -420,7 +429,8 @@ export class Client implements AsyncDisposable {
     const claims = atOnce(() =>
       this.#native.job(check.text('name', name), check.text('schedule', schedule), job),
     )
-    return this.#serve(claims, Tick, work, options?.signal)
+    const runTick = (tick: Tick) => tracing.spans.tick(name, tick, () => perform(work, tick))
+    return this.#serve(claims, Tick, runTick, options?.signal)
   }
   /** Returns the latest run of a job; `undefined` if there is none. */
   async lastRun(name: string, options?: CallOptions): Promise<JobRun | undefined> {

@@ -1,11 +1,12 @@
 /** Typed configuration. It keeps the last valid value, and reports when that may be stale. */
 
 import * as native from '../native.cjs'
-import { atOnce, type CallOptions, call, kind, warn } from './call.js'
+import { atOnce, type CallOptions, call, kind } from './call.js'
 import type { Bytes, Int64 } from './check.js'
 import * as check from './check.js'
 import { errorOf, type FolkmootError } from './errors.js'
 import { allWithJson, parseJson, withJson } from './json.js'
+import { warn } from './log.js'
 import type { ItemChange, ReaderStatus, Release } from './status.js'
 import { Stream, type StreamOptions } from './stream.js'
 
@@ -402,7 +403,7 @@ class Values<T> {
         const value = parser.parse(tree)
         const paths = unused(tree, value).join(',')
         const advice = 'to put a file at the root, name it _ as in _.yaml'
-        if (paths) warn(`the model has no field for these items; ${advice} unused=${paths}`)
+        if (paths) warn(`the model has no field for these items; ${advice}`, { unused: paths })
         return value
       }
     } else {

@@ -2,10 +2,11 @@
 
 import { inspect, types } from 'node:util'
 import type * as native from '../native.cjs'
-import { atOnce, type CallOptions, call, giveBack, onAbort, warn } from './call.js'
+import { atOnce, type CallOptions, call, giveBack, onAbort } from './call.js'
 import * as check from './check.js'
 import { errorOf, SessionLostError } from './errors.js'
 import { fencedTxn, type Txn } from './kv.js'
+import { rememberThrown, warn } from './log.js'
 
 /** A fencing token: a number that grows with every holder. Tokens of the same cluster can be compared. */
 export interface FencingToken {
@@ -158,8 +159,9 @@ export async function during<H extends Held, T>(held: H, work: (held: H) => Prom
     done = await Promise.race([lost, perform(work, held)])
   } catch (thrown) {
     const released = held[Symbol.asyncDispose]().catch((trouble: Error) => {
-      // Only warn, so that this does not mask the error thrown by `work`.
-      if (thrown !== held.lostSignal.reason) warn(`release failed: ${trouble.message}`)
+      // Only warn, so that this does not mask the error thrown by `work`. A lost session is logged already.
+      const isKnown = thrown === held.lostSignal.reason || trouble instanceof SessionLostError
+      if (!isKnown) warn('release failed', {}, trouble)
     })
     if (!isLost()) await released
     throw thrown
@@ -190,7 +192,7 @@ export async function untilDone<H extends Held, T>(
       })
     } catch (thrown) {
       // After an abort, the next claim rejects with the reason of the signal.
-      if (!signal?.aborted && !claim.shouldRetry(inspect(thrown))) throw thrown
+      if (!signal?.aborted && !claim.shouldRetry(rememberThrown(inspect(thrown), thrown))) throw thrown
       // JavaScript cannot stop the work, and two runs of it must not overlap.
       await Promise.allSettled([running])
     } finally {
@@ -215,7 +217,7 @@ export async function forEachClaim<H extends Held>(
     } catch (thrown) {
       // Work that has passed `signal` on is interrupted, and has not failed.
       if (signal?.aborted && [thrown, (thrown as Error)?.cause].includes(signal.reason)) held.isStopped = true
-      error = thrown instanceof Error ? String(thrown) : inspect(thrown)
+      error = rememberThrown(thrown instanceof Error ? String(thrown) : inspect(thrown), thrown)
     } finally {
       claim.workEnded()
     }

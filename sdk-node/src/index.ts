@@ -74,6 +74,7 @@ export {
   type WatchBatch,
   type WatchEvent,
 } from './kv.js'
+export type { LogFields, Logger } from './log.js'
 export { type Contender, LockGuard, type LockOptions, type Mutex, type MutexOptions } from './mutex.js'
 export type {
   ClaimOptions,
@@ -93,6 +94,7 @@ export type {
   Balancer,
   FilterOptions,
   Health,
+  HealthReport,
   Instance,
   NewInstance,
   Pick,

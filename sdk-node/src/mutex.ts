@@ -6,6 +6,7 @@ import { atOnce, type CallOptions, call } from './call.js'
 import type { Bytes } from './check.js'
 import * as check from './check.js'
 import { during, Held, release, type WaitOptions } from './held.js'
+import { tracing } from './tracing.js'
 
 /** The ids of the enclosing `withLock` calls, by the name of their lock. */
 const callers = new AsyncLocalStorage<ReadonlyMap<string, { id: number }>>()
@@ -58,7 +59,8 @@ export class Mutex {
     const caller = callerOf(this.name)
     check.known('options of lock', options, ['timeoutMs', 'signal'])
     const timeout = check.maybe(options?.timeoutMs, (timeout) => check.millis('timeoutMs', timeout))
-    return new LockGuard(await call(options, (cancel) => this.#native.lock(timeout, caller, cancel)))
+    const wait = () => call(options, (cancel) => this.#native.lock(timeout, caller, cancel))
+    return new LockGuard(await tracing.spans.lockWait(this.name, 'lock', wait))
   }
   /** Acquires the lock if it has no holder and no waiters, and otherwise rejects with `WOULD_BLOCK`. */
   async tryLock(options?: CallOptions): Promise<LockGuard> {

@@ -5,6 +5,7 @@ import { atOnce } from './call.js'
 import { errorOf } from './errors.js'
 import { withJson } from './json.js'
 import type { PutResult } from './kv.js'
+import { inTrace } from './tracing.js'
 
 interface Waiter {
   resolve(answer: PutResult): void
@@ -58,7 +59,7 @@ function begin(client: native.Client, key: Buffer, value: Buffer): Promise<PutRe
     // Request numbers wrap around at 32 bits, so the next one may still be in use.
     do last = (last + 1) >>> 0
     while (waiting.has(last))
-    atOnce(() => port.begin(client, last, key, value))
+    atOnce(() => inTrace(() => port.begin(client, last, key, value)))
     if (waiting.size === 0) alive.ref()
     waiting.set(last, { resolve, reject })
   })

@@ -160,7 +160,7 @@ test('a lost session emits a warning, and a lostSignal read afterwards is alread
   assert.ok(guard.lostSignal.aborted)
   assert.ok(session.lostSignal.aborted)
   await assert.rejects(guard[Symbol.asyncDispose](), SessionLostError)
-  await warned('a session is lost')
+  await warned('lock lost name="late"')
 })
 
 test('one signal serves many calls without a warning', async () => {
