@@ -3,9 +3,11 @@
 //! One transaction claims a tick: it creates `<name>/runner` with the replica's lease, and advances `<name>/last`. A
 //! second one records the end and deletes the claim. Clocks decide only when a replica tries.
 
+pub(super) mod decode;
 mod operator;
 mod record;
 mod run;
+pub(super) mod state;
 
 use std::convert::Infallible;
 use std::fmt::Display;
@@ -27,6 +29,7 @@ use crate::clock::now_ms;
 use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Is, KeyValue, Put, Txn};
+use crate::metrics::meters;
 
 /// Most delay of a tick under [`MissedTicks::Skip`].
 const LATE_MAX_MS: i64 = 10_000;
@@ -210,6 +213,7 @@ impl Job {
     /// the view shows it.
     pub async fn claim(&mut self, group: &mut Group) -> Result<Claim> {
         let name = group.name.clone();
+        meters::announce_job(&name);
         let schedule = self.schedule.to_string();
         loop {
             group.catch_up()?;
@@ -268,6 +272,8 @@ impl Job {
             schedule: self.schedule.to_string(),
             number: last.as_ref().map_or(0, |last| last.number.wrapping_add(1)),
             done_ms: next.done_ms,
+            failing: last.clone().and_then(|last| last.without_claim().failures(modified)),
+            is_stopped: false,
             run: JobRun {
                 tick_ms: next.tick_ms,
                 attempt: next.attempt,
@@ -310,8 +316,12 @@ impl Job {
         let record = last.ok_or_else(|| Error::new(ErrorKind::NotHeld, "record of the job was deleted"))?;
         let info =
             ClaimInfo { time_ms: record.run.tick_ms, attempt: record.run.attempt, ..ClaimInfo::default() };
+        let stopped = Record { is_stopped: true, ..record.clone() }.put(&self.keys.last);
         let run = Run::start(&waiter, record, self.schedule.clone(), self.limit);
-        Ok(Some(Claim::new(waiter, Kind::Tick(run), info)))
+
+        let mut claim = Claim::new(waiter, Kind::Tick(run), info);
+        claim.held.put_before_release(stopped);
+        Ok(Some(claim))
     }
 }
 
@@ -415,7 +425,14 @@ mod tests {
         let runner = String::new();
         let state = RunState::Succeeded;
         let run = JobRun { tick_ms, attempt: 1, runner, state, error: None, started_ms: 0, ended_ms: None };
-        Record { schedule: schedule.to_owned(), number: 0, done_ms: None, run }
+        Record {
+            schedule: schedule.to_owned(),
+            number: 0,
+            done_ms: None,
+            failing: None,
+            is_stopped: false,
+            run,
+        }
     }
 
     #[test]
@@ -435,6 +452,34 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn j_5_failures_keep_their_start_until_a_run_succeeds(
+            runs in prop::collection::vec(
+                (prop::sample::select(&[RunState::Succeeded, RunState::Failed, RunState::Running][..]), any::<bool>()),
+                1..12,
+            ),
+        ) {
+            let mut failing = None;
+            let mut failed_at = Vec::new();
+            for (revision, (state, is_stopped)) in (1i64..).zip(runs) {
+                let mut last = Record { failing: failing.clone(), is_stopped, ..record("60s", 0) };
+                last.run.started_ms = revision * MINUTE;
+                last.run.state = RunState::Running;
+                prop_assert_eq!(last.failures(revision), failing);
+
+                last.run.state = state;
+                failing = last.without_claim().failures(revision);
+                match state {
+                    RunState::Succeeded => failed_at.clear(),
+                    RunState::Running if is_stopped => {}
+                    _ => failed_at.push(revision),
+                }
+                let expected = failed_at.first().map(|first| (*first, first * MINUTE, failed_at.len()));
+                let found = failing.as_ref().map(|streak| (streak.revision, streak.since_ms, streak.runs as usize));
+                prop_assert_eq!(found, expected);
+            }
+        }
+
         #[test]
         fn j_8_no_clock_repeats_a_tick(
             missed in prop::sample::select(&[All, Latest, Skip][..]),
