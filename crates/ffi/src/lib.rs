@@ -16,6 +16,7 @@ mod client;
 mod completions;
 mod config;
 mod error;
+mod metrics;
 mod recipes;
 mod registry;
 mod reply;

@@ -1,6 +1,7 @@
 package io.folkmoot.spring;
 
 import io.folkmoot.Client;
+import io.micrometer.core.instrument.binder.MeterBinder;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
@@ -39,6 +40,15 @@ public final class FolkmootAutoConfiguration {
     @Bean
     Jobs folkmootJobs(ConfigurableApplicationContext context, Client client) {
         return new Jobs(context, client);
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(MeterBinder.class)
+    static class WithMicrometer {
+        @Bean
+        Meters folkmootMeters() {
+            return new Meters();
+        }
     }
 
     @Configuration(proxyBeanMethods = false)
