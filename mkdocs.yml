@@ -27,6 +27,7 @@ nav:
           - Spring Boot: spring.md
           - Ruby: ../sdk-ruby/README.md
           - Swift: ../sdk-swift/README.md
+          - Observe an application: observability.md
       - Evaluate it:
           - Comparison with other stores: comparison.md
           - Can you trust it?: trust.md
@@ -57,6 +58,7 @@ nav:
           - Start a cluster: cluster.md
           - Move from etcd, and back: migration.md
           - Check a cluster: inspect.md
+          - Be on call: on-call.md
           - Operate a cluster: operations.md
           - Back up a cluster: backups.md
           - Recover and restore: restore.md
@@ -89,6 +91,7 @@ nav:
       - Server:
           - Settings: server-settings.md
           - Alerts and checks: alerts.md
+          - Problems and events: on-call-reference.md
           - Reference for operators: operations-reference.md
           - Limits: limits.md
           - Compatibility with etcd: compatibility.md
