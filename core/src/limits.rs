@@ -18,6 +18,8 @@ pub const USER_NAME_BYTES_MAX: usize = 1024;
 pub const VERSIONS_MAX: usize = 1000;
 /// Size of the values after which such a response ends.
 pub const VERSIONS_BYTES_MAX: usize = 2 << 20;
+/// Most ranges in one request for changes.
+pub const CHANGES_RANGES_MAX: usize = 32_768;
 /// Largest time to live of a lease in seconds, as in etcd.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 

@@ -3,7 +3,7 @@
 //! In a row, a stamp is `time be48 | uv(4 * length of user + address family) | address | user`. The family is 0 for no
 //! address, 1 for IPv4 and 2 for IPv6.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
@@ -18,13 +18,26 @@ pub(crate) const TIME_BYTES: usize = 6;
 pub struct Stamp {
     /// Time at which the leader appended the log entry, in milliseconds since 1970.
     pub time_ms: u64,
-    /// Address of the client; `None` for the expiry of a lease, and for a Unix socket.
+    /// Address of the client, or [`Self::NO_IP_ADDRESS`]; `None` if a member wrote, as for the expiry of a lease.
     pub address: Option<IpAddr>,
     /// The authenticated user.
     pub user: Option<Arc<str>>,
 }
 
 impl Stamp {
+    /// Stands for the address of a client that has none, as on a Unix socket.
+    pub const NO_IP_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+
+    /// Returns the IP address of the client, if there is one.
+    pub fn ip_address(&self) -> Option<IpAddr> {
+        self.address.filter(|address| *address != Self::NO_IP_ADDRESS)
+    }
+
+    /// Returns whether a member wrote the revision without a client's request.
+    pub fn is_by_member(&self) -> bool {
+        self.address.is_none() && self.user.is_none()
+    }
+
     pub(crate) fn encode(&self, buf: &mut Vec<u8>) {
         let user = self.user.as_deref().unwrap_or_default();
         buf.put_uint(self.time_ms, TIME_BYTES);

@@ -15,6 +15,8 @@ use crate::types::{KeyRange, LeaseId};
 pub enum Call<'a> {
     /// `Range`, `RangeStream`
     Range(&'a RangeRequest),
+    /// `Changes` and `Deletions` of the `History` service
+    History(&'a [KeyRange]),
     /// Creation of a watch
     Watch(&'a KeyRange),
     /// `Put`
@@ -42,7 +44,7 @@ pub enum Call<'a> {
     LeaseLeases,
     /// One lease in the response to `LeaseLeases`
     ListedLease(LeaseId),
-    /// `MemberList`, `Status`, `Alarm` that lists alarms
+    /// `MemberList`, `MemberEvents`, `Status`, `Alarm` that lists alarms
     Inspect,
     /// `MemberAdd`, `MemberRemove`, `MemberUpdate`, `MemberPromote`, `Alarm` that changes alarms, `Defragment`,
     /// `Snapshot`, `Hash`, `HashKV`, `MoveLeader`, `Downgrade`
@@ -88,6 +90,12 @@ pub type LeaseKeyFrom<'a> = dyn Fn(LeaseId, &[u8]) -> Option<Bytes> + 'a;
 fn needs<'a>(call: &Call<'a>) -> Vec<Requirement<'a>> {
     match *call {
         Call::Range(range) => vec![Requirement::Read(keys(&range.key, &range.range_end))],
+        Call::History(ranges) => {
+            // A call without ranges still needs a user.
+            let mut needs = vec![Requirement::User];
+            needs.extend(ranges.iter().cloned().map(Requirement::Read));
+            needs
+        }
         Call::Watch(range) => vec![Requirement::Read(range.clone())],
         Call::Put(put) => {
             let mut needs = Vec::new();

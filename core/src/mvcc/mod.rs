@@ -20,6 +20,7 @@
 
 mod ages;
 pub mod builder;
+mod changes;
 mod content;
 pub mod copy;
 mod estimate;
@@ -49,6 +50,7 @@ pub mod work;
 mod compare;
 mod history;
 
+pub use changes::{ChangesPage, DeletionsPage, KeyChange, PageLimits};
 pub use estimate::reads_little;
 pub use gc::{GcState, GcStep};
 pub use hash::HashKv;

@@ -53,7 +53,7 @@ impl View<'_> {
     }
 
     /// Returns the newest unstored version of each key at or below main revision `at`.
-    fn unstored_versions(&self, keys: &KeyRange, at: i64) -> BTreeMap<&[u8], &Event> {
+    pub fn unstored_versions(&self, keys: &KeyRange, at: i64) -> BTreeMap<&[u8], &Event> {
         if at <= self.stored_revision {
             return BTreeMap::new();
         }

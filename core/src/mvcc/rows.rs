@@ -42,7 +42,7 @@ pub(super) const REVISION_BYTES: usize = 12;
 /// Maximum combined size in bytes of a row's encoded head, previous revision and length field.
 const HEAD_BYTES_MAX: usize = 64;
 /// Number of rows that a scan skips one by one before it seeks.
-const STEPS_BEFORE_SEEK: usize = 8;
+pub(super) const STEPS_BEFORE_SEEK: usize = 8;
 
 /// One version of a key. `B` is `Bytes`, `&Bytes` or `&[u8]`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -106,7 +106,7 @@ pub(super) fn decode_rev_key(key: &[u8]) -> Result<Revision, Fatal> {
 }
 
 /// Appends the escaped key with its terminator.
-fn escape(buf: &mut Vec<u8>, key: &[u8]) {
+pub(super) fn escape(buf: &mut Vec<u8>, key: &[u8]) {
     let mut rest = key;
     while let Some(zero) = rest.iter().position(|byte| *byte == 0) {
         buf.extend_from_slice(&rest[..zero]);
@@ -399,7 +399,7 @@ pub(super) fn newest_versions(
 }
 
 /// Turns an escaped key into the smallest byte string above all rows of that key.
-fn after_key(escaped: &mut [u8]) {
+pub(super) fn after_key(escaped: &mut [u8]) {
     if let Some(mark) = escaped.last_mut() {
         *mark = 2;
     }

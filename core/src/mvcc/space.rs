@@ -51,7 +51,7 @@ impl TurnoverCounter {
         let Some(turnover) = &mut *self.0.lock() else { return };
         turnover.replaced_bytes += replaced_bytes;
         if written_bytes > 0 {
-            let writer = stamp.user.clone().map_or(Writer::Address(stamp.address), Writer::User);
+            let writer = stamp.user.clone().map_or(Writer::Address(stamp.ip_address()), Writer::User);
             *turnover.written_bytes.entry(writer).or_default() += written_bytes;
         }
     }

@@ -15,7 +15,7 @@ pub(super) const CLOCK_STEP: &[u8] = b"clock";
 const CLOCK_SKEW_MS: u64 = 1000;
 
 /// Assumed cost of reading a stamp from the row of another key, which may be large.
-const FIRST_ROW_BYTES: usize = 32 << 10;
+pub(super) const FIRST_ROW_BYTES: usize = 32 << 10;
 
 /// One change of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -98,6 +98,21 @@ impl Clock {
 }
 
 impl Reader {
+    /// Returns whether the engine has a version of a key below `prefix`, also that of a deleted key. Costs one seek.
+    /// The engine trails the newest revision by a moment. `prefix` must not contain a zero byte.
+    pub fn has_stored_version_below(&self, prefix: &str) -> Result<bool, Failure> {
+        // Without a zero byte, a prefix of keys is also the prefix of their escaped form. No text contains 0xff.
+        let from = prefix.as_bytes();
+        let to = [from, &[u8::MAX]].concat();
+
+        let mut is_found = false;
+        self.engine.scan(Family::Idx, from, Some(&to), &mut |_, _| {
+            is_found = true;
+            ScanStep::Stop
+        })?;
+        Ok(is_found)
+    }
+
     /// Returns the readable versions of `key` up to the revision `newest`, newest first: at most `count_max`, with about
     /// `bytes_max` of values. Also returns whether one of these limits ended the list.
     ///
@@ -196,7 +211,7 @@ impl Reader {
         if is_valid { Ok(found) } else { Err(Error::Timeout.into()) }
     }
 
-    fn stamp(&self, revision: Revision) -> Result<Option<Stamp>, Failure> {
+    pub(super) fn stamp(&self, revision: Revision) -> Result<Option<Stamp>, Failure> {
         let state = self.state()?;
         if let Ok(at) = state.unstored.binary_search_by_key(&revision.main, |batch| batch.revision) {
             return Ok(state.unstored[at].stamp.clone());

@@ -51,6 +51,9 @@ pub struct Version {
     /// Whether authentication is enabled, and the user has since been deleted or may no longer write the key.
     #[prost(bool, tag = "8")]
     pub user_is_revoked: bool,
+    /// Whether the key was deleted because its lease expired.
+    #[prost(bool, tag = "9")]
+    pub is_expiry: bool,
 }
 /// Versions of a key.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -112,6 +115,149 @@ pub struct RevisionAtResponse {
     /// Revision at which the leader's clock last stepped back, if that may affect the result; else 0.
     #[prost(int64, tag = "3")]
     pub clock_step_revision: i64,
+}
+/// One key or a range of keys, as in `RangeRequest`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyRange {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub range_end: ::prost::bytes::Bytes,
+}
+/// Request for the changes in several ranges.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangesRequest {
+    /// Up to 32,768 ranges that the caller may read. They may overlap.
+    #[prost(message, repeated, tag = "1")]
+    pub ranges: ::prost::alloc::vec::Vec<KeyRange>,
+    /// First revision to return. A compacted one is raised to `compact_revision`.
+    #[prost(int64, tag = "2")]
+    pub from_revision: i64,
+    /// Position within that revision: 0, or `next_index` of the previous page.
+    #[prost(uint32, tag = "3")]
+    pub from_index: u32,
+    /// Length at which values are cut; 0 returns them empty.
+    #[prost(uint32, tag = "4")]
+    pub value_bytes_max: u32,
+}
+/// One change of a key, with the value that it replaced.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Change {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+    /// Revision that created the key, or the deleted key.
+    #[prost(int64, tag = "3")]
+    pub create_revision: i64,
+    /// Lease of the key, or of the deleted key; 0 for none.
+    #[prost(int64, tag = "4")]
+    pub lease: i64,
+    /// Whether the change deleted the key.
+    #[prost(bool, tag = "5")]
+    pub deleted: bool,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub value: ::prost::bytes::Bytes,
+    /// False if the change created the key, or if the revision before it is compacted.
+    #[prost(bool, tag = "7")]
+    pub has_previous: bool,
+    #[prost(bytes = "bytes", tag = "8")]
+    pub previous: ::prost::bytes::Bytes,
+    /// Whether `value` or `previous` was cut.
+    #[prost(bool, tag = "9")]
+    pub is_truncated: bool,
+    /// As in `Version`.
+    #[prost(int64, tag = "10")]
+    pub time_ms: i64,
+    #[prost(string, tag = "11")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(string, tag = "12")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(bool, tag = "13")]
+    pub is_expiry: bool,
+}
+/// A page of changes. It ends after 10,000 changes, about 4 MiB or a bounded amount of work, also within a revision.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangesResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    #[prost(message, repeated, tag = "2")]
+    pub changes: ::prost::alloc::vec::Vec<Change>,
+    /// Start of the next page, or of the next poll.
+    #[prost(int64, tag = "3")]
+    pub next_revision: i64,
+    #[prost(uint32, tag = "4")]
+    pub next_index: u32,
+    /// Whether the page ends before the revision in the header. It may be empty nevertheless.
+    #[prost(bool, tag = "5")]
+    pub more: bool,
+    /// Oldest readable revision; 0 if the store was never compacted.
+    #[prost(int64, tag = "6")]
+    pub compact_revision: i64,
+}
+/// Request for the deleted keys of a range.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeletionsRequest {
+    /// A range that the caller may read, as in `RangeRequest`.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub range_end: ::prost::bytes::Bytes,
+    /// Oldest deletion to return. Compacted deletions are never returned.
+    #[prost(int64, tag = "3")]
+    pub from_revision: i64,
+    /// Whether a page has only the newest deletion of each folder, which is a key up to its last `/`.
+    #[prost(bool, tag = "4")]
+    pub newest_per_folder: bool,
+    /// Empty, or `resume_key` of the previous page.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub resume_key: ::prost::bytes::Bytes,
+    /// Length at which values are cut; 0 returns them empty.
+    #[prost(uint32, tag = "6")]
+    pub value_bytes_max: u32,
+}
+/// A page of deletions, with the limits of `ChangesResponse`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeletionsResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    #[prost(message, repeated, tag = "2")]
+    pub deletions: ::prost::alloc::vec::Vec<Change>,
+    /// Start of the next page; empty after the last one.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub resume_key: ::prost::bytes::Bytes,
+}
+/// Request for the events that a member has seen.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemberEventsRequest {
+    /// Time of the oldest event to return, in milliseconds since 1970.
+    #[prost(int64, tag = "1")]
+    pub since_ms: i64,
+}
+/// A change of the cluster, as one member has seen it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemberEvent {
+    /// Time on the responding member, in milliseconds since 1970.
+    #[prost(int64, tag = "1")]
+    pub time_ms: i64,
+    /// One of started, leader-elected, leader-lost, added, promoted, removed, unreachable, reachable, alarm-raised,
+    /// alarm-cleared and events-dropped.
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    /// Name of the member that the event is about, or its id if it has no name.
+    #[prost(string, tag = "3")]
+    pub member: ::prost::alloc::string::String,
+    /// The event as a sentence.
+    #[prost(string, tag = "4")]
+    pub text: ::prost::alloc::string::String,
+}
+/// The last 1,000 events at most, oldest first. If requested ones are missing, `events-dropped` precedes them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MemberEventsResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    #[prost(message, repeated, tag = "2")]
+    pub events: ::prost::alloc::vec::Vec<MemberEvent>,
 }
 /// Request to measure the load.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -180,7 +326,7 @@ pub mod history_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Reports the time and the author of changes. Both methods are linearizable, and need the permission to read the key.
+    /// Reports the time and the author of changes. Reads of keys are linearizable, and need the permission to read them.
     #[derive(Debug, Clone)]
     pub struct HistoryClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -336,6 +482,81 @@ pub mod history_client {
                 .insert(GrpcMethod::new("folkmootpb.History", "Writers"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns a page of the changes in several ranges, oldest first.
+        pub async fn changes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/folkmootpb.History/Changes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("folkmootpb.History", "Changes"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a page of the keys of a range that no longer exist, in key order, each with its last deletion.
+        pub async fn deletions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeletionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeletionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/folkmootpb.History/Deletions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("folkmootpb.History", "Deletions"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the changes of the cluster that this member has seen since its start. Needs a user, but no quorum.
+        pub async fn member_events(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MemberEventsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MemberEventsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/folkmootpb.History/MemberEvents",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("folkmootpb.History", "MemberEvents"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -373,8 +594,29 @@ pub mod history_server {
             &self,
             request: tonic::Request<super::WritersRequest>,
         ) -> std::result::Result<tonic::Response<super::WritersResponse>, tonic::Status>;
+        /// Returns a page of the changes in several ranges, oldest first.
+        async fn changes(
+            &self,
+            request: tonic::Request<super::ChangesRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangesResponse>, tonic::Status>;
+        /// Returns a page of the keys of a range that no longer exist, in key order, each with its last deletion.
+        async fn deletions(
+            &self,
+            request: tonic::Request<super::DeletionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeletionsResponse>,
+            tonic::Status,
+        >;
+        /// Returns the changes of the cluster that this member has seen since its start. Needs a user, but no quorum.
+        async fn member_events(
+            &self,
+            request: tonic::Request<super::MemberEventsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MemberEventsResponse>,
+            tonic::Status,
+        >;
     }
-    /// Reports the time and the author of changes. Both methods are linearizable, and need the permission to read the key.
+    /// Reports the time and the author of changes. Reads of keys are linearizable, and need the permission to read them.
     #[derive(Debug)]
     pub struct HistoryServer<T> {
         inner: Arc<T>,
@@ -567,6 +809,137 @@ pub mod history_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = WritersSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/folkmootpb.History/Changes" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangesSvc<T: History>(pub Arc<T>);
+                    impl<T: History> tonic::server::UnaryService<super::ChangesRequest>
+                    for ChangesSvc<T> {
+                        type Response = super::ChangesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as History>::changes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/folkmootpb.History/Deletions" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeletionsSvc<T: History>(pub Arc<T>);
+                    impl<T: History> tonic::server::UnaryService<super::DeletionsRequest>
+                    for DeletionsSvc<T> {
+                        type Response = super::DeletionsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeletionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as History>::deletions(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeletionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/folkmootpb.History/MemberEvents" => {
+                    #[allow(non_camel_case_types)]
+                    struct MemberEventsSvc<T: History>(pub Arc<T>);
+                    impl<
+                        T: History,
+                    > tonic::server::UnaryService<super::MemberEventsRequest>
+                    for MemberEventsSvc<T> {
+                        type Response = super::MemberEventsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::MemberEventsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as History>::member_events(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = MemberEventsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,15 +1,18 @@
 //! The `History` service: time and author of changes.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use folkmoot_core::auth::{Auth, Call, Caller};
-use folkmoot_core::error::Failure;
-use folkmoot_core::limits::{VERSIONS_BYTES_MAX, VERSIONS_MAX};
-use folkmoot_core::mvcc::{KeyVersion, RangeRequest, Reader, RevisionAt, validate};
-use folkmoot_core::types::{KeyRange, LeaseId};
+use folkmoot_core::error::{Error, Failure};
+use folkmoot_core::limits::{CHANGES_RANGES_MAX, VERSIONS_BYTES_MAX, VERSIONS_MAX};
+use folkmoot_core::mvcc::{KeyChange, KeyVersion, PageLimits, RangeRequest, Reader, RevisionAt, validate};
+use folkmoot_core::stamp::Stamp;
+use folkmoot_core::types::{KeyRange, LeaseId, Revision};
 use folkmoot_proto::folkmootpb as pb;
 use tonic::Status;
 
-use crate::limits::{WorkLength, read_in_background};
+use crate::limits::{WorkLength, current_usage, read_in_background};
 use crate::member::NodeHandle;
 use crate::wire::status;
 
@@ -45,6 +48,124 @@ impl History {
             .read(method, caller, range, |range| Call::Range(range), read)
             .await
             .map_err(status)
+    }
+
+    /// Runs a linearizable read of `ranges` for a caller that may read all of them.
+    async fn read_ranges<T: Send + 'static>(
+        &self,
+        method: &str,
+        caller: &Caller,
+        ranges: Arc<[KeyRange]>,
+        work: impl FnOnce(&Reader, &[KeyRange]) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Status> {
+        let node = &self.node;
+        if ranges.iter().any(|range| range.start().is_empty()) {
+            return Err(status(Error::EmptyKey));
+        }
+        // Decoded ranges can be many times as large as their request.
+        let _charge = current_usage().charge(ranges.len() * size_of::<KeyRange>());
+        node.read_index().await.map_err(status)?;
+
+        let read = |ranges: Arc<[KeyRange]>| async move {
+            read_in_background(WorkLength::Long, node.reader(), move |reader| work(reader, &ranges))
+                .await
+                .map_err(|failure| node.failed(failure))
+        };
+        node.authenticator()
+            .read(method, caller, ranges, |ranges| Call::History(ranges), read)
+            .await
+            .map_err(status)
+    }
+
+    /// Returns a page of the changes in several ranges.
+    pub async fn changes(
+        &self,
+        caller: &Caller,
+        request: pb::ChangesRequest,
+    ) -> Result<pb::ChangesResponse, Status> {
+        let pb::ChangesRequest { ranges, from_revision, from_index, value_bytes_max } = request;
+        if ranges.len() > CHANGES_RANGES_MAX {
+            return Err(Status::invalid_argument(format!(
+                "too many ranges, use wider ones or several requests count={} max={CHANGES_RANGES_MAX}",
+                ranges.len()
+            )));
+        }
+        let ranges =
+            ranges.into_iter().map(|range| KeyRange::from_wire(range.key, range.range_end)).collect();
+        let from = Revision { main: from_revision, sub: from_index };
+        let limits = page_limits(value_bytes_max);
+
+        let read = self.read_ranges("Changes", caller, ranges, move |reader, ranges| {
+            reader.changes(ranges, from, limits)
+        });
+        let page = read.await?;
+        Ok(pb::ChangesResponse {
+            header: self.node.header(page.revision),
+            changes: page.changes.into_iter().map(change_to_wire).collect(),
+            next_revision: page.next.main,
+            next_index: page.next.sub,
+            more: page.next.main <= page.revision,
+            compact_revision: page.compact_revision.max(0),
+        })
+    }
+
+    /// Returns a page of the deleted keys of a range.
+    pub async fn deletions(
+        &self,
+        caller: &Caller,
+        request: pb::DeletionsRequest,
+    ) -> Result<pb::DeletionsResponse, Status> {
+        let pb::DeletionsRequest {
+            key,
+            range_end,
+            from_revision,
+            newest_per_folder,
+            resume_key,
+            value_bytes_max,
+        } = request;
+        let range = KeyRange::from_wire(key, range_end.clone());
+        let rest = match resume_key.is_empty() {
+            true => range.clone(),
+            false if range.contains(&resume_key) => KeyRange::from_wire(resume_key, range_end),
+            false => {
+                return Err(Status::invalid_argument(
+                    "resume_key lies outside the range, pass that of the previous page",
+                ));
+            }
+        };
+        let limits = page_limits(value_bytes_max);
+
+        let read = self.read_ranges("Deletions", caller, Arc::new([range]), move |reader, _| {
+            reader.deletions(&rest, from_revision, newest_per_folder, limits)
+        });
+        let page = read.await?;
+        Ok(pb::DeletionsResponse {
+            header: self.node.header(page.revision),
+            deletions: page.deletions.into_iter().map(change_to_wire).collect(),
+            resume_key: page.resume.unwrap_or_default(),
+        })
+    }
+
+    /// Returns the changes of the cluster that this member has seen.
+    pub fn member_events(
+        &self,
+        caller: &Caller,
+        request: pb::MemberEventsRequest,
+    ) -> Result<pb::MemberEventsResponse, Status> {
+        self.node.authenticator().check("MemberEvents", caller, &Call::Inspect).map_err(status)?;
+
+        let members = self.node.status().members();
+        let since_ms = u64::try_from(request.since_ms).unwrap_or(0);
+        let events = self.node.status().events_since(since_ms).into_iter().map(|event| {
+            let member = event.member(&members);
+            pb::MemberEvent {
+                time_ms: event.time_ms.cast_signed(),
+                kind: event.change.name().to_owned(),
+                text: event.change.sentence(&member),
+                member,
+            }
+        });
+        Ok(pb::MemberEventsResponse { header: self.node.header_now(), events: events.collect() })
     }
 
     /// Returns the versions of a key.
@@ -118,6 +239,10 @@ fn too_early(oldest_ms: Option<u64>) -> Status {
     ))
 }
 
+fn page_limits(value_bytes_max: u32) -> PageLimits {
+    PageLimits { value_bytes_max: value_bytes_max as usize, ..PageLimits::default() }
+}
+
 fn one_key(key: Bytes) -> RangeRequest {
     RangeRequest { key, ..RangeRequest::default() }
 }
@@ -160,11 +285,41 @@ fn to_wire(version: KeyVersion, key: &KeyRange, auth: &Auth) -> pb::Version {
     pb::Version {
         revision,
         deleted: value.is_none(),
+        is_expiry: value.is_none() && is_expiry(lease, stamp),
         value: value.unwrap_or_default(),
         lease: LeaseId::to_wire(lease),
         time_ms: stamp.map_or(0, |stamp| stamp.time_ms.cast_signed()),
         user: user.unwrap_or_default().to_owned(),
         user_is_revoked: auth.is_enabled() && user.is_some_and(|user| !auth.may_write(user, key)),
-        address: stamp.and_then(|stamp| stamp.address).map(|address| address.to_string()).unwrap_or_default(),
+        address: address(stamp),
     }
+}
+
+fn change_to_wire(change: KeyChange) -> pb::Change {
+    let KeyChange { key, revision, create_revision, lease, value, previous, is_truncated, stamp } = change;
+    let stamp = stamp.as_ref();
+    pb::Change {
+        key,
+        revision,
+        create_revision,
+        lease: LeaseId::to_wire(lease),
+        deleted: value.is_none(),
+        is_expiry: value.is_none() && is_expiry(lease, stamp),
+        value: value.unwrap_or_default(),
+        has_previous: previous.is_some(),
+        previous: previous.unwrap_or_default(),
+        is_truncated,
+        time_ms: stamp.map_or(0, |stamp| stamp.time_ms.cast_signed()),
+        user: stamp.and_then(|stamp| stamp.user.as_deref()).unwrap_or_default().to_owned(),
+        address: address(stamp),
+    }
+}
+
+/// Returns whether the deletion of a key with this lease was the expiry of the lease.
+fn is_expiry(lease: Option<LeaseId>, stamp: Option<&Stamp>) -> bool {
+    lease.is_some() && stamp.is_some_and(Stamp::is_by_member)
+}
+
+fn address(stamp: Option<&Stamp>) -> String {
+    stamp.and_then(Stamp::ip_address).map(|address| address.to_string()).unwrap_or_default()
 }

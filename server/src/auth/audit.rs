@@ -126,6 +126,7 @@ impl Decision {
         let decision = Self::new(method);
         match call {
             Call::Range(range) => decision.about_keys(&[range_of(&range.key, &range.range_end)]),
+            Call::History(ranges) => decision.about_keys(ranges),
             Call::Watch(range) => decision.about_keys(&[(*range).clone()]),
             Call::Put(put) => decision.about_keys(&[KeyRange::One(put.key.clone())]),
             Call::DeleteRange(delete) => decision.about_keys(&[range_of(&delete.key, &delete.range_end)]),

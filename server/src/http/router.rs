@@ -66,6 +66,10 @@ fn unbox<B>(request: Boxed<B>) -> Request<B> {
     *request
 }
 
+/// Marks a request that has arrived on a connection of [`Serves::Member`]. No client can set an extension.
+#[derive(Clone, Copy)]
+struct FromMember;
+
 /// The services of one runtime. Cheap to clone.
 #[derive(Clone)]
 pub struct Router {
@@ -193,7 +197,11 @@ impl hyper::service::Service<Request<Incoming>> for Router {
             return Box::pin(std::future::ready(Ok(SentBody::wrap(refusal, call, method.is_some()))));
         }
 
-        let request = Box::new(request);
+        let mut request = Box::new(request);
+        if serves == Serves::Member {
+            request.extensions_mut().insert(FromMember);
+        }
+
         // One future for each protocol, because a future takes the memory of its largest branch.
         if is_grpc {
             return boxed_call(call, move || async move {
@@ -369,6 +377,10 @@ impl Services {
         method: Option<Method>,
         request: &mut Request<RequestBody>,
     ) -> Result<Caller, CallError> {
+        if request.extensions().get::<FromMember>().is_some() {
+            return Ok(Caller::Member);
+        }
+
         let authenticator = self.node.authenticator();
         let is_gateway = request.body().is_from_gateway();
         let caller = authenticator.caller(|| self.node.read_index(), request.headers(), is_gateway).await;
@@ -435,6 +447,18 @@ impl Services {
             }
             Method::Writers => {
                 Box::pin(unary(encoded, |read| self.history.writers(caller, read.message))).await
+            }
+            Method::Changes => {
+                Box::pin(unary(encoded, |read| self.history.changes(caller, read.message))).await
+            }
+            Method::Deletions => {
+                Box::pin(unary(encoded, |read| self.history.deletions(caller, read.message))).await
+            }
+            Method::MemberEvents => {
+                Box::pin(unary(encoded, |read| {
+                    std::future::ready(self.history.member_events(caller, read.message))
+                }))
+                .await
             }
             Method::RevisionAt => {
                 Box::pin(unary(encoded, |read| self.history.revision_at(caller, read.message))).await
@@ -525,6 +549,9 @@ fn bypasses_tonic(method: Method) -> bool {
             | Method::LeaseTimeToLive
             | Method::Versions
             | Method::Writers
+            | Method::Changes
+            | Method::Deletions
+            | Method::MemberEvents
             | Method::RevisionAt
     )
 }
@@ -564,8 +591,10 @@ fn is_grpc(request: &Request<Incoming>) -> bool {
 /// Returns an error response if the listener does not serve this kind of request, or `None` if it does.
 fn refusal(serves: Serves, is_grpc: bool) -> Option<Response<ResponseBody>> {
     match (serves, is_grpc) {
-        (Serves::Everything, _) | (Serves::Grpc, true) | (Serves::Http | Serves::Metrics, false) => None,
-        (Serves::Grpc, false) => Some(monitor::unknown_path()),
+        (Serves::Everything, _)
+        | (Serves::Grpc | Serves::Member, true)
+        | (Serves::Http | Serves::Metrics, false) => None,
+        (Serves::Grpc | Serves::Member, false) => Some(monitor::unknown_path()),
         (Serves::Http | Serves::Metrics, true) => {
             Some(failed(Status::unimplemented("this listener serves no gRPC calls")))
         }

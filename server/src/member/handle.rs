@@ -11,6 +11,7 @@ use folkmoot_core::error::{Error, Failure};
 use folkmoot_core::limits::RESPONSE_BYTES_MAX;
 use folkmoot_core::mvcc::Reader;
 use folkmoot_core::node::{Input, Renewal, Reply, Slot};
+use folkmoot_core::stamp::Stamp;
 use folkmoot_core::types::{ClusterId, Instant64, LeaseId, MemberId};
 use folkmoot_proto::etcdserverpb::{LeaseTimeToLiveResponse, ResponseHeader};
 use folkmoot_proto::folkmootpb::BackUpResponse;
@@ -554,7 +555,9 @@ impl NodeHandle {
             true => command.by(caller.clone()),
             false => command,
         };
-        command.address = RequestContext::with(RequestContext::propose).flatten();
+        // Every client gets an address: a deletion without one counts as the expiry of a lease.
+        command.address = RequestContext::with(RequestContext::propose)
+            .map(|address| address.unwrap_or(Stamp::NO_IP_ADDRESS));
 
         let since = Instant::now();
         let _timer = CommitTimer::start(&self.shared.metrics, since);

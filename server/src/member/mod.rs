@@ -7,6 +7,7 @@ mod backlog;
 mod certificates;
 mod clock;
 mod core_thread;
+mod events;
 mod gc_pace;
 mod handle;
 mod inbox;

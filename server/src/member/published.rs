@@ -7,8 +7,11 @@ use std::time::Instant;
 use folkmoot_core::cluster::{Alarm, Member};
 use folkmoot_core::node::{Status, StatusCounts};
 use folkmoot_core::types::MemberId;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
+
+use super::clock;
+use super::events::{EventRing, MemberChange, MemberEvent};
 
 /// Stored in place of the leader's id while there is no leader.
 const NO_LEADER: u64 = 0;
@@ -38,17 +41,21 @@ pub struct Published {
     unhealthy_reason: RwLock<String>,
     leader_changes: AtomicU64,
     counts: RwLock<StatusCounts>,
+    events: Mutex<EventRing>,
 }
 
-/// Logs how the members and alarms of `status` differ from those of `before`.
-fn log_changes(before: &Status, status: &Status) {
+/// Logs how the members and alarms of `status` differ from those of `before`, and returns the changes.
+fn log_changes(before: &Status, status: &Status) -> Vec<(MemberChange, MemberId)> {
+    let mut changes = Vec::new();
     for Member { id, peer_urls, learner, observer, .. } in status.members.iter() {
         let Some(old) = before.members.iter().find(|old| old.id == *id) else {
             tracing::info!("added-member-id" = %id, learner, observer, "added member");
+            changes.push((MemberChange::Added, *id));
             continue;
         };
         if old.learner && !learner {
             tracing::info!("promoted-member-id" = %id, "promoted member");
+            changes.push((MemberChange::Promoted, *id));
         }
         if old.peer_urls != *peer_urls {
             tracing::info!("updated-member-id" = %id, "peer-urls" = peer_urls.join(","), "updated member");
@@ -56,19 +63,23 @@ fn log_changes(before: &Status, status: &Status) {
     }
     for old in before.members.iter().filter(|old| status.members.iter().all(|new| new.id != old.id)) {
         tracing::info!("removed-member-id" = %old.id, "removed member");
+        changes.push((MemberChange::Removed, old.id));
     }
 
     for alarm in status.alarms.iter().filter(|alarm| !before.alarms.contains(alarm)) {
         tracing::warn!(alarm = ?alarm.kind, from = %alarm.member, "alarm raised");
+        changes.push((MemberChange::AlarmRaised(alarm.kind), alarm.member));
     }
     for alarm in before.alarms.iter().filter(|alarm| !status.alarms.contains(alarm)) {
         tracing::warn!(alarm = ?alarm.kind, from = %alarm.member, "alarm disarmed");
+        changes.push((MemberChange::AlarmCleared(alarm.kind), alarm.member));
     }
+    changes
 }
 
 impl Published {
     /// Initializes the published status from the node's first report.
-    pub fn new(status: &Status) -> Self {
+    pub fn new(own_id: MemberId, status: &Status) -> Self {
         let published = Self {
             term: AtomicU64::new(0),
             leader: AtomicU64::new(NO_LEADER),
@@ -91,7 +102,9 @@ impl Published {
             unhealthy_reason: RwLock::new(String::new()),
             leader_changes: AtomicU64::new(0),
             counts: RwLock::default(),
+            events: Mutex::new(EventRing::new(own_id)),
         };
+        published.record(MemberChange::Started, own_id);
         published.set(status);
         published
     }
@@ -120,7 +133,11 @@ impl Published {
         drop(lists);
         if lists_changed {
             let before = self.lists.read().clone();
-            log_changes(&before, status);
+            let changes = log_changes(&before, status);
+            // During its start, a member applies old entries, whose changes did not happen now.
+            if self.accepts_clients() {
+                changes.into_iter().for_each(|(change, id)| self.record(change, id));
+            }
             *self.lists.write() = status.clone();
         }
 
@@ -131,6 +148,22 @@ impl Published {
         if leader_changed && status.leader.is_some() {
             self.leader_changes.fetch_add(1, Ordering::Relaxed);
         }
+        match (leader_before, status.leader) {
+            (_, Some(new)) if leader_changed => self.record(MemberChange::LeaderElected(status.term.0), new),
+            (Some(old), None) => self.record(MemberChange::LeaderLost, old),
+            _ => {}
+        }
+    }
+
+    /// Records that a change of the member `id` has happened now.
+    pub(super) fn record(&self, change: MemberChange, id: MemberId) {
+        let members = self.members();
+        self.events.lock().record(clock::wall_ms(), change, id, &members);
+    }
+
+    /// Returns the events at or after a time, in milliseconds since 1970, oldest first.
+    pub fn events_since(&self, since_ms: u64) -> Vec<MemberEvent> {
+        self.events.lock().since(since_ms)
     }
 
     /// Sets the size of the engine in bytes: in total, and without garbage.

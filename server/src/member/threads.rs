@@ -154,7 +154,7 @@ pub fn start_member(
     reader.set_quotas(&config.prefix_quotas);
     let hub_state = new_hub(&settings, &budgets.connections.limits, &reader);
 
-    let published = Arc::new(Published::new(node.status()));
+    let published = Arc::new(Published::new(identity.member_id, node.status()));
     if node.status().removed.contains(&identity.member_id) {
         // The member table already records the removal.
         published.set_removed_self();

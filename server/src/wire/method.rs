@@ -157,6 +157,9 @@ methods! {
     Versions History Unary "/folkmootpb.History/Versions" "folkmoot/versions";
     RevisionAt History Unary "/folkmootpb.History/RevisionAt" "folkmoot/revision-at";
     Writers History Unary "/folkmootpb.History/Writers" "folkmoot/writers";
+    Changes History Unary "/folkmootpb.History/Changes" "folkmoot/changes";
+    Deletions History Unary "/folkmootpb.History/Deletions" "folkmoot/deletions";
+    MemberEvents History Unary "/folkmootpb.History/MemberEvents" "folkmoot/member-events";
     Top Activity Unary "/folkmootpb.Activity/Top" "folkmoot/top";
     BackUp Backups Unary "/folkmootpb.Backups/BackUp" "folkmoot/backup";
 }

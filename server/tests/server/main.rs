@@ -9,6 +9,7 @@ mod diagnosis;
 mod full_disk;
 mod gateway;
 mod greedy;
+mod history;
 mod kv;
 mod lease;
 mod limits;

@@ -8,7 +8,8 @@ use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::authpb::permission::Type as Access;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::folkmootpb::{
-    BackUpRequest, KeyRevision, RevisionAtRequest, TopRequest, VersionsRequest, WritersRequest,
+    BackUpRequest, ChangesRequest, DeletionsRequest, KeyRange, KeyRevision, MemberEventsRequest,
+    RevisionAtRequest, TopRequest, VersionsRequest, WritersRequest,
 };
 use folkmoot_proto::health::HealthCheckRequest;
 use folkmoot_proto::v3electionpb as election;
@@ -128,6 +129,20 @@ fn table() -> Vec<(&'static str, Bytes, Outcomes)> {
         pb::TxnRequest { compare: compare.collect(), ..Default::default() }
     };
     let otherwise = |op| pb::TxnRequest { failure: txn(vec![op]).success, ..Default::default() };
+    let changes = |ranges: &[(&str, &str)]| ChangesRequest {
+        ranges: ranges.iter().map(|(key, end)| KeyRange { key: bytes(key), range_end: bytes(end) }).collect(),
+        from_revision: 2,
+        from_index: 1,
+        value_bytes_max: 1,
+    };
+    let deletions = |range_end: &str| DeletionsRequest {
+        key: bytes("k/"),
+        range_end: bytes(range_end),
+        from_revision: 2,
+        newest_per_folder: true,
+        resume_key: bytes("k/a"),
+        value_bytes_max: 1,
+    };
     let leased = |lease| pb::PutRequest { lease, ..put_request("k/c", "1") };
     let unchanged = pb::PutRequest { ignore_value: true, ignore_lease: true, ..put_request("k/leased", "") };
     vec![
@@ -193,6 +208,12 @@ fn table() -> Vec<(&'static str, Bytes, Outcomes)> {
             },
             READERS,
         ),
+        row("/folkmootpb.History/Changes", &changes(&[]), ANY_USER),
+        row("/folkmootpb.History/Changes", &changes(&[("k/", "k0"), ("r/a", "")]), READERS),
+        row("/folkmootpb.History/Changes", &changes(&[("k/", "k0"), ("r/", "s")]), ROOT),
+        row("/folkmootpb.History/Deletions", &deletions("k0"), READERS),
+        row("/folkmootpb.History/Deletions", &deletions("l"), ROOT),
+        row("/folkmootpb.History/MemberEvents", &MemberEventsRequest { since_ms: 1 }, ANY_USER),
         row("/folkmootpb.Activity/Top", &TopRequest { duration_ms: 1, limit: 1 }, ROOT),
         row(
             "/folkmootpb.Backups/BackUp",

@@ -1,5 +1,6 @@
 //! Tests of the `mvcc` module as a whole. Unit tests live next to the functions they cover.
 
+mod changes;
 mod hash_script;
 mod history;
 mod index;

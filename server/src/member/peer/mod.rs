@@ -31,6 +31,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::config::ServiceUrl;
 use crate::counters::Metrics;
+use crate::member::events::MemberChange;
 use crate::member::{FatalHandler, Inbox, Published, StartError, acceptor_for, spawn_thread};
 
 pub use disks::KnownDisks;
@@ -295,12 +296,14 @@ impl Events {
                 // A full queue drops the event. The next connection repeats it.
                 let _ = self.url_events.try_send(UrlEvent::Connected(peer));
                 tracing::info!("remote-peer-id" = %peer, boot = generation, "established TCP streaming connection with remote peer");
+                self.published.record(MemberChange::Reachable, peer);
                 // The peer may have just started, and wait for a state hash in its initial corruption check.
                 self.inbox.complete(Input::CompareStates);
             }
             Event::Disconnected { peer } => {
                 tracing::warn!("remote-peer-id" = %peer, "lost TCP streaming connection with remote peer");
                 self.metrics.peers.of(peer).disconnects.increment();
+                self.published.record(MemberChange::Unreachable, peer);
                 self.inbox.complete(Input::PeerLost { peer });
             }
             Event::Down { peer } => self.inbox.complete(Input::PeerDown { peer }),

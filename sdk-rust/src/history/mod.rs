@@ -1,5 +1,7 @@
 //! Time and author of changes. Only Folkmoot stores them: on etcd, these calls fail with `FailedPrecondition`.
 
+mod changes;
+
 use bytes::Bytes;
 use folkmoot_proto::folkmootpb as pb;
 use folkmoot_proto::folkmootpb::history_client::HistoryClient;
@@ -8,6 +10,11 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Is, Keys, Op, Put};
 use crate::transport::CallOptions;
+
+pub use changes::{ChangeCursor, ChangesPage, DeletionsPage, KeyChange, MemberEvent, Stamp};
+
+/// Message of the error that [`needs_folkmoot`] returns.
+const UNSUPPORTED: &str = "member is etcd or an older Folkmoot, which records no times, authors or activity";
 
 /// One change of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,8 +38,12 @@ impl KeyVersion {
     /// Returns `user@address`, or the part of it that is known.
     #[doc(hidden)]
     pub fn author(&self) -> String {
-        format!("{}@{}", self.user, self.address).trim_matches('@').to_owned()
+        author(&self.user, &self.address)
     }
+}
+
+fn author(user: &str, address: &str) -> String {
+    format!("{user}@{address}").trim_matches('@').to_owned()
 }
 
 /// The revision that was current at a time.
@@ -49,12 +60,18 @@ pub(crate) fn is_from_etcd(error: &Error) -> bool {
     error.message().starts_with("unknown service")
 }
 
+impl Error {
+    /// Returns whether the store lacks the call, as etcd lacks Folkmoot's own services.
+    #[doc(hidden)]
+    pub fn is_unsupported_by_store(&self) -> bool {
+        is_from_etcd(self) || self.message().starts_with("unknown method") || self.message() == UNSUPPORTED
+    }
+}
+
 /// Explains the error of a store that lacks Folkmoot's own services.
 pub(crate) fn needs_folkmoot(error: Error) -> Error {
-    match is_from_etcd(&error) {
-        true => error.with_message(
-            "member is etcd or an older Folkmoot, which records no times, authors or activity".into(),
-        ),
+    match error.is_unsupported_by_store() {
+        true => error.with_message(UNSUPPORTED.into()),
         false => error,
     }
 }
