@@ -175,7 +175,7 @@ fn r_16_a_new_reason_is_written_once_a_minute_and_is_no_event() {
         let mut subscription = registry.subscribe("s").await.unwrap();
         subscription.next().await.unwrap();
 
-        assert!(tokio::time::timeout(100 * SECOND, subscription.next()).await.is_err());
+        assert!(timeout(100 * SECOND, subscription.next()).await.is_err());
         let last = subscription.instances().remove(0);
         assert_ne!(last.reason, first.reason);
         assert_eq!(last.since_ms, first.since_ms);

@@ -26,7 +26,73 @@ async fn delta(what: &str, subscription: &mut Subscription) -> (Vec<Instance>, V
     }
 }
 
+/// Returns the health and the reason of the next instance that is removed.
+async fn last_record(subscription: &mut Subscription) -> (Health, String) {
+    loop {
+        if let ServiceEvent::Delta { mut removed, .. } = soon("a removal", subscription.next()).await.unwrap()
+            && let Some(instance) = removed.pop()
+        {
+            return (instance.health, instance.reason);
+        }
+    }
+}
+
 on_each! {
+    async fn r_17_the_last_record_is_down_exactly_after_a_crash(server) {
+        let registry = server.client().await.registry("prod");
+        let mut subscription = registry.subscribe("gw").await.unwrap();
+        let instance = |health| Instance::new("gw", "h:1").id("a").health(health);
+        let register = async |health| registry.register(instance(health)).open().await.unwrap();
+        let orderly = (Health::Draining, "shutting down".to_owned());
+
+        register(Health::Down).await.deregister().await.unwrap();
+        assert_eq!(last_record(&mut subscription).await, orderly);
+        register(Health::Up).await.fail("out of memory").await.unwrap();
+        assert_eq!(last_record(&mut subscription).await, (Health::Down, "out of memory".into()));
+        let registration = register(Health::Up).await;
+        let crash = std::thread::spawn(move || {
+            let _registration = registration;
+            panic!("on purpose");
+        });
+        assert!(crash.join().is_err());
+        assert_eq!(last_record(&mut subscription).await, (Health::Down, "panicked".into()));
+
+        let group = registry.group(Duration::from_secs(3600)).unwrap();
+        group.put(instance(Health::Down)).await.unwrap();
+        group.remove("gw", "a").await.unwrap();
+        assert_eq!(last_record(&mut subscription).await, orderly);
+        group.put(instance(Health::Starting)).await.unwrap();
+        group.fail("gw", "a").await.unwrap();
+        assert_eq!(last_record(&mut subscription).await, (Health::Down, "not ready yet".into()));
+    }
+
+    async fn r_16_the_start_of_a_health_survives_a_new_lease_and_a_new_group(server) {
+        let client = server.client().await;
+        let registry = client.registry("prod");
+        let instance = |service| Instance::new(service, "h:1").id("a").health(Health::Down);
+        let state = async |service| {
+            let found = registry.resolve(service).await.unwrap().remove(0);
+            (found.reason, found.since_ms)
+        };
+
+        let mut registration = registry.register(instance("one")).open().await.unwrap();
+        let before = state("one").await;
+        assert!(before.1 > 0);
+        let lease = client.get("services/prod/one/a").await.unwrap().kvs[0].lease;
+        client.lease_revoke(lease).await.unwrap();
+        soon("the new registration", registration.event()).await.unwrap();
+        assert_eq!(state("one").await, before);
+
+        let earlier = r#"{"Addr":"h:1","Metadata":{"health":"DOWN","since_ms":7}}"#;
+        client.put("services/prod/two/a", earlier).await.unwrap();
+        let group = registry.group(Duration::from_secs(3600)).unwrap();
+        group.put(instance("two")).await.unwrap();
+        assert_eq!(state("two").await.1, 7);
+        registry.set_health("two", "a", Health::Draining).await.unwrap();
+        let (reason, since_ms) = state("two").await;
+        assert_eq!((reason.as_str(), since_ms >= before.1), ("drained by an operator", true));
+    }
+
     async fn r_1_r_6_an_instance_is_registered_once_and_found(server) {
         let client = server.client().await;
         let registry = client.registry("prod");

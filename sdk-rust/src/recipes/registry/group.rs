@@ -14,11 +14,14 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use super::instance::{Health, Instance, unique};
+use super::reason::{HealthReport, HealthSetter};
 use super::{Registry, WRITE_ATTEMPTS_MAX, limits, segment};
 use crate::backoff::Backoff;
 use crate::client::Client;
+use crate::clock::now_ms;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Get, Is, Keys, Op, Put, Txn};
+use crate::outage::RetryLog;
 use crate::recipes::retry::or_lost;
 use crate::runtime;
 use crate::session::Session;
@@ -43,9 +46,26 @@ pub struct RegistrationGroup {
 
 struct Change {
     key: Bytes,
-    /// The encoded instance, or `None` to remove it.
-    record: Option<Bytes>,
+    wanted: Wanted,
     outcome: oneshot::Sender<Result<()>>,
+}
+
+enum Wanted {
+    Present(Record),
+    Removed(Ending),
+}
+
+/// An encoded instance, without the start of its health.
+#[derive(PartialEq)]
+struct Record {
+    value: Bytes,
+    report: HealthReport,
+}
+
+#[derive(Clone, Copy)]
+enum Ending {
+    Orderly,
+    Failed,
 }
 
 impl RegistrationGroup {
@@ -69,7 +89,7 @@ impl RegistrationGroup {
     /// Adds an instance, or replaces the one with the same service and id. An unchanged instance causes no write.
     ///
     /// The change is queued by this call. The future reports the first attempt to store it, and may be dropped. Failed
-    /// attempts are repeated.
+    /// attempts are repeated. The group sets `since_ms`, and keeps that of an earlier record with the same health.
     ///
     /// # Errors
     /// [`InvalidArgument`](ErrorKind::InvalidArgument) if the instance is invalid or too large; nothing is queued then.
@@ -78,6 +98,9 @@ impl RegistrationGroup {
         self.registry.layout.namespace().clone_into(&mut instance.namespace);
         instance.incarnation.clone_from(&self.incarnation);
         instance.ttl = self.ttl.as_secs();
+        let report = instance.report().set_by(HealthSetter::Process);
+        let unknown_start = 0;
+        instance.set_report(report.clone(), unknown_start);
 
         let mut record = json!({"Op": 0, "Addr": instance.addr(), "Metadata": instance});
         // An operator changes only `health`, so this copy shows later whether the record was edited.
@@ -85,12 +108,18 @@ impl RegistrationGroup {
         let record = record.to_string().into_bytes().into_boxed_slice();
 
         let key = instance.check_for_group().and_then(|()| self.key(&instance.service, &instance.id));
-        self.queue(key, Some(record.into()))
+        self.queue(key, Wanted::Present(Record { value: record.into(), report }))
     }
 
-    /// Removes an instance of this group. The future is like that of [`put`](Self::put).
+    /// Removes an instance of this group, which ends in order. The future is like that of [`put`](Self::put).
     pub fn remove(&self, service: &str, id: &str) -> impl Future<Output = Result<()>> + Send + use<> {
-        self.queue(self.key(service, id), None)
+        self.queue(self.key(service, id), Wanted::Removed(Ending::Orderly))
+    }
+
+    /// Like [`remove`](Self::remove), but the end counts as a crash, with the last reason of the instance. It stays
+    /// orderly if the instance is draining or in maintenance.
+    pub fn fail(&self, service: &str, id: &str) -> impl Future<Output = Result<()>> + Send + use<> {
+        self.queue(self.key(service, id), Wanted::Removed(Ending::Failed))
     }
 
     /// Returns the key of an instance. Fails if a name is invalid, or in a forked child.
@@ -101,14 +130,14 @@ impl RegistrationGroup {
         Ok(format!("{}{}", self.registry.writable_prefix(service)?, segment("id", id)?).into())
     }
 
-    /// Sends a change to the task now, and returns the future of its outcome. Without a `record`, it is a removal. An
-    /// error in `key` is returned by that future.
-    fn queue(&self, key: Result<Bytes>, record: Option<Bytes>) -> impl Future<Output = Result<()>> + use<> {
+    /// Sends a change to the task now, and returns the future of its outcome. An error in `key` is returned by that
+    /// future.
+    fn queue(&self, key: Result<Bytes>, wanted: Wanted) -> impl Future<Output = Result<()>> + use<> {
         let (outcome, receiver) = oneshot::channel();
         let queued = match key {
             Ok(key) => {
                 // If the task has ended, `outcome` is dropped, and the future reports that.
-                let _ = self.changes.send(Change { key, record, outcome });
+                let _ = self.changes.send(Change { key, wanted, outcome });
                 Ok(())
             }
             Err(error) => Err(error),
@@ -124,7 +153,13 @@ impl RegistrationGroup {
 /// The wanted and the last known state of one key.
 #[derive(Default)]
 struct Entry {
-    record: Option<Bytes>,
+    record: Option<Record>,
+    /// The record before its removal.
+    removed: Option<(Record, Ending)>,
+    /// The health of the stored record, as far as it is known.
+    stored_health: Option<Health>,
+    /// The health to store, and its start in milliseconds since 1970.
+    since: Option<(Health, i64)>,
     /// Revision of the stored record that the next write may replace; 0 for none.
     revision: i64,
     /// Whether the group still has to take the key over from an earlier process.
@@ -135,12 +170,61 @@ struct Entry {
 }
 
 impl Entry {
-    /// Returns the value to store: the wanted record, with the operator's health if there is one. `None` deletes the
-    /// key.
-    fn value(&self) -> Option<Bytes> {
-        let record = self.record.as_ref()?;
-        let edited = self.operator_health.and_then(|health| Instance::with_health(record, health));
-        Some(edited.map_or_else(|| record.clone(), Bytes::from))
+    /// Returns the state to store next, or `None` to delete the key. The health of an operator comes first.
+    fn report(&self) -> Option<HealthReport> {
+        match (&self.record, self.operator_health) {
+            (Some(_), Some(health)) => Some(HealthReport::from(health).set_by(HealthSetter::Operator)),
+            (Some(record), None) => Some(record.report.clone()),
+            (None, _) => self.last_report(),
+        }
+    }
+
+    /// Returns the state to store before the deletion, if the stored one would show the wrong ending.
+    fn last_report(&self) -> Option<HealthReport> {
+        let (record, ending) = self.removed.as_ref()?;
+        match (ending, self.stored_health?) {
+            (Ending::Orderly, Health::Down) => Some(HealthReport::shutting_down()),
+            (Ending::Failed, Health::Starting | Health::Up | Health::Degraded) => {
+                Some(Health::Down.because(&record.report.reason).set_by(HealthSetter::Check))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the start of `health`, which is now if the entry had another one.
+    fn start_of(&mut self, health: Health) -> i64 {
+        self.since.take_if(|(earlier, _)| *earlier != health);
+        let (_, since_ms) = self.since.get_or_insert_with(|| (health, now_ms()));
+        *since_ms
+    }
+
+    /// Returns the value that stores `report`.
+    fn value(&mut self, report: &HealthReport) -> Result<Bytes> {
+        let since_ms = self.start_of(report.health);
+        let record = match (&self.record, &self.removed) {
+            (Some(record), _) => Some(record.value.to_vec()),
+            // A later process must not take the last state for the drain of an operator.
+            (None, Some((record, _))) => Instance::edit(&record.value, |fields| {
+                fields.insert("reported".to_owned(), json!(report.health));
+            }),
+            (None, None) => None,
+        };
+        let value = record.and_then(|record| Instance::with_health(&record, report, since_ms));
+        value.map(Bytes::from).ok_or_else(|| Error::internal("record of a group cannot be encoded"))
+    }
+
+    /// Takes over what a stored record states: the health of an operator, and the start of an unchanged health.
+    fn adopt(&mut self, stored: &[u8]) {
+        self.operator_health = operator_health(stored);
+        self.stored_health = Instance::stated_health(stored);
+
+        let since_ms = Instance::stated_since_ms(stored);
+        if let Some(report) = self.report()
+            && self.stored_health == Some(report.health)
+            && since_ms != 0
+        {
+            self.since = Some((report.health, since_ms));
+        }
     }
 
     /// Makes the stored record match. `leases` are those that records of this group may have.
@@ -149,21 +233,37 @@ impl Entry {
     /// Fails with `AlreadyRegistered` if it belongs to another process.
     async fn store(&mut self, key: &Bytes, session: &Session, leases: &[i64]) -> Result<()> {
         for _ in 0..WRITE_ATTEMPTS_MAX {
-            let write: Op = match self.value() {
-                Some(value) => Put::new(key, value).lease(session.lease()).into(),
+            let report = self.report();
+            let write: Op = match &report {
+                Some(report) => Put::new(key, self.value(report)?).lease(session.lease()).into(),
                 None => Delete::new(key.clone()).into(),
             };
             let same = Compare::mod_revision(key.clone(), Is::Equal, self.revision);
             let txn = Txn::new().when(same).and_then(write).or_else(Get::new(key.clone()));
-            let response = session.client().commit_idempotent(txn).await?;
+            let is_last_report = self.record.is_none() && report.is_some();
+            let response = match session.client().commit_idempotent(txn).await {
+                Ok(response) => response,
+                // A full store refuses the put, and still accepts the deletion.
+                Err(error) if is_last_report && error.kind() == ErrorKind::ResourceExhausted => {
+                    tracing::warn!(%error, "last state of the instance not recorded");
+                    self.removed = None;
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
 
             if response.succeeded {
                 self.revision = response.header.revision;
+                self.stored_health = report.map(|report| report.health);
+                if is_last_report {
+                    continue;
+                }
                 return Ok(());
             }
 
             let Some(kv) = response.get(0).and_then(|get| get.first()) else {
                 self.revision = 0;
+                self.stored_health = None;
                 continue;
             };
             // A `put` by another client removes the lease, but the record still belongs to this group.
@@ -180,9 +280,13 @@ impl Entry {
             }
 
             self.revision = kv.mod_revision;
-            self.operator_health = operator_health(&kv.value);
+            self.adopt(&kv.value);
             // The stored record already matches, for example after a write whose response was lost.
-            if kv.lease == session.lease() && self.value().as_ref() == Some(&kv.value) {
+            if self.record.is_some()
+                && kv.lease == session.lease()
+                && let Some(report) = self.report()
+                && self.value(&report)? == kv.value
+            {
                 return Ok(());
             }
         }
@@ -226,7 +330,7 @@ impl GroupTask {
     async fn run(mut self, mut changes: mpsc::UnboundedReceiver<Change>) {
         let mut backoff = Backoff::within_ttl(self.ttl);
         let mut retry_at = None;
-        let mut logged_error_kind = None;
+        let mut retry_log = RetryLog::default();
         let mut received = Vec::new();
 
         loop {
@@ -259,10 +363,7 @@ impl GroupTask {
                 if error.kind() == ErrorKind::Closed {
                     break;
                 }
-                if logged_error_kind != Some(error.kind()) {
-                    logged_error_kind = Some(error.kind());
-                    tracing::warn!(%error, "registration failed, will retry");
-                }
+                retry_log.failed(&self.prefix, "registration failed", &error);
             }
 
             if !self.failed.is_empty() {
@@ -271,7 +372,7 @@ impl GroupTask {
                 // All records have the newest lease now.
                 self.leases.drain(..self.leases.len().saturating_sub(1));
                 backoff.reset();
-                logged_error_kind = None;
+                retry_log.succeeded();
             }
         }
     }
@@ -288,7 +389,11 @@ impl GroupTask {
 
     /// Records the caller's change, and marks its key for a write. Responds at once if the store has that state
     /// already.
-    fn accept(&mut self, Change { key, record, outcome }: Change) {
+    fn accept(&mut self, Change { key, wanted, outcome }: Change) {
+        let (record, ending) = match wanted {
+            Wanted::Present(record) => (Some(record), None),
+            Wanted::Removed(ending) => (None, Some(ending)),
+        };
         let is_pending = self.dirty.contains(&key) || self.failed.contains(&key);
         let wanted = self.entries.get(&key).and_then(|entry| entry.record.as_ref());
         if !is_pending && wanted == record.as_ref() {
@@ -299,7 +404,15 @@ impl GroupTask {
         let entry = self.entries.entry(key.clone()).or_default();
         // An added instance may take its key over from an earlier process. An update gains no such right.
         entry.is_new |= entry.record.is_none() && record.is_some();
-        entry.record = record;
+        let earlier = std::mem::replace(&mut entry.record, record);
+        // A repeated removal keeps the ending of the first.
+        if earlier.is_some() || entry.record.is_some() {
+            entry.removed = earlier.zip(ending);
+        }
+        // The health starts now, even if an outage delays its write.
+        if let Some(report) = entry.report() {
+            entry.start_of(report.health);
+        }
         entry.waiters.push(outcome);
         self.failed.remove(&key);
         self.dirty.insert(key);
@@ -343,6 +456,7 @@ impl GroupTask {
         // The lease is not bound to the connection, so the records outlast a restart of this process within the TTL.
         let session = open.bind(false).open().await?;
         self.leases.push(session.lease());
+        session.deadline().holdings.add("session of the registrations", &self.prefix).keep();
         Ok(self.session.insert(session).clone())
     }
 

@@ -2,12 +2,16 @@
 //! its health check, and an operator.
 
 use std::future::Future;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::sync::watch;
 
 use super::instance::Health;
+use super::reason::{HealthReport, HealthSetter};
+use crate::clock::now_ms;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -16,23 +20,36 @@ const FAILURES_MIN: u32 = 3;
 const SUCCESSES_MIN: u32 = 2;
 
 /// The health status to write to the instance's registry record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DesiredHealth {
-    pub health: Health,
+    pub report: HealthReport,
+    /// Start of this health, in milliseconds since 1970.
+    pub since_ms: i64,
     pub by: HealthSetter,
     /// The last verdict of the health check. It applies again when an operator ends a drain.
-    pub checked: Option<Health>,
+    pub checked: Option<HealthReport>,
 }
 
-/// The party that set a health status.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum HealthSetter {
-    /// The process itself.
-    Process,
-    /// The health check.
-    Check,
-    /// An operator, who changed the record in the store.
-    Operator,
+impl DesiredHealth {
+    /// Returns the health with which a process registers its instance.
+    pub fn initial(report: HealthReport) -> Self {
+        let by = HealthSetter::Process;
+        Self { report: report.set_by(by), since_ms: now_ms(), by, checked: None }
+    }
+
+    /// Replaces the report. The start stays if only the reason changes.
+    pub fn set(&mut self, report: HealthReport, by: HealthSetter) {
+        if report.health != self.report.health {
+            self.since_ms = now_ms();
+        }
+        self.report = report.set_by(by);
+        self.by = by;
+    }
+
+    /// Returns whether the instance was taken out of service on purpose.
+    pub fn is_deliberate(&self) -> bool {
+        matches!(self.report.health, Health::Draining | Health::Maintenance)
+    }
 }
 
 /// Reports a health change only after several consecutive good results, or several consecutive bad ones.
@@ -63,21 +80,25 @@ impl Hysteresis {
     }
 }
 
-/// Waits for the result of one check. A timeout counts as `Down`.
-pub(super) async fn result_of(check: impl Future<Output = Health>) -> Health {
-    tokio::time::timeout(CHECK_TIMEOUT, check).await.unwrap_or(Health::Down)
+/// Waits for the result of one check. A timeout or a panic counts as `Down`.
+pub(super) async fn result_of(check: impl Future<Output: Into<HealthReport>>) -> HealthReport {
+    let report = match tokio::time::timeout(CHECK_TIMEOUT, AssertUnwindSafe(check).catch_unwind()).await {
+        Ok(Ok(result)) => result.into(),
+        Ok(Err(_)) => Health::Down.because("check panicked"),
+        Err(_) => Health::Down.because(format!("timed out after {CHECK_TIMEOUT:?}")),
+    };
+    report.set_by(HealthSetter::Check)
 }
 
 /// Applies the verdict of a health check. Draining and maintenance were set on purpose, so they stay.
-pub(super) fn report(desired: &watch::Sender<DesiredHealth>, health: Health) {
+pub(super) fn report(desired: &watch::Sender<DesiredHealth>, verdict: HealthReport) {
+    let verdict = verdict.set_by(HealthSetter::Check);
     desired.send_if_modified(|shown| {
-        let is_deliberate = matches!(shown.health, Health::Draining | Health::Maintenance);
-        let changes = !is_deliberate && shown.health != health;
+        let changes = !shown.is_deliberate() && shown.report != verdict;
         if changes {
-            shown.health = health;
-            shown.by = HealthSetter::Check;
+            shown.set(verdict.clone(), HealthSetter::Check);
         }
-        shown.checked = Some(health);
+        shown.checked = Some(verdict);
         changes
     });
 }
@@ -86,19 +107,20 @@ pub(super) fn report(desired: &watch::Sender<DesiredHealth>, health: Health) {
 pub(super) async fn run_checks<F, H>(check: F, health: Arc<watch::Sender<DesiredHealth>>)
 where
     F: Fn() -> H + Send + 'static,
-    H: Future<Output = Health> + Send + 'static,
+    H: Future<Output: Into<HealthReport>> + Send + 'static,
 {
-    let mut hysteresis = Hysteresis { shown: health.borrow().health, bad: 0, good: 0 };
+    let mut hysteresis = Hysteresis { shown: health.borrow().report.health, bad: 0, good: 0 };
     while !health.is_closed() {
         let result = result_of(check()).await;
 
         // If the process or an operator has changed the health meanwhile, start counting results again.
-        let shown = health.borrow().health;
+        let shown = health.borrow().report.health;
         if shown != hysteresis.shown {
             hysteresis = Hysteresis { shown, bad: 0, good: 0 };
         }
-        if let Some(change) = hysteresis.on(result) {
-            report(&health, change);
+        // A result that confirms the health may have a new reason.
+        if hysteresis.on(result.health).is_some() || result.health == shown {
+            report(&health, result);
         }
 
         tokio::select! {

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use rand::RngExt as _;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::address::{is_callable, split};
 use super::limits;
+use super::reason::{HealthReport, HealthSetter};
 use crate::error::{Error, Result};
 use crate::kv::KeyValue;
 
@@ -92,6 +93,13 @@ pub struct Instance {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "uniffi", uniffi(default = []))]
     pub checks: Vec<CheckStatus>,
+    /// Why the instance is not [`Health::Up`], such as `status 503`: one line of at most 120 bytes. Empty if it is up.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    #[cfg_attr(feature = "uniffi", uniffi(default = ""))]
+    pub reason: String,
+    /// Start of the current health, in milliseconds since 1970 on the clock of its writer; 0 if it is unknown.
+    #[cfg_attr(feature = "uniffi", uniffi(default = 0))]
+    pub since_ms: i64,
 }
 
 impl Default for Instance {
@@ -114,6 +122,8 @@ impl Default for Instance {
             ttl: 0,
             node: String::new(),
             checks: Vec::new(),
+            reason: String::new(),
+            since_ms: 0,
         }
     }
 }
@@ -183,6 +193,23 @@ impl Instance {
         }
     }
 
+    /// Returns the health with its reason.
+    pub(super) fn report(&self) -> HealthReport {
+        self.health.because(&self.reason)
+    }
+
+    /// Sets the health, its reason and its start.
+    pub(super) fn set_report(&mut self, report: HealthReport, since_ms: i64) {
+        self.health = report.health;
+        self.reason = report.reason;
+        self.since_ms = since_ms;
+    }
+
+    /// Returns whether two instances are equal apart from their reasons.
+    pub(super) fn differs_only_in_reason(&self, other: &Self) -> bool {
+        self.reason != other.reason && *other == Self { reason: other.reason.clone(), ..self.clone() }
+    }
+
     /// Fails if the instance cannot be registered: for an invalid name, address or port, or for its size.
     pub(crate) fn check(&self) -> Result<()> {
         for (what, text) in [("service", &self.service), ("id", &self.id)] {
@@ -236,6 +263,8 @@ impl Instance {
 
         let entries = |name: &str| fields[name].as_object().into_iter().flatten();
         let default = Self::default();
+        let reason = fields["reason"].as_str().unwrap_or_default();
+        let report = health(fields).unwrap_or(default.health).because(reason).set_by(HealthSetter::Unknown);
         Some(Self {
             v: u32::deserialize(&fields["v"]).unwrap_or(default.v),
             id: id.to_owned(),
@@ -248,7 +277,7 @@ impl Instance {
                 .filter(|(_, port)| *port != 0)
                 .collect(),
             weight: fields.get("weight").map_or(default.weight, weight),
-            health: health(fields).unwrap_or(default.health),
+            health: report.health,
             version: text(&fields["version"]),
             zone: text(&fields["zone"]),
             attrs: entries("attrs").map(|(name, value)| (name.clone(), text(value))).collect(),
@@ -257,12 +286,19 @@ impl Instance {
             ttl: or_default(&fields["ttl"]),
             node: text(&fields["node"]),
             checks: or_default(&fields["checks"]),
+            reason: report.reason,
+            since_ms: since_ms(fields),
         })
     }
 
     /// Returns the health that an encoded record states, if any.
     pub(crate) fn stated_health(record: &[u8]) -> Option<Health> {
         health(&limits::parse(record)?["Metadata"])
+    }
+
+    /// Returns the start of the health that an encoded record states; 0 if it states none.
+    pub(super) fn stated_since_ms(record: &[u8]) -> i64 {
+        limits::parse(record).map_or(0, |record| since_ms(&record["Metadata"]))
     }
 
     /// Decodes a key for the callers of a service. An orphaned record is never healthy.
@@ -276,7 +312,8 @@ impl Instance {
         limits::check_decoded(&instance).ok()?;
 
         if instance.is_orphaned(kv.lease) && matches!(instance.health, Health::Up | Health::Degraded) {
-            instance.health = Health::Down;
+            let unknown_start = 0;
+            instance.set_report(Health::Down.because("record has lost its lease"), unknown_start);
         }
         Some(instance)
     }
@@ -286,15 +323,29 @@ impl Instance {
         lease == 0 && !self.incarnation.is_empty()
     }
 
-    /// Returns a copy of an encoded record with only its health changed. Returns `None` if the record or its metadata
-    /// is not a JSON object. Missing or null metadata counts as an empty object.
-    pub(crate) fn with_health(record: &[u8], health: Health) -> Option<Vec<u8>> {
+    /// Returns a copy of an encoded record with only its health, the reason and the start changed. Returns `None` as
+    /// [`Self::edit`] does.
+    pub(super) fn with_health(record: &[u8], report: &HealthReport, since_ms: i64) -> Option<Vec<u8>> {
+        Self::edit(record, |fields| {
+            fields.insert("health".to_owned(), json!(report.health));
+            fields.insert("since_ms".to_owned(), json!(since_ms));
+            if report.reason.is_empty() {
+                fields.remove("reason");
+            } else {
+                fields.insert("reason".to_owned(), json!(report.reason));
+            }
+        })
+    }
+
+    /// Returns a copy of an encoded record with changed metadata. Returns `None` if the record or its metadata is not a
+    /// JSON object. Missing or null metadata counts as an empty object.
+    pub(super) fn edit(record: &[u8], change: impl FnOnce(&mut Map<String, Value>)) -> Option<Vec<u8>> {
         let mut value = limits::parse(record)?;
         let metadata = value.as_object_mut()?.entry("Metadata").or_insert(Value::Null);
         if metadata.is_null() {
             *metadata = json!({});
         }
-        metadata.as_object_mut()?.insert("health".to_owned(), serde_json::to_value(health).ok()?);
+        change(metadata.as_object_mut()?);
         serde_json::to_vec(&value).ok()
     }
 }
@@ -308,6 +359,10 @@ fn health(fields: &Value) -> Option<Health> {
     // Go writes the field of a struct without tags as `Health`.
     let name = text(fields.get("health").or(fields.get("Health"))?).to_ascii_uppercase();
     Some(Health::deserialize(Value::from(name)).unwrap_or(Health::Down))
+}
+
+fn since_ms(fields: &Value) -> i64 {
+    or_default::<i64>(&fields["since_ms"]).max(0)
 }
 
 /// Reads a number, or a string with one. Anything else counts as 0.
@@ -350,20 +405,24 @@ mod tests {
     #[test]
     fn changing_the_health_preserves_other_fields() {
         let foreign = br#"{"Op":0,"Addr":"h:1","Metadata":{"health":"UP","more":[1,2]}}"#;
-        let json: Value =
-            serde_json::from_slice(&Instance::with_health(foreign, Health::Draining).unwrap()).unwrap();
+        let draining = Instance::with_health(foreign, &Health::Draining.because("why"), 7).unwrap();
+        let json: Value = serde_json::from_slice(&draining).unwrap();
         assert_eq!(json["Metadata"]["health"], "DRAINING");
         assert_eq!(json["Metadata"]["more"][1], 2);
-        let bare = Instance::with_health(br#"{"Op":0,"Addr":"h:1"}"#, Health::Maintenance).unwrap();
+        let read = Instance::decode("", "s", "i", &draining).unwrap();
+        assert_eq!((read.reason.as_str(), read.since_ms), ("why", 7));
+        let bare =
+            Instance::with_health(br#"{"Op":0,"Addr":"h:1"}"#, &Health::Maintenance.into(), 7).unwrap();
         assert_eq!(Instance::decode("", "s", "i", &bare).unwrap().health, Health::Maintenance);
         for bad in [&b"nothing"[..], b"[]", br#"{"Op":0,"Addr":"h:1","Metadata":"text"}"#] {
-            assert_eq!(Instance::with_health(bad, Health::Up), None);
+            assert_eq!(Instance::with_health(bad, &Health::Up.into(), 7), None);
         }
     }
 
     #[test]
     fn r_7_a_damaged_field_changes_no_other_field() {
-        let instance = Instance::new("s", "h:1").id("i").health(Health::Draining).weight(7).attr("a", "b");
+        let mut instance = Instance::new("s", "h:1").id("i").weight(7).attr("a", "b");
+        instance.set_report(Health::Draining.because("why"), 7);
         let intact = json!(instance);
         let damages = json!([null, true, -1, 1.5, 1e30, "", "NEW", [], [1], {}, {"UP": null}, {"n": {}}]);
         for field in intact.as_object().unwrap().keys() {
@@ -375,6 +434,19 @@ mod tests {
                 read[field] = intact[field].clone();
                 assert_eq!(read, intact, "{record}");
             }
+        }
+    }
+
+    #[test]
+    fn r_16_the_reason_of_a_stored_record_is_not_trusted() {
+        for (metadata, reason) in [
+            (json!({"health": "DOWN", "reason": "a\u{1b}[2Jb", "since_ms": -1}), "a [2Jb"),
+            (json!({"health": "DOWN", "reason": {"body": 1}}), "no reason given"),
+            (json!({"health": "UP", "reason": "left by an edit"}), ""),
+        ] {
+            let record = json!({ "Addr": "h:1", "Metadata": metadata }).to_string();
+            let read = Instance::decode("", "s", "i", record.as_bytes()).unwrap();
+            assert_eq!((read.reason.as_str(), read.since_ms), (reason, 0));
         }
     }
 

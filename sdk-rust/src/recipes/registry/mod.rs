@@ -24,6 +24,7 @@ mod health;
 mod instance;
 mod layout;
 mod limits;
+mod reason;
 mod registration;
 mod registration_task;
 mod subscribe;
@@ -37,9 +38,12 @@ pub(crate) use instance::unique;
 pub use instance::{CheckStatus, Health, Instance};
 #[doc(hidden)]
 pub use layout::Layout;
+pub use reason::HealthReport;
 #[doc(hidden)]
-pub use registration::RegisterOptions;
+pub use reason::REASON_INTERVAL;
 pub use registration::{OnConflict, RegisterBuilder, Registration, RegistrationEvent, RegistrationEvents};
+#[doc(hidden)]
+pub use registration::{RegisterOptions, WeakRegistration};
 pub use subscribe::{Balancer, Pick, ServiceEvent, Subscription};
 #[doc(hidden)]
 pub use summary::{HealthCounts, ServiceSummary};
@@ -47,7 +51,9 @@ pub use summary::{HealthCounts, ServiceSummary};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use self::reason::HealthSetter;
 use crate::client::Client;
+use crate::clock::now_ms;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Get, Is, KeyValue, Put, Txn};
 
@@ -174,12 +180,13 @@ impl Registry {
             };
 
             // After a drain, a record of a group returns to the health that the group has reported.
-            let health = match group::reported_health(&kv.value) {
-                Some(reported) if health == Health::Up => reported,
-                _ => health,
+            let (health, setter) = match group::reported_health(&kv.value) {
+                Some(reported) if health == Health::Up => (reported, HealthSetter::Check),
+                _ => (health, HealthSetter::Operator),
             };
+            let report = HealthReport::from(health).set_by(setter);
             let has_health = |kv: &KeyValue| self.layout.read(kv).is_some_and(|read| read.health == health);
-            let record = Instance::with_health(&kv.value, health).unwrap_or_default();
+            let record = Instance::with_health(&kv.value, &report, now_ms()).unwrap_or_default();
             // Decode the edited record as a subscriber would, to check that the edit has the requested effect.
             if !has_health(&KeyValue { value: record.clone().into(), ..kv.clone() }) {
                 let text = "health not supported by the record, which is invalid or has lost its lease; register \

@@ -8,8 +8,9 @@ use futures_util::Stream;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::Registry;
-use super::health::{DesiredHealth, HealthSetter, report, result_of, run_checks};
+use super::health::{DesiredHealth, report, result_of, run_checks};
 use super::instance::{Health, Instance, unique};
+use super::reason::{HealthReport, HealthSetter};
 use super::registration_task::{RegistrationTask, Stop};
 use crate::error::{Error, Result};
 use crate::outage::is_outage;
@@ -93,6 +94,7 @@ impl RegisterBuilder {
 
     /// Registers the instance, and runs the health check `check` every 5 s.
     ///
+    /// The check returns a [`Health`], or adds a reason with [`Health::because`].
     /// An instance that would start as `Up` starts with the result of a first check.
     /// The health changes after three consecutive results other than [`Health::Up`], or after two consecutive `Up`
     /// results. A check that takes longer than 3 s counts as [`Health::Down`]. Checks run on the caller's tokio
@@ -106,7 +108,7 @@ impl RegisterBuilder {
     pub async fn health<F, H>(mut self, check: F) -> Result<Registration>
     where
         F: Fn() -> H + Send + 'static,
-        H: Future<Output = Health> + Send + 'static,
+        H: Future<Output: Into<HealthReport>> + Send + 'static,
     {
         if self.instance.health == Health::Up {
             let handle = self.registry.client.connections()?.handle.clone();
@@ -114,7 +116,9 @@ impl RegisterBuilder {
                 let _entered = handle.enter();
                 check()
             };
-            self.instance.health = runtime::within(&handle, result_of(first)).await;
+            let first = runtime::within(&handle, result_of(first)).await;
+            self.instance.health = first.health;
+            self.instance.reason = first.reason;
         }
 
         let registration = self.open().await?;
@@ -151,16 +155,14 @@ impl RegisterBuilder {
             instance.id = instance.incarnation.to_lowercase();
         }
         instance.ttl = ttl.as_secs();
+        let initial = DesiredHealth::initial(instance.report());
+        instance.set_report(initial.report.clone(), initial.since_ms);
         instance.check()?;
         // Fails if the namespace is invalid or read-only.
         registry.writable_prefix(&instance.service)?;
 
         let connections = registry.client.connections()?;
-        let (health, wanted) = watch::channel(DesiredHealth {
-            health: instance.health,
-            by: HealthSetter::Process,
-            checked: None,
-        });
+        let (health, wanted) = watch::channel(initial);
         let (stop, stopped) = mpsc::channel(1);
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
         let (begun, first_outcome) = oneshot::channel();
@@ -204,7 +206,8 @@ impl std::fmt::Debug for RegisterBuilder {
     }
 }
 
-/// A registered instance. Dropping it deregisters the instance in the background.
+/// A registered instance. Dropping it deregisters the instance in the background; during a panic, as after a
+/// [failure](Registration::fail).
 #[derive(Debug)]
 pub struct Registration {
     id: String,
@@ -222,14 +225,20 @@ impl Registration {
         &self.id
     }
 
-    /// Sets the health of the instance.
-    pub fn set_health(&self, health: Health) {
-        self.health.send_replace(DesiredHealth { health, by: HealthSetter::Process, checked: None });
+    /// Sets the health of the instance: a [`Health`], or one with a reason from [`Health::because`].
+    ///
+    /// While the health stays the same, a new reason is written at most once a minute.
+    pub fn set_health(&self, health: impl Into<HealthReport>) {
+        let report = health.into();
+        self.health.send_modify(|desired| {
+            desired.set(report, HealthSetter::Process);
+            desired.checked = None;
+        });
     }
 
     /// Sets the health from the caller's own check, unless the instance is draining or in maintenance.
     #[doc(hidden)]
-    pub fn report_check(&self, health: Health) {
+    pub fn report_check(&self, health: HealthReport) {
         report(&self.health, health);
     }
 
@@ -247,6 +256,12 @@ impl Registration {
     #[doc(hidden)]
     pub async fn ended(&self) {
         self.stop.closed().await;
+    }
+
+    /// Returns a handle that can end this registration, and does not keep it alive.
+    #[doc(hidden)]
+    pub fn downgrade(&self) -> WeakRegistration {
+        WeakRegistration(self.stop.downgrade())
     }
 
     /// Takes the event receiver, so that one task can read events while another drains and deregisters.
@@ -273,12 +288,15 @@ impl Registration {
             return Err(Error::forked());
         }
 
-        self.set_health(Health::Draining);
+        self.set_health(HealthReport::shutting_down());
         let mut written = self.written.clone();
         runtime::within(&self.handle, async move {
             let draining = written.wait_for(|written| *written == Some(Health::Draining));
             if tokio::time::timeout(grace, draining).await.is_err() && !grace.is_zero() {
-                tracing::warn!("the store has not confirmed the drain, callers may still use this instance");
+                tracing::warn!(
+                    id = self.id,
+                    "the store has not confirmed the drain, callers may still use this instance"
+                );
             }
             tokio::time::sleep(grace).await;
         })
@@ -286,7 +304,7 @@ impl Registration {
         Ok(())
     }
 
-    /// Removes the instance from the registry.
+    /// Removes the instance from the registry. This counts as an orderly end, even if it was down.
     ///
     /// Waits for the store for up to 4 s. An outage is only logged, because the record expires with its lease.
     ///
@@ -296,13 +314,30 @@ impl Registration {
     /// # Cancel safety
     /// If the future is dropped, the instance is removed in the background.
     pub async fn deregister(self) -> Result<()> {
+        self.end(None).await
+    }
+
+    /// Marks the instance as down for this reason, and removes it, so that its end counts as a crash.
+    ///
+    /// The reason is as for [`Health::because`]. The end of an instance that an operator has drained stays orderly.
+    ///
+    /// # Errors
+    /// As for [`Registration::deregister`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the instance is removed in the background.
+    pub async fn fail(self, reason: &str) -> Result<()> {
+        self.end(Some(Health::Down.because(reason))).await
+    }
+
+    async fn end(self, failure: Option<HealthReport>) -> Result<()> {
         if self.pid != runtime::pid() {
             return Err(Error::forked());
         }
 
         let (response, answered) = oneshot::channel();
         // The task has ended already, after a conflict or with its client.
-        if self.stop.send(response).await.is_err() {
+        if self.stop.send(Stop { failure, response: Some(response) }).await.is_err() {
             return Ok(());
         }
 
@@ -310,11 +345,48 @@ impl Registration {
         let answered = in_time(Some(DEREGISTER_MAX), "instance not deregistered", answered);
         match runtime::within(&self.handle, answered).await {
             Err(error) if is_outage(&error) => {
-                tracing::warn!(%error, id = self.id, "deregistration not confirmed, the record expires after its TTL");
+                tracing::warn!(
+                    error = error.as_field(),
+                    id = self.id,
+                    "deregistration not confirmed, the record expires after its TTL"
+                );
                 Ok(())
             }
             outcome => outcome,
         }
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        if std::thread::panicking() && self.pid == runtime::pid() {
+            // This fails only if the registration has ended, or is ending.
+            let _ =
+                self.stop.try_send(Stop { failure: Some(Health::Down.because("panicked")), response: None });
+        }
+    }
+}
+
+/// Ends a registration for a client that closes.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct WeakRegistration(mpsc::WeakSender<Stop>);
+
+impl WeakRegistration {
+    /// Returns whether the registration has ended, or was dropped.
+    #[doc(hidden)]
+    pub fn is_over(&self) -> bool {
+        self.0.upgrade().is_none_or(|stop| stop.is_closed())
+    }
+
+    /// Ends the registration, as a crash if there is a `failure`. Waits for the store without a limit.
+    #[doc(hidden)]
+    pub async fn end(self, failure: Option<&str>) {
+        let Some(stop) = self.0.upgrade() else { return };
+        let failure = failure.map(|reason| Health::Down.because(reason));
+        // This fails only if the registration has ended already.
+        let _ = stop.send(Stop { failure, response: None }).await;
+        stop.closed().await;
     }
 }
 

@@ -7,17 +7,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep_until};
 
 use super::WRITE_ATTEMPTS_MAX;
-use super::health::{DesiredHealth, HealthSetter};
+use super::health::DesiredHealth;
 use super::instance::{Health, Instance, unique};
+use super::reason::{HealthReport, HealthSetter, REASON_INTERVAL};
 use super::registration::{OnConflict, RegistrationEvent};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Event, EventKind, Get, Is, KeyValue, Keys, Put, Txn};
 use crate::lease_keeper;
-use crate::outage::is_outage;
+use crate::outage::{RetryLog, is_outage};
 use crate::recipes::retry::or_lost;
 use crate::session::{BindLeases, Session};
 
@@ -45,7 +47,7 @@ enum End {
     /// The session was lost: register again.
     Lost,
     /// The instance is to be deregistered.
-    Stopped(Option<oneshot::Sender<Result<()>>>),
+    Stopped(Stop),
     /// Another instance has the id.
     Taken,
 }
@@ -74,11 +76,31 @@ impl Change {
     }
 }
 
-pub(super) type Stop = oneshot::Sender<Result<()>>;
+/// The request to deregister. The default is that of a dropped registration.
+#[derive(Debug, Default)]
+pub(super) struct Stop {
+    /// The state to write first, if the owner has crashed.
+    pub failure: Option<HealthReport>,
+    pub response: Option<oneshot::Sender<Result<()>>>,
+}
 
 impl RegistrationTask {
     fn key(&self) -> Bytes {
         format!("services/{}/{}/{}", self.instance.namespace, self.instance.service, self.instance.id).into()
+    }
+
+    /// Returns the name of the registration in the log.
+    fn name(&self) -> String {
+        format!("{}/{}", self.instance.service, self.instance.id)
+    }
+
+    /// Reports that another client has ended the registration.
+    fn report_conflict(&self) {
+        tracing::warn!(
+            name = self.name(),
+            "registration lost, another client has taken or deleted its record"
+        );
+        let _ = self.events.try_send(RegistrationEvent::Conflict);
     }
 
     /// Puts the record with a live session. Returns that session and the revision.
@@ -114,7 +136,7 @@ impl RegistrationTask {
         let mut backoff = Backoff::within_ttl(self.ttl);
         // Number of successful registrations so far.
         let mut epoch = 0;
-        let mut logged_error_kind = None;
+        let mut retry_log = RetryLog::default();
 
         loop {
             let attempt = if begun.is_some() { Attempt::First } else { Attempt::Later };
@@ -128,21 +150,18 @@ impl RegistrationTask {
                     }
                     // After a start without the store, the id may belong to an earlier process until its lease expires.
                     if error.kind() == ErrorKind::AlreadyRegistered && epoch > 0 {
-                        let _ = self.events.try_send(RegistrationEvent::Conflict);
+                        self.report_conflict();
                         return;
                     }
                     if error.kind() == ErrorKind::Closed {
                         return;
                     }
 
-                    if logged_error_kind != Some(error.kind()) {
-                        logged_error_kind = Some(error.kind());
-                        tracing::warn!(%error, service = self.instance.service, "registration failed, will retry");
-                    }
+                    retry_log.failed(&self.name(), "registration failed", &error);
                     tokio::select! {
                         () = backoff.wait() => continue,
-                        response = stop.recv() => {
-                            if let Some(response) = response {
+                        request = stop.recv() => {
+                            if let Some(response) = request.unwrap_or_default().response {
                                 let _ = response.send(Ok(()));
                             }
                             return;
@@ -152,7 +171,7 @@ impl RegistrationTask {
             };
 
             backoff.reset();
-            logged_error_kind = None;
+            retry_log.succeeded();
             epoch += 1;
             match begun.take() {
                 Some(begun) => {
@@ -167,14 +186,15 @@ impl RegistrationTask {
             }
 
             self.sessions.push(session.clone());
+            let _holding = session.deadline().holdings.add("session of the registration", &self.name());
             match self.keep(&session, revision, &mut stop).await {
                 End::Lost => {}
                 End::Taken => {
-                    let _ = self.events.try_send(RegistrationEvent::Conflict);
+                    self.report_conflict();
                     return;
                 }
-                End::Stopped(response) => {
-                    let outcome = self.deregister(session).await;
+                End::Stopped(Stop { failure, response }) => {
+                    let outcome = self.deregister(session, failure).await;
                     if let Some(response) = response {
                         let _ = response.send(outcome);
                     }
@@ -217,7 +237,7 @@ impl RegistrationTask {
         };
 
         for _ in 0..WRITE_ATTEMPTS_MAX {
-            self.instance.health = self.wanted.borrow_and_update().health;
+            self.apply_wanted();
             let key = self.key();
             let put = Put::new(&key, self.instance.encode()).lease(session.lease());
             let txn = Txn::new()
@@ -263,6 +283,18 @@ impl RegistrationTask {
         Err(Error::new(ErrorKind::Conflict, "record changed during every attempt to put it"))
     }
 
+    /// Copies the wanted health into the instance.
+    fn apply_wanted(&mut self) {
+        let wanted = self.wanted.borrow_and_update();
+        self.instance.set_report(wanted.report.clone(), wanted.since_ms);
+    }
+
+    /// Returns whether the wanted health differs from that of the instance in more than its reason.
+    fn wants_new_health(&self) -> bool {
+        let wanted = self.wanted.borrow();
+        wanted.report.health != self.instance.health || wanted.since_ms != self.instance.since_ms
+    }
+
     fn add_suffix(&mut self) {
         self.instance.id = format!("{}-{}", self.instance.id, &unique().to_lowercase()[SUFFIX_START..]);
     }
@@ -304,21 +336,27 @@ impl RegistrationTask {
         let Some(stated) = Instance::stated_health(record) else { return false };
         let written = *self.written.borrow();
         let is_edited = written.is_some_and(|written| written != stated);
+        // An edit by hand leaves the start of the earlier health in the record.
+        let stated_since_ms = Instance::stated_since_ms(record);
+        let has_own_start = stated_since_ms > self.instance.since_ms;
 
         // One atomic step, so that a concurrent `set_health` is not lost. It notifies no receiver, because the caller
         // compares the record next.
         let mut is_adopted = false;
         self.health.send_if_modified(|wanted| {
             // If this process has set a health status that is not written yet, that status takes precedence.
-            let is_pending = Some(wanted.health) != written && wanted.by == HealthSetter::Process;
+            let is_pending = Some(wanted.report.health) != written && wanted.by == HealthSetter::Process;
             is_adopted = is_edited && !is_pending;
             if is_adopted {
                 // An operator's `Up` only ends a drain: the last result of the health check applies again.
-                wanted.health = match wanted.checked {
-                    Some(checked) if stated == Health::Up => checked,
-                    _ => stated,
+                let report = match &wanted.checked {
+                    Some(checked) if stated == Health::Up => checked.clone(),
+                    _ => stated.into(),
                 };
-                wanted.by = HealthSetter::Operator;
+                wanted.set(report, HealthSetter::Operator);
+                if wanted.report.health == stated && has_own_start {
+                    wanted.since_ms = stated_since_ms;
+                }
             }
             false
         });
@@ -334,12 +372,16 @@ impl RegistrationTask {
         let mut was_deleted = false;
         let mut watcher = self.client.watch(Keys::from(self.key())).open_at(revision + 1).ok();
         let mut retry = Backoff::default();
+        let mut retry_log = RetryLog::default();
         // Whether the record must be put again.
         let mut dirty = false;
         // Whether the record must be re-read, because the watch ended and may have missed changes.
         let mut must_reread = false;
+        // The earliest time for a write that changes only the reason.
+        let mut reason_due = Instant::now();
 
         loop {
+            let has_new_reason = self.wanted.borrow().report.reason != self.instance.reason;
             let mut change = None;
             let event = async {
                 match &mut watcher {
@@ -349,9 +391,18 @@ impl RegistrationTask {
             };
             tokio::select! {
                 biased;
-                response = stop.recv() => return End::Stopped(response),
+                request = stop.recv() => return End::Stopped(request.unwrap_or_default()),
                 _ = session.lost() => return End::Lost,
-                Ok(()) = self.wanted.changed() => dirty = true,
+                Ok(()) = self.wanted.changed() => {
+                    if self.wants_new_health() {
+                        dirty = true;
+                        reason_due = Instant::now();
+                    }
+                }
+                () = sleep_until(reason_due), if has_new_reason && !dirty => {
+                    dirty = true;
+                    reason_due = Instant::now() + REASON_INTERVAL;
+                }
                 () = retry.wait(), if dirty || must_reread => {}
                 event = event => match event {
                     Some(Ok(batch)) => change = Change::newest_after(revision, batch.events),
@@ -376,7 +427,7 @@ impl RegistrationTask {
                             return End::Lost;
                         }
                     }
-                    Err(error) => tracing::debug!(%error, "record could not be read, will retry"),
+                    Err(error) => retry_log.failed(&self.name(), "record could not be read", &error),
                 }
             }
 
@@ -385,7 +436,7 @@ impl RegistrationTask {
                 Some(Change::Put(kv)) => {
                     self.adopt_operator_fields(&kv.value);
                     self.adopt_operator_health(&kv.value);
-                    self.instance.health = self.wanted.borrow().health;
+                    self.apply_wanted();
                     dirty |= kv.lease != session.lease()
                         || self.decode(&kv.value).as_ref() != Some(&self.instance);
                 }
@@ -407,9 +458,10 @@ impl RegistrationTask {
                         revision = put_revision;
                         dirty = false;
                         retry.reset();
+                        retry_log.succeeded();
                     }
                     Err(error) if error.kind() == ErrorKind::AlreadyRegistered => return End::Taken,
-                    Err(error) => tracing::debug!(%error, "record could not be put, will retry"),
+                    Err(error) => retry_log.failed(&self.name(), "record could not be put", &error),
                 }
             }
         }
@@ -420,10 +472,37 @@ impl RegistrationTask {
         matches!(self.client.lease_ttl(session.lease(), false).await, Ok(Some(_)))
     }
 
+    /// Returns the state to write before the deletion. The last record shows how an instance has ended: it is down
+    /// exactly after a crash.
+    fn last_report(&self, failure: Option<HealthReport>) -> Option<HealthReport> {
+        let wanted = self.wanted.borrow();
+        let is_paused_by_operator = wanted.is_deliberate() && wanted.by == HealthSetter::Operator;
+        if failure.is_some() && !is_paused_by_operator {
+            return failure;
+        }
+
+        // A write without a response may have stored the health of the instance.
+        let may_be_down =
+            *self.written.borrow() == Some(Health::Down) || self.instance.health == Health::Down;
+        may_be_down.then(HealthReport::shutting_down)
+    }
+
     /// Deletes the record if it still has this session's lease, and closes the session. Returns the first error.
-    async fn deregister(&self, session: Session) -> Result<()> {
+    async fn deregister(&mut self, session: Session, failure: Option<HealthReport>) -> Result<()> {
         let key = self.key();
         let has_own_lease = Compare::lease(key.clone(), Is::Equal, session.lease());
+
+        if let Some(report) = self.last_report(failure) {
+            self.health.send_modify(|wanted| wanted.set(report, HealthSetter::Process));
+            self.apply_wanted();
+            let put = Put::new(&key, self.instance.encode()).lease(session.lease());
+            let txn = Txn::new().when(has_own_lease.clone()).and_then(put);
+            // A full store refuses the put, and still accepts the deletion.
+            if let Err(error) = self.client.commit_idempotent(txn).await {
+                tracing::warn!(%error, service = self.instance.service, "last state of the instance not recorded");
+            }
+        }
+
         let deleted =
             self.client.commit_idempotent(Txn::new().when(has_own_lease).and_then(Delete::new(key))).await;
         let closed = session.close().await;

@@ -259,7 +259,7 @@ pub async fn run(actor: &Actor, op: &str, args: &Value, save: &Value) -> OpResul
         "registry.resolve" => show::instances(&registry.resolve(a.text("service")).await?),
         "registry.services" => json!({ "names": registry.services().await? }),
         "registration.health" => {
-            let health = serde_json::from_value(a.0["health"].clone());
+            let health = serde_json::from_value::<reg::Health>(a.0["health"].clone());
             let health = health.or_else(|error| fault(error.to_string()))?;
             as_a!(Registration, &*actor.open(a)?).lock().await.set_health(health);
             json!({})
