@@ -318,6 +318,20 @@ def test_the_end_of_a_drain_restores_the_verdict_of_the_check(stage):
     assert stage.cli("registry", "drain", "new", "new@n1", "--undo") == "new@n1 is starting\n"
 
 
+def test_r_16_the_record_of_a_failing_instance_has_the_reason_but_no_note(stage):
+    def reason(service):
+        return json.loads(stage.cli("registry", "list", service, "-w", "json"))[0]["reason"]
+
+    stage.start_agent()
+    stage.register(Name="closed", Check={"TCP": "127.0.0.1:1", "Interval": "1s"})
+    stage.register(Name="silent", Check={"TTL": "1s", "Status": "passing"})
+    stage.register(Name="failing", Check={"TTL": "1h"})
+    stage.api("/v1/agent/check/fail/service:failing?note=secret", "")
+    until(lambda: reason("failing") == "ttl check reported a failure")
+    until(lambda: reason("closed") == "connection refused")
+    until(lambda: reason("silent") == "ttl check expired")
+
+
 def test_a_failed_write_to_the_disk_is_undone_or_repeated(stage):
     stage.start_agent()
     stage.register(Name="old")

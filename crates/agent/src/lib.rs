@@ -8,7 +8,7 @@
 //! - The last view stays in use while the store is unreachable, also after a restart.
 //! - One bad record does not affect the other instances of its service.
 //! - Every listener and table has a limit, and one owner cannot use it up.
-//! - A check that keeps its status causes no write.
+//! - A check that keeps its status causes no write, except at most one a minute for a new reason.
 //! - A request over the network never runs a command, and never learns the response to a check.
 
 pub mod catalog;

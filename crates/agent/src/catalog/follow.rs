@@ -47,9 +47,12 @@ const LARGE_SERVICE_DIVISOR: usize = 64;
 type Host = (String, BTreeSet<String>);
 
 impl Namespace {
-    /// Gives an instance the name under which its namespace is exported.
+    /// Gives an instance the name under which its namespace is exported. Drops the reason and the start of its health,
+    /// which no interface serves, so that they move no index.
     fn exported(&self, mut instance: Instance) -> Instance {
         instance.namespace.clone_from(&self.name);
+        instance.reason = String::new();
+        instance.since_ms = 0;
         instance
     }
 

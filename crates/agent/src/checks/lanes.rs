@@ -12,6 +12,7 @@ use folkmoot_client::recipes::registry::Health;
 use futures_util::FutureExt as _;
 use tokio::time::{Instant, timeout};
 
+use super::finding::{Failure, Finding};
 use super::probe::{Attempt, Outcome};
 use super::targets::is_special;
 use super::{Probe, Targets};
@@ -29,7 +30,6 @@ const LOOKUPS: Width = Width { subject: 4, owner: 16, all: 32 };
 const PACES: usize = 5;
 /// One lane for each [`Pace`], and one for overtime.
 const LANES: usize = PACES + 1;
-const TIMED_OUT: &str = "timed out";
 
 /// The lane of a check, which follows from the duration of its last probe.
 #[derive(Clone, Copy, PartialEq)]
@@ -106,13 +106,8 @@ impl Runner<'_> {
         }
     }
 
-    /// Returns the result of a probe and its description, or `None` if the agent could not run it to its end.
-    pub async fn run(
-        &mut self,
-        probe: &Probe,
-        targets: &Targets,
-        limit: Duration,
-    ) -> Option<(Health, String)> {
+    /// Returns the result of a probe, or `None` if the agent could not run it to its end.
+    pub(super) async fn run(&mut self, probe: &Probe, targets: &Targets, limit: Duration) -> Option<Finding> {
         let mut spent = Duration::ZERO;
         let result = self.follow(probe, targets, limit, &mut spent).await.transpose();
 
@@ -121,8 +116,8 @@ impl Runner<'_> {
         self.pace = if is_prompt { Pace::Prompt } else { self.slow_pace };
 
         // There is no verdict if the probe got no turn, or if the agent itself lacked a resource.
-        let verdict = result.and_then(verdict);
-        if matches!(verdict, Some((Health::Up | Health::Degraded, _))) {
+        let verdict = result.and_then(|result| Finding::of(result, limit));
+        if matches!(verdict, Some(Finding { health: Health::Up | Health::Degraded, .. })) {
             self.passes_slowly = !is_prompt;
         }
         if verdict.is_none() && POSTPONED_PROBES.is_worth_a_log_line() {
@@ -150,7 +145,7 @@ impl Runner<'_> {
             if let Some(target) = probe.target() {
                 let (lookup, time) = self.look_up(&target.host, limit.saturating_sub(*spent)).await;
                 *spent += time;
-                ips = lookup?;
+                ips = lookup.map_err(|error| Failure::explain("host name not resolved", error))?;
                 // After a redirect, the instance chose this host, even if the operator wrote the check.
                 if Some(target.host) != stated_host {
                     ips.retain(|ip| !is_special(*ip));
@@ -164,7 +159,7 @@ impl Runner<'_> {
             *spent += time;
 
             let Some(if_in_time) = if_not_dropped else { return Ok(None) };
-            let Ok(outcome) = if_in_time else { return Err(TIMED_OUT.into()) };
+            let Ok(outcome) = if_in_time else { return Err(io::Error::from(io::ErrorKind::TimedOut).into()) };
             match outcome? {
                 Outcome::Done(health, output) => return Ok(Some((health, output))),
                 Outcome::Redirect(next) => probe = Cow::Owned(Probe::Http(next)),
@@ -181,7 +176,7 @@ impl Runner<'_> {
         let turn = self.lanes.lookups[self.pace as usize].take(self.owner, host).await;
         let start = Instant::now();
         let ips_or_error = timeout(limit, os::lookup(host, turn)).await;
-        let ips_or_error = ips_or_error.unwrap_or_else(|_| Err(io::Error::other(TIMED_OUT)));
+        let ips_or_error = ips_or_error.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         (ips_or_error, start.elapsed())
     }
 
@@ -211,20 +206,9 @@ impl Runner<'_> {
     }
 }
 
-/// Turns an error into the result `Down`. Returns `None` if it is a shortage of the agent, which says nothing about the
-/// instance.
-fn verdict(result: Attempt<(Health, String)>) -> Option<(Health, String)> {
-    match result {
-        Ok(verdict) => Some(verdict),
-        Err(error) if error.downcast_ref().is_some_and(os::is_shortage) => None,
-        Err(error) => Some((Health::Down, error.to_string())),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::future::join_all;
-    use rustix::io::Errno;
 
     use super::*;
 
@@ -264,11 +248,5 @@ mod tests {
         let limit = Duration::from_millis(1);
         let mut runner = lanes.runner(OWNER, "");
         assert!(timeout(50 * limit, runner.run(&probe, &Targets::Any, limit)).await.is_err());
-    }
-
-    #[test]
-    fn a_lack_of_files_is_no_failure() {
-        let health = |errno| verdict(Err(io::Error::from(errno).into())).map(|(health, _)| health);
-        assert_eq!([Errno::MFILE, Errno::CONNREFUSED].map(health), [None, Some(Health::Down)]);
     }
 }

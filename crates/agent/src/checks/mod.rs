@@ -1,5 +1,6 @@
 //! Health checks: their definition, their schedule, and the status that follows from their results.
 
+mod finding;
 mod lanes;
 mod probe;
 mod redirect;
@@ -15,8 +16,10 @@ use folkmoot_client::recipes::registry::Health;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use self::finding::Finding;
 pub(crate) use self::lanes::Lanes;
 use self::lanes::Runner;
+pub use self::probe::exit_reason;
 pub use self::targets::Targets;
 use self::thresholds::Thresholds;
 use crate::limits::Owner;
@@ -134,6 +137,8 @@ pub struct Report<'a> {
     pub has_passed: bool,
     /// A description of the result, if the status has changed or a new instance still fails.
     pub output: Option<&'a str>,
+    /// The reason of the last result that was not up, which may be published; empty before the first.
+    pub reason: &'a str,
 }
 
 /// Runs a probe for ever, from the status `initial`.
@@ -161,6 +166,7 @@ pub(crate) async fn run_in_turns(
     let mut damper = Damper::new(schedule, initial);
     let mut thresholds = Thresholds::default();
     let mut status = initial;
+    let mut last_reason = String::new();
     let mut runs = 0u64;
     let interval = schedule.interval.max(INTERVAL_MIN);
 
@@ -179,13 +185,17 @@ pub(crate) async fn run_in_turns(
         let start = Instant::now();
         let before = status;
         runner.set_status(before);
-        let Some((health, output)) = Box::pin(runner.run(probe, targets, schedule.timeout)).await else {
+        let finding = Box::pin(runner.run(probe, targets, schedule.timeout)).await;
+        let Some(Finding { health, reason, output }) = finding else {
             // The agent could not run the probe to its end, so the status stays.
             sleep_until(start + INTERVAL_MIN).await;
             continue;
         };
         PROBES.add(1);
         runs += 1;
+        if health != Health::Up {
+            last_reason = reason;
+        }
 
         // An early failure is retried soon. With Consul's counting, it also does not count.
         let is_early_failure = before == Health::Starting && health == Health::Down && runs < early_probes;
@@ -207,6 +217,7 @@ pub(crate) async fn run_in_turns(
             has_failed: health == Health::Down && !is_excused,
             has_passed: health == Health::Up,
             output: is_news.then_some(&output),
+            reason: &last_reason,
         });
 
         let pause = if is_early_failure {

@@ -1,7 +1,8 @@
 //! One run of a check. Its description never contains a URL, a header or a response, which can hold secrets.
 
 use std::net::IpAddr;
-use std::process::Stdio;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{ExitStatus, Stdio};
 use std::sync::OnceLock;
 
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use prost::Message as _;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::net::TcpStream;
 
+use super::finding::Failure;
 use super::{HttpProbe, Probe, Targets, TlsProbe};
 use crate::{Error, Result};
 
@@ -114,7 +116,8 @@ impl Target {
     ) -> Attempt<TokioIo<Stream>> {
         let Some(tls) = tls else { return Ok(TokioIo::new(Stream::plain(socket)?)) };
         let server_name = tls.server_name.as_ref().unwrap_or(&self.host);
-        let stream = connector(tls, protocol)?.connect(socket, server_name).await?;
+        let stream = connector(tls, protocol)?.connect(socket, server_name).await;
+        let stream = stream.map_err(|error| Failure::explain("TLS handshake failed", error))?;
         Ok(TokioIo::new(stream))
     }
 }
@@ -267,7 +270,9 @@ async fn grpc(target: &Target, tls: Option<&TlsProbe>, socket: TcpStream) -> Att
     };
     let frame = with_connection(connection, exchange).await?.to_bytes();
 
-    let message = frame.get(GRPC_HEAD_BYTES..).ok_or("the health service returned an error")?;
+    let Some(message) = frame.get(GRPC_HEAD_BYTES..) else {
+        return Ok(Outcome::Done(Health::Down, "the health service returned an error".into()));
+    };
     let status = HealthCheckResponse::decode(message)?.status();
     let health = if status == ServingStatus::Serving { Health::Up } else { Health::Down };
     Ok(Outcome::Done(health, status.as_str_name().into()))
@@ -299,5 +304,14 @@ async fn command(words: &[String]) -> Attempt<Outcome> {
         Some(1) => Health::Degraded,
         _ => Health::Down,
     };
-    Ok(Outcome::Done(health, status.to_string()))
+    Ok(Outcome::Done(health, exit_reason(status)))
+}
+
+/// Describes the end of a process, such as `exited with status 2`.
+pub fn exit_reason(status: ExitStatus) -> String {
+    match (status.code(), status.signal()) {
+        (Some(code), _) => format!("exited with status {code}"),
+        (None, Some(signal)) => format!("killed by signal {signal}"),
+        (None, None) => status.to_string(),
+    }
 }

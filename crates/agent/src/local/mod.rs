@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use folkmoot_client::recipes::registry::{Health, Instance, RegistrationGroup};
+use folkmoot_client::recipes::registry::{Health, Instance, REASON_INTERVAL, RegistrationGroup};
 use folkmoot_client::{Client, ErrorKind};
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
@@ -251,6 +251,11 @@ impl LocalServices {
                 has_failed: status == Health::Down,
                 has_passed: status == Health::Up,
                 output: Some("heartbeat"),
+                // The note is not published, because it often is the output of a script.
+                reason: match status {
+                    Health::Degraded => "ttl check reported a warning",
+                    _ => "ttl check reported a failure",
+                },
             };
             self.set_status(&mut table, check, report)
         };
@@ -417,7 +422,7 @@ impl LocalServices {
         self: &Arc<Self>,
         table: &mut Table,
         check: &str,
-        Report { status, has_failed, output, .. }: Report,
+        Report { status, has_failed, output, reason, .. }: Report,
     ) -> Option<impl Future<Output = Result<()>> + use<>> {
         let (local, at, run) = table.check(check).ok()?;
         let is_failing = has_failed && !matches!(status, Health::Up | Health::Degraded);
@@ -432,17 +437,29 @@ impl LocalServices {
         let id = local.definition.instance.id.clone();
         if is_over {
             tracing::warn!(id, check, "instance deregistered, because its check failed for too long");
+            if let Some(group) = &self.group {
+                let instance = local.instance(&self.node, &self.address);
+                // The removal below keeps this ending, and reports the outcome.
+                drop(group.fail(&instance.service, &instance.id));
+            }
             return Some(self.set(table, &id, None));
         }
 
-        if local.statuses[at] == status {
+        let now = Instant::now();
+        let has_new_reason = status != Health::Up && !reason.is_empty() && reason != local.reasons[at];
+        if local.statuses[at] != status {
+            tracing::info!(check, ?status, output, "check changed its status");
+            CHECK_CHANGES.add(1);
+            run.reason_due = now;
+        } else if has_new_reason && now >= run.reason_due {
+            run.reason_due = now + REASON_INTERVAL;
+        } else {
             return None;
         }
 
-        tracing::info!(check, ?status, output, "check changed its status");
-        CHECK_CHANGES.add(1);
         let mut new = local.clone();
         new.statuses[at] = status;
+        reason.clone_into(&mut new.reasons[at]);
         Some(self.set(table, &id, Some(new)))
     }
 
@@ -498,9 +515,12 @@ impl LocalServices {
         let deadline = run.last_heartbeat + ttl;
         let status = local.statuses[at];
         // A failure is recorded again at each test, because only `set_status` enforces `deregister_after`.
-        if Instant::now() >= deadline || status == Health::Down {
+        let has_expired = Instant::now() >= deadline;
+        if has_expired || status == Health::Down {
             let status = if status == Health::Starting { status } else { Health::Down };
-            let report = Report { status, has_failed: true, has_passed: false, output: Some("TTL expired") };
+            let reason = if has_expired { "ttl check expired" } else { "" };
+            let report =
+                Report { status, has_failed: true, has_passed: false, output: Some("TTL expired"), reason };
             self.set_status(&mut table, check, report);
         }
 

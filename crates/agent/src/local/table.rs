@@ -31,6 +31,8 @@ pub struct Local {
     pub definition: Arc<Definition>,
     /// One for each check.
     pub statuses: Vec<Health>,
+    /// One for each check; empty while it is unknown, as after a restart.
+    pub reasons: Vec<String>,
     pub in_maintenance: bool,
     pub maintenance_reason: String,
 }
@@ -49,22 +51,25 @@ impl Local {
     /// Creates the state for a definition. From `old`, it keeps the maintenance, and the statuses of checks whose id
     /// stays.
     pub fn new(definition: Definition, old: Option<&Self>) -> Self {
-        let status =
-            |check: &Check| old.and_then(|old| old.status_of(&definition, check)).unwrap_or(check.initial);
-        let statuses = definition.checks.iter().map(status).collect();
+        let status = |check: &Check| {
+            old.and_then(|old| old.status_of(&definition, check)).unwrap_or((check.initial, String::new()))
+        };
+        let (statuses, reasons) = definition.checks.iter().map(status).unzip();
         Self {
             definition: Arc::new(definition),
             statuses,
+            reasons,
             in_maintenance: old.is_some_and(|old| old.in_maintenance),
             maintenance_reason: old.map(|old| old.maintenance_reason.clone()).unwrap_or_default(),
         }
     }
 
-    /// Returns the status that a check of another definition inherits. A file inherits none from a client.
-    fn status_of(&self, other: &Definition, check: &Check) -> Option<Health> {
+    /// Returns the status and the reason that a check of another definition inherits. A file inherits none from a
+    /// client.
+    fn status_of(&self, other: &Definition, check: &Check) -> Option<(Health, String)> {
         let at = self.definition.checks.iter().position(|own_check| own_check.id == check.id)?;
         let has_same_origin = self.definition.origin == other.origin;
-        if has_same_origin { self.statuses.get(at).copied() } else { None }
+        if has_same_origin { Some((*self.statuses.get(at)?, self.reasons.get(at)?.clone())) } else { None }
     }
 
     /// Returns whether the task of a check of another definition can go on for this instance.
@@ -74,7 +79,8 @@ impl Local {
     }
 
     pub fn from_saved((definition, statuses, in_maintenance, maintenance_reason): Saved) -> Self {
-        Self { definition: Arc::new(definition), statuses, in_maintenance, maintenance_reason }
+        let reasons = vec![String::new(); statuses.len()];
+        Self { definition: Arc::new(definition), statuses, reasons, in_maintenance, maintenance_reason }
     }
 
     pub fn to_saved(&self) -> Saved {
@@ -97,6 +103,28 @@ impl Local {
         }
     }
 
+    /// Returns the reason for `health`: that of the maintenance, or of the first check with this status.
+    fn reason(&self, health: Health) -> String {
+        if self.in_maintenance {
+            let stated = &self.maintenance_reason;
+            return if stated.is_empty() { "set by an operator".into() } else { stated.clone() };
+        }
+
+        let checks = &self.definition.checks;
+        let mut results = checks.iter().zip(self.statuses.iter().zip(&self.reasons));
+        let Some((check, (_, reason))) = results.find(|(_, (status, _))| **status == health) else {
+            return String::new();
+        };
+        let reason = match health {
+            Health::Up => return String::new(),
+            _ if !reason.is_empty() => reason.as_str(),
+            Health::Starting => "check has not passed yet",
+            _ => "health check failed",
+        };
+        // The name comes last, because a long text is cut at its end.
+        if checks.len() > 1 { format!("{reason} ({})", check.name) } else { reason.into() }
+    }
+
     /// Returns the record for the store.
     pub fn instance(&self, node: &str, default_host: &str) -> Instance {
         let mut instance = self.definition.instance.clone();
@@ -109,6 +137,7 @@ impl Local {
         let maintenance = self.in_maintenance.then(|| maintenance_check(&instance.id));
         instance.checks = checks.chain(maintenance).collect();
         instance.health = worst(&instance.checks).unwrap_or(Health::Up);
+        instance.reason = self.reason(instance.health);
 
         // An id is unique only on its agent, so the record adds the node. It becomes one segment of a key.
         let escaped_id = instance.id.replace('%', "%25").replace('/', "%2F");
@@ -150,6 +179,8 @@ pub struct Run {
     /// The note of that heartbeat. It stays in memory, so that a new note causes no write.
     pub note: String,
     pub failing_since: Option<Instant>,
+    /// The earliest time for a write that changes only the reason.
+    pub reason_due: Instant,
 }
 
 impl Drop for Run {
@@ -289,6 +320,7 @@ impl Table {
                     last_heartbeat: Instant::now(),
                     note: notes.remove(&check.id).unwrap_or_default(),
                     failing_since: None,
+                    reason_due: Instant::now(),
                 };
                 self.runs.insert(check.id.clone(), run);
             }

@@ -90,8 +90,8 @@ impl HealthCheckArgs {
     pub async fn run(&self, probe: Option<Probe>, registration: &Registration) -> Infallible {
         let Some(probe) = probe else { return std::future::pending().await };
 
-        let on_report = |Report { status: health, output, .. }: Report<'_>| {
-            registration.report_check(health);
+        let on_report = |Report { status: health, output, reason, .. }: Report<'_>| {
+            registration.report_check(health.because(reason));
             if let Some(output) = output {
                 let health = format!("{health:?}").to_uppercase();
                 note(&format!("health check: {output}; health={health}"));

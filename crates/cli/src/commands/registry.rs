@@ -1,14 +1,16 @@
-//! The service registry: `registry register`, `list`, `watch` and `drain`.
+//! The service registry: `registry register`, `list`, `watch`, `drain` and `expect`.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use folkmoot_agent::checks::exit_reason;
 use folkmoot_client::recipes::registry::{
     Health, Instance, OnConflict, Registration, RegistrationEvent, Registry, ServiceEvent, ServiceSummary,
     Subscription,
 };
+use folkmoot_oncall::{Subject, notes};
 use serde_json::{Value, json as value};
 
 use super::health_check::HealthCheckArgs;
@@ -22,7 +24,8 @@ use crate::values::duration;
 
 const SERVICE_TITLES: [&str; 9] =
     ["NAMESPACE", "SERVICE", "INSTANCES", "UP", "DEGRADED", "DOWN", "PAUSED", "VERSIONS", "ZONES"];
-const INSTANCE_TITLES: [&str; 7] = ["ID", "ADDRESS", "HEALTH", "WEIGHT", "ZONE", "VERSION", "ATTRIBUTES"];
+const INSTANCE_TITLES: [&str; 9] =
+    ["ID", "ADDRESS", "HEALTH", "WEIGHT", "ZONE", "VERSION", "ATTRIBUTES", "SINCE", "REASON"];
 
 /// Register, list and drain instances of services
 #[derive(Args)]
@@ -43,6 +46,7 @@ enum RegistryCommand {
     /// List the services with the health of their instances, or the instances of one service
     ///
     /// DOWN includes the instances that are starting. PAUSED are those that are draining or in maintenance.
+    /// An instance that is not up has the start of its state in SINCE, and the cause in REASON.
     /// Invalid records are skipped and reported on standard error.
     #[command(after_help = "\
 Examples:
@@ -91,13 +95,29 @@ Examples:
         #[arg(long)]
         undo: bool,
     },
+    /// Declare the least number of healthy instances; fewer are a problem
+    ///
+    /// `folkmoot problems` then reports the service also after an orderly shutdown, after a compaction, and
+    /// on etcd. Instances that are up or degraded count as healthy.
+    #[command(after_help = "\
+Examples:
+  folkmoot registry expect api --min 2
+  folkmoot registry expect api --min 0             removes the declaration")]
+    Expect {
+        /// Service
+        service: String,
+        /// Least number of healthy instances; 0 removes the declaration
+        #[arg(long, value_name = "N")]
+        min: u32,
+    },
 }
 
 /// Register an instance of a service until Ctrl-C, or while a command runs
 ///
 /// The instance remains registered when the store restarts. On Ctrl-C or SIGTERM it is drained: clients
 /// send it no new requests and get the time of --drain to notice; then the command is stopped and the
-/// instance deregistered. A second signal ends the wait.
+/// instance deregistered. A second signal ends the wait. If the command fails by itself, the instance is
+/// marked as DOWN with the exit status before it is removed, so that its end counts as a crash.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -220,6 +240,9 @@ impl RegistryArgs {
                 let health = if undo { Health::Up } else { Health::Draining };
                 set_health(context, &registry.await?, &namespace, &service, &ids, health).await
             }
+            RegistryCommand::Expect { service, min } => {
+                expect(context, &Subject::service(&namespace, service), min).await
+            }
             RegistryCommand::Watch { service } => {
                 let follow = async { watch(context, &registry.await?, &service).await };
                 tokio::select! {
@@ -281,11 +304,12 @@ impl RegisterArgs {
         };
         let loss = async { Failure::new(format!("instance no longer registered: {}", reason_of_loss.await)) };
 
+        let mut crash = None;
         let kept = async {
             if self.command.is_empty() {
                 self.keep_until_stopped(context, &registration, loss, stop_requests).await
             } else {
-                self.keep_while_running(&registration, loss, stop_requests).await
+                self.keep_while_running(&registration, loss, stop_requests, &mut crash).await
             }
         };
         let probe = self.check.probe(&self.address)?;
@@ -294,7 +318,13 @@ impl RegisterArgs {
             never = self.check.run(probe, &registration) => match never {},
         };
 
-        let released = release_in_time(context, "the registration", registration.deregister()).await;
+        let release = async {
+            match crash {
+                Some(reason) => registration.fail(&reason).await,
+                None => registration.deregister().await,
+            }
+        };
+        let released = release_in_time(context, "the registration", release).await;
         outcome.and(released)
     }
 
@@ -316,16 +346,20 @@ impl RegisterArgs {
     }
 
     /// Runs the command, and returns its outcome. A stop request drains the instance and then stops the command. If the
-    /// registration is lost, the command is stopped without a drain.
+    /// registration is lost, the command is stopped without a drain. `crash` receives the reason if the command
+    /// fails by itself.
     async fn keep_while_running(
         &self,
         registration: &Registration,
         loss: impl Future<Output = Failure>,
         stop_requests: &mut StopRequests,
+        crash: &mut Option<String>,
     ) -> Result<()> {
-        let mut running = Running::start(&self.command, [])?;
+        let mut running = Running::start(&self.command, [])
+            .inspect_err(|_| *crash = Some("command could not be started".to_owned()))?;
         tokio::select! {
-            status = running.wait() => outcome(status?),
+            // A supervisor may signal the command too, whose end is then no crash.
+            biased;
             () = stop_requests.next() => {
                 tokio::select! {
                     drained = self.drain(registration, stop_requests) => drained?,
@@ -333,6 +367,11 @@ impl RegisterArgs {
                     _ = running.wait() => {}
                 }
                 outcome(running.stop(self.child.kill_after).await?)
+            }
+            status = running.wait() => {
+                let status = status?;
+                *crash = (!status.success()).then(|| exit_reason(status));
+                outcome(status)
             }
             failure = loss => {
                 running.stop(self.child.kill_after).await?;
@@ -381,6 +420,16 @@ async fn set_health(
     Ok(())
 }
 
+async fn expect(context: &Context, service: &Subject, minimum: u32) -> Result<()> {
+    notes::expect(&context.store().await?, service, Some(minimum)).await?;
+    let line = match minimum {
+        0 => format!("Minimum of {service} removed"),
+        _ => format!("Minimum of {service} set to {minimum}"),
+    };
+    let document = || value!({ "namespace": service.namespace, "service": service.name, "min": minimum });
+    context.printer.print(|| plain::lines([line]), document)
+}
+
 /// Returns the number of invalid records so far, and prints it if it exceeds `reported`.
 fn note_skipped(subscription: &Subscription, reported: u64) -> u64 {
     let skipped = subscription.skipped();
@@ -410,10 +459,13 @@ fn print_services(context: &Context, services: &[ServiceSummary]) -> Result<()> 
 
 /// Returns an instance as one line of text.
 fn line(instance: &Instance) -> String {
-    list::printable(&instance_row(instance).join(", "))
+    let [fields @ .., _since, reason] = instance_row(instance);
+    let line = fields.join(", ");
+    list::printable(&if reason.is_empty() { line } else { format!("{line}, {reason}") })
 }
 
-fn instance_row(instance: &Instance) -> [String; 7] {
+fn instance_row(instance: &Instance) -> [String; 9] {
+    let has_bad_start = instance.health != Health::Up && instance.since_ms != 0;
     let health = document(instance)["health"].as_str().unwrap_or_default().to_owned();
     let attributes = instance.attrs.iter().map(|(name, value)| format!("{name}={value}"));
     let attributes: Vec<_> = attributes.chain(instance.tags.iter().cloned()).collect();
@@ -426,12 +478,15 @@ fn instance_row(instance: &Instance) -> [String; 7] {
         instance.zone.clone(),
         instance.version.clone(),
         attributes.join(" "),
+        list::time(has_bad_start.then_some(instance.since_ms)),
+        instance.reason.clone(),
     ]
 }
 
 /// Returns an instance as JSON: the stored fields, and the address as one string.
 pub(super) fn document(instance: &Instance) -> Value {
     let mut document = value!(instance);
+    document["reason"] = instance.reason.as_str().into();
     document["host"] = instance.host.as_str().into();
     document["addr"] = instance.addr().into();
     document

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::support::{Server, eventually, failure, folkmoot, post, run, spawn, text};
 
 /// Each command that lists, with its header. `URL` stands for the destination of backups.
-const LISTS: [(&str, &str); 21] = [
+const LISTS: [(&str, &str); 22] = [
     ("alarm list", "MEMBER ALARM"),
     ("backup list URL", "TIME REVISION SIZE NAME"),
     ("config history shop", "RELEASE TIME AUTHOR KIND ITEMS MESSAGE"),
@@ -26,11 +26,12 @@ const LISTS: [(&str, &str); 21] = [
     ("lease list", "ID TTL REMAINING"),
     ("locks", "NAME KIND HOLDER SINCE TOKEN WAITERS"),
     ("member list", "ID NAME STATUS ROLE PEER URLS CLIENT URLS"),
+    ("problem list", "SUBJECT PROBLEM SINCE CAUSE COMMAND"),
     ("queue list", "NAME MESSAGES HELD RETRYING DEAD"),
     ("queue show mail", "ID STATE BYTES ATTEMPTS SINCE NEXT ERROR"),
     ("registry list", "NAMESPACE SERVICE INSTANCES UP DEGRADED DOWN PAUSED VERSIONS ZONES"),
     ("registry list -A", "NAMESPACE SERVICE INSTANCES UP DEGRADED DOWN PAUSED VERSIONS ZONES"),
-    ("registry list api", "ID ADDRESS HEALTH WEIGHT ZONE VERSION ATTRIBUTES"),
+    ("registry list api", "ID ADDRESS HEALTH WEIGHT ZONE VERSION ATTRIBUTES SINCE REASON"),
     ("role list", "ROLE READ WRITE"),
     ("user list", "USER ROLES"),
 ];
@@ -94,6 +95,7 @@ fn every_list_has_a_header_and_a_json_form() {
         "put key value",
         "put .folkmoot/recipes/mail/queue x",
         "put mail/items/1 hello",
+        "registry expect missing --min 1",
         "config set shop colour green",
         "user add kim:secret",
         "role add deployer",

@@ -243,14 +243,14 @@ fn an_instance_is_registered_until_it_has_drained() {
     assert_eq!(instance.lines().next(), "a");
     let line = "a, 10.0.0.7:8080, UP, 7, z, , colour=green";
     assert_eq!(seen.next(), format!("added {line}"));
-    assert_eq!(server.text(["registry", "list", "api", "-w", "simple"]), format!("{line}\n"));
+    assert_eq!(server.text(["registry", "list", "api", "-w", "simple"]), format!("{line}, , \n"));
     let document = &server.json(["registry", "list", "api"])[0];
     assert_eq!(document["addr"], "10.0.0.7:8080");
     assert_eq!(document["ports"]["metrics"], 9090);
     assert_eq!(server.text(["registry", "list", "api", "--namespace", "other"]), "");
     instance.signal(Signal::TERM);
-    assert_eq!(seen.next(), format!("updated {}", line.replace("UP", "DRAINING")));
-    assert_eq!(seen.next(), format!("removed {}", line.replace("UP", "DRAINING")));
+    assert_eq!(seen.next(), format!("updated {}, shutting down", line.replace("UP", "DRAINING")));
+    assert_eq!(seen.next(), format!("removed {}, shutting down", line.replace("UP", "DRAINING")));
     assert!(instance.wait().success());
     assert_eq!(server.text(["lease", "list", "-w", "simple"]), "found 0 leases\n");
 }
@@ -263,7 +263,7 @@ fn an_instance_is_registered_while_its_command_runs() {
         ["registry", "register", "api", "h:1", "--id", "a", "--drain", "10ms", "--", "sh", "-c", script];
     let mut instance = server.spawn(arguments);
     assert_eq!(instance.lines().next(), "here");
-    assert_eq!(server.text(["registry", "list", "api", "-w", "simple"]), "a, h:1, UP, 100, , , \n");
+    assert_eq!(server.text(["registry", "list", "api", "-w", "simple"]), "a, h:1, UP, 100, , , , , \n");
     let second = failure(&server.run(["registry", "register", "api", "h:2", "--id", "a", "--", "true"]), 1);
     assert!(second.contains("another instance is registered"), "{second}");
     instance.signal(Signal::TERM);
@@ -273,6 +273,36 @@ fn an_instance_is_registered_while_its_command_runs() {
         server.run(["registry", "register", "api", "h:1", "--", "sh", "-c", "exit 6"]).status.code(),
         Some(6)
     );
+}
+
+#[test]
+fn r_17_only_a_command_that_fails_leaves_a_last_record_that_is_down() {
+    let server = Server::start();
+    server.text(["put", "services/default/api/other", r#"{"Addr":"h:9"}"#]);
+    let mut watch = server.spawn(["registry", "watch", "api"]);
+    let mut seen = watch.lines();
+    assert!(seen.next().starts_with("added other"));
+
+    for (script, last_record) in [
+        ("exit 0", "UP, 100, , , "),
+        ("exit 2", "DOWN, 100, , , , exited with status 2"),
+        ("kill -9 $$", "DOWN, 100, , , , killed by signal 9"),
+    ] {
+        server.run(["registry", "register", "api", "h:1", "--id", "a", "--", "sh", "-c", script]);
+        let removed = std::iter::repeat_with(|| seen.next()).find(|line| line.starts_with("removed"));
+        assert_eq!(removed, Some(format!("removed a, h:1, {last_record}")));
+    }
+}
+
+#[test]
+fn r_16_an_instance_whose_check_has_never_passed_has_its_reason() {
+    let server = Server::start();
+    let mut instance =
+        server.spawn(["registry", "register", "api", "127.0.0.1:1", "--check-http", "/health"]);
+    instance.lines().next();
+    let listed = || server.json(["registry", "list", "api"])[0].clone();
+    eventually("the reason", || listed()["reason"] == "connection refused");
+    assert_eq!(listed()["health"], "STARTING");
 }
 
 #[test]
@@ -287,7 +317,7 @@ fn an_instance_stops_when_another_client_takes_over_its_id() {
     assert_eq!(second.lines().next(), "a");
     assert_eq!(first.wait().code(), Some(1));
     assert!(first.errors().contains("another client took over the id"));
-    assert_eq!(server.text(["registry", "list", "api", "-w", "simple"]), "a, h:2, UP, 100, , , \n");
+    assert_eq!(server.text(["registry", "list", "api", "-w", "simple"]), "a, h:2, UP, 100, , , , , \n");
 }
 
 #[test]
@@ -296,13 +326,15 @@ fn instances_of_other_clients_can_be_drained_and_restored() {
     let mut instance = server.spawn(["registry", "register", "api", "h:1", "--id", "a", "--drain", "10ms"]);
     assert_eq!(instance.lines().next(), "a");
     assert_eq!(server.text(["registry", "drain", "api", "a"]), "a is draining\n");
-    assert_eq!(server.text(["registry", "list", "api", "-w", "simple"]), "a, h:1, DRAINING, 100, , , \n");
+    let drained = server.text(["registry", "list", "api", "-w", "simple"]);
+    assert!(drained.starts_with("a, h:1, DRAINING, 100, , , , 2"), "{drained}");
+    assert!(drained.ends_with(", drained by an operator\n"), "{drained}");
     assert_eq!(server.json(["registry", "drain", "api", "a", "--undo"])["health"], "UP");
-    assert_eq!(server.text(["registry", "list", "api", "-w", "simple"]), "a, h:1, UP, 100, , , \n");
+    assert_eq!(server.text(["registry", "list", "api", "-w", "simple"]), "a, h:1, UP, 100, , , , , \n");
     let none = failure(&server.run(["registry", "drain", "api", "a", "b"]), 1);
     assert!(none.contains("id=\"b\""), "{none}");
     // Instances listed before the unknown id were still drained.
-    assert_eq!(server.text(["registry", "list", "api", "-w", "simple"]), "a, h:1, DRAINING, 100, , , \n");
+    assert_eq!(server.json(["registry", "list", "api"])[0]["health"], "DRAINING");
     failure(&server.run(["registry", "drain", "api"]), 2);
     instance.signal(Signal::TERM);
     assert!(instance.wait().success());
@@ -314,7 +346,7 @@ fn foreign_records_are_listed_and_invalid_ones_counted() {
     server.text(["put", "services/default/api/go", r#"{"Op":0,"Addr":"h:9","Metadata":"blue"}"#]);
     server.text(["put", "services/default/api/odd", "no instance"]);
     let list = server.run(["registry", "list", "api", "-w", "simple"]);
-    assert_eq!(text(&list), "go, h:9, UP, 100, , , \n");
+    assert_eq!(text(&list), "go, h:9, UP, 100, , , , , \n");
     assert_eq!(list.stderr, b"invalid instance records skipped; count=1\n");
 }
 
