@@ -52,6 +52,8 @@ pub struct Instance {
     /// In seconds.
     pub ttl: f64,
     pub addr: String,
+    pub reason: String,
+    pub since_ms: f64,
 }
 
 impl From<bridge::Instance> for Instance {
@@ -72,6 +74,8 @@ impl From<bridge::Instance> for Instance {
             tags: one.tags,
             incarnation: one.incarnation,
             ttl: one.ttl as f64,
+            reason: one.reason,
+            since_ms: one.since_ms as f64,
         }
     }
 }
@@ -169,10 +173,10 @@ static PROBES: Table<bridge::Probe> = Table::new();
 
 /// Returns the result of a health check. Only the first result for a request has an effect.
 #[napi]
-pub fn answer_probe(number: u32, health: String) -> Result<()> {
+pub fn answer_probe(number: u32, health: String, reason: String) -> Result<()> {
     let health = health_named(&health)?;
     if let Some(probe) = PROBES.take(number) {
-        probe.answer(health);
+        probe.answer(health.because(reason));
     }
     Ok(())
 }
@@ -324,8 +328,8 @@ impl Registration {
     }
 
     #[napi]
-    pub fn set_health(&self, health: String) -> Result<()> {
-        self.0.set_health(health_named(&health)?).map_err(fail)
+    pub fn set_health(&self, health: String, reason: String) -> Result<()> {
+        self.0.set_health(health_named(&health)?.because(reason)).map_err(fail)
     }
 
     #[napi]
@@ -344,6 +348,12 @@ impl Registration {
     pub fn deregister<'e>(&self, env: &'e Env, cancel: Option<u32>) -> Result<PromiseRaw<'e, ()>> {
         let registration = self.0.clone();
         call(env, cancel, async move { registration.deregister().await }, |()| ())
+    }
+
+    #[napi]
+    pub fn fail<'e>(&self, env: &'e Env, reason: String, cancel: Option<u32>) -> Result<PromiseRaw<'e, ()>> {
+        let registration = self.0.clone();
+        call(env, cancel, async move { registration.fail(reason).await }, |()| ())
     }
 }
 

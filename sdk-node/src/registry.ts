@@ -2,14 +2,24 @@
 
 import { inspect } from 'node:util'
 import * as native from '../native.cjs'
-import { atOnce, type CallOptions, call, giveBack, warn } from './call.js'
+import { atOnce, type CallOptions, call, giveBack } from './call.js'
 import type { Bytes } from './check.js'
 import * as check from './check.js'
+import { warn } from './log.js'
 import { opened, Stream, type StreamOptions } from './stream.js'
 
 /** Health of an instance. Balancers pick instances that are `up`, or `degraded` ones if no instance is up. */
 export type Health = 'starting' | 'up' | 'degraded' | 'draining' | 'down' | 'maintenance'
 const HEALTHS: readonly Health[] = ['starting', 'up', 'degraded', 'draining', 'down', 'maintenance']
+
+/** A health with its reason. */
+export interface HealthReport {
+  health: Health
+  /** Why the instance is not up. Every reader of the service sees it, cut to one line of 120 bytes. */
+  reason: string
+}
+
+type CheckResult = Health | boolean | HealthReport
 
 /** An instance of a service. */
 export interface Instance {
@@ -40,6 +50,10 @@ export interface Instance {
   ttl: number
   /** `host:port`. */
   addr: string
+  /** Why the instance is not up, such as `status 503`; empty if it is up. */
+  reason: string
+  /** Start of the current health, in milliseconds since 1970; 0 if it is unknown. */
+  sinceMs: number
 }
 
 /** An instance to register. */
@@ -80,8 +94,9 @@ export interface RegisterOptions extends CallOptions {
   /**
    * Returns the health of the instance. It runs every 5 s. The health is downgraded after three bad results in a row,
    * and upgraded after two good ones. An error, or a result that takes longer than 3 s, counts as `down`.
+   * The result may have a reason: `{ health: 'down', reason: 'database unreachable' }`.
    */
-  healthCheck?: (() => Health | boolean | Promise<Health | boolean>) | undefined
+  healthCheck?: (() => CheckResult | Promise<CheckResult>) | undefined
 }
 
 /** A change of the instances of a service. */
@@ -230,27 +245,43 @@ export class Registry {
 }
 
 interface HealthProbe {
-  healthCheck: () => Health | boolean | Promise<Health | boolean>
+  healthCheck: () => CheckResult | Promise<CheckResult>
   /** Whether the last check failed. Consecutive failures cause only one warning. */
   warned: boolean
   service: string
 }
 
+/** Returns the result of a check as a report, or `undefined` if it is invalid. */
+function asReport(result: CheckResult): HealthReport | undefined {
+  if (typeof result === 'boolean') return { health: result ? 'up' : 'down', reason: '' }
+  const { health, reason = '' } = typeof result === 'string' ? { health: result } : (result ?? {})
+  return HEALTHS.includes(health) && typeof reason === 'string' ? { health, reason } : undefined
+}
+
 async function reportHealth(request: number, probe: HealthProbe): Promise<void> {
-  let health: Health = 'down'
-  let trouble: string | undefined
+  let report: HealthReport = { health: 'down', reason: 'check returned an invalid result' }
+  let trouble: Error | string | undefined
   try {
     const said = await probe.healthCheck()
-    if (typeof said === 'boolean') health = said ? 'up' : 'down'
-    else if (HEALTHS.includes(said)) health = said
+    const valid = asReport(said)
+    if (valid) report = valid
     else trouble = `expected ${HEALTHS.join(', ')}, not ${inspect(said)}`
   } catch (thrown) {
-    trouble = inspect(thrown)
+    trouble = thrown instanceof Error ? thrown : inspect(thrown)
+    // Only the log gets the message, which can be secret.
+    report = {
+      health: 'down',
+      reason: `check threw ${thrown instanceof Error ? thrown.name : typeof thrown}`,
+    }
   }
-  native.answerProbe(request, health)
+  native.answerProbe(request, report.health, report.reason)
   if (trouble !== undefined && !probe.warned) {
-    const text = `health check failed, counting it as down service=${probe.service}: ${trouble}`
-    warn(text, 'FOLKMOOT_HEALTH_CHECK')
+    warn(
+      'health check failed, counting it as down',
+      { service: probe.service },
+      trouble,
+      'FOLKMOOT_HEALTH_CHECK',
+    )
   }
   probe.warned = trouble !== undefined
 }
@@ -277,10 +308,14 @@ export class Registration implements AsyncDisposable {
   get id(): string {
     return atOnce(() => this.#native.id())
   }
-  /** Reports the health of the instance. */
-  setHealth(health: Health): void {
+  /**
+   * Reports the health of the instance, and why it is not up. Every reader of the service sees the reason, so it must
+   * not contain a secret. While the health stays the same, a new reason is written at most once a minute.
+   */
+  setHealth(health: Health, reason?: string): void {
     const said = check.oneOf('health', health, HEALTHS)
-    atOnce(() => this.#native.setHealth(said))
+    const why = check.text('reason', reason ?? '')
+    atOnce(() => this.#native.setHealth(said, why))
   }
   /** Watches the events of the registration. */
   events(options?: StreamOptions): Stream<RegistrationEvent> {
@@ -305,6 +340,14 @@ export class Registration implements AsyncDisposable {
     return giveBack(options, (cancel) => {
       registered.delete(this)
       return this.#native.deregister(cancel)
+    })
+  }
+  /** Marks the instance as down for this reason, and removes it, so that its end counts as a crash. */
+  async fail(reason: string, options?: CallOptions): Promise<void> {
+    const why = check.text('reason', reason)
+    await giveBack(options, (cancel) => {
+      registered.delete(this)
+      return this.#native.fail(why, cancel)
     })
   }
   async [Symbol.asyncDispose](): Promise<void> {

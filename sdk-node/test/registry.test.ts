@@ -118,11 +118,35 @@ test('a health check that throws or returns an invalid value counts as down', as
     },
   )
   await until('health down', async () => (await registry.resolve('sick'))[0]?.health === 'down', 30_000)
+  assert.match(
+    (await registry.resolve('sick'))[0]?.reason ?? '',
+    /^check (threw Error|returned an invalid result)$/,
+  )
   await until('the next check', () => asked > 1, 30_000)
   await registration.deregister()
   process.off('warning', hear)
   assert.equal(warnings.length, 1)
   assert.match(warnings[0] ?? '', /service=sick: Error: out of order/)
+})
+
+test('R-16, R-17: an instance has the reason of its check, and its last record shows a crash', async () => {
+  const registry = client.registry('reasons')
+  const registration = await registry.register(
+    { service: 's', host: 'h', port: 1 },
+    { healthCheck: () => ({ health: 'degraded', reason: 'no cache' }) },
+  )
+  const [instance] = await registry.resolve('s')
+  assert.equal(instance?.reason, 'no cache')
+  assert.ok(Math.abs((instance?.sinceMs ?? 0) - Date.now()) < 600_000)
+
+  const events = await registry.subscribe('s')
+  await registration.fail('out of memory')
+  for await (const event of events) {
+    if (event.type !== 'delta' || event.removed.length === 0) continue
+    assert.deepEqual([event.removed[0]?.health, event.removed[0]?.reason], ['down', 'out of memory'])
+    break
+  }
+  events.close()
 })
 
 test('an instance is registered again when its lease is revoked', async () => {

@@ -309,6 +309,8 @@ impl ToPy for bridge::Instance {
                 self.ttl.to_py(py)?,
                 addr,
                 self.tags.to_py(py)?,
+                self.reason.to_py(py)?,
+                self.since_ms.to_py(py)?,
             ],
         )
     }

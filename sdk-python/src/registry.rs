@@ -28,8 +28,8 @@ impl Probe {
 
 #[pymethods]
 impl Probe {
-    fn answer(&self, status: &str) -> PyResult<()> {
-        self.0.answer(health(status)?);
+    fn answer(&self, status: &str, reason: &str) -> PyResult<()> {
+        self.0.answer(health(status)?.because(reason));
         Ok(())
     }
 }
@@ -106,6 +106,7 @@ calls! { Registry {
 calls! { Registration {
     drain(grace: f64 => duration(grace)?);
     deregister() as detached;
+    fail(reason: String) as detached;
 } and {
     fn hand_over(&self) {
         self.0.hand_over();
@@ -115,8 +116,8 @@ calls! { Registration {
         self.0.id().raise(py)
     }
 
-    fn set_health(&self, py: Python<'_>, status: &str) -> PyResult<()> {
-        self.0.set_health(health(status)?).raise(py)
+    fn set_health(&self, py: Python<'_>, status: &str, reason: &str) -> PyResult<()> {
+        self.0.set_health(health(status)?.because(reason)).raise(py)
     }
 
     fn events(&self, py: Python<'_>) -> PyResult<Stream> {

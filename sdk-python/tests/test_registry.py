@@ -138,6 +138,57 @@ async def test_health_checks_are_called(client: Client, caplog: pytest.LogCaptur
         await eventually("the log of the failed check", is_logged)
 
 
+async def test_r_16_a_reason_comes_from_the_application_and_never_from_an_exception(client: Client) -> None:
+    registry = client.registry("prod")
+
+    def raising() -> Health:
+        raise ValueError("password=secret")
+
+    async with registry.register("raising", port=1, health=raising, drain=0):
+        (instance,) = await registry.resolve("raising")
+        assert instance.reason == "check raised ValueError"
+        assert abs(instance.since_ms / 1000 - time.time()) < 600
+
+    async with registry.register("users", port=1, health=lambda: (False, "no\ndatabase"), drain=0) as users:
+        assert (await registry.resolve("users"))[0].reason == "no database"
+        users.set_health(Health.MAINTENANCE, "migration")
+
+        async def has_new_reason() -> bool:
+            return (await registry.resolve("users"))[0].reason == "migration"
+
+        await eventually("the new reason", has_new_reason)
+
+
+@pytest.mark.parametrize(
+    ("error", "health", "reason"),
+    [
+        (ValueError("password=secret"), Health.DOWN, "application raised ValueError"),
+        (SystemExit(2), Health.DOWN, "exited with status 2"),
+        (SystemExit(0), Health.DRAINING, "shutting down"),
+        (asyncio.CancelledError(), Health.DRAINING, "shutting down"),
+    ],
+)
+@pytest.mark.parametrize("scope", ["registration", "client"])
+async def test_r_17_the_last_record_shows_how_a_block_has_ended(
+    own_server: Store, scope: str, error: BaseException, health: Health, reason: str
+) -> None:
+    async with (
+        Client(own_server.endpoint) as observer,
+        observer.registry("prod").subscribe("users") as events,
+    ):
+        owner = Client(own_server.endpoint)
+        registration = await owner.registry("prod").register("users", port=1, status=Health.DOWN, drain=0)
+        with pytest.raises(type(error)):
+            async with registration if scope == "registration" else owner:
+                raise error
+        owner.close()
+
+        removed: tuple[folkmoot.Instance, ...] = ()
+        while not removed:
+            removed = (await asyncio.wait_for(events.__anext__(), 30)).removed
+        assert (removed[0].health, removed[0].reason) == (health, reason)
+
+
 def test_registration_is_exported() -> None:
     assert Registration.__module__.startswith("folkmoot")
 

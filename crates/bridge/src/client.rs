@@ -12,6 +12,7 @@ use folkmoot_client as sdk;
 use crate::error::BridgeError;
 use crate::ffi_guard::{OwnedByProcess, Result, ffi_call, ffi_future};
 use crate::held::{Held, Holders, Resource};
+use crate::registry::Registrations;
 
 const AUTO_SYNC_MIN: Duration = Duration::from_secs(1);
 
@@ -166,6 +167,7 @@ struct Lifecycle {
     pid: u32,
     stopped: AtomicBool,
     holders: ArcSwap<OwnedByProcess<Holders>>,
+    registrations: Registrations,
 }
 
 #[derive(Debug)]
@@ -202,8 +204,12 @@ impl Client {
         ffi_call(|| {
             let client = builder(options)?.connect_lazy()?;
             let holders = ArcSwap::from_pointee(OwnedByProcess::new(Holders::default()));
-            let life =
-                Arc::new(Lifecycle { pid: std::process::id(), stopped: AtomicBool::new(false), holders });
+            let life = Arc::new(Lifecycle {
+                pid: std::process::id(),
+                stopped: AtomicBool::new(false),
+                holders,
+                registrations: Registrations::default(),
+            });
             Ok(Self::wrap(life, Vec::new(), client))
         })
     }
@@ -306,10 +312,22 @@ impl Client {
         self.0.life.stopped.load(Ordering::Acquire)
     }
 
+    pub(crate) fn registrations(&self) -> &Registrations {
+        &self.0.life.registrations
+    }
+
+    /// Ends the remaining registrations as after a crash. Call it before [`Self::stop`]; it blocks as that does.
+    pub fn fail_registrations(&self, reason: String) {
+        self.registrations().end(Some(reason));
+    }
+
     /// Closes the client, its clones and its namespaces: calls fail, and streams end. Open sessions are not revoked,
     /// but expire after their TTL. In a forked child, the parent's client is not affected.
+    ///
+    /// Remaining instances are deregistered first, which blocks for up to a second.
     pub fn stop(&self) {
         if !self.0.life.stopped.swap(true, Ordering::AcqRel) {
+            self.registrations().end(None);
             self.0.client.close();
         }
     }

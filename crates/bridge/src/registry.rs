@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use folkmoot_client::recipes::registry::{
-    self as recipe, Health, Instance, Policy, RegisterOptions, RegistrationEvent, ServiceEvent,
+    self as recipe, Health, HealthReport, Instance, Policy, RegisterOptions, RegistrationEvent, ServiceEvent,
 };
 use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use parking_lot::Mutex as Lock;
 use tokio::sync::{oneshot, watch};
 
@@ -18,17 +20,20 @@ use crate::error::BridgeError;
 use crate::ffi_guard::{OwnedByProcess, Result, detached, ffi_call, ffi_future};
 use crate::stream::{Cell, Source, stream};
 
+/// Longest time for which the close of a client waits for its deregistrations.
+const CLOSE_WAIT_MAX: Duration = Duration::from_secs(1);
+
 /// The handle through which a health check reports its result. Dropping it without an answer counts as
 /// [`Health::Down`].
 #[derive(Debug)]
-pub struct Probe(Lock<Option<oneshot::Sender<Health>>>);
+pub struct Probe(Lock<Option<oneshot::Sender<HealthReport>>>);
 
 impl Probe {
     /// Reports the result. Only the first answer counts.
-    pub fn answer(&self, health: Health) {
+    pub fn answer(&self, report: HealthReport) {
         if let Some(answer) = self.0.lock().take() {
             // The receiver is gone if the answer comes too late.
-            let _ = answer.send(health);
+            let _ = answer.send(report);
         }
     }
 }
@@ -134,6 +139,7 @@ impl Registry {
                 }
                 None => register.open().await?,
             };
+            self.client.registrations().add(registration.downgrade())?;
             Ok(Registration::new(registration))
         })
         .await
@@ -191,9 +197,9 @@ impl Registry {
 
 /// Runs one health check. `is_checking` is true while the previous check is still running. No new check starts in that
 /// case, because a hanging check would otherwise tie up more and more threads.
-async fn run_check(check: Arc<dyn HealthCheck>, is_checking: Arc<AtomicBool>) -> Health {
+async fn run_check(check: Arc<dyn HealthCheck>, is_checking: Arc<AtomicBool>) -> HealthReport {
     if is_checking.swap(true, Ordering::AcqRel) {
-        return Health::Down;
+        return Health::Down.because("earlier check has not returned");
     }
 
     let (answer, answered) = oneshot::channel();
@@ -204,7 +210,56 @@ async fn run_check(check: Arc<dyn HealthCheck>, is_checking: Arc<AtomicBool>) ->
         let _clear_on_drop = ClearOnDrop(is_checking);
         check.check(probe);
     });
-    answered.await.unwrap_or(Health::Down)
+    answered.await.unwrap_or_else(|_| Health::Down.because("check ended without a result"))
+}
+
+/// The registrations of a client. Its close ends them, because an expiry would count as a crash.
+#[derive(Debug)]
+pub(crate) struct Registrations(ArcSwap<OwnedByProcess<Lock<Vec<recipe::WeakRegistration>>>>);
+
+impl Default for Registrations {
+    fn default() -> Self {
+        Self(ArcSwap::from_pointee(OwnedByProcess::new(Lock::default())))
+    }
+}
+
+impl Registrations {
+    fn add(&self, registration: recipe::WeakRegistration) -> Result<()> {
+        // A forked child owns none of its parent's registrations.
+        if self.0.load().is_foreign() {
+            self.0.store(Arc::new(OwnedByProcess::new(Lock::default())));
+        }
+
+        let owned = self.0.load_full();
+        let mut all = owned.get()?.lock();
+        all.retain(|earlier| !earlier.is_over());
+        all.push(registration);
+        Ok(())
+    }
+
+    /// Ends all registrations, as crashes if there is a `failure`. Blocks for up to [`CLOSE_WAIT_MAX`].
+    pub(crate) fn end(&self, failure: Option<String>) {
+        let owned = self.0.load_full();
+        let Ok(all) = owned.get() else { return };
+        let mut remaining = std::mem::take(&mut *all.lock());
+        remaining.retain(|registration| !registration.is_over());
+        if remaining.is_empty() {
+            return;
+        }
+
+        let (done, ended) = std::sync::mpsc::channel();
+        // The task runs without its future.
+        drop(detached(async move {
+            join_all(remaining.into_iter().map(|registration| registration.end(failure.as_deref()))).await;
+            let _ = done.send(());
+            Ok(())
+        }));
+        if ended.recv_timeout(CLOSE_WAIT_MAX).is_err() {
+            tracing::warn!(
+                "client closed before its instances were deregistered, they expire after their TTL"
+            );
+        }
+    }
 }
 
 /// Clears the `is_checking` flag on drop, so that the next check can run even if this one panicked.
@@ -275,7 +330,7 @@ impl Registration {
     }
 
     /// Sets the health of the instance.
-    pub fn set_health(&self, health: Health) -> Result<(), BridgeError> {
+    pub fn set_health(&self, health: impl Into<HealthReport>) -> Result<(), BridgeError> {
         let entry = self.0.get()?;
         ffi_call(|| match &*entry.registration.lock() {
             Some(registration) => {
@@ -321,6 +376,19 @@ impl Registration {
     /// # Cancel safety
     /// If the future is dropped, the instance is removed in the background.
     pub async fn deregister(&self) -> Result<(), BridgeError> {
+        self.end(None).await
+    }
+
+    /// Marks the instance as down for this reason, and removes it, so that its end counts as a crash. Has no effect
+    /// after a deregistration.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the instance is removed in the background.
+    pub async fn fail(&self, reason: String) -> Result<(), BridgeError> {
+        self.end(Some(reason)).await
+    }
+
+    async fn end(&self, failure: Option<String>) -> Result<()> {
         let entry = self.0.get()?;
         entry.over.send_replace(true);
         let Some(mut registration) = entry.registration.lock().take() else { return Ok(()) };
@@ -334,7 +402,10 @@ impl Registration {
                 }
                 tokio::task::yield_now().await;
             };
-            Ok(alone.deregister().await?)
+            match failure {
+                Some(reason) => Ok(alone.fail(&reason).await?),
+                None => Ok(alone.deregister().await?),
+            }
         };
         detached(leaving).await
     }
@@ -429,11 +500,12 @@ mod tests {
             tokio::task::yield_now().await;
         }
         for _ in 0..3 {
-            assert_eq!(run_check(check.clone(), is_checking.clone()).await, Health::Down);
+            let report = run_check(check.clone(), is_checking.clone()).await;
+            assert_eq!(report, Health::Down.because("earlier check has not returned"));
         }
         assert_eq!(check.is_checking.load(Ordering::SeqCst), 1);
         drop(end);
-        assert_eq!(first.await.expect("no panic"), Health::Down);
+        assert_eq!(first.await.expect("no panic"), Health::Down.because("check ended without a result"));
         while is_checking.load(Ordering::SeqCst) {
             tokio::task::yield_now().await;
         }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use folkmoot_bridge::{self as bridge, BridgeError, Bytes, Health, Instance};
+use folkmoot_bridge::{self as bridge, BridgeError, Bytes, Health, HealthReport, Instance};
 use parking_lot::RwLock;
 
 use crate::completions::{Callback, start_call};
@@ -19,13 +19,13 @@ pub fn new_instance(service: String, address: String) -> Instance {
 
 /// Receives the result of one health check.
 #[derive(uniffi::Object)]
-pub struct Probe(mpsc::Sender<Health>);
+pub struct Probe(mpsc::Sender<HealthReport>);
 
 #[uniffi::export]
 impl Probe {
-    pub fn answer(&self, health: Health) {
+    pub fn answer(&self, health: Health, reason: String) {
         // The receiver is gone after the first answer.
-        let _ = self.0.send(health);
+        let _ = self.0.send(health.because(reason));
     }
 }
 
@@ -35,7 +35,9 @@ impl bridge::HealthCheck for Callback {
         self.invoke(Reply::CheckHealth { value: Arc::new(Probe(sender)) });
         // Block until the SDK answers. `folkmoot-bridge` starts no further check meanwhile, so a check that hangs ties
         // up only one SDK thread.
-        probe.answer(receiver.recv().unwrap_or(Health::Down));
+        if let Ok(report) = receiver.recv() {
+            probe.answer(report);
+        }
     }
 }
 
@@ -96,8 +98,8 @@ impl NativeRegistration {
         Ok(self.0.id()?)
     }
 
-    pub fn set_health(&self, health: Health) -> Result<()> {
-        Ok(self.0.set_health(health)?)
+    pub fn set_health(&self, health: Health, reason: String) -> Result<()> {
+        Ok(self.0.set_health(health.because(reason))?)
     }
 
     pub fn events(&self) -> Result<NativeStream> {
@@ -110,6 +112,10 @@ impl NativeRegistration {
 
     pub fn deregister(&self, call: i64) {
         start_call!(call, self.0 => deregister(), Detached);
+    }
+
+    pub fn fail(&self, call: i64, reason: String) {
+        start_call!(call, self.0 => fail(reason), Detached);
     }
 }
 

@@ -141,7 +141,9 @@ pub fn discard_reply(reply: Reply) {
         Reply::Balancer { value } => value.stop(),
         Reply::ConfigReader { value } => value.stop(),
         Reply::View { value } => value.stop(),
-        Reply::CheckHealth { value } => value.answer(bridge::Health::Down),
+        Reply::CheckHealth { value } => {
+            value.answer(bridge::Health::Down, "check could not be started".into())
+        }
         _ => {}
     }
 }

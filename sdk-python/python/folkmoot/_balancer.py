@@ -21,6 +21,17 @@ from ._types import Instance
 log = logging.getLogger("folkmoot")
 
 
+def _answer(probe: native.Probe, result: object) -> None:
+    """Report the result of a check: a health, or a health and its reason."""
+    status, reason = result if isinstance(result, tuple) and len(result) == 2 else (result, "")
+    probe.answer(health(status, "health check result"), enc.text(reason, "reason of the health check"))
+
+
+def _raised(error: BaseException) -> str:
+    """Return the reason for a check that has raised. It omits the message, which can be secret."""
+    return f"check raised {type(error).__name__}"
+
+
 def prober(check: object, loop: asyncio.AbstractEventLoop | None) -> Callable[[native.Probe], None] | None:
     """Return the function that runs a health check. A thread of the native part calls it."""
     if check is None:
@@ -36,23 +47,23 @@ def prober(check: object, loop: asyncio.AbstractEventLoop | None) -> Callable[[n
         try:
             answer = asked()
             if not inspect.isawaitable(answer):
-                probe.answer(health(answer, "health check result"))
+                _answer(probe, answer)
                 return
             verdict = in_loop(answer, loop)
-        except Exception:
+        except Exception as error:
             log.exception("health check failed, counting it as down")
-            probe.answer("DOWN")
+            probe.answer("DOWN", _raised(error))
             return
 
         def done(verdict: Future[Any]) -> None:
             try:
-                probe.answer(health(verdict.result(), "health check result"))
+                _answer(probe, verdict.result())
             except (CancelledError, asyncio.CancelledError):
                 # The event loop of the check has ended.
-                probe.answer("DOWN")
-            except BaseException:
+                probe.answer("DOWN", "check was cancelled")
+            except BaseException as error:
                 log.exception("health check failed, counting it as down")
-                probe.answer("DOWN")
+                probe.answer("DOWN", _raised(error))
 
         verdict.add_done_callback(done)
 

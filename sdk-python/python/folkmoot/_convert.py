@@ -157,7 +157,8 @@ def leader_event(answer: n.LeaderEventTuple) -> LeaderEvent:
 
 def instance(answer: n.InstanceTuple) -> Instance:
     """Convert an instance."""
-    return Instance(*answer[:7], Health(answer[7]), *answer[8:])
+    fields = (*answer[:7], Health(answer[7]), *answer[8:])
+    return Instance(*fields)
 
 
 def instances(answer: tuple[n.InstanceTuple, ...]) -> tuple[Instance, ...]:

@@ -11,6 +11,7 @@ from . import _encode as enc
 from . import _native as native
 from ._balancer import Balancer, prober
 from ._call import Call, run, same
+from ._crash import crash_reason
 from ._errors import Closed
 from ._lifespan import lifespan
 from ._requests import attributes, health, outward_address, policy, register_call
@@ -19,9 +20,11 @@ from ._serving import Announcer
 from ._stream import Stream
 from ._types import Health, Instance, OnConflict, Policy, RegistrationEvent, ServiceEvent
 
-HealthCheck = Callable[[], MaybeAwaitable[Health | str | bool]]
+_CheckResult = Health | str | bool | tuple[Health | str | bool, str]
+HealthCheck = Callable[[], MaybeAwaitable[_CheckResult]]
 """A health check, called every five seconds. The health is downgraded after three bad results in a row, and
-upgraded after two good ones. A check that takes more than three seconds counts as bad."""
+upgraded after two good ones. A check that takes more than three seconds counts as bad. It may add a
+reason to its result: ``return Health.DOWN, "database unreachable"``."""
 
 
 class RegistrationWatch(Stream[RegistrationEvent]):
@@ -31,13 +34,15 @@ class RegistrationWatch(Stream[RegistrationEvent]):
 class Registration(Held):
     """A registered instance. It is registered again after failures, until it is deregistered.
 
-    Leaving ``async with`` drains and deregisters it. Dropping the object does not.
+    Leaving ``async with`` drains and deregisters it. Dropping the object does not. If an exception
+    other than a cancellation, Ctrl-C or ``sys.exit(0)`` leaves the block, the end counts as a crash.
     """
 
     def __init__(self, registration: native.Registration, grace: float) -> None:
         self._native = registration
         registration.hand_over()
         self._grace = grace
+        self._crash: str | None = None
 
     def __repr__(self) -> str:
         return f"Registration(id={self.id!r})"
@@ -47,9 +52,13 @@ class Registration(Held):
         """The id of the instance, unique within the service."""
         return self._native.id()
 
-    def set_health(self, status: Health | str | bool) -> None:
-        """Report the health of the instance."""
-        self._native.set_health(health(status, "status"))
+    def set_health(self, status: Health | str | bool, reason: str = "") -> None:
+        """Report the health of the instance, and why it is not up.
+
+        Every reader of the service sees the reason, so it must not contain a secret. It is cut to one line of
+        120 bytes. While the health stays the same, a new reason is written at most once a minute.
+        """
+        self._native.set_health(health(status, "status"), enc.text(reason, "reason"))
 
     def events(self) -> RegistrationWatch:
         """Watch the events of the registration."""
@@ -66,9 +75,14 @@ class Registration(Held):
         """Remove the instance from the registry. Further calls have no effect."""
         await run(Call(self._native.deregister(), same))
 
+    async def fail(self, reason: str) -> None:
+        """Mark the instance as down for this reason, and remove it, so that its end counts as a crash."""
+        await run(Call(self._native.fail(enc.text(reason, "reason")), same))
+
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._crash = crash_reason(error)
         try:
             if self._grace > 0 and (error is None or isinstance(error, Exception)):
                 # `Closed` means that the block has already deregistered the instance.
@@ -78,7 +92,10 @@ class Registration(Held):
             await super().__aexit__(kind, error, trace)
 
     async def _leave(self) -> None:
-        await self.deregister()
+        if self._crash is None:
+            await self.deregister()
+        else:
+            await self.fail(self._crash)
 
 
 class ServiceWatch(Stream[ServiceEvent]):

@@ -124,7 +124,7 @@ class ClientBase:
         """Close the client and its namespaced clients: calls fail, and watches end.
 
         Requires no event loop. Close sessions first: otherwise their leases remain until the TTL expires.
-        Further calls have no effect.
+        Remaining instances are deregistered, which blocks for up to a second. Further calls have no effect.
         """
         self._native.stop()
 

@@ -336,6 +336,10 @@ class Instance:
     addr: str
     """``host:port``."""
     tags: tuple[str, ...] = ()
+    reason: str = ""
+    """Why the instance is not up, such as ``status 503``; empty if it is up."""
+    since_ms: int = 0
+    """Start of the current health, in milliseconds since 1970; 0 if it is unknown."""
 
 
 @dataclass(frozen=True, slots=True)

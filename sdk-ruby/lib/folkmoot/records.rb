@@ -47,8 +47,10 @@ module Folkmoot
   Leader = record(%i[key value token revision])
   # +kind+ is +:elected+ or +:updated+ with a +leader+, or +:vacant+ with a +revision+.
   LeaderEvent = record(%i[kind leader revision])
-  # +health+ is +:starting+, +:up+, +:degraded+, +:draining+, +:down+ or +:maintenance+.
-  Instance = record(%i[id service namespace host port ports weight health version zone attrs tags incarnation ttl]) do
+  # +health+ is +:starting+, +:up+, +:degraded+, +:draining+, +:down+ or +:maintenance+. +reason+ says why it is not
+  # +:up+. +since_ms+ is its start in milliseconds since 1970, or 0 if it is unknown.
+  Instance = record(%i[id service namespace host port ports weight health version zone attrs tags incarnation ttl
+                       reason since_ms]) do
     # Returns "host:port", or the host alone if there is no port.
     def addr = port.zero? ? host : "#{host.include?(":") ? "[#{host}]" : host}:#{port}"
   end

@@ -13,6 +13,7 @@ module Folkmoot
     # @param on_conflict action if the id is taken: +:fail+, +:takeover+ or +:suffix+
     # @param health [#call] runs every 5 s, and returns true, false or a status such as +:degraded+. The health changes
     #   after three bad or two good results in a row. A check that raises, or takes more than 3 s, counts as +:down+.
+    #   It may add a reason: <tt>[:down, "database unreachable"]</tt>.
     def register(service, host:, port:, id: "", weight: 100, zone: "", version: "", ports: {}, attrs: {}, status: :up,
                  tags: [], ttl: nil, on_conflict: :fail, health: nil, drain: 5, &block)
       instance = Raw::Instance.new(
@@ -64,11 +65,15 @@ module Folkmoot
 
     def callback(check)
       Dispatcher.current.callback do |probe|
-        health = Arg.health(check.call, "result of the health check")
+        status, stated = check.call
+        reason = Arg.text(stated || "", "reason of the health check")
+        health = Arg.health(status, "result of the health check")
       rescue Exception => e
+        # Only the log gets the message, which can be secret.
+        reason = "check raised #{e.class}"
         Calls.log(:warn, "health check failed, counting it as down: #{Calls.describe(e)}")
       ensure
-        probe.answer(health || Raw::Health::DOWN)
+        probe.answer(health || Raw::Health::DOWN, reason || "")
       end
     end
   end
@@ -82,8 +87,10 @@ module Folkmoot
 
     def id = Calls.now { @handle.id }
 
+    # Takes a status, or a status and its reason: <tt>registration.health = :down, "database unreachable"</tt>.
     def health=(health)
-      Calls.now { @handle.set_health(Arg.health(health, :health)) }
+      status, reason = health
+      Calls.now { @handle.set_health(Arg.health(status, :health), Arg.text(reason || "", :reason)) }
     end
 
     # Returns this registration's event stream, which all callers share. It buffers up to 64 unread events.
@@ -94,6 +101,9 @@ module Folkmoot
 
     # Removes the instance at once. Further calls have no effect.
     def deregister = Calls.await { @handle.deregister(_1) }
+
+    # Marks the instance as down for this reason, and removes it at once, so that its end counts as a crash.
+    def fail(reason) = Calls.await { @handle.fail(_1, Arg.text(reason, :reason)) }
 
     # On SIGTERM, calls {#close} before the present handler of the signal, so that a server goes on serving during the
     # drain. Call it after the server has set its handler. A second signal ends the wait.

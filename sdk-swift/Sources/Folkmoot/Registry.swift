@@ -26,8 +26,9 @@ public struct Registry: Sendable {
         Dispatcher.callback { reply in
             guard case .checkHealth(let probe) = reply else { return }
             Task {
-                do { probe.answer(health: try await check()) } catch {
-                    probe.answer(health: .down)
+                do { probe.answer(health: try await check(), reason: "") } catch {
+                    // Only the log gets the message, which can be secret.
+                    probe.answer(health: .down, reason: "check threw \(type(of: error))")
                     Dispatcher.log.with { $0 }("health check failed, counting it as down: \(error)", true)
                 }
             }
@@ -72,7 +73,10 @@ public struct Registration: Sendable {
 
     public var id: String { get throws { try now(handle.id) } }
 
-    public func setHealth(_ health: Health) throws { try now { try handle.setHealth(health: health) } }
+    /// Sets the health, and why it is not up. Every reader of the service sees the reason.
+    public func setHealth(_ health: Health, reason: String = "") throws {
+        try now { try handle.setHealth(health: health, reason: reason) }
+    }
 
     /// Returns this registration's event stream, which all callers share. It buffers up to 64 unread events.
     public func events() throws -> Events<RegistrationEvent> { Events(handle: try now(handle.events)) }
@@ -84,6 +88,11 @@ public struct Registration: Sendable {
 
     /// Removes the instance at once, even in a cancelled task. Further calls have no effect.
     public func deregister() async throws { try await perform(isCancellable: false, handle.deregister) }
+
+    /// Marks the instance as down for this reason, and removes it at once, so that its end counts as a crash.
+    public func fail(reason: String) async throws {
+        try await perform(isCancellable: false) { handle.fail(call: $0, reason: reason) }
+    }
 
     /// Drains the instance, and deregisters it.
     public func close() async throws {

@@ -11,6 +11,7 @@ from .. import _convert as conv
 from .. import _encode as enc
 from .. import _native as native
 from .._balancer import Balancer, prober
+from .._crash import crash_reason
 from .._errors import Closed
 from .._requests import attributes, health, outward_address, policy, register_call
 from .._types import Health, Instance, OnConflict, Policy, RegistrationEvent, ServiceEvent
@@ -18,9 +19,11 @@ from ._call import Call, run, same
 from ._scope import Held, blocking, callback_loop
 from ._stream import Stream
 
-HealthCheck = Callable[[], Health | str | bool]
+_CheckResult = Health | str | bool | tuple[Health | str | bool, str]
+HealthCheck = Callable[[], _CheckResult]
 """A health check, called every five seconds. The health is downgraded after three bad results in a row, and
-upgraded after two good ones. A check that takes more than three seconds counts as bad."""
+upgraded after two good ones. A check that takes more than three seconds counts as bad. It may add a
+reason to its result: ``return Health.DOWN, "database unreachable"``."""
 
 
 class RegistrationWatch(Stream[RegistrationEvent]):
@@ -30,13 +33,15 @@ class RegistrationWatch(Stream[RegistrationEvent]):
 class Registration(Held):
     """A registered instance. It is registered again after failures, until it is deregistered.
 
-    Leaving ``with`` drains and deregisters it. Dropping the object does not.
+    Leaving ``with`` drains and deregisters it. Dropping the object does not. If an exception
+    other than a cancellation, Ctrl-C or ``sys.exit(0)`` leaves the block, the end counts as a crash.
     """
 
     def __init__(self, registration: native.Registration, grace: float) -> None:
         self._native = registration
         registration.hand_over()
         self._grace = grace
+        self._crash: str | None = None
 
     def __repr__(self) -> str:
         return f"Registration(id={self.id!r})"
@@ -46,9 +51,13 @@ class Registration(Held):
         """The id of the instance, unique within the service."""
         return self._native.id()
 
-    def set_health(self, status: Health | str | bool) -> None:
-        """Report the health of the instance."""
-        self._native.set_health(health(status, "status"))
+    def set_health(self, status: Health | str | bool, reason: str = "") -> None:
+        """Report the health of the instance, and why it is not up.
+
+        Every reader of the service sees the reason, so it must not contain a secret. It is cut to one line of
+        120 bytes. While the health stays the same, a new reason is written at most once a minute.
+        """
+        self._native.set_health(health(status, "status"), enc.text(reason, "reason"))
 
     def events(self) -> RegistrationWatch:
         """Watch the events of the registration."""
@@ -65,9 +74,14 @@ class Registration(Held):
         """Remove the instance from the registry. Further calls have no effect."""
         run(Call(self._native.deregister(), same))
 
+    def fail(self, reason: str) -> None:
+        """Mark the instance as down for this reason, and remove it, so that its end counts as a crash."""
+        run(Call(self._native.fail(enc.text(reason, "reason")), same))
+
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._crash = crash_reason(error)
         try:
             if self._grace > 0 and (error is None or isinstance(error, Exception)):
                 # `Closed` means that the block has already deregistered the instance.
@@ -77,7 +91,10 @@ class Registration(Held):
             super().__exit__(kind, error, trace)
 
     def _leave(self) -> None:
-        self.deregister()
+        if self._crash is None:
+            self.deregister()
+        else:
+            self.fail(self._crash)
 
 
 class ServiceWatch(Stream[ServiceEvent]):

@@ -21,7 +21,7 @@ public final class NewInstance {
     private Health status = Health.UP;
     private Duration ttl;
     private OnConflict onConflict = OnConflict.FAIL;
-    Callable<Health> check;
+    Callable<? extends HealthReport> check;
     Duration grace = Duration.ofSeconds(5);
 
     private NewInstance(String service, String address) {
@@ -90,9 +90,10 @@ public final class NewInstance {
 
     /**
      * Runs this check every 5 s. The health changes after three bad or two good results in a row. A check that throws,
-     * or takes more than 3 s, counts as {@code DOWN}.
+     * or takes more than 3 s, counts as {@code DOWN}. It returns a {@link Health}, or adds a reason with
+     * {@link Health#because}.
      */
-    public NewInstance health(Callable<Health> check) {
+    public NewInstance health(Callable<? extends HealthReport> check) {
         this.check = check;
         return this;
     }

@@ -20,7 +20,15 @@ public final class Registration implements AutoCloseable {
     }
 
     public void setHealth(Health health) {
-        Calls.run(() -> handle.setHealth(Records.toNative(health)));
+        setHealth(health, "");
+    }
+
+    /**
+     * Sets the health with a reason, as for {@link Health#because}. While the health stays the same, a new reason is
+     * written at most once a minute.
+     */
+    public void setHealth(Health health, String reason) {
+        Calls.run(() -> handle.setHealth(Records.toNative(health), reason));
     }
 
     /** Returns this registration's event stream, which all callers share. It buffers up to 64 unread events. */
@@ -44,6 +52,15 @@ public final class Registration implements AutoCloseable {
 
     public CompletableFuture<Void> deregisterAsync() {
         return Calls.start(handle::deregister);
+    }
+
+    /** Marks the instance as down for this reason, and removes it at once, so that its end counts as a crash. */
+    public void fail(String reason) {
+        Calls.await(failAsync(reason));
+    }
+
+    public CompletableFuture<Void> failAsync(String reason) {
+        return Calls.start(call -> handle.fail(call, reason));
     }
 
     /** Drains the instance, and deregisters it. An interrupt or a cancellation ends the draining early. */

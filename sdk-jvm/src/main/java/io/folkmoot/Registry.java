@@ -33,12 +33,22 @@ public final class Registry {
                 (NativeRegistration registration) -> new Registration(registration, grace));
     }
 
-    private static void runCheck(Callable<Health> check, Probe probe) {
-        // Closing the probe without an answer counts as DOWN.
+    private static void runCheck(Callable<? extends HealthReport> check, Probe probe) {
         try (probe) {
-            probe.answer(Records.toNative(check.call()));
+            HealthReport report = resultOf(check);
+            probe.answer(Records.toNative(report.health()), report.reason());
+        }
+    }
+
+    private static HealthReport resultOf(Callable<? extends HealthReport> check) {
+        try {
+            HealthReport report = check.call();
+            // The copy fails here if a part of the result is null.
+            return report.health().because(report.reason());
         } catch (Throwable error) {
             Calls.LOG.log(Level.WARNING, "health check failed, counting it as down", error);
+            // Only the log gets the message, which can be secret.
+            return Health.DOWN.because("check threw " + error.getClass().getSimpleName());
         }
     }
 

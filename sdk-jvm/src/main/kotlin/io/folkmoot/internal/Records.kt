@@ -177,7 +177,7 @@ private fun of(it: RawLeaderEvent): LeaderEvent = when (it) {
 internal fun of(instance: RawInstance) = with(instance) {
     Instance(
         id, service, namespace, host, port.toInt(), ports.mapValues { it.value.toInt() }, weight.toLong(),
-        Health.valueOf(health.name), version, zone, attrs, tags, incarnation, ttl.toLong(),
+        Health.valueOf(health.name), version, zone, attrs, tags, incarnation, ttl.toLong(), reason, sinceMs,
     )
 }
 

@@ -42,8 +42,14 @@ public interface SuspendCloseable {
 /** Runs [block] and closes this resource, even if the coroutine is cancelled. */
 public suspend fun <R : SuspendCloseable, T> R.use(block: suspend (R) -> T): T {
     val outcome = runCatching { block(this) }
+    val crash = outcome.exceptionOrNull()?.takeUnless { it is java.util.concurrent.CancellationException }
+    val registration = this as? Registration
     try {
-        withContext(NonCancellable) { close() }
+        withContext(NonCancellable) {
+            // The reason omits the message, which can be secret.
+            if (crash != null) registration?.fail("application threw ${crash.javaClass.simpleName}")
+            close()
+        }
     } catch (error: FolkmootException) {
         (outcome.exceptionOrNull() ?: throw error).addSuppressed(error)
     }

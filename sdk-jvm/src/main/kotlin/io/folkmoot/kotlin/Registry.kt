@@ -2,6 +2,7 @@ package io.folkmoot.kotlin
 
 import io.folkmoot.Filter
 import io.folkmoot.Health
+import io.folkmoot.HealthReport
 import io.folkmoot.Instance
 import io.folkmoot.NewInstance
 import io.folkmoot.OnConflict
@@ -33,7 +34,7 @@ public class Registry internal constructor(private val java: io.folkmoot.Registr
         ttl: Duration? = null,
         onConflict: OnConflict = OnConflict.FAIL,
         drain: Duration? = null,
-        health: (suspend () -> Health)? = null,
+        health: (suspend () -> HealthReport)? = null,
     ): Registration {
         val instance = NewInstance.of(service, address).id(id).zone(zone).version(version).status(status)
             .ttl(ttl?.toJavaDuration()).onConflict(onConflict)
@@ -80,7 +81,8 @@ public class Registry internal constructor(private val java: io.folkmoot.Registr
 public class Registration internal constructor(private val java: io.folkmoot.Registration) : SuspendCloseable {
     public val id: String get() = java.id()
 
-    public fun setHealth(health: Health): Unit = java.setHealth(health)
+    /** Sets the health with a reason, as for [Health.because]. */
+    public fun setHealth(health: Health, reason: String = ""): Unit = java.setHealth(health, reason)
 
     /** Returns the events of this registration. Each goes to one collector, and up to 64 unread ones are kept. */
     public fun events(): Events<RegistrationEvent> = Events { Receiver(java.events(), isShared = true) }
@@ -93,6 +95,14 @@ public class Registration internal constructor(private val java: io.folkmoot.Reg
     /** Removes the instance at once. Further calls have no effect. */
     public suspend fun deregister() {
         java.deregisterAsync().await()
+    }
+
+    /**
+     * Marks the instance as down for this reason, and removes it at once, so that its end counts as a crash. [use]
+     * calls this after an exception other than a cancellation.
+     */
+    public suspend fun fail(reason: String) {
+        java.failAsync(reason).await()
     }
 
     /** Drains the instance, and deregisters it. */

@@ -68,7 +68,7 @@ final class Registrar implements SmartLifecycle, ApplicationListener<Availabilit
 
     private void update() {
         if (registration != null) {
-            registration.setHealth(isReady ? Health.UP : Health.DRAINING);
+            registration.setHealth(isReady ? Health.UP : Health.DRAINING, "application refuses traffic");
         } else if (isRunning && isReady) {
             register();
         }
@@ -90,6 +90,7 @@ final class Registrar implements SmartLifecycle, ApplicationListener<Availabilit
         var instance = NewInstance.of(service, address).id(options.id()).onConflict(options.onConflict())
                 .drain(options.drain()).ttl(options.ttl())
                 .weight(options.weight()).zone(options.zone()).version(options.version());
+        instance.health(ReadinessCheck.of(context));
         options.tags().forEach(instance::tag);
         options.attrs().forEach(instance::attr);
         registration = registry.register(instance);

@@ -50,6 +50,7 @@ class RegistryTest extends WithApplications {
         assertEquals(Map.of("tier", "web", "weight", "100"), instance.getMetadata());
         AvailabilityChangeEvent.publish(context, ReadinessState.REFUSING_TRAFFIC);
         awaitHealth(Health.DRAINING);
+        assertEquals("application refuses traffic", registry.resolve("shop").get(0).reason());
         AvailabilityChangeEvent.publish(context, ReadinessState.ACCEPTING_TRAFFIC);
         awaitHealth(Health.UP);
 
