@@ -101,6 +101,18 @@ impl Client {
     pub fn auth(&self) -> Auth {
         Auth(self.clone())
     }
+
+    /// Returns the name with which this client logs in; `None` if it has only a certificate or a token, or neither.
+    #[doc(hidden)]
+    pub fn user_name(&self) -> Result<Option<String>> {
+        Ok(self.connections()?.options.credentials.as_ref().map(|(name, _)| name.clone()))
+    }
+
+    /// Returns the prefix that this client adds to all keys, but not to those of permissions.
+    #[doc(hidden)]
+    pub fn key_prefix(&self) -> Bytes {
+        self.keys().key(b"")
+    }
 }
 
 impl Auth {

@@ -1,0 +1,90 @@
+//! Tells a crash from an orderly end. Problems and the timeline share this rule.
+
+use bytes::Bytes;
+use folkmoot_client::recipes::registry::{self, Health, Instance};
+use folkmoot_client::{KeyChange, KeyValue};
+
+/// Stands for the lease of an earlier record, which the history omits. Without one, the record would read as down.
+const ANY_LEASE: i64 = 1;
+
+/// The way in which an instance has left the registry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    /// It has deregistered, or was taken out of service before.
+    Orderly,
+    /// Its lease has expired: the process has died, or was cut off.
+    Expired,
+    /// It has deregistered while it was down, for this reason. The reason may be empty.
+    Failed(String),
+}
+
+/// Returns the instance as it was before a change; `None` if there was no readable record, or if it is compacted.
+pub(crate) fn instance_before(change: &KeyChange) -> Option<Instance> {
+    read_instance(change, change.previous.as_ref()?, ANY_LEASE)
+}
+
+/// Returns the instance after a change; `None` for a deletion or a damaged record.
+pub(crate) fn instance_after(change: &KeyChange) -> Option<Instance> {
+    read_instance(change, change.value.as_ref()?, change.lease)
+}
+
+fn read_instance(change: &KeyChange, value: &Bytes, lease: i64) -> Option<Instance> {
+    registry::read(&KeyValue {
+        key: change.key.clone(),
+        value: value.clone(),
+        create_revision: change.create_revision,
+        mod_revision: change.revision,
+        version: 0,
+        lease,
+    })
+}
+
+/// Returns how the instance whose key `deletion` has removed has ended.
+pub(crate) fn of_instance(deletion: &KeyChange) -> Ending {
+    let last = instance_before(deletion);
+    match last.map(|instance| (instance.health, instance.reason)) {
+        // A supervisor may kill a process that drains for too long. It received no requests by then.
+        Some((Health::Draining | Health::Maintenance, _)) => Ending::Orderly,
+        _ if deletion.stamp.is_expiry => Ending::Expired,
+        Some((Health::Down, reason)) => Ending::Failed(reason),
+        _ => Ending::Orderly,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use folkmoot_client::Stamp;
+    use serde_json::json;
+
+    use super::*;
+
+    fn ending(health: Option<&str>, is_expiry: bool) -> Ending {
+        let record = |health| json!({ "Addr": "h:1", "Metadata": { "health": health, "reason": "exit 3" } });
+        of_instance(&KeyChange {
+            key: "services/default/api/a".into(),
+            revision: 9,
+            create_revision: 2,
+            lease: 7,
+            value: None,
+            previous: health.map(|health| record(health).to_string().into()),
+            is_truncated: false,
+            stamp: Stamp { time_ms: None, user: String::new(), address: String::new(), is_expiry },
+        })
+    }
+
+    #[test]
+    fn the_last_health_and_the_expiry_decide_the_ending() {
+        for (health, deregistered, expired) in [
+            (Some("UP"), Ending::Orderly, Ending::Expired),
+            (Some("STARTING"), Ending::Orderly, Ending::Expired),
+            (Some("DEGRADED"), Ending::Orderly, Ending::Expired),
+            (Some("DRAINING"), Ending::Orderly, Ending::Orderly),
+            (Some("MAINTENANCE"), Ending::Orderly, Ending::Orderly),
+            (Some("DOWN"), Ending::Failed("exit 3".into()), Ending::Expired),
+            (None, Ending::Orderly, Ending::Expired),
+        ] {
+            assert_eq!(ending(health, false), deregistered, "{health:?}");
+            assert_eq!(ending(health, true), expired, "{health:?}");
+        }
+    }
+}

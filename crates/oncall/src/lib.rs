@@ -1,0 +1,19 @@
+//! The two questions of a person on call: what is wrong ([`problems`]), and what has happened ([`timeline`]).
+//!
+//! Both are derived from the keys of the recipes and from their history, through a client of the store. So the command
+//! line, the console and the metric of the members agree, and each user sees only what that user may read.
+//!
+//! Invariants:
+//! - Reading changes nothing. Only an operator's command writes, and only a [note](notes).
+//! - Only the index of recipes, `services/`, `config/` and the keys that the index names are read.
+//! - All records are untrusted. A damaged one becomes a problem or an event, and never ends the list.
+
+mod ending;
+pub mod notes;
+pub mod problems;
+mod scope;
+mod subject;
+pub mod timeline;
+
+pub use scope::Scope;
+pub use subject::{Subject, SubjectKind};

@@ -1,0 +1,422 @@
+//! The notes of operators: expected instances, dismissed problems and thresholds.
+//!
+//! A note lies in the index of recipes, at `.folkmoot/recipes/<prefix of the subject><note>`, so one grant covers all
+//! notes of a subject. Its value is a decimal number:
+//!
+//! | note | number |
+//! |---|---|
+//! | `.expected` | least number of healthy instances |
+//! | `.dismissed.<kind>` | time of the dismissal, in milliseconds since 1970 |
+//! | `.threshold.<kind>` | milliseconds |
+//!
+//! The thresholds for all subjects lie below [`SHARED_PREFIX`].
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use folkmoot_client::{CATALOG_PREFIX, Client, Delete, Error, KeyValue, Put, Result, Txn};
+use jiff::Timestamp;
+
+use crate::problems::{Problem, ProblemKind};
+use crate::subject::{Subject, SubjectKind};
+
+/// The prefix, within the index, of the notes that apply to all subjects.
+pub const SHARED_PREFIX: &str = ".all/";
+/// The longest threshold of [`ProblemKind::ServiceFlapping`]. A survey reads and holds that much history.
+pub const FLAPPING_THRESHOLD_MAX: Duration = Duration::from_secs(60 * 60);
+/// Time for which a dismissal holds if one occurrence of the problem cannot be told from the next.
+const BLIND_DISMISSAL_MS: i64 = 24 * 60 * 60 * 1000;
+/// Memory of a note, without its prefix.
+const NOTE_BYTES: usize = 128;
+
+/// The subject matter of a note.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Topic {
+    Expected,
+    Dismissed(ProblemKind),
+    Threshold(ProblemKind),
+}
+
+impl Topic {
+    /// Returns the key of this note for the subject with this prefix.
+    fn key(self, prefix: &str) -> String {
+        match self {
+            Self::Expected => format!("{CATALOG_PREFIX}{prefix}.expected"),
+            Self::Dismissed(kind) => format!("{CATALOG_PREFIX}{prefix}.dismissed.{}", kind.name()),
+            Self::Threshold(kind) => format!("{CATALOG_PREFIX}{prefix}.threshold.{}", kind.name()),
+        }
+    }
+
+    /// Returns the prefix of the subject and the topic. `None` for other keys, also for the notes of later versions.
+    fn of_key(key: &[u8]) -> Option<(&str, Self)> {
+        let path = std::str::from_utf8(key).ok()?.strip_prefix(CATALOG_PREFIX)?;
+        let (prefix, name) = path.split_at(path.rfind('/')? + 1);
+        let topic = match name.rsplit_once('.')? {
+            ("", "expected") => Self::Expected,
+            (".dismissed", kind) => Self::Dismissed(ProblemKind::from_name(kind)?),
+            (".threshold", kind) => Self::Threshold(ProblemKind::from_name(kind)?),
+            _ => return None,
+        };
+        Some((prefix, topic))
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Note {
+    /// Never negative.
+    number: i64,
+    revision: i64,
+}
+
+/// A note whose value is no number.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DamagedNote {
+    pub key: String,
+    /// The prefix of its subject.
+    pub prefix: String,
+    pub revision: i64,
+}
+
+/// The notes that a survey has read.
+#[derive(Clone, Debug, Default)]
+pub struct Notes {
+    /// By topic, and by the prefix of the subject.
+    notes: BTreeMap<Topic, BTreeMap<String, Note>>,
+    damaged: Vec<DamagedNote>,
+}
+
+impl Notes {
+    /// Adds a key of the index, if it is a note.
+    pub(crate) fn add(&mut self, kv: &KeyValue) {
+        let Some((prefix, topic)) = Topic::of_key(&kv.key) else { return };
+        let prefix = prefix.to_owned();
+        let revision = kv.mod_revision;
+
+        let number = std::str::from_utf8(&kv.value).ok().and_then(|text| text.trim().parse::<i64>().ok());
+        match number.filter(|number| *number >= 0) {
+            Some(number) => {
+                _ = self.notes.entry(topic).or_default().insert(prefix, Note { number, revision })
+            }
+            None => self.damaged.push(DamagedNote { key: topic.key(&prefix), prefix, revision }),
+        }
+    }
+
+    fn get(&self, topic: Topic, prefix: &str) -> Option<Note> {
+        self.notes.get(&topic)?.get(prefix).copied()
+    }
+
+    fn all(&self, topic: Topic) -> impl Iterator<Item = (&String, &Note)> {
+        self.notes.get(&topic).into_iter().flatten()
+    }
+
+    /// Returns the threshold of a kind: that of the subject, or else that for all subjects, or else the default.
+    pub fn threshold(&self, subject: &Subject, kind: ProblemKind) -> Duration {
+        self.custom_threshold(subject, kind).unwrap_or(kind.default_threshold())
+    }
+
+    /// As [`Notes::threshold`], but `None` if no operator has set one.
+    pub fn custom_threshold(&self, subject: &Subject, kind: ProblemKind) -> Option<Duration> {
+        let topic = Topic::Threshold(kind);
+        let own = self.notes.get(&topic).and_then(|notes| notes.get(&subject.prefix()?).copied());
+        let note = own.or_else(|| self.get(topic, SHARED_PREFIX));
+        note.map(|note| Duration::from_millis(note.number.unsigned_abs()))
+    }
+
+    /// Returns a duration that no threshold of this kind exceeds.
+    pub(crate) fn longest_threshold(&self, kind: ProblemKind) -> Duration {
+        let notes = self.all(Topic::Threshold(kind));
+        let thresholds = notes.map(|(_, note)| Duration::from_millis(note.number.unsigned_abs()));
+        thresholds.fold(kind.default_threshold(), Duration::max)
+    }
+
+    /// Returns the declared services, each with its least number of healthy instances.
+    pub fn expected(&self) -> BTreeMap<Subject, usize> {
+        let declared = self.all(Topic::Expected).filter(|(_, note)| note.number > 0);
+        let with_subject = declared.filter_map(|(prefix, note)| {
+            Some((service_of(prefix)?, usize::try_from(note.number).unwrap_or(usize::MAX)))
+        });
+        with_subject.collect()
+    }
+
+    /// Returns whether an operator has dismissed this occurrence of a problem.
+    pub(crate) fn is_dismissed(&self, problem: &Problem, now_ms: i64) -> bool {
+        let dismissal =
+            problem.subject.prefix().and_then(|prefix| self.get(Topic::Dismissed(problem.kind), &prefix));
+        let Some(Note { number: dismissed_ms, revision }) = dismissal else { return false };
+        let is_covered = revision >= problem.revision;
+        let is_recent = now_ms.saturating_sub(dismissed_ms) < BLIND_DISMISSAL_MS;
+
+        match problem.kind {
+            // Its start moves on with the window of the history.
+            ProblemKind::ServiceFlapping => is_recent,
+            ProblemKind::ServiceLost | ProblemKind::ServiceDown | ProblemKind::ServiceBelowMinimum => {
+                match problem.since_ms {
+                    // A new reason rewrites the record of an instance, but leaves the start of its state.
+                    Some(since_ms) => is_covered || since_ms < dismissed_ms,
+                    // Without a history, an old dismissal must not hide each later outage.
+                    None => is_covered && is_recent,
+                }
+            }
+            _ => is_covered,
+        }
+    }
+
+    pub(crate) fn damaged(&self) -> &[DamagedNote] {
+        &self.damaged
+    }
+
+    pub(crate) fn bytes_held(&self) -> usize {
+        let prefixes = self.notes.values().flat_map(BTreeMap::keys).map(String::len);
+        let damaged = self.damaged.iter().map(|note| note.key.len() + note.prefix.len());
+        prefixes.chain(damaged).map(|bytes| NOTE_BYTES + bytes).sum()
+    }
+}
+
+/// Returns the service whose keys have this prefix.
+pub(crate) fn service_of(prefix: &str) -> Option<Subject> {
+    let (namespace, name) = prefix.strip_prefix("services/")?.strip_suffix('/')?.split_once('/')?;
+    let is_valid = !namespace.is_empty() && !name.is_empty() && !name.contains('/');
+    is_valid.then(|| Subject::service(namespace, name))
+}
+
+/// Returns the subject and a sentence for the timeline, if `change` is that of a note.
+pub(crate) fn describe(change: &folkmoot_client::KeyChange) -> Option<(Subject, String)> {
+    let (prefix, topic) = Topic::of_key(&change.key)?;
+    let name = prefix.strip_suffix('/')?;
+    let recipe_kind = match topic {
+        Topic::Expected => None,
+        Topic::Dismissed(kind) | Topic::Threshold(kind) => kind.subject_kind(),
+    };
+    let subject = match (service_of(prefix), name.strip_prefix("config/")) {
+        _ if prefix == SHARED_PREFIX => Subject::new(SubjectKind::Store, ""),
+        (Some(service), _) => service,
+        (None, Some(namespace)) => Subject::new(SubjectKind::Config, namespace),
+        // The note of a problem that any recipe can have does not reveal the kind of its recipe.
+        (None, None) => Subject::new(recipe_kind.unwrap_or(SubjectKind::Store), name),
+    };
+    let target = match subject.kind {
+        SubjectKind::Store if prefix == SHARED_PREFIX => "all subjects".to_owned(),
+        SubjectKind::Store => name.to_owned(),
+        _ => subject.to_string(),
+    };
+
+    let number = change.value.as_ref().map(|value| str::from_utf8(value).ok()?.trim().parse::<u64>().ok());
+    let text = match (topic, number) {
+        (_, Some(None)) => format!("A note on {target} received a value that is no number"),
+        (Topic::Expected, Some(Some(minimum))) => {
+            format!("The minimum of healthy instances of {target} was set to {minimum}")
+        }
+        (Topic::Expected, None) => format!("The minimum of healthy instances of {target} was removed"),
+        (Topic::Dismissed(kind), Some(_)) => format!("Problem {} of {target} was dismissed", kind.name()),
+        (Topic::Dismissed(kind), None) => {
+            format!("Problem {} of {target} is no longer dismissed", kind.name())
+        }
+        (Topic::Threshold(kind), Some(Some(millis))) => {
+            format!(
+                "The threshold of {} for {target} was set to {:?}",
+                kind.name(),
+                Duration::from_millis(millis)
+            )
+        }
+        (Topic::Threshold(kind), None) => {
+            format!("The threshold of {} for {target} was removed", kind.name())
+        }
+    };
+    Some((subject, text))
+}
+
+/// Returns the prefix of a subject that can have notes.
+fn prefix_of(subject: &Subject) -> Result<String> {
+    let Some(prefix) = subject.prefix() else {
+        return Err(Error::invalid("a problem of the store has no notes, mend its cause"));
+    };
+
+    let Subject { namespace, name, .. } = subject;
+    if subject.kind == SubjectKind::Service && service_of(&prefix).as_ref() != Some(subject) {
+        let text = "namespace and service must not be empty or contain a slash";
+        return Err(Error::invalid(format!("{text} namespace={namespace:?} service={name:?}")));
+    }
+    if name.is_empty() || name.ends_with('/') {
+        return Err(Error::invalid(format!("name must not be empty or end with a slash name={name:?}")));
+    }
+    Ok(prefix)
+}
+
+/// Declares the least number of healthy instances of a service. `None` or 0 removes the declaration.
+///
+/// # Errors
+/// `InvalidArgument` if the subject is no service of Folkmoot's own registry; `PermissionDenied` without the right to
+/// write its notes.
+pub async fn expect(client: &Client, service: &Subject, minimum: Option<u32>) -> Result<()> {
+    let is_foreign = folkmoot_client::recipes::registry::Layout::of(&service.namespace).is_foreign();
+    if service.kind != SubjectKind::Service || is_foreign {
+        let text = "only a service below services/ can have a minimum";
+        return Err(Error::invalid(format!("{text} subject={:?}", service.to_string())));
+    }
+
+    let prefix = prefix_of(service)?;
+    let key = Topic::Expected.key(&prefix);
+    let change = match minimum.filter(|minimum| *minimum > 0) {
+        Some(minimum) => Txn::new().and_then(Put::new(key, minimum.to_string())),
+        None => Txn::new().and_then(Delete::new(key)),
+    };
+
+    // A shortage that was dismissed under the former minimum says nothing about this one.
+    let dismissal = Topic::Dismissed(ProblemKind::ServiceBelowMinimum).key(&prefix);
+    client.commit(change.and_then(Delete::new(dismissal))).await.map(drop)
+}
+
+/// Hides a problem from all users until it occurs again.
+///
+/// # Errors
+/// `InvalidArgument` for a problem of the store; `PermissionDenied` without the right to write the subject's notes.
+pub async fn dismiss(client: &Client, problem: &Problem) -> Result<()> {
+    let key = Topic::Dismissed(problem.kind).key(&prefix_of(&problem.subject)?);
+    client.put(key, Timestamp::now().as_millisecond().to_string()).await.map(drop)
+}
+
+/// Shows a dismissed problem again.
+///
+/// # Errors
+/// As for [`dismiss`].
+pub async fn restore(client: &Client, problem: &Problem) -> Result<()> {
+    let key = Topic::Dismissed(problem.kind).key(&prefix_of(&problem.subject)?);
+    client.delete(key).await.map(drop)
+}
+
+/// Sets the threshold of a kind for one subject, or with `None` for all. The threshold `None` removes that note.
+///
+/// # Errors
+/// `InvalidArgument` if the kind has no threshold or does not apply to the subject, or above
+/// [`FLAPPING_THRESHOLD_MAX`] for that kind; `PermissionDenied` without the right to write the note.
+pub async fn set_threshold(
+    client: &Client,
+    subject: Option<&Subject>,
+    kind: ProblemKind,
+    threshold: Option<Duration>,
+) -> Result<()> {
+    check_threshold(subject, kind, threshold)?;
+    let prefix = subject.map_or_else(|| Ok(SHARED_PREFIX.to_owned()), prefix_of)?;
+    let key = Topic::Threshold(kind).key(&prefix);
+
+    let Some(threshold) = threshold else { return client.delete(key).await.map(drop) };
+    let millis = i64::try_from(threshold.as_millis()).unwrap_or(i64::MAX);
+    client.put(key, millis.to_string()).await.map(drop)
+}
+
+fn check_threshold(subject: Option<&Subject>, kind: ProblemKind, threshold: Option<Duration>) -> Result<()> {
+    let refuse = |text: &str| Err(Error::invalid(format!("{text} kind={}", kind.name())));
+    if !kind.has_threshold() {
+        return refuse("this kind of problem appears at once and has no threshold");
+    }
+    if subject.is_some_and(|subject| Some(subject.kind) != kind.subject_kind()) {
+        return refuse("this kind of problem does not apply to the subject");
+    }
+    if kind == ProblemKind::ServiceFlapping && threshold > Some(FLAPPING_THRESHOLD_MAX) {
+        return refuse("threshold must be at most 1h");
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+impl Notes {
+    /// Adds a note as the store returns it. `path` is its key within the index.
+    pub(crate) fn with(mut self, path: &str, value: &str, revision: i64) -> Self {
+        self.add(&KeyValue {
+            key: format!("{CATALOG_PREFIX}{path}").into(),
+            value: value.to_owned().into(),
+            create_revision: revision,
+            mod_revision: revision,
+            version: 1,
+            lease: 0,
+        });
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn job(name: &str) -> Subject {
+        Subject::new(SubjectKind::Job, name)
+    }
+
+    proptest! {
+        #[test]
+        fn each_note_is_found_under_its_key(
+            prefix in "[a./]{1,8}/",
+            kind in prop::sample::select(&ProblemKind::ALL[..]),
+        ) {
+            for topic in [Topic::Expected, Topic::Dismissed(kind), Topic::Threshold(kind)] {
+                let key = topic.key(&prefix);
+                prop_assert_eq!(Topic::of_key(key.as_bytes()), Some((prefix.as_str(), topic)));
+            }
+        }
+    }
+
+    #[test]
+    fn the_threshold_of_a_subject_precedes_the_shared_one_and_the_default() {
+        let kind = ProblemKind::JobRunsLong;
+        let own = Notes::default().with("a/.threshold.job-runs-long", "1000", 5);
+        assert_eq!(own.threshold(&job("b"), kind), kind.default_threshold());
+
+        let both = own.with(".all/.threshold.job-runs-long", "2000", 6);
+        assert_eq!(both.threshold(&job("a"), kind), Duration::from_secs(1));
+        assert_eq!(both.threshold(&job("b"), kind), Duration::from_secs(2));
+    }
+
+    #[test]
+    fn a_note_without_a_number_is_damaged_and_other_keys_are_ignored() {
+        let notes = Notes::default()
+            .with("services/default/api/.expected", "-1", 5)
+            .with("services/default/web/.expected", "2\n", 6)
+            .with("a/.dismissed.kind-of-a-later-version", "x", 7)
+            .with("a/job", "", 8);
+        assert_eq!(notes.expected(), BTreeMap::from([(Subject::service("default", "web"), 2)]));
+        assert_eq!(Vec::from_iter(notes.damaged().iter().map(|note| note.revision)), [5]);
+    }
+
+    #[test]
+    fn a_dismissal_hides_only_the_occurrence_that_it_has_seen() {
+        let notes = Notes::default().with("a/.dismissed.job-failed", "1000", 10);
+        let is_dismissed = |kind, name, revision| {
+            notes.is_dismissed(&Problem::new(kind, job(name), revision, Some(500), "cause"), i64::MAX)
+        };
+        assert!(is_dismissed(ProblemKind::JobFailed, "a", 10));
+        assert!(!is_dismissed(ProblemKind::JobFailed, "a", 11));
+        assert!(!is_dismissed(ProblemKind::JobFailed, "b", 10));
+        assert!(!is_dismissed(ProblemKind::JobOverdue, "a", 10));
+    }
+
+    #[test]
+    fn a_dismissal_of_a_service_follows_the_start_or_else_lasts_a_day() {
+        let notes = Notes::default().with("services/n/a/.dismissed.service-down", "1000", 10).with(
+            "services/n/a/.dismissed.service-flapping",
+            "1000",
+            10,
+        );
+        let later_ms = 1000 + BLIND_DISMISSAL_MS;
+        for (kind, revision, since_ms, now_ms, wanted) in [
+            (ProblemKind::ServiceDown, 20, Some(900), later_ms, true),
+            (ProblemKind::ServiceDown, 20, Some(1100), 2000, false),
+            (ProblemKind::ServiceDown, 0, None, 2000, true),
+            (ProblemKind::ServiceDown, 0, None, later_ms, false),
+            (ProblemKind::ServiceFlapping, 20, Some(1100), 2000, true),
+            (ProblemKind::ServiceFlapping, 20, Some(1100), later_ms, false),
+        ] {
+            let problem = Problem::new(kind, Subject::service("n", "a"), revision, since_ms, "cause");
+            assert_eq!(notes.is_dismissed(&problem, now_ms), wanted, "{problem:?} at {now_ms}");
+        }
+    }
+
+    #[test]
+    fn a_subject_whose_note_would_lie_elsewhere_is_refused() {
+        let store = Subject::new(SubjectKind::Store, "");
+        for subject in [store, job(""), job("a/"), Subject::service("", "a"), Subject::service("n", "a/b")] {
+            assert!(prefix_of(&subject).is_err(), "{subject:?}");
+        }
+    }
+}

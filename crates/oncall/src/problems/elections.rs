@@ -1,0 +1,248 @@
+//! Elections that have lost their last candidate.
+//!
+//! The record of an election lies on the lease of its leader, so the index alone shows no election without one. The
+//! deleted records do: one that has expired makes its election a suspect. The election's own keys then decide, because
+//! the leader may have resigned before its session expired, and a successor need not write a record.
+
+use std::collections::BTreeMap;
+
+use folkmoot_client::recipes::decode::recorded_recipe;
+use folkmoot_client::{CATALOG_PREFIX, Get, KeyChange, Keys, RecipeKind, Result};
+
+use super::{CRASH_MEMORY, Problem, ProblemKind, Round, has_lasted, is_remembered, millis};
+use crate::notes::Notes;
+use crate::subject::{Subject, SubjectKind};
+
+/// Most suspects. Beyond that, the oldest ones are forgotten.
+const SUSPECTS_MAX: usize = 256;
+/// Number of suspects that a round examines again.
+const RECHECKS_MAX: usize = 8;
+/// Memory of a suspect, without its name.
+const SUSPECT_BYTES: usize = 128;
+
+/// The source of the problems of elections.
+#[derive(Default)]
+pub(super) struct Elections {
+    /// First revision whose deletions are unknown; `None` before the first round.
+    next_revision: Option<i64>,
+    /// By name.
+    suspects: BTreeMap<String, Suspect>,
+    /// Time of the newest suspect that was forgotten for lack of room.
+    forgotten_ms: Option<i64>,
+}
+
+/// An election whose record has expired.
+struct Suspect {
+    expiry: Expiry,
+    /// Revision at which its keys were last read; 0 before that.
+    examined_at: i64,
+    /// The end of its last candidate, if that has crashed.
+    loss: Option<Expiry>,
+}
+
+/// The deletion of a key whose lease has expired.
+#[derive(Clone, Copy)]
+struct Expiry {
+    revision: i64,
+    time_ms: Option<i64>,
+}
+
+impl Expiry {
+    fn of(deletion: &KeyChange) -> Option<Self> {
+        deletion
+            .stamp
+            .is_expiry
+            .then_some(Self { revision: deletion.revision, time_ms: deletion.stamp.time_ms })
+    }
+}
+
+impl Elections {
+    pub(super) async fn survey(&mut self, round: &Round<'_>, found: &mut Vec<Problem>) -> Result<()> {
+        if !round.is_unchanged {
+            match self.read(round).await {
+                // etcd does not record why a key was deleted.
+                Err(error) if error.is_unsupported_by_store() => {}
+                outcome => outcome?,
+            }
+        }
+        self.suspects.retain(|_, suspect| is_remembered(suspect.expiry.time_ms, round.now_ms));
+        found.extend(self.judge(round.notes, round.now_ms));
+        Ok(())
+    }
+
+    pub(super) fn bytes_held(&self) -> usize {
+        self.suspects.keys().map(|name| SUSPECT_BYTES + name.len()).sum()
+    }
+
+    async fn read(&mut self, round: &Round<'_>) -> Result<()> {
+        let ranges = round.scope.within(CATALOG_PREFIX);
+        let Some(first) = ranges.first() else { return Ok(()) };
+        let from_revision = match self.next_revision {
+            Some(revision) => revision,
+            None => round.client.revision_since(first, round.now_ms - millis(CRASH_MEMORY)).await?,
+        };
+
+        for keys in &ranges {
+            for_each_deletion(round, keys, from_revision, |deletion| {
+                if let Some((name, RecipeKind::Election)) = recorded_recipe(&deletion.key)
+                    && round.scope.covers(&format!("{name}/"))
+                {
+                    self.add_deletion(name, deletion);
+                }
+            })
+            .await?;
+        }
+        self.next_revision = Some(round.revision + 1);
+
+        // The index may be older than a deletion, so a record alone clears no suspect.
+        let is_recorded = |name: &str| {
+            round.recipes.iter().any(|(recorded, kind)| *kind == RecipeKind::Election && recorded == name)
+        };
+        let mut suspects = Vec::from_iter(self.suspects.iter_mut());
+        suspects.sort_by_key(|(_, suspect)| suspect.examined_at);
+
+        let mut rechecks = 0;
+        for (name, suspect) in suspects {
+            let has_news = suspect.examined_at == 0 || (suspect.loss.is_some() && is_recorded(name));
+            if !has_news {
+                // These take turns, for the sake of candidates that write no record.
+                rechecks += 1;
+                if rechecks > RECHECKS_MAX {
+                    continue;
+                }
+            }
+            suspect.loss = last_candidate_lost(round, name, suspect.expiry).await?;
+            suspect.examined_at = round.revision;
+        }
+        Ok(())
+    }
+
+    /// Takes note of the deletion of an election's record.
+    fn add_deletion(&mut self, name: String, deletion: &KeyChange) {
+        let Some(expiry) = Expiry::of(deletion) else {
+            self.suspects.remove(&name);
+            return;
+        };
+        self.suspects.insert(name, Suspect { expiry, examined_at: 0, loss: None });
+
+        if self.suspects.len() > SUSPECTS_MAX
+            && let Some((name, oldest)) =
+                self.suspects.iter().min_by_key(|(_, suspect)| suspect.expiry.revision)
+        {
+            let name = name.clone();
+            let was_cleared = oldest.examined_at > 0 && oldest.loss.is_none();
+            if !was_cleared {
+                self.forgotten_ms = self.forgotten_ms.max(oldest.expiry.time_ms);
+            }
+            self.suspects.remove(&name);
+        }
+    }
+
+    fn judge(&self, notes: &Notes, now_ms: i64) -> Vec<Problem> {
+        let kind = ProblemKind::ElectionWithoutCandidate;
+        let mut found = Vec::new();
+        for (name, suspect) in &self.suspects {
+            let Some(Expiry { revision, time_ms }) = suspect.loss else { continue };
+            let subject = Subject::new(SubjectKind::Election, name);
+            if has_lasted(time_ms, notes.threshold(&subject, kind), now_ms) {
+                let cause = "Its last candidate crashed or was cut off (its lease expired).";
+                found.push(Problem::new(kind, subject, revision, time_ms, cause));
+            }
+        }
+
+        if is_remembered(self.forgotten_ms, now_ms) {
+            let cause =
+                format!("Only the last {SUSPECTS_MAX} elections whose leader has crashed are checked.");
+            found.push(Problem::unchecked(cause));
+        }
+        found
+    }
+}
+
+/// Returns the end of an election's last candidate, if there is none now and that one has crashed.
+async fn last_candidate_lost(round: &Round<'_>, name: &str, record: Expiry) -> Result<Option<Expiry>> {
+    let keys = Keys::prefix(format!("{name}/"));
+    if round.client.get(Get::new(keys.clone()).count_only()).await?.count > 0 {
+        return Ok(None);
+    }
+
+    // The key of a leader that crashes is deleted in the same revision as its record.
+    let mut newest: Option<KeyChange> = None;
+    for_each_deletion(round, &keys, record.revision, |deletion| {
+        if newest.as_ref().is_none_or(|known| known.revision < deletion.revision) {
+            newest = Some(deletion.clone());
+        }
+    })
+    .await?;
+    Ok(newest.as_ref().and_then(Expiry::of))
+}
+
+/// Passes the last deletion of each missing key to `visit`, if it is at or after `from_revision`.
+async fn for_each_deletion(
+    round: &Round<'_>,
+    keys: &Keys,
+    from_revision: i64,
+    mut visit: impl FnMut(&KeyChange),
+) -> Result<()> {
+    // The notes and the other records of a recipe share its folder.
+    let newest_per_folder = false;
+    let mut resume = None;
+    loop {
+        let page = round.client.deletions(keys, from_revision, newest_per_folder, resume).await?;
+        page.deletions.iter().for_each(&mut visit);
+        resume = page.resume;
+        if resume.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use folkmoot_client::Stamp;
+
+    use super::*;
+
+    fn deletion(revision: i64, is_expiry: bool) -> KeyChange {
+        KeyChange {
+            key: "any".into(),
+            revision,
+            create_revision: 1,
+            lease: 7,
+            value: None,
+            previous: None,
+            is_truncated: false,
+            stamp: Stamp { time_ms: Some(1000), user: String::new(), address: String::new(), is_expiry },
+        }
+    }
+
+    fn kinds(elections: &Elections, now_ms: i64) -> Vec<ProblemKind> {
+        elections.judge(&Notes::default(), now_ms).iter().map(|problem| problem.kind).collect()
+    }
+
+    #[test]
+    fn a_confirmed_loss_is_a_problem_from_its_threshold_until_a_leader_leaves_in_order() {
+        let mut elections = Elections::default();
+        elections.add_deletion("report".into(), &deletion(5, true));
+        assert_eq!(kinds(&elections, 11_000), []);
+
+        for suspect in elections.suspects.values_mut() {
+            suspect.loss = Some(suspect.expiry);
+        }
+        assert_eq!(kinds(&elections, 10_999), []);
+        assert_eq!(kinds(&elections, 11_000), [ProblemKind::ElectionWithoutCandidate]);
+
+        elections.add_deletion("report".into(), &deletion(9, false));
+        assert_eq!(kinds(&elections, 11_000), []);
+    }
+
+    #[test]
+    fn suspects_beyond_the_bound_are_forgotten_visibly() {
+        let mut elections = Elections::default();
+        for revision in 0..=SUSPECTS_MAX as i64 {
+            elections.add_deletion(format!("e{revision}"), &deletion(revision, true));
+        }
+        assert!(elections.suspects.len() == SUSPECTS_MAX && !elections.suspects.contains_key("e0"));
+        assert_eq!(kinds(&elections, 11_000), [ProblemKind::Unchecked]);
+    }
+}

@@ -1,0 +1,116 @@
+//! The index of recipes, with the notes of operators.
+
+use folkmoot_client::kv::GetOptions;
+use folkmoot_client::recipes::decode::recorded_recipe;
+use folkmoot_client::{CATALOG_PREFIX, Client, Error, ErrorKind, Get, Keys, Pages, RecipeKind, Result};
+
+use super::{Problem, ProblemKind};
+use crate::notes::{self, Notes};
+use crate::scope::Scope;
+use crate::subject::{Subject, SubjectKind};
+
+/// Most memory of the index.
+const BYTES_MAX: usize = 16 << 20;
+/// Memory of a recipe, without its name.
+const RECIPE_BYTES: usize = 48;
+
+/// The state of a range when it was read. It shows with one small response whether a key has changed since.
+pub(super) struct Fingerprint {
+    pub keys: Keys,
+    pub revision: i64,
+    pub count: i64,
+}
+
+impl Fingerprint {
+    /// Returns whether all these ranges still have the keys and values that were read.
+    pub async fn all_hold(fingerprints: &[Self], client: &Client) -> Result<bool> {
+        for Self { keys, revision, count } in fingerprints {
+            // The count of a response ignores the filter, so it reveals deletions.
+            let newer = Get::new(keys.clone()).min_mod_revision(revision + 1).keys_only().limit(1);
+            let response = client.get(newer).await?;
+            if response.count != *count || !response.kvs.is_empty() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Returns the error of a source whose facts exceed its memory.
+pub(super) fn too_large(bytes_max: usize) -> Error {
+    let text = "keys exceed the memory of a survey, delete unused ones";
+    Error::new(ErrorKind::ResourceExhausted, format!("{text} limit={bytes_max}"))
+}
+
+/// The readable part of the index.
+#[derive(Default)]
+pub(super) struct Index {
+    /// `None` before the first read.
+    fingerprints: Option<Vec<Fingerprint>>,
+    recipes: Vec<(String, RecipeKind)>,
+    notes: Notes,
+}
+
+impl Index {
+    /// Reads the index again if it has changed. After a failure, the former content stays.
+    pub async fn refresh(&mut self, client: &Client, scope: &Scope) -> Result<()> {
+        if let Some(fingerprints) = &self.fingerprints
+            && Fingerprint::all_hold(fingerprints, client).await?
+        {
+            return Ok(());
+        }
+
+        let mut fresh = Self::default();
+        let mut fingerprints = Vec::new();
+        for keys in scope.within(CATALOG_PREFIX) {
+            fingerprints.push(fresh.read(client, scope, keys).await?);
+        }
+        *self = Self { fingerprints: Some(fingerprints), ..fresh };
+        Ok(())
+    }
+
+    async fn read(&mut self, client: &Client, scope: &Scope, keys: Keys) -> Result<Fingerprint> {
+        let mut pages = Pages::new(client, keys.clone(), GetOptions::default());
+        let mut count = 0;
+        while let Some(page) = pages.next().await? {
+            for kv in &page.kvs {
+                match recorded_recipe(&kv.key) {
+                    Some((name, kind)) if scope.covers(&format!("{name}/")) => {
+                        self.recipes.push((name, kind))
+                    }
+                    Some(_) => {}
+                    None => self.notes.add(kv),
+                }
+                count += 1;
+            }
+            if self.bytes_held() > BYTES_MAX {
+                return Err(too_large(BYTES_MAX));
+            }
+        }
+        Ok(Fingerprint { keys, revision: pages.revision(), count })
+    }
+
+    pub fn recipes(&self) -> &[(String, RecipeKind)] {
+        &self.recipes
+    }
+
+    pub fn notes(&self) -> &Notes {
+        &self.notes
+    }
+
+    /// Returns a problem for each note that is ignored because it is damaged.
+    pub fn damaged_notes(&self) -> impl Iterator<Item = Problem> {
+        self.notes.damaged().iter().map(|note| {
+            // A prefix does not show the kind of a recipe, so such a note counts for the store.
+            let subject =
+                notes::service_of(&note.prefix).unwrap_or_else(|| Subject::new(SubjectKind::Store, ""));
+            let cause = format!("The note {:?} holds no number, and is ignored.", note.key);
+            Problem::new(ProblemKind::DamagedRecord, subject, note.revision, None, cause)
+        })
+    }
+
+    pub fn bytes_held(&self) -> usize {
+        let recipes: usize = self.recipes.iter().map(|(name, _)| RECIPE_BYTES + name.len()).sum();
+        recipes + self.notes.bytes_held()
+    }
+}

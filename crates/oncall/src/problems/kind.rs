@@ -1,0 +1,302 @@
+//! The kinds of problems, with their thresholds and their advice. `docs/on-call-reference.md` explains each.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::subject::{Subject, SubjectKind};
+
+/// Longest cause, in characters.
+const CAUSE_CHARS_MAX: usize = 300;
+const MINUTE: Duration = Duration::from_secs(60);
+/// Time in which a supervisor replaces a process, or a successor takes over.
+const GRACE: Duration = Duration::from_secs(10);
+
+/// A kind of problem. The order is that of the list: outages come first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ProblemKind {
+    /// The last instance of a service has crashed, or a declared service has vanished.
+    ServiceLost,
+    /// A service has instances, but no healthy one.
+    ServiceDown,
+    /// An election has no candidate since its leader has crashed.
+    ElectionWithoutCandidate,
+    /// Partitions of a group have no owner.
+    PartitionsUnowned,
+    /// A service has fewer healthy instances than declared.
+    ServiceBelowMinimum,
+    /// Instances of a service fail again and again. The threshold is the time in which the failures are counted.
+    ServiceFlapping,
+    /// The last run of a job has failed.
+    JobFailed,
+    /// A tick of a job has not started.
+    JobOverdue,
+    /// No process runs a job.
+    JobWithoutReplica,
+    /// A run of a job has not ended.
+    JobRunsLong,
+    /// A reader has rejected a release.
+    ReleaseRejected,
+    /// Readers do not run the release that is meant for them.
+    ReadersLag,
+    /// A lock is held long while others wait.
+    LockHeldLong,
+    /// The oldest message of a queue is old.
+    QueueOldMessage,
+    /// A queue has dead letters.
+    QueueDeadLetters,
+    /// A rollout was neither promoted nor aborted.
+    RolloutForgotten,
+    /// A record or a note cannot be decoded.
+    DamagedRecord,
+    /// A part of the store could not be read, or a bound was reached. So the list may lack problems.
+    Unchecked,
+}
+
+impl ProblemKind {
+    /// All kinds, in their order.
+    pub const ALL: [Self; 18] = [
+        Self::ServiceLost,
+        Self::ServiceDown,
+        Self::ElectionWithoutCandidate,
+        Self::PartitionsUnowned,
+        Self::ServiceBelowMinimum,
+        Self::ServiceFlapping,
+        Self::JobFailed,
+        Self::JobOverdue,
+        Self::JobWithoutReplica,
+        Self::JobRunsLong,
+        Self::ReleaseRejected,
+        Self::ReadersLag,
+        Self::LockHeldLong,
+        Self::QueueOldMessage,
+        Self::QueueDeadLetters,
+        Self::RolloutForgotten,
+        Self::DamagedRecord,
+        Self::Unchecked,
+    ];
+
+    /// Returns the name of the kind in texts, JSON, labels and the keys of notes.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::ServiceLost => "service-lost",
+            Self::ServiceDown => "service-down",
+            Self::ElectionWithoutCandidate => "election-without-candidate",
+            Self::PartitionsUnowned => "partitions-unowned",
+            Self::ServiceBelowMinimum => "service-below-minimum",
+            Self::ServiceFlapping => "service-flapping",
+            Self::JobFailed => "job-failed",
+            Self::JobOverdue => "job-overdue",
+            Self::JobWithoutReplica => "job-without-replica",
+            Self::JobRunsLong => "job-runs-long",
+            Self::ReleaseRejected => "release-rejected",
+            Self::ReadersLag => "readers-lag",
+            Self::LockHeldLong => "lock-held-long",
+            Self::QueueOldMessage => "queue-old-message",
+            Self::QueueDeadLetters => "queue-dead-letters",
+            Self::RolloutForgotten => "rollout-forgotten",
+            Self::DamagedRecord => "damaged-record",
+            Self::Unchecked => "unchecked",
+        }
+    }
+
+    /// Returns the kind with this [name](Self::name).
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.name() == name)
+    }
+
+    /// Returns the time for which a state must last to become a problem, unless a note sets another.
+    pub fn default_threshold(self) -> Duration {
+        match self {
+            Self::ServiceLost | Self::ServiceDown | Self::ServiceBelowMinimum => GRACE,
+            Self::ElectionWithoutCandidate => GRACE,
+            Self::PartitionsUnowned | Self::JobOverdue | Self::JobWithoutReplica => MINUTE,
+            Self::ServiceFlapping | Self::ReadersLag => 5 * MINUTE,
+            Self::LockHeldLong | Self::QueueOldMessage => 15 * MINUTE,
+            // The least limit: it grows with the period of the job's schedule.
+            Self::JobRunsLong => MINUTE,
+            Self::RolloutForgotten => 24 * 60 * MINUTE,
+            Self::JobFailed | Self::ReleaseRejected | Self::QueueDeadLetters => Duration::ZERO,
+            Self::DamagedRecord | Self::Unchecked => Duration::ZERO,
+        }
+    }
+
+    /// Returns whether an operator can set a threshold for this kind.
+    pub fn has_threshold(self) -> bool {
+        self.subject_kind().is_some()
+    }
+
+    /// Returns the kind of the subjects that can have this problem; `None` if all can.
+    pub fn subject_kind(self) -> Option<SubjectKind> {
+        Some(match self {
+            Self::ServiceLost | Self::ServiceDown | Self::ServiceBelowMinimum | Self::ServiceFlapping => {
+                SubjectKind::Service
+            }
+            Self::JobFailed | Self::JobOverdue | Self::JobWithoutReplica | Self::JobRunsLong => {
+                SubjectKind::Job
+            }
+            Self::ReleaseRejected | Self::ReadersLag | Self::RolloutForgotten => SubjectKind::Config,
+            Self::QueueOldMessage | Self::QueueDeadLetters => SubjectKind::Queue,
+            Self::ElectionWithoutCandidate => SubjectKind::Election,
+            Self::PartitionsUnowned => SubjectKind::Shards,
+            Self::LockHeldLong => SubjectKind::Lock,
+            Self::DamagedRecord | Self::Unchecked => return None,
+        })
+    }
+
+    fn next_step(self) -> &'static str {
+        match self {
+            Self::ServiceLost => "Read the log of the instance that ended last, and start the service again.",
+            Self::ServiceDown => "Mend the cause that the instances report.",
+            Self::ElectionWithoutCandidate => "Read the log of the last leader, and start a candidate.",
+            Self::PartitionsUnowned => "Start a member of the group, or read the logs of those that run.",
+            Self::ServiceBelowMinimum => "Start or mend instances, or declare a lower minimum.",
+            Self::ServiceFlapping => "Read the log of an instance around the times of its failures.",
+            Self::JobFailed => "Mend the cause of the failure, and then run the job again.",
+            Self::JobOverdue => "Read the logs of the job's replicas, and compare their clocks.",
+            Self::JobWithoutReplica => "Start a replica, or pause or delete the job.",
+            Self::JobRunsLong => "Stop the runner if it hangs, or else raise the threshold.",
+            Self::ReleaseRejected => "Publish a corrected release, or roll this one back.",
+            Self::ReadersLag => "Read the logs of the readers that run an older release.",
+            Self::LockHeldLong => "Stop the holder if it hangs, or else raise the threshold.",
+            Self::QueueOldMessage => "Start more consumers, or read the logs of those that run.",
+            Self::QueueDeadLetters => {
+                "Mend the cause of the failures, and then retry or delete the dead letters."
+            }
+            Self::RolloutForgotten => "Promote or abort the rollout.",
+            Self::DamagedRecord => "Find the author of the key in its history, and then undo or delete it.",
+            Self::Unchecked => "Mend the cause: until then, the list may lack problems.",
+        }
+    }
+
+    /// Returns the command that shows more about a problem of this kind. It changes nothing.
+    fn command(self, subject: &Subject) -> String {
+        let name = argument(&subject.name);
+        let arguments = match self {
+            Self::ServiceLost | Self::ServiceFlapping | Self::ElectionWithoutCandidate => {
+                let selector = format!("{}:{}", subject.kind.name(), subject.full_name());
+                format!("events --since 1d {}", argument(&selector))
+            }
+            Self::ServiceDown | Self::ServiceBelowMinimum if subject.full_name() == subject.name => {
+                format!("registry list {name}")
+            }
+            Self::ServiceDown | Self::ServiceBelowMinimum => {
+                format!("registry list --namespace={} {name}", shell_word(&subject.namespace))
+            }
+            Self::JobFailed | Self::JobRunsLong => format!("job runs {name}"),
+            Self::JobOverdue | Self::JobWithoutReplica => format!("job list {name}"),
+            Self::ReleaseRejected | Self::ReadersLag => format!("config readers {name}"),
+            Self::RolloutForgotten => format!("config history {name}"),
+            // `locks` takes a name such as `release` for a subcommand.
+            Self::LockHeldLong | Self::PartitionsUnowned => format!("locks -- {}", shell_word(&subject.name)),
+            Self::QueueOldMessage | Self::QueueDeadLetters => format!("queue show {name}"),
+            Self::DamagedRecord => {
+                let prefix = subject.prefix().unwrap_or_else(|| folkmoot_client::CATALOG_PREFIX.to_owned());
+                format!("get --prefix --keys-only {}", argument(&prefix))
+            }
+            Self::Unchecked => "problems --command-timeout 1m".to_owned(),
+        };
+        format!("folkmoot {arguments}")
+    }
+}
+
+/// A state of an application that needs the attention of a person.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Problem {
+    /// Its kind.
+    pub kind: ProblemKind,
+    /// The service, configuration or recipe that has it.
+    pub subject: Subject,
+    /// Start of the state, in milliseconds since 1970; `None` if the store has no time for it.
+    pub since_ms: Option<i64>,
+    /// The facts, on one short line. Parts of it come from clients.
+    pub cause: String,
+    /// A sentence that says what to do.
+    pub next_step: String,
+    /// A command that shows more and changes nothing, quoted for a shell.
+    pub command: String,
+    /// Revision at which the state began, or 0 if it is unknown. A dismissal at or after it hides the problem.
+    pub revision: i64,
+    /// Whether an operator has dismissed it.
+    pub is_dismissed: bool,
+}
+
+impl Problem {
+    /// Creates a problem with the advice for its kind. Shortens the cause, and replaces its control characters.
+    pub fn new(
+        kind: ProblemKind,
+        subject: Subject,
+        revision: i64,
+        since_ms: Option<i64>,
+        cause: impl AsRef<str>,
+    ) -> Self {
+        Self {
+            kind,
+            command: kind.command(&subject),
+            subject,
+            since_ms,
+            cause: one_short_line(cause.as_ref()),
+            next_step: kind.next_step().to_owned(),
+            revision,
+            is_dismissed: false,
+        }
+    }
+
+    /// Creates the problem that a part of the list is missing.
+    pub fn unchecked(cause: impl AsRef<str>) -> Self {
+        Self::new(ProblemKind::Unchecked, Subject::new(SubjectKind::Store, ""), 0, None, cause)
+    }
+}
+
+fn one_short_line(text: &str) -> String {
+    let mut characters = text.chars().map(|character| if character.is_control() { ' ' } else { character });
+    let mut line: String = characters.by_ref().take(CAUSE_CHARS_MAX).collect();
+    line.extend(characters.next().map(|_| '…'));
+    line
+}
+
+/// Quotes a text from the store, so that a person can paste it into a shell.
+fn shell_word(text: &str) -> String {
+    let is_plain = |character: char| character.is_ascii_alphanumeric() || "-_.,:/".contains(character);
+    if !text.is_empty() && text.chars().all(is_plain) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// Quotes the last argument of a command, and keeps it from being read as a flag.
+fn argument(text: &str) -> String {
+    let escape = if text.starts_with('-') { "-- " } else { "" };
+    format!("{escape}{}", shell_word(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_kind_has_one_name_and_is_in_the_reference() {
+        let page = include_str!("../../../../docs/on-call-reference.md");
+        assert!(ProblemKind::ALL.is_sorted());
+        for kind in ProblemKind::ALL {
+            assert_eq!(serde_json::json!(kind), kind.name());
+            assert_eq!(ProblemKind::from_name(kind.name()), Some(kind));
+            assert!(page.contains(&format!("| `{}` |", kind.name())), "{kind:?}");
+        }
+    }
+
+    #[test]
+    fn a_name_from_the_store_stays_one_argument() {
+        let command = |name| ProblemKind::JobFailed.command(&Subject::new(SubjectKind::Job, name));
+        assert_eq!(command("billing/invoices"), "folkmoot job runs billing/invoices");
+        assert_eq!(command("a'; rm $HOME"), r"folkmoot job runs 'a'\''; rm $HOME'");
+        assert_eq!(command("--endpoints"), "folkmoot job runs -- --endpoints");
+    }
+
+    #[test]
+    fn a_cause_is_one_short_line() {
+        assert_eq!(Problem::unchecked("a\n\x1b[2Jb").cause, "a  [2Jb");
+        assert_eq!(Problem::unchecked("ä".repeat(5000)).cause.chars().count(), CAUSE_CHARS_MAX + 1);
+    }
+}

@@ -1,0 +1,303 @@
+//! The list of problems.
+//!
+//! A [`Survey`] runs in rounds. Each round reads the index of recipes, and then lets each source read its keys and
+//! judge them. A source keeps its facts between rounds, and judges them without I/O.
+//!
+//! Invariants:
+//! - A round at an unchanged revision sends one request, and looks up only what has newly passed a threshold.
+//! - A source that fails or hangs becomes a problem of the kind `unchecked`, and hides no other source.
+//! - A round may be cancelled at any point. The next one then reads again.
+
+use std::time::Duration;
+
+use folkmoot_client::{Client, Error, ErrorKind, Get, RecipeKind, Result};
+use jiff::Timestamp;
+use tokio::time::Instant;
+
+use crate::notes::Notes;
+use crate::scope::Scope;
+
+mod elections;
+mod index;
+mod jobs;
+mod kind;
+mod locks;
+mod queues;
+mod releases;
+mod services;
+mod shards;
+mod tracked;
+
+pub use kind::{Problem, ProblemKind};
+
+/// Longest round of [`Survey::problems`].
+const ROUND_TIME_MAX: Duration = Duration::from_secs(20);
+/// Most problems of one kind in a list.
+const PROBLEMS_PER_KIND_MAX: usize = 1000;
+/// Time after which a crash is forgotten, unless the service is declared.
+const CRASH_MEMORY: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// A start that lies further in the future comes from a wrong clock.
+const CLOCK_SKEW_MS_MAX: i64 = 60_000;
+
+/// The facts that all sources of one round share.
+struct Round<'a> {
+    client: &'a Client,
+    scope: &'a Scope,
+    notes: &'a Notes,
+    /// Time on this machine, in milliseconds since 1970.
+    now_ms: i64,
+    /// Revision of the store at the start of the round.
+    revision: i64,
+    /// Whether the previous round was complete and had this revision. A source then judges its facts again, and reads
+    /// nothing.
+    is_unchanged: bool,
+    /// The recipes of the index whose keys the caller may read.
+    recipes: &'a [(String, RecipeKind)],
+}
+
+/// Finds the problems in a store. It keeps what it has read, so that a repeated call costs little.
+pub struct Survey {
+    client: Client,
+    scope: Scope,
+    cache: Cache,
+}
+
+#[derive(Default)]
+struct Cache {
+    /// Revision of the last round.
+    revision: i64,
+    /// Whether all sources have finished that round.
+    is_complete: bool,
+    index: index::Index,
+    services: services::Services,
+    elections: elections::Elections,
+    jobs: jobs::Jobs,
+    releases: releases::Releases,
+    locks: locks::Locks,
+    shards: shards::Shards,
+    queues: queues::Queues,
+}
+
+impl Survey {
+    /// Creates a survey of the keys in `scope`. Sends no request.
+    pub fn new(client: Client, scope: Scope) -> Self {
+        Self { client, scope, cache: Cache::default() }
+    }
+
+    /// As [`Survey::problems_until`], within 20 s.
+    pub async fn problems(&mut self) -> Result<Vec<Problem>> {
+        self.problems_until(Instant::now() + ROUND_TIME_MAX).await
+    }
+
+    /// Returns the problems, the most urgent first, and the dismissed ones last. There are at most 1,000 of each kind.
+    ///
+    /// A source that has not finished at `deadline` becomes a problem of the kind [`ProblemKind::Unchecked`].
+    ///
+    /// # Errors
+    /// Fails only if the store is unreachable, or rejects the login.
+    pub async fn problems_until(&mut self, deadline: Instant) -> Result<Vec<Problem>> {
+        let outcome = self.run_round(deadline).await;
+        if outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::ClusterReset) {
+            self.cache = Cache::default();
+        }
+        outcome
+    }
+
+    /// Estimates the memory that the survey holds between rounds.
+    pub fn bytes_held(&self) -> usize {
+        let Cache { index, services, elections, jobs, releases, locks, shards, queues, .. } = &self.cache;
+        let parts = [
+            index.bytes_held(),
+            services.bytes_held(),
+            elections.bytes_held(),
+            jobs.bytes_held(),
+            releases.bytes_held(),
+            locks.bytes_held(),
+            shards.bytes_held(),
+            queues.bytes_held(),
+        ];
+        parts.iter().sum()
+    }
+
+    async fn run_round(&mut self, deadline: Instant) -> Result<Vec<Problem>> {
+        let Self { client, scope, cache } = self;
+        let Some(key) = scope.any_key() else { return Ok(Vec::new()) };
+        let revision = match tokio::time::timeout_at(deadline, client.get(Get::new(key).count_only())).await {
+            Ok(Ok(response)) => response.header.revision,
+            // The scope of a certificate or a token is a guess.
+            Ok(Err(error)) if error.kind() == ErrorKind::PermissionDenied => {
+                return Ok(vec![Problem::unchecked(format!(
+                    "Applications were not checked: {}",
+                    error.message()
+                ))]);
+            }
+            Ok(Err(error)) => return Err(error),
+            Err(_) => {
+                return Err(Error::new(ErrorKind::DeadlineExceeded, "no response from the store in time"));
+            }
+        };
+
+        // A restore has taken the store back.
+        if revision < cache.revision {
+            *cache = Cache::default();
+        }
+        let is_unchanged = cache.is_complete && cache.revision == revision;
+        cache.revision = revision;
+        cache.is_complete = false;
+
+        let mut failures = Vec::new();
+        if !is_unchanged {
+            failures
+                .extend(attempt("the index of recipes", deadline, cache.index.refresh(client, scope)).await?);
+        }
+
+        let now_ms = Timestamp::now().as_millisecond();
+        let notes = cache.index.notes();
+        let recipes = cache.index.recipes();
+        let round = Round { client, scope, notes, now_ms, revision, is_unchanged, recipes };
+
+        // The sources overlap, so that a slow one takes no time from the others.
+        let mut lists: [Vec<Problem>; 7] = Default::default();
+        let [services, elections, jobs, releases, locks, shards, queues] = &mut lists;
+        let outcomes = tokio::try_join!(
+            attempt("services", deadline, cache.services.survey(&round, services)),
+            attempt("elections", deadline, cache.elections.survey(&round, elections)),
+            attempt("jobs", deadline, cache.jobs.survey(&round, jobs)),
+            attempt("configurations", deadline, cache.releases.survey(&round, releases)),
+            attempt("locks", deadline, cache.locks.survey(&round, locks)),
+            attempt("shards", deadline, cache.shards.survey(&round, shards)),
+            attempt("queues", deadline, cache.queues.survey(&round, queues)),
+        )?;
+        failures.extend(<[Option<Problem>; 7]>::from(outcomes).into_iter().flatten());
+        cache.is_complete = failures.is_empty();
+
+        let found = lists.into_iter().flatten().chain(cache.index.damaged_notes()).chain(failures);
+        Ok(arrange(found.collect(), notes, now_ms))
+    }
+}
+
+/// Runs the work of one source until `deadline`. Returns a problem if it has not finished.
+///
+/// # Errors
+/// Fails if the store is unreachable. The restart of a member is no problem of an application.
+async fn attempt(
+    source: &str,
+    deadline: Instant,
+    work: impl Future<Output = Result<()>>,
+) -> Result<Option<Problem>> {
+    let reason = match tokio::time::timeout_at(deadline, work).await {
+        Ok(Ok(())) => return Ok(None),
+        Ok(Err(error)) if is_outage(&error) => return Err(error),
+        Ok(Err(error)) => error.message().to_owned(),
+        Err(_) => "no response in time".to_owned(),
+    };
+    Ok(Some(Problem::unchecked(format!("Cannot check {source}: {reason}"))))
+}
+
+/// Returns whether an error concerns the whole store. A timeout does not: one source may have too many keys.
+fn is_outage(error: &Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::Unavailable
+            | ErrorKind::Ambiguous
+            | ErrorKind::Cancelled
+            | ErrorKind::StaleRead
+            | ErrorKind::ClusterReset
+            | ErrorKind::AuthFailed
+            | ErrorKind::Closed
+    )
+}
+
+/// Marks the dismissed problems, sorts the list, and bounds it.
+fn arrange(mut found: Vec<Problem>, notes: &Notes, now_ms: i64) -> Vec<Problem> {
+    for problem in &mut found {
+        problem.is_dismissed = notes.is_dismissed(problem, now_ms);
+    }
+    found.sort_by(|one, other| (one.is_dismissed, &one.subject).cmp(&(other.is_dismissed, &other.subject)));
+
+    let mut list = Vec::new();
+    for kind in ProblemKind::ALL {
+        let mut of_kind = found.extract_if(.., |problem| problem.kind == kind);
+        list.extend(of_kind.by_ref().take(PROBLEMS_PER_KIND_MAX));
+
+        let omitted = of_kind.count();
+        if omitted > 0 {
+            list.push(Problem::unchecked(format!(
+                "{omitted} more problems of the kind {} are not listed.",
+                kind.name()
+            )));
+        }
+    }
+    list.sort_by_key(|problem| (problem.is_dismissed, problem.kind));
+    list
+}
+
+/// Returns a duration in milliseconds.
+fn millis(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
+}
+
+/// Returns whether a state has lasted for `threshold`. A start that is unknown or far in the future counts as long
+/// ago, so that a wrong clock hides no problem.
+fn has_lasted(since_ms: Option<i64>, threshold: Duration, now_ms: i64) -> bool {
+    since_ms.is_none_or(|since_ms| {
+        let age_ms = now_ms.saturating_sub(since_ms);
+        age_ms.max(0) >= millis(threshold) || age_ms < -CLOCK_SKEW_MS_MAX
+    })
+}
+
+/// Returns whether a crash at this time is still reported. The store has no time for an imported deletion.
+fn is_remembered(time_ms: Option<i64>, now_ms: i64) -> bool {
+    time_ms.is_some_and(|time_ms| now_ms.saturating_sub(time_ms) < millis(CRASH_MEMORY))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::subject::{Subject, SubjectKind};
+
+    fn problem(kind: ProblemKind, name: &str) -> Problem {
+        Problem::new(kind, Subject::new(SubjectKind::Job, name), 5, None, "cause")
+    }
+
+    #[test]
+    fn a_flood_of_one_kind_is_cut_visibly_and_hides_no_other_kind() {
+        let names = (0..PROBLEMS_PER_KIND_MAX + 7).map(|number| format!("job-{number}"));
+        let mut found: Vec<_> = names.map(|name| problem(ProblemKind::JobFailed, &name)).collect();
+        found.push(problem(ProblemKind::JobOverdue, "late"));
+
+        let list = arrange(found, &Notes::default(), 0);
+        let [late, cut] = &list[PROBLEMS_PER_KIND_MAX..] else { panic!("{} problems", list.len()) };
+        assert_eq!(late.subject.name, "late");
+        assert_eq!(cut.cause, "7 more problems of the kind job-failed are not listed.");
+    }
+
+    #[test]
+    fn dismissed_problems_come_last() {
+        let notes = Notes::default().with("a/.dismissed.job-failed", "0", 9);
+        let found = vec![problem(ProblemKind::JobFailed, "a"), problem(ProblemKind::JobOverdue, "b")];
+        let list = arrange(found, &notes, 0);
+        let order: Vec<_> =
+            list.iter().map(|problem| (problem.subject.name.as_str(), problem.is_dismissed)).collect();
+        assert_eq!(order, [("b", false), ("a", true)]);
+    }
+
+    #[test]
+    fn a_wrong_clock_hides_no_problem() {
+        let is_due = |since_ms| has_lasted(since_ms, Duration::from_secs(10), 100_000);
+        assert!(is_due(Some(90_000)) && is_due(None) && is_due(Some(i64::MAX)) && is_due(Some(i64::MIN)));
+        assert!(!is_due(Some(90_001)) && !is_due(Some(101_000)));
+    }
+
+    #[tokio::test]
+    async fn only_an_outage_ends_the_round() {
+        let later = Instant::now() + ROUND_TIME_MAX;
+        let failing = |kind| std::future::ready(Err(Error::new(kind, "no")));
+
+        let denied = attempt("jobs", later, failing(ErrorKind::PermissionDenied)).await;
+        assert_eq!(denied.ok().flatten(), Some(Problem::unchecked("Cannot check jobs: no")));
+        let hanging = attempt("jobs", Instant::now(), std::future::pending()).await;
+        assert!(matches!(hanging, Ok(Some(_))));
+        assert!(attempt("jobs", later, failing(ErrorKind::Unavailable)).await.is_err());
+    }
+}

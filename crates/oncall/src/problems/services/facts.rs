@@ -1,0 +1,212 @@
+//! The facts about one service: its instances, its last departure, and its recent changes. No I/O.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use folkmoot_client::KeyChange;
+use folkmoot_client::recipes::registry::{Health, Instance};
+
+use crate::ending::{self, Ending};
+
+/// Most recent changes of one service. Older ones are forgotten.
+const STEPS_MAX: usize = 1024;
+/// Memory of a service, and of each entry of its lists, without their texts.
+const SERVICE_BYTES: usize = 1024;
+const ENTRY_BYTES: usize = 160;
+
+/// The health of an instance, as far as it matters for a problem.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    /// Up or degraded: it receives requests.
+    Healthy,
+    Starting,
+    Down,
+    Draining,
+    Maintenance,
+}
+
+impl State {
+    fn of(instance: &Instance) -> Self {
+        match instance.health {
+            Health::Up | Health::Degraded => Self::Healthy,
+            Health::Starting => Self::Starting,
+            Health::Down => Self::Down,
+            Health::Draining => Self::Draining,
+            Health::Maintenance => Self::Maintenance,
+        }
+    }
+
+    /// Returns whether the instance should serve, and does not.
+    pub fn is_unready(self) -> bool {
+        matches!(self, Self::Starting | Self::Down)
+    }
+}
+
+/// A point in the history. The default stands for an unknown one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Moment {
+    pub revision: i64,
+    pub time_ms: Option<i64>,
+}
+
+impl Moment {
+    fn of(change: &KeyChange) -> Self {
+        Self { revision: change.revision, time_ms: change.stamp.time_ms }
+    }
+}
+
+/// A registered instance.
+#[derive(Debug)]
+pub(super) struct Record {
+    pub state: State,
+    /// Start of that state. The time comes from the clock of the instance.
+    pub since: Moment,
+    pub reason: String,
+}
+
+/// The deletion of an instance.
+#[derive(Debug)]
+pub(super) struct Departure {
+    pub at: Moment,
+    pub id: String,
+    pub ending: Ending,
+}
+
+/// A change of the state of one instance.
+#[derive(Debug)]
+pub(super) struct Step {
+    pub at: Moment,
+    /// Unlike the id, the host usually stays when a process is restarted.
+    pub host: String,
+    /// `None` while the instance is not registered.
+    pub before: Option<State>,
+    pub after: Option<State>,
+    /// The account of a crash, or of a healthy instance that went down.
+    pub failure: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Service {
+    /// By id.
+    pub instances: BTreeMap<String, Record>,
+    /// The ids of the records that are no instances, with their revisions.
+    pub damaged: BTreeMap<String, i64>,
+    /// The newest deletion.
+    pub departure: Option<Departure>,
+    /// Oldest first, without a gap up to the present.
+    pub steps: VecDeque<Step>,
+}
+
+impl Service {
+    /// Sets the current record of an id. `None` is a damaged one.
+    pub fn set(&mut self, id: &str, revision: i64, instance: Option<Instance>) {
+        let former = self.instances.remove(id);
+        let Some(instance) = instance else {
+            self.damaged.insert(id.to_owned(), revision);
+            return;
+        };
+        self.damaged.remove(id);
+
+        let state = State::of(&instance);
+        let since = match former {
+            Some(former) if former.state == state => former.since,
+            _ => Moment { revision, time_ms: Some(instance.since_ms).filter(|time_ms| *time_ms > 0) },
+        };
+        self.instances.insert(id.to_owned(), Record { state, since, reason: instance.reason });
+    }
+
+    /// Applies a change that is newer than all facts.
+    pub fn apply(&mut self, id: &str, change: &KeyChange) {
+        self.remember(id, change);
+        if change.value.is_some() {
+            self.set(id, change.revision, ending::instance_after(change));
+        } else {
+            self.instances.remove(id);
+            self.damaged.remove(id);
+        }
+    }
+
+    /// Adds a change to the history, and leaves the instances as they are.
+    pub fn remember(&mut self, id: &str, change: &KeyChange) {
+        let is_deletion = change.value.is_none();
+        if is_deletion {
+            self.add_departure(id, change);
+        }
+        // The record before this change is compacted, so the step is unknown.
+        if change.previous.is_none() && change.create_revision != change.revision {
+            return;
+        }
+
+        let former = ending::instance_before(change);
+        let current = ending::instance_after(change);
+        let before = former.as_ref().map(State::of);
+        let after = current.as_ref().map(State::of);
+        let Some(instance) = current.or(former).filter(|_| before != after) else { return };
+
+        let failure = match (before, after) {
+            _ if is_deletion => describe(id, &ending::of_instance(change)),
+            (Some(State::Healthy), Some(State::Down)) => {
+                Some(with_reason(format!("{id} went down"), &instance.reason))
+            }
+            _ => None,
+        };
+        if self.steps.len() == STEPS_MAX {
+            self.steps.pop_front();
+        }
+        self.steps.push_back(Step { at: Moment::of(change), host: instance.host, before, after, failure });
+    }
+
+    /// Keeps a deletion if it is the newest one of an instance.
+    pub fn add_departure(&mut self, id: &str, deletion: &KeyChange) {
+        let is_newest = self.departure.as_ref().is_none_or(|known| known.at.revision <= deletion.revision);
+        let was_damaged = deletion.previous.is_some() && ending::instance_before(deletion).is_none();
+        if is_newest && !was_damaged {
+            let ending = ending::of_instance(deletion);
+            self.departure = Some(Departure { at: Moment::of(deletion), id: id.to_owned(), ending });
+        }
+    }
+
+    pub fn forget_steps_before(&mut self, time_ms: i64) {
+        let old = self.steps.iter().take_while(|step| step.at.time_ms < Some(time_ms)).count();
+        if old > 0 {
+            self.steps.drain(..old);
+            self.steps.shrink_to_fit();
+        }
+    }
+
+    /// Returns whether the service has no key.
+    pub fn is_vacant(&self) -> bool {
+        self.instances.is_empty() && self.damaged.is_empty()
+    }
+
+    pub fn departure_ms(&self) -> Option<i64> {
+        self.departure.as_ref()?.at.time_ms
+    }
+
+    pub fn count(&self, state: State) -> usize {
+        self.instances.values().filter(|record| record.state == state).count()
+    }
+
+    pub fn bytes_held(&self) -> usize {
+        let instances = self.instances.iter().map(|(id, record)| id.len() + record.reason.len());
+        let damaged = self.damaged.keys().map(String::len);
+        let steps =
+            self.steps.iter().map(|step| step.host.len() + step.failure.as_ref().map_or(0, String::len));
+        let departure = self.departure.iter().map(|departure| departure.id.len());
+
+        let texts = instances.chain(damaged).chain(steps).chain(departure);
+        SERVICE_BYTES + texts.map(|bytes| ENTRY_BYTES + bytes).sum::<usize>()
+    }
+}
+
+/// Returns the account of a bad ending; `None` for an orderly one.
+pub(super) fn describe(id: &str, ending: &Ending) -> Option<String> {
+    match ending {
+        Ending::Orderly => None,
+        Ending::Expired => Some(format!("{id} crashed or was cut off (its lease expired)")),
+        Ending::Failed(reason) => Some(with_reason(format!("{id} failed"), reason)),
+    }
+}
+
+pub(super) fn with_reason(fact: String, reason: &str) -> String {
+    if reason.is_empty() { fact } else { format!("{fact} ({reason})") }
+}

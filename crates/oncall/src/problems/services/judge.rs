@@ -1,0 +1,244 @@
+//! Decides which problem a service has. No I/O.
+//!
+//! A service has at most one problem besides its damaged records, because one outage must not page twice.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::facts::{Moment, Service, State, Step, describe, with_reason};
+use crate::ending::Ending;
+use crate::notes::Notes;
+use crate::problems::{Problem, ProblemKind, has_lasted, is_remembered, millis};
+use crate::subject::Subject;
+
+/// A threshold is this many times as long while instances are being replaced, and none has failed.
+const REPLACEMENT_FACTOR: u32 = 6;
+/// Least number of failures, with a recovery between each two, that counts as flapping.
+const FLAPS_MIN: usize = 3;
+
+/// A service, with all that its verdict depends on.
+pub(super) struct Case<'a> {
+    pub subject: &'a Subject,
+    pub service: &'a Service,
+    /// Declared number of healthy instances; 0 without a declaration.
+    pub minimum: usize,
+    pub notes: &'a Notes,
+    pub now_ms: i64,
+}
+
+/// The numbers of instances at one moment.
+#[derive(Clone, Copy)]
+struct Census {
+    healthy: usize,
+    /// Starting or down.
+    unready: usize,
+}
+
+impl Census {
+    /// Returns the numbers before a step.
+    fn before(self, step: &Step) -> Self {
+        let undo = |count: usize, is_counted: fn(State) -> bool| {
+            let was_counted = usize::from(step.before.is_some_and(is_counted));
+            (count + was_counted).saturating_sub(usize::from(step.after.is_some_and(is_counted)))
+        };
+        Self {
+            healthy: undo(self.healthy, |state| state == State::Healthy),
+            unready: undo(self.unready, State::is_unready),
+        }
+    }
+}
+
+/// Counts the failures of a group of instances. Several failures without a recovery between them are one incident.
+#[derive(Default)]
+struct Flaps<'a> {
+    failures: Vec<&'a Step>,
+    awaits_recovery: bool,
+}
+
+impl<'a> Flaps<'a> {
+    fn add(&mut self, step: &'a Step) {
+        if step.failure.is_some() && !self.awaits_recovery {
+            self.failures.push(step);
+            self.awaits_recovery = true;
+        } else if step.before.is_none() || step.after == Some(State::Healthy) {
+            self.awaits_recovery = false;
+        }
+    }
+}
+
+impl Case<'_> {
+    pub fn judge(&self) -> impl Iterator<Item = Problem> + use<> {
+        let trouble = self.outage().or_else(|| self.flapping());
+        trouble.into_iter().chain(self.damaged_records())
+    }
+
+    /// Returns the problem of the present state, if that has lasted for its threshold.
+    fn outage(&self) -> Option<Problem> {
+        let unready = self.service.count(State::Starting) + self.service.count(State::Down);
+        let census = Census { healthy: self.service.count(State::Healthy), unready };
+        if census.healthy > 0 {
+            return self.below_minimum(census);
+        }
+        if census.unready > 0 {
+            return self.down(census);
+        }
+        match self.loss() {
+            Some((start, cause)) => self.problem_if_due(ProblemKind::ServiceLost, start, cause),
+            None => self.below_minimum(census),
+        }
+    }
+
+    /// Returns the start and the cause, if a service without working instances has not stopped in order.
+    fn loss(&self) -> Option<(Moment, String)> {
+        let Service { instances, departure, .. } = self.service;
+        let is_declared = self.minimum > 0;
+        let Some(departure) = departure else {
+            // The history is compacted, or the store has none.
+            let cause = || format!("No instance is registered, and the minimum is {}.", self.minimum);
+            return (is_declared && instances.is_empty()).then(|| (Moment::default(), cause()));
+        };
+
+        let crash = describe(&departure.id, &departure.ending)?;
+        let is_last_event = instances.values().all(|paused| paused.since.revision < departure.at.revision);
+        let is_current = is_declared || is_remembered(departure.at.time_ms, self.now_ms);
+        (is_last_event && is_current).then(|| (departure.at, format!("The last instance is gone: {crash}.")))
+    }
+
+    fn down(&self, census: Census) -> Option<Problem> {
+        // An orderly absence is no part of the outage, but the time after a crash is.
+        let start = self.start(census, |before, previous| {
+            before.healthy > 0 || (before.unready == 0 && previous.is_none_or(|step| step.failure.is_none()))
+        });
+
+        let kind = ProblemKind::ServiceDown;
+        let is_since_start = |step: &&Step| step.at.revision >= start.revision;
+        let has_failed = self.service.count(State::Down) > 0
+            || self.service.steps.iter().filter(is_since_start).any(|step| step.failure.is_some());
+        let factor = if has_failed { 1 } else { REPLACEMENT_FACTOR };
+
+        let cause = || format!("No instance is healthy: {}.", self.unready_instances().join(", "));
+        self.has_lasted(start, self.threshold(kind).saturating_mul(factor))
+            .then(|| self.problem(kind, start, cause()))
+    }
+
+    fn below_minimum(&self, census: Census) -> Option<Problem> {
+        if census.healthy >= self.minimum {
+            return None;
+        }
+        let kind = ProblemKind::ServiceBelowMinimum;
+        let threshold = self.threshold(kind);
+        let start = self.start(census, |before, _| before.healthy >= self.minimum);
+
+        // A deployment drains an instance, stops it, and only then starts its successor.
+        let changing = self.service.count(State::Starting) + self.service.count(State::Draining);
+        let departure =
+            self.service.departure.as_ref().filter(|departure| departure.at.revision >= start.revision);
+        let awaits_successor = departure.is_some_and(|departure| {
+            departure.ending == Ending::Orderly && !self.has_lasted(departure.at, threshold)
+        });
+        let is_replacing = census.healthy + changing >= self.minimum || awaits_successor;
+        let factor = if is_replacing { REPLACEMENT_FACTOR } else { 1 };
+        if !self.has_lasted(start, threshold.saturating_mul(factor)) {
+            return None;
+        }
+
+        let mut details = self.unready_instances();
+        details.extend(departure.map(|departure| {
+            describe(&departure.id, &departure.ending)
+                .unwrap_or_else(|| format!("{} has stopped", departure.id))
+        }));
+        let separator = if details.is_empty() { "" } else { ": " };
+        let counts = format!("{} of {} expected instances are healthy", census.healthy, self.minimum);
+        let cause = format!("{counts}{separator}{}.", details.join(", "));
+        Some(self.problem(kind, start, cause))
+    }
+
+    /// Returns the moment since which the service has been in trouble. `was_well` receives the numbers before a step,
+    /// and the previous step.
+    fn start(&self, mut census: Census, was_well: impl Fn(Census, Option<&Step>) -> bool) -> Moment {
+        let mut steps = self.service.steps.iter().rev().peekable();
+        while let Some(step) = steps.next() {
+            census = census.before(step);
+            if was_well(census, steps.peek().copied()) {
+                return step.at;
+            }
+        }
+
+        // The trouble is older than the steps. It has lasted at least since the last bad news before them.
+        let first = self.service.steps.front().map(|step| step.at);
+        let is_older = |moment: &Moment| {
+            first.is_none_or(|first| {
+                moment.revision < first.revision
+                    || (moment.time_ms.is_some() && moment.time_ms < first.time_ms)
+            })
+        };
+        let unhealthy = self.service.instances.values().filter(|record| record.state != State::Healthy);
+        let news =
+            unhealthy.map(|record| record.since).chain(self.service.departure.as_ref().map(|last| last.at));
+        news.filter(is_older).max_by_key(|moment| (moment.time_ms, moment.revision)).unwrap_or_default()
+    }
+
+    /// Describes the unhealthy instances, such as `2 down (status 503)`, with the newest reason of each state.
+    fn unready_instances(&self) -> Vec<String> {
+        let states = [
+            (State::Down, "down"),
+            (State::Starting, "starting"),
+            (State::Draining, "draining"),
+            (State::Maintenance, "in maintenance"),
+        ];
+        let account = |(state, word): (State, &str)| {
+            let records = self.service.instances.values().filter(|record| record.state == state);
+            let newest = records.max_by_key(|record| (!record.reason.is_empty(), record.since.revision))?;
+            Some(with_reason(format!("{} {word}", self.service.count(state)), &newest.reason))
+        };
+        states.into_iter().filter_map(account).collect()
+    }
+
+    fn flapping(&self) -> Option<Problem> {
+        let kind = ProblemKind::ServiceFlapping;
+        let begins_ms = self.now_ms.saturating_sub(millis(self.threshold(kind)));
+        let recent = self.service.steps.iter().filter(|step| step.at.time_ms > Some(begins_ms));
+
+        let mut of_service = Flaps::default();
+        let mut by_host = BTreeMap::<&str, Flaps<'_>>::new();
+        for step in recent.skip_while(|step| step.failure.is_none()) {
+            of_service.add(step);
+            by_host.entry(&step.host).or_default().add(step);
+        }
+
+        // Among many instances, failures on different hosts are routine.
+        let concerns_all = of_service.failures.len() >= self.service.instances.len();
+        let groups = by_host.into_values().chain(concerns_all.then_some(of_service));
+        let worst = groups.map(|flaps| flaps.failures).max_by_key(Vec::len)?;
+        if worst.len() < FLAPS_MIN {
+            return None;
+        }
+
+        let last = worst.last()?.failure.as_deref()?;
+        let cause = format!("Instances have failed {} times. Most recently, {last}.", worst.len());
+        Some(self.problem(kind, worst.first()?.at, cause))
+    }
+
+    fn damaged_records(&self) -> Option<Problem> {
+        let (id, revision) = self.service.damaged.iter().max_by_key(|(_, revision)| **revision)?;
+        let count = self.service.damaged.len();
+        let cause = format!("Clients skip {count} of its records as invalid, the newest with the id {id:?}.");
+        Some(self.problem(ProblemKind::DamagedRecord, Moment { revision: *revision, time_ms: None }, cause))
+    }
+
+    fn threshold(&self, kind: ProblemKind) -> Duration {
+        self.notes.threshold(self.subject, kind)
+    }
+
+    fn has_lasted(&self, start: Moment, threshold: Duration) -> bool {
+        has_lasted(start.time_ms, threshold, self.now_ms)
+    }
+
+    fn problem_if_due(&self, kind: ProblemKind, start: Moment, cause: String) -> Option<Problem> {
+        self.has_lasted(start, self.threshold(kind)).then(|| self.problem(kind, start, cause))
+    }
+
+    fn problem(&self, kind: ProblemKind, start: Moment, cause: String) -> Problem {
+        Problem::new(kind, self.subject.clone(), start.revision, start.time_ms, cause)
+    }
+}

@@ -1,0 +1,319 @@
+//! Plays stories of a service, and checks the verdict in each second.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use folkmoot_client::{KeyChange, Stamp};
+use proptest::prelude::*;
+use serde_json::json;
+
+use super::facts::Service;
+use super::judge::Case;
+use super::names;
+use crate::ending;
+use crate::notes::Notes;
+use crate::problems::ProblemKind::{self, *};
+use crate::problems::{Problem, millis};
+use crate::subject::Subject;
+
+const START_MS: i64 = 1_800_000_000_000;
+const DAY_SECONDS: i64 = 24 * 60 * 60;
+
+/// A store with one service, and a survey that follows it.
+#[derive(Default)]
+struct Story {
+    minimum: usize,
+    elapsed_ms: i64,
+    history: Vec<KeyChange>,
+    /// The last put of each registered id.
+    records: BTreeMap<String, KeyChange>,
+    followed: Service,
+    /// The kinds that any second has shown.
+    shown: Vec<ProblemKind>,
+}
+
+impl Story {
+    fn declared(minimum: usize) -> Self {
+        Self { minimum, ..Self::default() }
+    }
+
+    fn now_ms(&self) -> i64 {
+        START_MS + self.elapsed_ms
+    }
+
+    fn change(&mut self, id: &str, value: Option<Bytes>, is_expiry: bool) -> &mut Self {
+        let former = self.records.remove(id);
+        let revision = self.history.len() as i64 + 2;
+        let change = KeyChange {
+            key: format!("services/default/api/{id}").into(),
+            revision,
+            create_revision: former.as_ref().map_or(revision, |former| former.create_revision),
+            lease: 7,
+            value,
+            previous: former.and_then(|former| former.value),
+            is_truncated: false,
+            stamp: Stamp {
+                time_ms: Some(self.now_ms()),
+                user: String::new(),
+                address: String::new(),
+                is_expiry,
+            },
+        };
+
+        if change.value.is_some() {
+            self.records.insert(id.to_owned(), change.clone());
+        }
+        self.followed.apply(id, &change);
+        self.history.push(change);
+        self
+    }
+
+    /// Writes an instance. The first letter of its id is its host.
+    fn set(&mut self, id: &str, health: &str) -> &mut Self {
+        let reason = if health == "DOWN" { "status 503" } else { "" };
+        let metadata = json!({ "health": health, "reason": reason, "since_ms": self.now_ms() });
+        let record = json!({ "Addr": format!("{}:80", &id[..1]), "Metadata": metadata });
+        self.change(id, Some(record.to_string().into()), false)
+    }
+
+    fn stop(&mut self, id: &str) -> &mut Self {
+        self.change(id, None, false)
+    }
+
+    fn crash(&mut self, id: &str) -> &mut Self {
+        self.change(id, None, true)
+    }
+
+    fn wait(&mut self, seconds: i64) -> &mut Self {
+        for _ in 0..seconds {
+            self.skip(1);
+            let kinds = self.kinds();
+            self.shown.extend(kinds);
+        }
+        self
+    }
+
+    /// Lets time pass without a look at each second.
+    fn skip(&mut self, seconds: i64) -> &mut Self {
+        self.elapsed_ms += seconds * 1000;
+        let begins_ms = self.window_begins_ms();
+        self.followed.forget_steps_before(begins_ms);
+        self
+    }
+
+    fn window_begins_ms(&self) -> i64 {
+        self.now_ms() - millis(ServiceFlapping.default_threshold())
+    }
+
+    fn judge(&self, service: &Service) -> Vec<Problem> {
+        let subject = &Subject::service("default", "api");
+        let notes = &Notes::default();
+        Case { subject, service, minimum: self.minimum, notes, now_ms: self.now_ms() }.judge().collect()
+    }
+
+    fn problems(&self) -> Vec<Problem> {
+        self.judge(&self.followed)
+    }
+
+    fn kinds(&self) -> Vec<ProblemKind> {
+        self.problems().iter().map(|problem| problem.kind).collect()
+    }
+
+    /// Returns the facts of a new survey of a store without a history.
+    fn instances_alone(&self) -> Service {
+        let mut service = Service::default();
+        for (id, put) in &self.records {
+            service.set(id, put.revision, ending::instance_after(put));
+        }
+        service
+    }
+
+    /// Returns the facts of a new survey.
+    fn fresh(&self) -> Service {
+        let mut service = self.instances_alone();
+        for change in &self.history {
+            let (_, id) = names(&change.key).expect("is the key of an instance");
+            if change.stamp.time_ms >= Some(self.window_begins_ms()) {
+                service.remember(id, change);
+            } else if change.value.is_none() {
+                service.add_departure(id, change);
+            }
+        }
+        service
+    }
+}
+
+#[test]
+fn rolling_deployments_are_no_problem() {
+    for hosts in [&["a"][..], &["a", "b", "c"]] {
+        for minimum in [0, hosts.len()] {
+            let mut story = Story::declared(minimum);
+            for host in hosts {
+                story.set(&format!("{host}0"), "UP");
+            }
+            for version in 0..10 {
+                for host in hosts {
+                    let old = format!("{host}{version}");
+                    let new = format!("{host}{}", version + 1);
+                    story.set(&old, "DRAINING").wait(15).stop(&old).wait(8);
+                    story.set(&new, "STARTING").wait(30).set(&new, "UP");
+                }
+            }
+            assert_eq!(story.shown, [], "{hosts:?} with the minimum {minimum}");
+        }
+    }
+}
+
+#[test]
+fn only_a_crash_of_the_last_instance_is_a_loss() {
+    let mut story = Story::default();
+    story.set("a", "UP").set("b", "UP").crash("a").wait(20).stop("b").wait(20);
+    assert_eq!(story.shown, []);
+
+    story.set("c", "UP").crash("c").wait(9);
+    assert_eq!(story.shown, []);
+    let lost = story.wait(1).problems();
+    assert_eq!(story.kinds(), [ServiceLost]);
+    assert_eq!(lost[0].since_ms, Some(START_MS + 40_000));
+
+    assert_eq!(story.skip(6 * DAY_SECONDS).problems(), lost);
+    assert_eq!(story.judge(&story.fresh()), lost);
+    assert_eq!(story.skip(DAY_SECONDS).kinds(), []);
+    story.minimum = 1;
+    assert_eq!(story.problems(), lost);
+}
+
+#[test]
+fn an_instance_that_exits_while_down_is_lost_with_its_reason() {
+    let mut story = Story::declared(2);
+    let problems = story.set("a", "UP").set("a", "DOWN").stop("a").wait(10).problems();
+    assert_eq!(story.kinds(), [ServiceLost]);
+    assert_eq!(problems[0].cause, "The last instance is gone: a failed (status 503).");
+}
+
+#[test]
+fn an_instance_in_maintenance_hides_no_crash_of_the_others() {
+    let mut story = Story::default();
+    assert_eq!(story.set("a", "MAINTENANCE").set("b", "UP").crash("b").wait(10).kinds(), [ServiceLost]);
+    assert_eq!(story.set("c", "UP").set("c", "MAINTENANCE").wait(10).kinds(), []);
+}
+
+#[test]
+fn a_service_is_down_from_the_failure_of_its_last_healthy_instance() {
+    let mut story = Story::declared(1);
+    story.set("a", "UP").set("b", "UP").set("a", "DOWN").wait(30).set("b", "DOWN").wait(9);
+    assert_eq!(story.shown, []);
+
+    let down = story.wait(1).problems();
+    assert_eq!(story.kinds(), [ServiceDown]);
+    assert_eq!(down[0].cause, "No instance is healthy: 2 down (status 503).");
+    assert_eq!(story.skip(DAY_SECONDS).problems(), down);
+    assert_eq!(story.judge(&story.instances_alone()), down);
+    assert_eq!(story.set("a", "UP").kinds(), []);
+}
+
+#[test]
+fn a_start_gets_a_minute_unless_it_follows_a_crash() {
+    let mut story = Story::default();
+    story.set("a", "UP").stop("a").wait(100).set("b", "STARTING").wait(59);
+    assert_eq!(story.shown, []);
+    assert_eq!(story.wait(1).kinds(), [ServiceDown]);
+
+    story.set("b", "UP").crash("b").wait(2).set("c", "STARTING");
+    assert_eq!(story.wait(8).kinds(), [ServiceDown]);
+}
+
+#[test]
+fn a_shortage_keeps_its_start_while_it_deepens() {
+    let mut story = Story::declared(3);
+    let first = story.set("a", "UP").set("b", "UP").set("c", "UP").crash("c").wait(10).problems();
+    assert_eq!(story.kinds(), [ServiceBelowMinimum]);
+
+    let deeper = story.crash("b").problems();
+    assert_eq!(deeper[0].revision, first[0].revision);
+    assert!(deeper[0].cause.starts_with("1 of 3 expected instances are healthy: b crashed"), "{deeper:?}");
+    assert_eq!(story.set("d", "UP").set("e", "DEGRADED").kinds(), []);
+}
+
+#[test]
+fn a_declared_service_is_reported_without_a_history() {
+    let mut story = Story::declared(1);
+    assert_eq!(story.set("a", "UP").stop("a").wait(10).kinds(), [ServiceBelowMinimum]);
+
+    let compacted = story.judge(&story.instances_alone());
+    assert_eq!(Vec::from_iter(compacted.iter().map(|problem| problem.kind)), [ServiceLost]);
+}
+
+#[test]
+fn a_crash_loop_and_a_toggling_check_are_flapping_until_they_end() {
+    let mut crashing = Story::default();
+    let mut toggling = Story::default();
+    toggling.set("a", "UP").set("b", "UP");
+    for id in ["a", "b", "c"] {
+        assert_eq!([crashing.kinds(), toggling.kinds()].concat(), []);
+        crashing.set(id, "UP").wait(2).crash(id).wait(2);
+        toggling.set("a", "DOWN").wait(2).set("a", "UP").wait(2);
+    }
+    crashing.set("d", "UP");
+
+    for story in [&mut crashing, &mut toggling] {
+        assert_eq!(story.kinds(), [ServiceFlapping]);
+        assert_eq!(story.skip(300).kinds(), []);
+    }
+}
+
+#[test]
+fn the_loss_of_a_machine_and_scattered_failures_are_not_flapping() {
+    let mut story = Story::default();
+    for id in ["a1", "a2", "a3", "b", "c", "d", "e", "f", "g"] {
+        story.set(id, "UP");
+    }
+    story.crash("a1").crash("a2").crash("a3").wait(1);
+    for id in ["b", "c", "d"] {
+        story.crash(id).set(id, "UP").wait(1);
+    }
+    assert_eq!(story.shown, []);
+}
+
+#[test]
+fn a_damaged_record_is_reported_and_its_end_is_no_loss() {
+    let mut story = Story::default();
+    assert_eq!(story.change("a", Some("{".into()), false).kinds(), [DamagedRecord]);
+    assert_eq!(story.crash("a").wait(20).shown, []);
+}
+
+proptest! {
+    #[test]
+    fn a_new_survey_agrees_with_one_that_has_followed(
+        minimum in 0..3_usize,
+        acts in prop::collection::vec((0..3_usize, 0..7_usize, prop::sample::select(vec![0, 3, 20, 200_i64])), 1..30),
+    ) {
+        let mut story = Story::declared(minimum);
+        let mut healths = [None; 3];
+        for (instance, act, seconds) in acts {
+            let id = ["a", "b", "c"][instance];
+            let health = ["UP", "STARTING", "DOWN", "DRAINING", "MAINTENANCE"].get(act).copied();
+            if std::mem::replace(&mut healths[instance], health) == health {
+                continue;
+            }
+            match health {
+                Some(health) => story.set(id, health),
+                None => story.change(id, None, act % 2 == 0),
+            };
+
+            let problems = story.skip(seconds).problems();
+            prop_assert_eq!(&story.judge(&story.fresh()), &problems);
+            let healthy = healths.iter().filter(|health| **health == Some("UP")).count();
+            if healthy >= minimum.max(1) {
+                prop_assert!(problems.iter().all(|problem| problem.kind == ServiceFlapping), "{:?}", problems);
+            }
+        }
+
+        // However a shortage has come about, it is reported once, and within a minute.
+        let healthy = healths.iter().filter(|health| **health == Some("UP")).count();
+        if healthy < minimum {
+            let kinds = story.skip(60).kinds();
+            prop_assert!(matches!(kinds[..], [ServiceLost | ServiceDown | ServiceBelowMinimum]), "{:?}", kinds);
+        }
+    }
+}
