@@ -3,6 +3,7 @@
 use clap::{ArgGroup, Args};
 use folkmoot_client::recipes::registry::Layout;
 use folkmoot_client::{CATALOG_PREFIX, Keys};
+use folkmoot_oncall::notes::SHARED_PREFIX;
 use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::authpb::permission::Type;
 use folkmoot_proto::etcdserverpb::{AuthRoleGetRequest, AuthRoleGrantPermissionRequest};
@@ -83,29 +84,29 @@ fn services(text: &str) -> std::result::Result<String, &'static str> {
 impl PermitArgs {
     /// Returns the prefixes to grant. A later grant of the same range replaces an earlier one, so reads come first.
     fn grants(&self) -> Vec<(String, Type)> {
-        let reports: Vec<_> = self.config_report.iter().map(|name| format!("{name}/readers")).collect();
-        // These recipes also record their names in the catalog.
-        let recorded = [&self.lead[..], &self.job, &self.queue, &self.shards].concat();
-        let uses = [
+        let recipes = [&self.lock[..], &self.lead, &self.job, &self.queue, &self.shards].concat();
+        let subjects = [
             (&self.observe, "", Type::Read),
             (&self.discover, "services/", Type::Read),
             (&self.config, "config/", Type::Read),
             (&self.config_report, "config/", Type::Read),
-            (&reports, "config/", Type::Readwrite),
-            (&self.lock, "", Type::Readwrite),
-            (&recorded, "", Type::Readwrite),
-            (&recorded, CATALOG_PREFIX, Type::Readwrite),
+            (&recipes, "", Type::Readwrite),
             (&self.register, "services/", Type::Readwrite),
             (&self.publish, "config/", Type::Readwrite),
         ];
 
-        let mut grants = Vec::new();
-        for (names, folder, access) in uses {
+        let mut grants = vec![(format!("{CATALOG_PREFIX}{SHARED_PREFIX}"), Type::Read)];
+        for (names, folder, access) in subjects {
             for name in names {
-                grants.push((format!("{}{folder}{name}/", self.key_prefix), access));
+                grants.push((format!("{folder}{name}/"), access));
+                // The index holds the record of a recipe, and the notes of operators about any subject.
+                grants.push((format!("{CATALOG_PREFIX}{folder}{name}/"), access));
             }
         }
-        grants
+        for name in &self.config_report {
+            grants.push((format!("config/{name}/readers/"), Type::Readwrite));
+        }
+        grants.into_iter().map(|(prefix, access)| (format!("{}{prefix}", self.key_prefix), access)).collect()
     }
 
     pub(super) async fn run(self, context: &Context) -> Result<()> {
