@@ -21,6 +21,8 @@ const GROUPS: [(&str, &[&str]); 8] = [
         "The cluster",
         &[
             "inspect",
+            "problem",
+            "events",
             "top",
             "member",
             "endpoint",

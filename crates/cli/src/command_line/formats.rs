@@ -7,7 +7,7 @@ use clap::ArgMatches;
 use clap::error::ErrorKind;
 
 /// The commands whose results have columns.
-const WITH_TABLE: [&str; 20] = [
+const WITH_TABLE: [&str; 21] = [
     "alarm list",
     "backup list",
     "config history",
@@ -21,6 +21,7 @@ const WITH_TABLE: [&str; 20] = [
     "lease list",
     "locks",
     "member list",
+    "problem list",
     "queue list",
     "queue show",
     "registry list",

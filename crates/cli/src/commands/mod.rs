@@ -16,6 +16,7 @@ pub mod check;
 pub mod config;
 pub mod elect;
 pub mod endpoint;
+pub mod events;
 pub mod every;
 mod health_check;
 pub mod history;
@@ -31,6 +32,7 @@ pub mod maintenance;
 pub mod member;
 pub mod mirror;
 mod permit;
+pub mod problem;
 pub mod queue;
 pub mod registry;
 pub mod render;
@@ -70,6 +72,8 @@ pub enum ClientCommand {
     Member(member::MemberArgs),
     Endpoint(endpoint::EndpointArgs),
     Inspect(inspect::InspectArgs),
+    Problem(problem::ProblemArgs),
+    Events(events::EventsArgs),
     Top(top::TopArgs),
     Alarm(maintenance::AlarmArgs),
     Defrag(maintenance::DefragArgs),
@@ -112,6 +116,8 @@ impl ClientCommand {
             Self::Member(args) => args.run(context).await,
             Self::Endpoint(args) => args.run(context).await,
             Self::Inspect(args) => args.run(context).await,
+            Self::Problem(args) => args.run(context).await,
+            Self::Events(args) => args.run(context).await,
             Self::Top(args) => args.run(context).await,
             Self::Alarm(args) => args.run(context).await,
             Self::Defrag(args) => args.run(context).await,

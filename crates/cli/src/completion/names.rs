@@ -28,11 +28,15 @@ const CONCURRENT_READS: usize = 32;
 /// A set of names in the store.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Names {
-    Services { namespace: String },
+    Services {
+        namespace: String,
+    },
     RegistryNamespaces,
     ConfigNamespaces,
     Recipes(RecipeKind),
     Locks,
+    /// The services of the default namespace, the configurations and the recorded recipes.
+    Subjects,
 }
 
 impl Names {
@@ -50,6 +54,7 @@ impl Names {
             ("queue", "name") => Self::Recipes(RecipeKind::Queue),
             ("elect" | "leader", "name") => Self::Recipes(RecipeKind::Election),
             ("lock", "name") => Self::Locks,
+            ("events" | "problem", "subject") => Self::Subjects,
             _ => return None,
         })
     }
@@ -89,6 +94,14 @@ impl Names {
             Self::Recipes(kind) => {
                 let recipes = store.recipes(start).await?.into_iter();
                 Ok(recipes.filter(|(_, recorded)| *recorded == kind).map(|(name, _)| name).collect())
+            }
+            Self::Subjects => {
+                // A user may be allowed to read only some of the three.
+                let mut names = store.registry("default").services().await.unwrap_or_default();
+                names.extend(config_namespaces(store, start).await.unwrap_or_default());
+                names
+                    .extend(store.recipes(start).await.unwrap_or_default().into_iter().map(|(name, _)| name));
+                Ok(names)
             }
             // Locks are in no catalog. Without a prefix, the search would read the names of all keys.
             Self::Locks if start.is_empty() => Ok(Vec::new()),

@@ -7,6 +7,7 @@ mod completion;
 mod etcdctl;
 mod inspect;
 mod lists;
+mod problems;
 mod recipes;
 mod recovery;
 mod secured;

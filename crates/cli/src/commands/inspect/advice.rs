@@ -1,5 +1,6 @@
 //! The result of a check: a problem, its weight, and the commands to type.
 
+use folkmoot_oncall::{Subject, SubjectKind};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -173,6 +174,20 @@ impl Advice {
             lines.extend([format!("  {condition}:"), format!("    {command}")]);
         }
         lines.iter().map(|line| line.replace(char::is_control, " ")).collect()
+    }
+
+    /// Returns the advice as JSON with the fields of an application's problem.
+    pub fn problem_document(&self) -> Value {
+        json!({
+            "kind": self.check,
+            "subject": Subject::new(SubjectKind::Store, ""),
+            "since_ms": null,
+            "cause": self.problem,
+            "next_step": "Run the command, and follow the advice in the cause.",
+            "command": self.first_step.command(),
+            "revision": 0,
+            "is_dismissed": false,
+        })
     }
 
     /// Returns the advice as JSON, for scripts and the console.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use clap::Args;
 use folkmoot_console::MemberState;
+use folkmoot_oncall::problems::Problem;
 use folkmoot_proto::etcdserverpb::{Member, MemberListRequest};
 use folkmoot_tls::Expiry;
 use tokio::time::Instant;
@@ -36,7 +37,8 @@ const REQUESTS_SHARE: f64 = 0.8;
 
 /// Check whether the cluster is sound
 ///
-/// Also shows its members, busiest clients and largest keys.
+/// Also shows its members, busiest clients and largest keys, and the problems of applications. Those change
+/// the exit code only with --fail-on-problems.
 ///
 /// Checks the quorum, alarms, disks, limits, certificates and backups, and compares the hashes of all members.
 /// Changes nothing, and ends within --command-timeout even if members hang. The hash needs the role root and
@@ -73,6 +75,9 @@ pub struct InspectArgs {
     /// Report certificates and authorities that expire within this time [default: 336h, two weeks]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     expiry_warning: Option<Duration>,
+    /// Exit with code 3 also if an application has a problem, or could not be checked
+    #[arg(long)]
+    fail_on_problems: bool,
 }
 
 /// The findings of one run.
@@ -83,6 +88,8 @@ struct Report {
     /// Whether `--no-hash` has excluded the comparison of the data.
     skips_hashes: bool,
     advice: Vec<Advice>,
+    /// The problems of applications, without the dismissed ones.
+    problems: Vec<Problem>,
 }
 
 impl InspectArgs {
@@ -96,15 +103,22 @@ impl InspectArgs {
 
         let revision = cluster.revision();
         let reader = cluster.members.iter().find_map(MemberReport::client).cloned();
-        let ((), sample) = tokio::join!(
+        // The survey needs a quorum, which another member that responds may lack.
+        let surveyor = cluster.leader().and_then(MemberReport::client).or(reader.as_ref()).cloned();
+        let ((), sample, problems) = tokio::join!(
             members::examine(&mut cluster.members, revision, !self.no_hash, deadline),
             self.sample(reader, revision, deadline),
+            problems_of_applications(surveyor, deadline),
         );
 
         let advice = cluster.advice();
-        let report = Report { cluster, sample: sample.map_err(reason), skips_hashes: self.no_hash, advice };
+        let sample = sample.map_err(reason);
+        let report = Report { cluster, sample, skips_hashes: self.no_hash, advice, problems };
         context.printer.print(|| report.text(context.printer, self.top), || report.document(self.top))?;
         match Verdict::of(&report.advice) {
+            Verdict::Sound if self.fail_on_problems && !report.problems.is_empty() => {
+                Err(Failure::silent(Verdict::Degraded.exit_code()))
+            }
             Verdict::Sound => Ok(()),
             verdict => Err(Failure::silent(verdict.exit_code())),
         }
@@ -121,6 +135,20 @@ impl InspectArgs {
         let deadline = self.max_time.map_or(deadline, |time| Instant::now() + time);
         let limits = sample::Limits { keys: self.max_keys, deadline, largest: self.top };
         sample::read(&reader, &self.prefix, revision, limits).await
+    }
+}
+
+/// Returns the problems that are not dismissed. A failure to find them is one, too.
+async fn problems_of_applications(store: Option<folkmoot_client::Client>, deadline: Instant) -> Vec<Problem> {
+    let outcome = match store {
+        Some(store) => super::problem::survey(&store, deadline).await,
+        None => Err(Failure::new("no member responds")),
+    };
+    match outcome {
+        Ok(problems) => problems.into_iter().filter(|problem| !problem.is_dismissed).collect(),
+        Err(failure) => {
+            vec![Problem::unchecked(format!("Applications were not checked: {}", failure.message()))]
+        }
     }
 }
 

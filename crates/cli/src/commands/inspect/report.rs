@@ -1,6 +1,7 @@
 //! The findings as text and as JSON.
 
 use folkmoot_client::ClientActivity;
+use folkmoot_oncall::problems::{Problem, ProblemKind};
 use folkmoot_proto::etcdserverpb::{BackupStatus, StatusResponse};
 use serde_json::{Value, json as value};
 
@@ -21,6 +22,8 @@ const PREFIX_TITLES: [&str; 4] = ["PREFIX", "KEYS", "SIZE", "PUTS"];
 const VALUE_TITLES: [&str; 2] = ["KEY", "VALUE SIZE"];
 /// Longest key in a table, in characters.
 const KEY_CHARS_MAX: usize = 60;
+/// Most problems of applications in the text. JSON has all.
+const PROBLEMS_SHOWN_MAX: usize = 20;
 
 impl Report {
     /// Renders the report as text: tables of at most `top` prefixes and values, followed by the problems found.
@@ -56,6 +59,8 @@ impl Report {
             lines.push("\nNot checked, because of --no-hash: whether all members have the same data.".into());
         }
 
+        lines.extend(self.problem_lines());
+
         let (hints, problems): (Vec<_>, Vec<_>) = self.advice.iter().partition(|advice| advice.is_hint());
         for (title, all) in [("Hints", hints), ("Needs attention", problems)] {
             if !all.is_empty() {
@@ -64,7 +69,14 @@ impl Report {
             }
         }
 
+        let has_problems = self.problems.iter().any(|problem| problem.kind != ProblemKind::Unchecked);
         let verdict = match Verdict::of(&self.advice) {
+            Verdict::Sound if has_problems => {
+                "The cluster has passed its checks, but applications have problems."
+            }
+            Verdict::Sound if !self.problems.is_empty() => {
+                "The cluster has passed its checks, but the applications were not fully checked."
+            }
             Verdict::Sound if self.skips_hashes => "All other checks have passed.",
             Verdict::Sound => "Nothing needs attention.",
             Verdict::Degraded => "The cluster is degraded, or was not fully checked.",
@@ -74,10 +86,28 @@ impl Report {
         lines
     }
 
+    /// Returns the section with the problems of applications; nothing without any.
+    fn problem_lines(&self) -> Vec<String> {
+        if self.problems.is_empty() {
+            return Vec::new();
+        }
+
+        let mut lines = vec!["\nProblems of applications:".to_owned()];
+        lines.extend(self.problems.iter().take(PROBLEMS_SHOWN_MAX).flat_map(lines_of_problem));
+        let omitted = self.problems.len().saturating_sub(PROBLEMS_SHOWN_MAX);
+        if omitted > 0 {
+            lines.extend([format!("- {omitted} more:"), "    folkmoot problems".to_owned()]);
+        }
+        lines
+    }
+
     /// Returns the findings as a JSON document.
     pub fn document(&self, top: usize) -> Value {
         let last_index = self.cluster.last_index();
         let (hints, problems): (Vec<_>, Vec<_>) = self.advice.iter().partition(|advice| advice.is_hint());
+        let of_store = problems.iter().copied().map(Advice::problem_document);
+        let all_problems =
+            Value::from_iter(of_store.chain(self.problems.iter().map(|problem| value!(problem))));
         value!({
             "verdict": Verdict::of(&self.advice),
             "revision": self.cluster.revision(),
@@ -93,6 +123,7 @@ impl Report {
             "alarms": Value::from_iter(self.cluster.alarms().iter().map(json::alarm)),
             "keys": self.sample.as_ref().map_or_else(error_document, |sample| sample_document(sample, top)),
             "attention": Value::from_iter(problems.into_iter().map(Advice::document)),
+            "problems": all_problems,
             "hints": Value::from_iter(hints.into_iter().map(Advice::document)),
             "skipped": Value::from_iter(self.skips_hashes.then_some("hashes")),
         })
@@ -120,6 +151,18 @@ impl Report {
 struct BusyClient<'a> {
     member: &'a MemberReport,
     client: &'a ClientActivity,
+}
+
+fn lines_of_problem(problem: &Problem) -> [String; 3] {
+    let Problem { subject, cause, next_step, command, .. } = problem;
+    let since =
+        problem.since_ms.map(|time_ms| format!(" since {}", list::time(Some(time_ms)))).unwrap_or_default();
+    let lines = [
+        format!("- {subject}, {}{since}: {cause}", problem.kind.name()),
+        format!("  {next_step}"),
+        format!("    {command}"),
+    ];
+    lines.map(|line| list::printable(&line))
 }
 
 fn size(bytes: i64) -> String {

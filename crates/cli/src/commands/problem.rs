@@ -1,0 +1,252 @@
+//! The problems of applications: `problem list`, `dismiss`, `restore` and `threshold`.
+
+use std::time::Duration;
+
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{Args, Subcommand};
+use folkmoot_client::Client;
+use folkmoot_oncall::problems::{Problem, ProblemKind, Survey};
+use folkmoot_oncall::{Scope, Subject, SubjectKind, notes};
+use serde_json::json;
+use tokio::time::Instant;
+
+use crate::context::Context;
+use crate::failure::{Failure, Result};
+use crate::output::{list, note, plain};
+use crate::units::parse_duration;
+
+const TITLES: [&str; 5] = ["SUBJECT", "PROBLEM", "SINCE", "CAUSE", "COMMAND"];
+
+/// List and dismiss the problems of applications
+///
+/// Finds lost services, failing jobs, rejected releases, dead letters and more. `folkmoot problems` is short
+/// for `problem list`, and `folkmoot inspect` checks the cluster itself.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  folkmoot problems
+  folkmoot problems dismiss payments
+  folkmoot problems threshold job-runs-long 3h invoices")]
+pub struct ProblemArgs {
+    #[command(subcommand)]
+    command: ProblemCommand,
+    /// Prefix that the applications' clients add to all keys
+    #[arg(long, global = true, value_name = "PREFIX", default_value = "", hide_default_value = true)]
+    key_prefix: String,
+}
+
+#[derive(Subcommand)]
+enum ProblemCommand {
+    /// List the problems, the most urgent first, each with a command that shows more
+    #[command(after_help = "\
+Examples:
+  folkmoot problems
+  folkmoot problems prod/payments                  of one service
+  folkmoot problems job: --all                     of all jobs
+  folkmoot problems -w json | jq -r '.[].next_step'")]
+    List {
+        /// Only this subject: NAME, NAMESPACE/SERVICE, or either after service:, job:, config: and so on
+        subject: Option<String>,
+        /// Include the dismissed problems
+        #[arg(long)]
+        all: bool,
+    },
+    /// Hide the problems of a subject from all users, until they occur again
+    #[command(after_help = "\
+Examples:
+  folkmoot problems dismiss payments
+  folkmoot problems dismiss job:invoices job-failed")]
+    Dismiss(Selection),
+    /// Show the dismissed problems of a subject again
+    #[command(after_help = "Examples:\n  folkmoot problems restore payments")]
+    Restore(Selection),
+    Threshold(ThresholdArgs),
+}
+
+#[derive(Args)]
+struct Selection {
+    /// Subject: NAME, NAMESPACE/SERVICE, or either after service:, job:, config: and so on
+    subject: String,
+    /// Only problems of this kind
+    #[arg(value_parser = kind())]
+    kind: Option<ProblemKind>,
+}
+
+/// Set the time for which a state must last to become a problem
+///
+/// The threshold of a subject precedes the one for all subjects. For service-flapping, it is the time in
+/// which failures are counted.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  folkmoot problems threshold service-down 30s     for all services
+  folkmoot problems threshold job-runs-long 3h invoices
+  folkmoot problems threshold job-runs-long default invoices")]
+struct ThresholdArgs {
+    /// Kind of problem
+    #[arg(value_parser = kind())]
+    kind: ProblemKind,
+    /// Duration such as 30s or 2h; `default` removes the threshold that was set
+    #[arg(value_name = "DURATION|default", value_parser = threshold)]
+    threshold: Threshold,
+    /// Only for this subject: NAME or NAMESPACE/SERVICE [default: all subjects]
+    subject: Option<String>,
+}
+
+/// A threshold, or `None` for the default.
+#[derive(Clone, Copy)]
+struct Threshold(Option<Duration>);
+
+fn kind() -> impl TypedValueParser<Value = ProblemKind> {
+    let names = PossibleValuesParser::new(ProblemKind::ALL.map(ProblemKind::name));
+    names.try_map(|name| ProblemKind::from_name(&name).ok_or("unknown kind of problem"))
+}
+
+fn threshold(text: &str) -> std::result::Result<Threshold, &'static str> {
+    if text == "default" {
+        return Ok(Threshold(None));
+    }
+    let duration =
+        parse_duration(text).ok_or("expected a duration such as 30s or 2h, or the word default")?;
+    Ok(Threshold(Some(duration)))
+}
+
+impl ProblemArgs {
+    pub(super) async fn run(self, context: &Context) -> Result<()> {
+        let store = context.store().await?.namespace(&self.key_prefix);
+        let deadline = Instant::now() + context.connect.command_timeout;
+
+        match self.command {
+            ProblemCommand::List { subject, all } => {
+                print_list(context, survey(&store, deadline).await?, subject.as_deref(), all)
+            }
+            ProblemCommand::Dismiss(selection) => {
+                for problem in selection.select(survey(&store, deadline).await?)? {
+                    notes::dismiss(&store, &problem).await?;
+                    print_change(context, &Problem { is_dismissed: true, ..problem })?;
+                }
+                Ok(())
+            }
+            ProblemCommand::Restore(selection) => {
+                for problem in selection.select(survey(&store, deadline).await?)? {
+                    notes::restore(&store, &problem).await?;
+                    print_change(context, &Problem { is_dismissed: false, ..problem })?;
+                }
+                Ok(())
+            }
+            ProblemCommand::Threshold(args) => args.run(context, &store).await,
+        }
+    }
+}
+
+/// Returns the problems that the user may see, also the dismissed ones. Ends at `deadline`.
+pub(super) async fn survey(store: &Client, deadline: Instant) -> Result<Vec<Problem>> {
+    let scope = tokio::time::timeout_at(deadline, Scope::of(store)).await;
+    let scope = scope.map_err(|_| Failure::new("no response from the store in time"))??;
+    Ok(Survey::new(store.clone(), scope).problems_until(deadline).await?)
+}
+
+fn print_list(
+    context: &Context,
+    mut problems: Vec<Problem>,
+    selector: Option<&str>,
+    all: bool,
+) -> Result<()> {
+    // The part that could not be checked may contain the selected subject.
+    problems.retain(|problem| {
+        problem.kind == ProblemKind::Unchecked
+            || selector.is_none_or(|text| problem.subject.is_selected_by(text))
+    });
+    let hidden = problems.extract_if(.., |problem| problem.is_dismissed && !all).count();
+
+    if hidden > 0 {
+        note(&format!("dismissed problems are hidden, --all shows them count={hidden}"));
+    } else if problems.is_empty() {
+        note("no problems of applications; folkmoot inspect checks the cluster");
+    }
+
+    let row = |problem: &Problem| {
+        let mark = if problem.is_dismissed { " (dismissed)" } else { "" };
+        [
+            problem.subject.to_string(),
+            format!("{}{mark}", problem.kind.name()),
+            list::time(problem.since_ms),
+            problem.cause.clone(),
+            problem.command.clone(),
+        ]
+    };
+    context.printer.print_list(TITLES, problems.iter().map(row), || json!(problems))
+}
+
+fn print_change(context: &Context, problem: &Problem) -> Result<()> {
+    let change = if problem.is_dismissed { "dismissed" } else { "restored" };
+    let line = format!("Problem {} of {} {change}", problem.kind.name(), problem.subject);
+    context.printer.print(|| plain::lines([list::printable(&line)]), || json!(problem))
+}
+
+impl Selection {
+    /// Returns the selected problems, or fails if there is none.
+    fn select(&self, problems: Vec<Problem>) -> Result<Vec<Problem>> {
+        let is_complete = problems.iter().all(|problem| problem.kind != ProblemKind::Unchecked);
+        let is_selected = |problem: &Problem| {
+            problem.subject.is_selected_by(&self.subject) && self.kind.is_none_or(|kind| kind == problem.kind)
+        };
+
+        let selected: Vec<_> = problems.into_iter().filter(is_selected).collect();
+        if selected.is_empty() {
+            let fact =
+                if is_complete { "subject has no such problem" } else { "list of problems is incomplete" };
+            return Err(Failure::new(format!(
+                "{fact}, see folkmoot problems --all subject={:?}",
+                self.subject
+            )));
+        }
+        Ok(selected)
+    }
+}
+
+impl ThresholdArgs {
+    async fn run(self, context: &Context, store: &Client) -> Result<()> {
+        let Self { kind, threshold: Threshold(threshold), subject } = self;
+        // The call below refuses a kind without subjects of its own.
+        let subject = subject.zip(kind.subject_kind()).map(|(text, kind)| parse_subject(kind, &text));
+        notes::set_threshold(store, subject.as_ref(), kind, threshold).await?;
+
+        let target = subject.as_ref().map_or_else(|| "all subjects".to_owned(), Subject::to_string);
+        let change = if threshold.is_some() { "set" } else { "removed" };
+        let line = format!("Threshold of {} for {target} {change}", kind.name());
+        let threshold_ms =
+            threshold.map(|threshold| u64::try_from(threshold.as_millis()).unwrap_or(u64::MAX));
+        let document = || json!({ "kind": kind, "subject": subject, "threshold_ms": threshold_ms });
+        context.printer.print(|| plain::lines([line]), document)
+    }
+}
+
+/// Returns the subject of this kind that a selector names. It need not exist yet.
+fn parse_subject(kind: SubjectKind, selector: &str) -> Subject {
+    let name = selector.strip_prefix(&format!("{}:", kind.name())).unwrap_or(selector);
+    if kind != SubjectKind::Service {
+        return Subject::new(kind, name);
+    }
+    let (namespace, service) = name.split_once('/').unwrap_or(("default", name));
+    Subject::service(namespace, service)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_subject_of_a_threshold_is_the_one_that_its_selector_selects() {
+        for (kind, selector, prefix) in [
+            (SubjectKind::Service, "api", "services/default/api/"),
+            (SubjectKind::Service, "service:prod/api", "services/prod/api/"),
+            (SubjectKind::Job, "job:billing/invoices", "billing/invoices/"),
+            (SubjectKind::Config, "shop", "config/shop/"),
+        ] {
+            let subject = parse_subject(kind, selector);
+            assert_eq!(subject.prefix().as_deref(), Some(prefix));
+            assert!(subject.is_selected_by(selector), "{selector}");
+        }
+    }
+}

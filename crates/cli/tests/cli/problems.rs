@@ -1,0 +1,106 @@
+//! Tests `problems`, `registry expect` and the problems in `inspect`, with real processes.
+
+use serde_json::Value;
+
+use crate::support::{STORES, Server, eventually, failure, run, text};
+
+fn output(server: &Server, line: &str) -> String {
+    text(&run(&mut server.command(line.split(' ')), ""))
+}
+
+/// Returns the kind and the subject's name of each problem that the command lists.
+fn listed(server: &Server, line: &str) -> Vec<String> {
+    let list: Vec<Value> =
+        serde_json::from_str(&output(server, &format!("{line} -w json"))).expect("is a list");
+    let entry =
+        |problem: &Value| format!("{} {}", problem["kind"], problem["subject"]["name"]).replace('"', "");
+    list.iter().map(entry).collect()
+}
+
+/// Registers an instance, and kills its process.
+fn crash(server: &Server, service: &str) {
+    let mut instance = server.spawn(["registry", "register", service, "h:1", "--ttl", "2s"]);
+    instance.lines().next();
+}
+
+#[test]
+fn a_crash_is_listed_until_it_is_dismissed_and_again_when_it_recurs() {
+    let server = Server::start();
+    output(&server, "problems threshold service-lost 0s");
+    crash(&server, "api");
+    eventually("the loss", || listed(&server, "problems") == ["service-lost api"]);
+
+    let shown = output(&server, "inspect");
+    assert!(shown.contains("- service api, service-lost since "), "{shown}");
+    assert!(!shown.contains("Nothing needs attention"), "{shown}");
+    assert_eq!(server.run(["inspect", "--fail-on-problems"]).status.code(), Some(3));
+    let document = server.json(["inspect"]);
+    let command = document["problems"][0]["command"].as_str().expect("has a command");
+    assert!(output(&server, command.trim_start_matches("folkmoot ")).contains("api"));
+
+    output(&server, "problems dismiss api");
+    assert!(output(&server, "inspect --fail-on-problems").contains("Nothing needs attention"));
+    assert_eq!(listed(&server, "problems --all"), ["service-lost api"]);
+    output(&server, "problems restore api service-lost");
+    assert_eq!(listed(&server, "problems api"), ["service-lost api"]);
+    assert!(failure(&server.run(["problems", "dismiss", "web"]), 1).contains("no such problem"));
+
+    output(&server, "problems dismiss api");
+    crash(&server, "api");
+    eventually("the second loss", || listed(&server, "problems") == ["service-lost api"]);
+}
+
+#[test]
+fn an_election_is_listed_from_the_crash_of_its_leader_until_a_candidate_returns() {
+    let server = Server::start();
+    output(&server, "problems threshold election-without-candidate 0s report");
+    let leader = server.spawn(["elect", "report", "a", "--ttl", "2s"]);
+    eventually("the record", || !output(&server, "get .folkmoot/recipes/report/election").is_empty());
+    drop(leader);
+    eventually("the loss", || listed(&server, "problems") == ["election-without-candidate report"]);
+
+    let _successor = server.spawn(["elect", "report", "b"]);
+    eventually("the recovery", || listed(&server, "problems").is_empty());
+}
+
+#[test]
+fn a_declared_service_is_listed_without_a_history() {
+    for kind in STORES {
+        let server = Server::start_as(kind);
+        output(&server, "registry expect api --min 1");
+        output(&server, r#"put services/default/api/a {"Addr":"h:1"}"#);
+        assert_eq!(listed(&server, "problems"), [""; 0]);
+
+        output(&server, "delete services/default/api/a");
+        let put = server.json(["put", "services/default/web/a", "{"]);
+        output(&server, &format!("compact {}", put["header"]["revision"]));
+        assert_eq!(listed(&server, "problems"), ["service-lost api", "damaged-record web"], "{kind:?}");
+
+        output(&server, "registry expect api --min 0");
+        assert_eq!(listed(&server, "problems api"), [""; 0]);
+    }
+}
+
+#[test]
+fn a_user_sees_the_problems_that_it_may_read_and_dismisses_those_that_it_may_write() {
+    let server = Server::start();
+    for line in [
+        "registry expect own --min 1",
+        "registry expect called --min 1",
+        "registry expect secret --min 1",
+        "user add root:pw",
+        "user add kim:pw",
+        "role add team",
+        "user grant-role kim team",
+        "role permit team --register default/own --discover default/called",
+        "auth enable",
+    ] {
+        output(&server, line);
+    }
+
+    assert_eq!(listed(&server, "problems --user kim:pw"), ["service-lost called", "service-lost own"]);
+    let denial = failure(&server.run(["problems", "dismiss", "called", "--user", "kim:pw"]), 1);
+    assert!(denial.contains("permission denied"), "{denial}");
+    output(&server, "problems dismiss own --user kim:pw");
+    assert_eq!(listed(&server, "problems --user root:pw"), ["service-lost called", "service-lost secret"]);
+}
