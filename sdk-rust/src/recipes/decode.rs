@@ -1,0 +1,23 @@
+//! Decoders of single keys, with which the timeline turns changes into events. The formats stay with their recipes.
+
+use bytes::Bytes;
+
+use super::catalog::{self, CATALOG_PREFIX, RecipeKind};
+#[cfg(feature = "config")]
+pub use super::config::decode::{ConfigKey, ReportedRejection};
+pub use super::job::decode::JobKey;
+use super::keys;
+pub use super::message_queue::decode::DeadLetter;
+
+/// Returns the recipe that a key of the index records.
+pub fn recorded_recipe(key: &[u8]) -> Option<(String, RecipeKind)> {
+    if !key.starts_with(CATALOG_PREFIX.as_bytes()) {
+        return None;
+    }
+    catalog::parse(key).filter(|(name, _)| keys::check_name(name).is_ok())
+}
+
+/// Returns the key of the candidate with this lease.
+pub fn candidate_key(election: &str, lease: i64) -> Bytes {
+    keys::key_of(election, lease)
+}
