@@ -1,0 +1,86 @@
+//! Reads the few facts that an event needs, and that its own revision lacks.
+
+use std::collections::{HashMap, HashSet};
+
+use bytes::Bytes;
+use folkmoot_client::recipes::decode::{JobKey, candidate_key};
+use folkmoot_client::{Client, Get, KeyChange, Result};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::event::detail;
+use super::jobs;
+use super::selection::Selection;
+use crate::subject::SubjectKind;
+
+const CONCURRENT_READS: usize = 32;
+
+/// A key and a revision.
+pub(super) type KeyAt = (Bytes, i64);
+
+/// The facts for a page of changes.
+#[derive(Debug, Default)]
+pub(super) struct Lookups {
+    /// The values of the candidates that become leaders.
+    pub candidates: HashMap<KeyAt, String>,
+    /// The records of the runs that their replicas gave up in an orderly stop.
+    pub stopped_runs: HashSet<KeyAt>,
+}
+
+impl Lookups {
+    /// Never fails, because no event depends on it: a leader is then named by its lease, and a stop counts as a crash.
+    pub async fn read(client: &Client, selection: &Selection, changes: &[KeyChange]) -> Self {
+        let mut candidates = Vec::new();
+        let mut records = Vec::new();
+        for changes in changes.chunk_by(|one, other| one.revision == other.revision) {
+            let with_record = jobs::with_record(changes);
+            for change in changes {
+                let job_key = str::from_utf8(&change.key).ok().and_then(JobKey::parse);
+                if change.value.is_some() {
+                    let election =
+                        selection.recipe(&change.key).filter(|it| it.kind == SubjectKind::Election);
+                    let key = election.map(|election| candidate_key(&election.name, change.lease));
+                    candidates.extend(key.map(|key| (key, change.revision)));
+                } else if let Some((job, JobKey::Runner)) = job_key
+                    && !with_record.contains(job)
+                    && selection.scope.covers(&JobKey::last(job))
+                {
+                    records.push((JobKey::last(job).into(), change.revision));
+                }
+            }
+        }
+
+        let records = read_all(client, records, JobKey::is_stopped).await.unwrap_or_default();
+        Self {
+            candidates: read_candidates(client, candidates).await.unwrap_or_default(),
+            stopped_runs: records
+                .into_iter()
+                .filter_map(|(key, is_stopped)| is_stopped.then_some(key))
+                .collect(),
+        }
+    }
+}
+
+/// Returns the shortened values of the candidates that exist.
+pub(super) async fn read_candidates(client: &Client, keys: Vec<KeyAt>) -> Result<HashMap<KeyAt, String>> {
+    read_all(client, keys, |value| detail(&String::from_utf8_lossy(value))).await
+}
+
+/// Returns the keys that exist, each with the result of `decode` for its value.
+async fn read_all<T>(
+    client: &Client,
+    keys: Vec<KeyAt>,
+    decode: fn(&Bytes) -> T,
+) -> Result<HashMap<KeyAt, T>> {
+    let mut reads = Vec::new();
+    for key in keys {
+        reads.push(read_one(client, key, decode));
+    }
+    let found: Vec<_> = stream::iter(reads).buffered(CONCURRENT_READS).try_collect().await?;
+    Ok(found.into_iter().flatten().collect())
+}
+
+async fn read_one<T>(client: &Client, at: KeyAt, decode: fn(&Bytes) -> T) -> Result<Option<(KeyAt, T)>> {
+    let (key, revision) = at.clone();
+    let response = client.get(Get::new(key).at_revision(revision)).await?;
+    Ok(response.first().map(|kv| (at, decode(&kv.value))))
+}

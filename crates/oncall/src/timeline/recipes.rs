@@ -1,0 +1,166 @@
+//! The jobs, queues and elections that the index names at one revision, and the events of leaders.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use folkmoot_client::recipes::decode::{DeadLetter, JobKey, candidate_key};
+use folkmoot_client::{Client, Get, KeyChange, Keys, Result};
+
+use super::event::{Event, EventKind};
+use super::lookups::{Lookups, read_candidates};
+use super::selection::Selection;
+use crate::subject::{Subject, SubjectKind};
+
+/// Most recipes of a timeline. Each is a range of every request, and a watch of a follower.
+pub(super) const RECIPES_MAX: usize = 10_000;
+/// Total length of their names. A request has each name twice, and must stay below the store's limit.
+const NAMES_BYTES_MAX: usize = 512 << 10;
+const PAGE_KEYS: i64 = 1000;
+
+#[derive(Clone, Debug)]
+struct Leader {
+    lease: i64,
+    /// The value that it had at its election; its lease if that could not be read.
+    name: String,
+}
+
+/// The selected recipes. An election has its leader, until that ends.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Recipes {
+    known: BTreeMap<Subject, Option<Leader>>,
+    names_bytes: usize,
+    /// Whether a recipe was left out at a limit.
+    pub has_overflowed: bool,
+}
+
+impl Recipes {
+    /// Reads the index as it was at `revision`.
+    pub async fn read(client: &Client, selection: &Selection, revision: i64) -> Result<Self> {
+        let mut recipes = Self::default();
+        let mut elections = Vec::new();
+        for range in &selection.index {
+            let (_start, end) = range.bounds();
+            let mut rest = range.clone();
+            loop {
+                let page =
+                    client.get(Get::new(rest).at_revision(revision).keys_only().limit(PAGE_KEYS)).await?;
+                for kv in &page.kvs {
+                    let Some(subject) = selection.recipe(&kv.key) else { continue };
+                    if recipes.add(&subject) && subject.kind == SubjectKind::Election {
+                        elections.push((subject, kv.lease));
+                    }
+                }
+
+                let Some(last) = page.kvs.last().filter(|_| page.more && !recipes.has_overflowed) else {
+                    break;
+                };
+                let after_last = Bytes::from([&last.key[..], b"\0"].concat());
+                rest = Keys::range(after_last..end.clone());
+            }
+        }
+
+        // A record outlasts a leader that resigns and keeps its session, so only the candidate's key proves a leader.
+        let keys =
+            elections.iter().map(|(election, lease)| (candidate_key(&election.name, *lease), revision));
+        let keys: Vec<_> = keys.collect();
+        let candidates = read_candidates(client, keys).await?;
+        for (election, lease) in elections {
+            if let Some(value) = candidates.get(&(candidate_key(&election.name, lease), revision)) {
+                recipes.known.insert(election, Some(Leader { lease, name: value.clone() }));
+            }
+        }
+        Ok(recipes)
+    }
+
+    /// Adds a recipe, unless a limit is reached. Returns whether it is known now.
+    fn add(&mut self, subject: &Subject) -> bool {
+        if self.known.contains_key(subject) {
+            return true;
+        }
+        if self.known.len() >= RECIPES_MAX || self.names_bytes + subject.name.len() > NAMES_BYTES_MAX {
+            self.has_overflowed = true;
+            return false;
+        }
+
+        self.names_bytes += subject.name.len();
+        self.known.insert(subject.clone(), None);
+        true
+    }
+
+    /// Returns the recipe with this kind and name, if the index has it.
+    pub fn find(&self, kind: SubjectKind, name: &str) -> Option<Subject> {
+        Some(Subject::new(kind, name)).filter(|subject| self.known.contains_key(subject))
+    }
+
+    /// Returns all ranges whose changes can be events.
+    pub fn ranges(&self, selection: &Selection) -> Vec<Keys> {
+        let of_recipes = self.known.keys().filter_map(|subject| match subject.kind {
+            SubjectKind::Job => Some(JobKey::range(&subject.name)),
+            SubjectKind::Queue => DeadLetter::range(&subject.name),
+            _ => subject.prefix().map(Keys::prefix),
+        });
+        selection.index.iter().chain(&selection.records).cloned().chain(of_recipes).collect()
+    }
+
+    /// Returns these recipes and the ones that `changes` record; `None` if they record no new one.
+    pub fn with_new(&self, selection: &Selection, changes: &[KeyChange]) -> Option<Self> {
+        let puts = changes.iter().filter(|change| change.value.is_some());
+        let recorded = puts.filter_map(|change| selection.recipe(&change.key));
+
+        let mut wider = None;
+        for subject in recorded.filter(|subject| !self.known.contains_key(subject)) {
+            wider.get_or_insert_with(|| self.clone()).add(&subject);
+        }
+        wider
+    }
+
+    /// Applies a change in the index. Returns the event of a leader, if it is one.
+    pub fn apply(&mut self, subject: &Subject, change: &KeyChange, lookups: &Lookups) -> Option<Event> {
+        if change.value.is_none() {
+            let leader = self.known.remove(subject)?;
+            self.names_bytes -= subject.name.len();
+            return leader.map(|leader| leader_ended(subject, &leader, change));
+        }
+        if !self.add(subject) || subject.kind != SubjectKind::Election {
+            return None;
+        }
+
+        // A leader repeats its put if the response is lost.
+        let current = self.known.get_mut(subject)?;
+        if current.as_ref().is_some_and(|leader| leader.lease == change.lease) {
+            return None;
+        }
+
+        let value = lookups.candidates.get(&(candidate_key(&subject.name, change.lease), change.revision));
+        let name = value.cloned().unwrap_or_else(|| format!("{:x}", change.lease));
+        let text = format!("Candidate {name} became the leader of {subject}");
+        let event = Event::of(change, EventKind::LeaderElected, subject, &text).about(&name);
+        *current = Some(Leader { lease: change.lease, name });
+        Some(event)
+    }
+
+    /// Returns the end of a leader, if `change` deletes its key.
+    pub fn end_leader(&mut self, key: &str, change: &KeyChange) -> Option<Event> {
+        if change.value.is_some() {
+            return None;
+        }
+        let (name, _lease) = key.rsplit_once('/')?;
+        let subject = Subject::new(SubjectKind::Election, name);
+        let current = self.known.get_mut(&subject)?;
+        let leader = current.take_if(|leader| candidate_key(name, leader.lease) == change.key)?;
+        Some(leader_ended(&subject, &leader, change))
+    }
+}
+
+fn leader_ended(election: &Subject, leader: &Leader, deletion: &KeyChange) -> Event {
+    let name = &leader.name;
+    if deletion.stamp.is_expiry {
+        let text = format!("Leader {name} of {election} was lost: its lease expired");
+        return Event::of(deletion, EventKind::LeaderLost, election, &text).about(name).bad();
+    }
+
+    // Without a stamp, an expiry looks the same as a resignation.
+    let verb = if deletion.stamp.time_ms.is_some() { "resigned" } else { "is gone" };
+    let text = format!("Leader {name} of {election} {verb}");
+    Event::of(deletion, EventKind::LeaderResigned, election, &text).about(name)
+}
