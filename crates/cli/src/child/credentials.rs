@@ -16,6 +16,9 @@ pub struct CredentialArgs {
 }
 
 impl CredentialArgs {
+    /// Withholds nothing.
+    pub const PASSED: Self = Self { pass_credentials: true };
+
     /// Returns the names of the variables that a child process must not inherit.
     pub fn withheld(self) -> Vec<String> {
         if self.pass_credentials {

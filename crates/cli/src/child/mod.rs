@@ -88,9 +88,22 @@ impl Running {
         variables: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
         input: Bytes,
     ) -> Result<Self> {
-        let withheld_variables = &[];
+        Self::start_withholding_with_input(command, variables, CredentialArgs::PASSED, input)
+    }
+
+    /// Starts the command like [`Running::start_with_input`], without the variables that `credentials` withholds.
+    ///
+    /// # Errors
+    /// As [`Running::start`].
+    pub fn start_withholding_with_input<'a>(
+        command: &[OsString],
+        variables: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
+        credentials: CredentialArgs,
+        input: Bytes,
+    ) -> Result<Self> {
         let held_session = None;
-        let mut running = Self::spawn(command, variables, withheld_variables, Stdio::piped(), held_session)?;
+        let mut running =
+            Self::spawn(command, variables, &credentials.withheld(), Stdio::piped(), held_session)?;
         let stdin = running.group.leader.stdin.take();
 
         // Write in a separate task, because the child may not read its input right away. It is not an error if the
