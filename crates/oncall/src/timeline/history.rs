@@ -196,7 +196,7 @@ impl History {
         events
     }
 
-    /// Continues after a compaction. The changes of its own revision are skipped, because their previous values are gone.
+    /// Continues after the revision of a compaction, whose own changes have lost their previous values.
     fn skip_compacted(&mut self, compact_revision: i64) -> Step {
         if compact_revision < self.cursor.revision {
             return Step { events: Vec::new(), more: true };
