@@ -10,10 +10,11 @@ use super::admission::{admits, limit_of};
 use super::catalog::{self, RecipeKind};
 use super::keys;
 use super::mutex::Contender;
+use super::state::{KeyAt, RecipeState, exactly, excerpt, key_bytes};
 use crate::client::Client;
 use crate::embedding::{is_over_limit, limit_reads};
 use crate::error::Result;
-use crate::kv::{Get, GetOptions, KeyValue, Keys};
+use crate::kv::{Get, GetOptions, GetResponse, KeyValue, Keys, Order, SortBy};
 use crate::pages::{Pages, too_large};
 use crate::table::ENTRY_BYTES;
 
@@ -26,6 +27,8 @@ const OWNER_BYTES_MAX: usize = 4096;
 const REPEATED_BYTES_MAX: usize = 4 << 20;
 /// Most earlier waiters whose departure is looked up, and most versions of each.
 const LOOKUPS_MAX: u32 = 16;
+/// Most holders that the summary of a shared lock recognises. Further ones count as waiters.
+const HOLDERS_MAX: i64 = 1024;
 
 /// One holder of a lock or of another recipe.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,6 +142,54 @@ fn blocked(name: &str, queue: &[Contender], others: &[Contender]) -> Option<Lock
     Some(status("blocked", name, Some(holder), queue))
 }
 
+/// The summary of a lock, for the list of problems.
+#[derive(Clone, Debug, Default)]
+pub struct LockState {
+    /// Number of admitted keys.
+    pub holders: u64,
+    /// Number of the keys behind them.
+    pub waiters: u64,
+    /// The creation of the key of the holder that was admitted last.
+    pub newest_holder: Option<KeyAt>,
+}
+
+impl RecipeState for LockState {
+    fn reads(name: &str) -> Result<Vec<Get>> {
+        let queue = Get::prefix(keys::prefix(name)).keys_only();
+        Ok(vec![queue.sort(SortBy::Create, Order::Ascending).limit(HOLDERS_MAX)])
+    }
+
+    fn parse(name: &str, responses: &[&GetResponse]) -> Result<Self> {
+        let [queue] = exactly(responses)?;
+        // Each key below the name counts, as it does for a waiter.
+        let limit = |kv: &KeyValue| limit_of(kv.key.get(name.len() + 1..).unwrap_or_default());
+        let limits: Vec<_> = queue.kvs.iter().map(limit).collect();
+        let positions = Vec::from_iter(0..limits.len());
+        let holders = positions.partition_point(|&at| admits(limits[at], limits[..at].iter().copied()));
+
+        Ok(Self {
+            holders: holders as u64,
+            waiters: queue.count.unsigned_abs().saturating_sub(holders as u64),
+            newest_holder: queue.kvs[..holders].last().map(KeyAt::created),
+        })
+    }
+
+    fn heap_bytes(&self) -> usize {
+        key_bytes([&self.newest_holder])
+    }
+}
+
+/// The moment at which a contender became a holder.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Admission {
+    /// The description of the holder, or else its key.
+    pub owner: String,
+    /// Revision at which it joined, or at which a departure admitted it.
+    pub revision: i64,
+    /// In milliseconds since 1970; `None` on etcd.
+    pub time_ms: Option<i64>,
+}
+
 /// The deletion of the key of an earlier waiter. Departures sort by revision.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Departure {
@@ -204,6 +255,17 @@ impl Client {
     /// As [`Client::locks`], for the first `limit` holders with keys in `ranges`.
     #[doc(hidden)]
     pub async fn locks_in(&self, ranges: Vec<Keys>, limit: usize) -> Result<Vec<LockStatus>> {
+        self.merged_locks_in(ranges, limit, |holders| holders).await
+    }
+
+    /// As [`Client::locks_in`], but `merge` replaces the rows of each recipe before they count against `limit`.
+    #[doc(hidden)]
+    pub async fn merged_locks_in(
+        &self,
+        ranges: Vec<Keys>,
+        limit: usize,
+        merge: fn(Vec<LockStatus>) -> Vec<LockStatus>,
+    ) -> Result<Vec<LockStatus>> {
         let Scan { folders, elections, .. } = self.scan(ranges).await?;
 
         let mut reads =
@@ -211,6 +273,7 @@ impl Client {
         let mut locks = Vec::new();
         let mut bytes = 0;
         while let Some(holders) = reads.try_next().await? {
+            let holders = merge(holders);
             for lock in &holders {
                 self.count_listed(&mut bytes, status_bytes(lock), lock.name.as_bytes())?;
             }
@@ -225,6 +288,24 @@ impl Client {
         locks.truncate(limit);
         let complete = |lock| self.complete(lock, &elections);
         Ok(stream::iter(locks).map(complete).buffered(CONCURRENT_READS).collect().await)
+    }
+
+    /// Finds when `holder` was admitted to the lock `name`. Returns `None` if it has released the lock since.
+    #[doc(hidden)]
+    pub async fn admission(&self, name: &str, holder: &KeyAt) -> Result<Option<Admission>> {
+        let response = self.get(Get::new(&holder.key[..])).await?;
+        let Some(kv) = response.into_iter().find(|kv| kv.create_revision == holder.revision) else {
+            return Ok(None);
+        };
+
+        // The value of a key that is no contender may be a secret.
+        let has_owner = lease_in(&kv.key) == Some(kv.lease) && !kv.value.is_empty();
+        let owner = excerpt(&if has_owner { kv.value_text() } else { kv.key_text() });
+
+        let lock = status("lock", name, Some(contender(kv)), &[]);
+        let since = limit_reads(QUEUE_BYTES_MAX, self.held_since(&lock)).await;
+        let (revision, time_ms) = since.unwrap_or((holder.revision, None));
+        Ok(Some(Admission { owner, revision, time_ms }))
     }
 
     /// Adds `bytes` to the size of a list, and fails if that exceeds half the limit of a view.
@@ -244,7 +325,8 @@ impl Client {
 
     /// Adds the start of a holder, and recognises an election by its record.
     async fn complete(&self, mut lock: LockStatus, elections: &HashMap<String, Bytes>) -> LockStatus {
-        lock.since_ms = limit_reads(QUEUE_BYTES_MAX, self.held_since(&lock)).await;
+        let since = limit_reads(QUEUE_BYTES_MAX, self.held_since(&lock)).await;
+        lock.since_ms = since.and_then(|(_revision, time_ms)| time_ms);
         // A leader has the same key as the holder of a mutex. Only the record on its lease distinguishes them.
         if lock.holder.key == keys::key_of(&lock.name, lock.holder.lease) {
             let record = elections.get(&lock.name).cloned();
@@ -357,14 +439,18 @@ impl Client {
         Ok(owners.into_iter().map(describe).collect())
     }
 
-    /// Returns the time at which a holder joined, or the time of the later departure that admitted it.
+    /// Returns the revision and the time at which a holder joined, or those of the later departure that admitted it.
     ///
     /// The time is in milliseconds since 1970; `None` without a holder, or if the history cannot be read.
-    async fn held_since(&self, LockStatus { name, holder, kind, .. }: &LockStatus) -> Option<i64> {
+    async fn held_since(
+        &self,
+        LockStatus { name, holder, kind, .. }: &LockStatus,
+    ) -> Option<(i64, Option<i64>)> {
         if holder.lease == 0 {
             return None;
         }
-        let mut since = self.history_at(&holder.key, holder.revision, 1).await.ok()?.first()?.time_ms;
+        let joined_ms = self.history_at(&holder.key, holder.revision, 1).await.ok()?.first()?.time_ms;
+        let mut since = Some((holder.revision, joined_ms));
         // Only these recipes have a wait queue. The others hold from the creation of their key.
         if !matches!(&kind[..], "lock" | "read" | "write" | "semaphore") {
             return since;
@@ -394,8 +480,8 @@ impl Client {
         }
 
         departures.sort_unstable();
-        for Departure { time_ms, lease, .. } in departures {
-            since = since.max(time_ms);
+        for Departure { revision, time_ms, lease } in departures {
+            since = Some((revision, time_ms.max(joined_ms)));
             ahead.retain(|entry| entry.lease != lease);
             if is_admitted(name, holder, &ahead) {
                 break;

@@ -9,6 +9,8 @@ pub(crate) mod claim_loop;
 #[cfg(feature = "config")]
 pub mod config;
 pub(crate) mod cron;
+#[doc(hidden)]
+pub mod decode;
 pub mod election;
 pub(crate) mod fence;
 pub(crate) mod holders;
@@ -24,6 +26,8 @@ pub(crate) mod retry;
 pub(crate) mod schedule;
 pub(crate) mod shards;
 pub(crate) mod shared_lock;
+#[doc(hidden)]
+pub mod state;
 pub(crate) mod stm;
 pub(crate) mod view;
 pub(crate) mod wait_queue;

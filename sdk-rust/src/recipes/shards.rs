@@ -14,11 +14,12 @@ use super::claim::{Claim, ClaimInfo, Kind};
 use super::claim_loop::{Claims, Working};
 use super::fence::{FencedTxn, FencingToken};
 use super::membership::{Group, Membership, Recipe};
+use super::state::{KeyAt, RecipeState, exactly, key_bytes};
 use super::waiter::Waiter;
 use crate::client::Client;
 use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Compare, Put, Txn};
+use crate::kv::{Compare, Get, GetResponse, Order, Put, SortBy, Txn};
 
 const PARTITIONS_MAX: u32 = 4096;
 /// Partitions in one transaction. A store allows 128 operations by default.
@@ -183,6 +184,64 @@ impl Shards {
             }
         }
         Ok(txn)
+    }
+}
+
+/// The summary of a group, for the list of problems.
+#[derive(Clone, Debug, Default)]
+pub struct ShardsState {
+    /// Number of live members.
+    pub members: u64,
+    /// The creation of the key of the oldest member.
+    pub oldest_member: Option<KeyAt>,
+    /// Number of partitions; 0 without a member, because only members state it.
+    pub partitions: u32,
+    /// Number of partitions that have an owner.
+    pub owned: u64,
+    /// The key of the oldest member, if it states no number of partitions.
+    pub damage: Option<KeyAt>,
+}
+
+impl ShardsState {
+    /// Returns the prefix of the keys of the members.
+    pub fn members_prefix(name: &str) -> String {
+        format!("{name}/members/")
+    }
+
+    /// Returns the prefix of the keys of the owned partitions. Each ends with its index.
+    pub fn partitions_prefix(name: &str) -> String {
+        format!("{name}/partitions/")
+    }
+}
+
+impl RecipeState for ShardsState {
+    fn reads(name: &str) -> Result<Vec<Get>> {
+        Ok(vec![
+            Get::prefix(Self::members_prefix(name)).sort(SortBy::Create, Order::Ascending).limit(1),
+            Get::prefix(Self::partitions_prefix(name)).count_only(),
+        ])
+    }
+
+    fn parse(_name: &str, responses: &[&GetResponse]) -> Result<Self> {
+        let [members, owned] = exactly(responses)?;
+        let Some(oldest) = members.first() else { return Ok(Self::default()) };
+        let count =
+            oldest.value_text().parse::<u32>().ok().filter(|count| (1..=PARTITIONS_MAX).contains(count));
+        Ok(Self {
+            members: members.count.unsigned_abs(),
+            oldest_member: Some(KeyAt::created(oldest)),
+            partitions: count.unwrap_or(0),
+            owned: owned.count.unsigned_abs(),
+            damage: count.is_none().then(|| KeyAt::modified(oldest)),
+        })
+    }
+
+    fn damage(&self) -> Option<&KeyAt> {
+        self.damage.as_ref()
+    }
+
+    fn heap_bytes(&self) -> usize {
+        key_bytes([&self.oldest_member, &self.damage])
     }
 }
 

@@ -19,6 +19,7 @@
 //! other keys.
 
 mod cache;
+pub(super) mod decode;
 mod delivery;
 mod fallback;
 mod feed;
@@ -43,6 +44,7 @@ mod schema;
 mod secrets;
 mod spring;
 mod start_turn;
+pub(super) mod state;
 mod task;
 mod tree;
 mod turn_wait;

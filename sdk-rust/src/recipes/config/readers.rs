@@ -51,8 +51,8 @@ pub struct ReaderStatus {
     pub reason: String,
 }
 
-/// Returns the response of a report to the configuration at `revision`, without its user; `None` if it does not count.
-fn status(kv: &KeyValue, revision: i64) -> Option<ReaderStatus> {
+/// Returns a report, and its response to the configuration at `revision`; `None` if it does not count.
+pub(super) fn counting_report(kv: &KeyValue, revision: i64) -> Option<(Report, ReaderState)> {
     // A copy of a report without its lease would lag forever.
     if kv.lease == 0 {
         return None;
@@ -63,11 +63,18 @@ fn status(kv: &KeyValue, revision: i64) -> Option<ReaderStatus> {
         return None;
     }
 
-    let (state, reason) = match report.rejection {
-        _ if report.revision < revision => (ReaderState::Lagging, String::new()),
-        Some(reason) => (ReaderState::Rejected, reason),
-        None => (ReaderState::Current, String::new()),
+    let state = match report.rejection {
+        _ if report.revision < revision => ReaderState::Lagging,
+        Some(_) => ReaderState::Rejected,
+        None => ReaderState::Current,
     };
+    Some((report, state))
+}
+
+/// Returns the status of a report that counts, without its user.
+fn status(kv: &KeyValue, revision: i64) -> Option<ReaderStatus> {
+    let (report, state) = counting_report(kv, revision)?;
+    let reason = report.rejection.filter(|_| state == ReaderState::Rejected).unwrap_or_default();
     let Identity { id, labels } = report.identity;
     Some(ReaderStatus {
         id,

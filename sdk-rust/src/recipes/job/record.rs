@@ -75,6 +75,19 @@ pub struct JobRun {
     pub ended_ms: Option<i64>,
 }
 
+/// The runs that have failed or crashed since the last success.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailureStreak {
+    /// End of the first one, or its start if it has crashed, in milliseconds since 1970.
+    pub since_ms: i64,
+    /// Revision of the record of the first one.
+    pub revision: i64,
+    /// Their number.
+    pub runs: u32,
+    /// The error of the last one; `None` if it has crashed.
+    pub error: Option<String>,
+}
+
 /// The JSON of a run in the store.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Record {
@@ -85,6 +98,12 @@ pub(super) struct Record {
     /// For a requested run: the time up to which the ticks of the schedule were done before it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub done_ms: Option<i64>,
+    /// The failures before this run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failing: Option<FailureStreak>,
+    /// Whether the replica has given up the run because it stops. This distinguishes a deployment from a crash.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_stopped: bool,
     #[serde(flatten)]
     pub run: JobRun,
 }
@@ -105,6 +124,23 @@ impl Record {
     /// Returns the time up to which the ticks of the schedule are done.
     pub fn done(&self) -> i64 {
         self.done_ms.unwrap_or(self.run.tick_ms)
+    }
+
+    /// Returns the failures up to and including this run. `revision` is that of this record.
+    pub fn failures(&self, revision: i64) -> Option<FailureStreak> {
+        let JobRun { state, started_ms, ended_ms, error, .. } = &self.run;
+        match state {
+            RunState::Succeeded => return None,
+            RunState::Running => return self.failing.clone(),
+            RunState::Interrupted if self.is_stopped => return self.failing.clone(),
+            RunState::Interrupted | RunState::Failed => {}
+        }
+
+        let first =
+            FailureStreak { since_ms: ended_ms.unwrap_or(*started_ms), revision, runs: 0, error: None };
+        let earlier = self.failing.as_ref().unwrap_or(&first);
+        let error = (*state == RunState::Failed).then(|| error.clone().unwrap_or_default());
+        Some(FailureStreak { runs: earlier.runs.saturating_add(1), error, ..*earlier })
     }
 
     /// Returns the record as it stands when its claim is gone.

@@ -3,9 +3,11 @@
 //! A message is the key `<name>/items/<id>`, which no delivery changes. The order is that of the last change, as in Go's
 //! `recipes.Queue`. All other state lies beside that prefix; see [`layout::QueueKeys`].
 
+pub(super) mod decode;
 mod delivery;
 mod layout;
 mod operator;
+pub(super) mod state;
 
 use std::convert::Infallible;
 use std::fmt::Display;
