@@ -276,7 +276,8 @@ def test_q_4_messages_that_fit_into_no_request_block_no_other(member):
 def test_m_15_a_recipe_needs_no_right_to_its_record(site):
     member = site.member().start("--bcrypt-cost=4")
     setup = ["user add root:secret", "user grant-role root root", "user add app:secret", "role add app"]
-    for line in *setup, "user grant-role app app", "role permit app --job listed --lock unlisted", "auth enable":
+    rights = ["role permit app --job listed", "role grant-permission app readwrite unlisted/ --prefix"]
+    for line in *setup, "user grant-role app app", *rights, "auth enable":
         member.run(*line.split())
     for line in "every listed 100ms", "every unlisted/job 100ms", "elect unlisted/election v":
         start(member, f"{line} --user=app:secret", "echo started >> runs; exec sleep 600")

@@ -1,7 +1,7 @@
 //! The names and kinds of jobs, queues, groups, elections and contended locks, below one reserved prefix (M-15).
 //!
-//! A record is the empty key `.folkmoot/recipes/<name>/<kind>`. No recipe depends on its record, so a client without the
-//! right to write it still works.
+//! A record is the empty key `.folkmoot/recipes/<name>/<kind>`. No recipe depends on its record, so a client without
+//! the right to write it still works.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -129,8 +129,8 @@ pub(super) async fn record_leader(leader: &Waiter) -> Result<()> {
     leader.check()
 }
 
-/// Keeps a lock recorded from [`LONG_WAIT`] after the first poll until the future is dropped. `queue_keys` is the length
-/// of its queue.
+/// Keeps a lock recorded from [`LONG_WAIT`] after the first poll until the future is dropped. `queue_keys` is the
+/// length of its queue.
 ///
 /// One waiter holds the record on its lease, and the others watch it. After its deletion, the first one whose random
 /// delay ends writes it again. That waiter is rarely the next holder, so a long queue causes few writes.

@@ -175,7 +175,7 @@ impl LockArgs {
         };
         let mut mutex = session.mutex(&self.name).mode(mode);
         if conventions().lock_has_empty_value {
-            mutex = mutex.owner("");
+            mutex = mutex.owner("").unrecorded();
         }
 
         if self.no_wait {

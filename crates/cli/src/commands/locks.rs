@@ -28,7 +28,7 @@ pub struct LocksArgs {
     /// Only names with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
-    /// Read only the elections, jobs, groups and queues that have recorded their names
+    /// Read only recorded names: elections, jobs, groups, queues, and locks with a wait of over 5 s
     #[arg(long)]
     recorded: bool,
 }
