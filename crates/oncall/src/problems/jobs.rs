@@ -1,0 +1,368 @@
+//! Jobs that fail, are overdue, run too long, or have no replica.
+
+use std::time::Duration;
+
+use folkmoot_client::recipes::state::{FailureStreak, JobState, Ticks};
+use folkmoot_client::{Client, Keys, RecipeKind, Result};
+
+use super::tracked::{Departure, Entry, Stopwatch, Tracked, has_lasted, recorded, run_lookups, time_of};
+use super::{Problem, ProblemKind, Round};
+use crate::subject::{Subject, SubjectKind};
+
+/// Without a threshold of an operator, a run may last this many periods of its schedule, up to a limit.
+const RUN_PERIODS: u32 = 2;
+const RUN_MAX: Duration = Duration::from_secs(6 * 60 * 60);
+/// A single crash is no problem of a job with at most this period, because the next run shows whether it lasts.
+const FREQUENT: Duration = Duration::from_secs(5 * 60);
+/// A last tick that lies this far in the future is no difference between clocks.
+const FUTURE_MAX: Duration = Duration::from_secs(10 * 60);
+
+/// The source of the problems of jobs.
+#[derive(Default)]
+pub(super) struct Jobs(Tracked<JobState, History>);
+
+/// The facts about a job that cost a calculation or a request.
+#[derive(Clone, Debug, Default)]
+struct History {
+    /// `Err` says why the schedule cannot be used.
+    ticks: Option<Result<Ticks, String>>,
+    /// Time between the ticks that follow the last run.
+    period: Duration,
+    /// The first tick at which a run should have started.
+    due_ms: Option<i64>,
+    /// Whether the times in the store's history have been considered for `due_ms` and `departure`.
+    is_looked_up: bool,
+    /// The departure of the last replica.
+    departure: Option<Departure>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Thresholds {
+    failed: Duration,
+    overdue: Duration,
+    runs_long: Duration,
+    without_replica: Duration,
+}
+
+impl Thresholds {
+    fn of(round: &Round<'_>, subject: &Subject, period: Duration) -> Self {
+        let threshold = |kind| round.notes.threshold(subject, kind);
+        let by_schedule = || run_limit(period).max(threshold(ProblemKind::JobRunsLong));
+        Self {
+            failed: threshold(ProblemKind::JobFailed),
+            overdue: threshold(ProblemKind::JobOverdue),
+            runs_long: round
+                .notes
+                .custom_threshold(subject, ProblemKind::JobRunsLong)
+                .unwrap_or_else(by_schedule),
+            without_replica: threshold(ProblemKind::JobWithoutReplica),
+        }
+    }
+}
+
+fn run_limit(period: Duration) -> Duration {
+    period.saturating_mul(RUN_PERIODS).min(RUN_MAX)
+}
+
+impl Jobs {
+    pub(super) async fn survey(&mut self, round: &Round<'_>, found: &mut Vec<Problem>) -> Result<()> {
+        self.0.refresh(round, SubjectKind::Job, recorded(round, RecipeKind::Job), found).await?;
+
+        let mut lookups = Vec::new();
+        for entry in self.0.readable() {
+            let job = &entry.state;
+            entry
+                .stopwatch
+                .observe(job.oldest_replica.as_ref().map(|replica| replica.revision), round.now_ms);
+
+            let history = entry.history.get_or_insert_with(|| History::calculate(job, round.now_ms));
+            let overdue = round.notes.threshold(&entry.subject, ProblemKind::JobOverdue);
+            let is_suspect =
+                lacks_replica(job) || overdue_since(job, history, round.now_ms, overdue).is_some();
+            if is_suspect && !history.is_looked_up {
+                lookups.push(look_up(round.client, entry));
+            }
+        }
+        run_lookups(lookups).await?;
+
+        for Entry { subject, state, history, stopwatch, .. } in self.0.readable() {
+            let Some(history) = history else { continue };
+            let thresholds = Thresholds::of(round, subject, history.period);
+            found.extend(judge(subject, state, history, stopwatch, thresholds, round.now_ms));
+        }
+        self.0.report_faults(found);
+        Ok(())
+    }
+
+    pub(super) fn bytes_held(&self) -> usize {
+        self.0.bytes_held()
+    }
+}
+
+impl History {
+    /// Evaluates the schedule. The tick that is due may still be too early, because the record shows no pause.
+    fn calculate(job: &JobState, now_ms: i64) -> Self {
+        let parse =
+            |schedule: &String| Ticks::parse(schedule, now_ms).map_err(|error| error.message().to_owned());
+        let mut history = Self { ticks: job.schedule.as_ref().map(parse), ..Self::default() };
+        let Some(Ok(ticks)) = &history.ticks else { return history };
+
+        let next = ticks.after(job.last.as_ref().map_or(now_ms, |run| run.started_ms));
+        let gap_ms = next.and_then(|next| Some(ticks.after(next)?.abs_diff(next)));
+        history.period = Duration::from_millis(gap_ms.unwrap_or(0));
+
+        // Without a run, any tick since the start of the replicas is due, and only a lookup shows that start.
+        history.due_ms = match busy_until_ms(job) {
+            Some(time_ms) => ticks.after(time_ms),
+            None => Some(0),
+        };
+        history
+    }
+}
+
+/// Returns the time up to which the record explains that no tick has started; `None` before the schedule's first run.
+fn busy_until_ms(job: &JobState) -> Option<i64> {
+    let run = job.last.as_ref()?;
+    Some(job.done_ms?.max(run.ended_ms.unwrap_or(run.started_ms)))
+}
+
+async fn look_up(client: &Client, entry: &mut Entry<JobState, History>) -> Result<()> {
+    let history = entry.history.take().unwrap_or_default();
+    let outcome = add_times(client, &entry.subject.name, &entry.state, history, entry.stopwatch).await;
+    entry.set_history(outcome)
+}
+
+/// Finds when the last replica has left, or else since when the replicas could start a tick.
+async fn add_times(
+    client: &Client,
+    name: &str,
+    job: &JobState,
+    mut history: History,
+    stopwatch: Stopwatch,
+) -> Result<History> {
+    history.is_looked_up = true;
+    if job.oldest_replica.is_none() {
+        let replicas = Keys::prefix(JobState::replicas_prefix(name));
+        history.departure = Departure::newest(client, replicas, job.revision).await?;
+        return Ok(history);
+    }
+
+    // A job may skip the ticks that have passed during a pause, a run, or the absence of its replicas.
+    let joined_ms = time_of(client, job.oldest_replica.as_ref()).await?.or(stopwatch.start_ms());
+    let mut ready_ms = busy_until_ms(job).max(joined_ms);
+    for key in JobState::blocking_keys(name) {
+        let end = Departure::newest(client, Keys::one(key), job.revision).await?;
+        ready_ms = ready_ms.max(end.and_then(|end| end.time_ms));
+    }
+
+    if let Some(Ok(ticks)) = &history.ticks {
+        history.due_ms = ticks.after(ready_ms.unwrap_or(stopwatch.first_seen_ms));
+    }
+    Ok(history)
+}
+
+fn lacks_replica(job: &JobState) -> bool {
+    job.revision != 0 && !job.is_paused && job.oldest_replica.is_none()
+}
+
+/// Returns whether a replica could start a tick now.
+fn is_idle(job: &JobState) -> bool {
+    job.oldest_replica.is_some() && !job.is_paused && job.claim_revision.is_none()
+}
+
+fn overdue_since(job: &JobState, history: &History, now_ms: i64, threshold: Duration) -> Option<i64> {
+    history.due_ms.filter(|due_ms| is_idle(job) && *due_ms < now_ms && has_lasted(*due_ms, now_ms, threshold))
+}
+
+fn describe(streak: &FailureStreak) -> String {
+    let end = match &streak.error {
+        Some(error) => format!("failed: {error}"),
+        None => "was interrupted, because its replica died or lost the store.".to_owned(),
+    };
+    match streak.runs {
+        0 | 1 => format!("The last run {end}"),
+        runs => format!("{runs} runs in a row have failed. The last one {end}"),
+    }
+}
+
+/// Returns the problems of one job.
+fn judge(
+    subject: &Subject,
+    job: &JobState,
+    history: &History,
+    stopwatch: &Stopwatch,
+    thresholds: Thresholds,
+    now_ms: i64,
+) -> Vec<Problem> {
+    let mut found = Vec::new();
+    if job.damage.is_some() {
+        return found;
+    }
+    let mut report = |kind, revision, since_ms, cause: String| {
+        found.push(Problem::new(kind, subject.clone(), revision, since_ms, cause));
+    };
+
+    // A pause does not end a running tick.
+    if let (Some(claim_revision), Some(run)) = (job.claim_revision, &job.last)
+        && has_lasted(run.started_ms, now_ms, thresholds.runs_long)
+    {
+        let cause = format!("The run on {} has not ended, so no further tick starts.", run.runner);
+        report(ProblemKind::JobRunsLong, claim_revision, Some(run.started_ms), cause);
+    }
+    if job.is_paused {
+        return found;
+    }
+
+    if let Some(streak) = &job.failures {
+        let is_single_crash = streak.runs == 1 && streak.error.is_none();
+        let is_excused = is_single_crash && history.period <= FREQUENT;
+        if !is_excused && has_lasted(streak.since_ms, now_ms, thresholds.failed) {
+            report(ProblemKind::JobFailed, streak.revision, Some(streak.since_ms), describe(streak));
+        }
+    }
+
+    if lacks_replica(job) {
+        let departure = history.departure.unwrap_or_default();
+        let since_ms = departure.time_ms.or(stopwatch.start_ms());
+        if since_ms.is_none_or(|since_ms| has_lasted(since_ms, now_ms, thresholds.without_replica)) {
+            let cause = match history.departure {
+                Some(departure) if departure.is_expiry => {
+                    "The last replica crashed or was cut off (its lease expired)."
+                }
+                Some(_) => "The last replica has stopped.",
+                None => "No replica is alive.",
+            };
+            let revision = departure.revision.max(job.revision);
+            report(ProblemKind::JobWithoutReplica, revision, since_ms, cause.to_owned());
+        }
+    }
+
+    if let Some(Err(why)) = &history.ticks {
+        report(
+            ProblemKind::Unchecked,
+            job.revision,
+            None,
+            format!("The schedule cannot be evaluated: {why}"),
+        );
+    } else if let Some(due_ms) = overdue_since(job, history, now_ms, thresholds.overdue) {
+        let cause = "A tick is due, and no replica has started it. The replicas may be frozen or cut off.";
+        report(ProblemKind::JobOverdue, job.revision, Some(due_ms), cause.to_owned());
+    } else if is_idle(job) && job.done_ms.is_some_and(|done_ms| has_lasted(now_ms, done_ms, FUTURE_MAX)) {
+        let cause = "The last tick lies in the future, so no tick starts.";
+        report(ProblemKind::JobOverdue, job.revision, None, cause.to_owned());
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use folkmoot_client::recipes::state::KeyAt;
+    use folkmoot_client::{JobRun, RunState};
+    use proptest::prelude::*;
+
+    use super::ProblemKind::{JobFailed, JobOverdue, JobRunsLong, JobWithoutReplica, Unchecked};
+    use super::*;
+
+    const MINUTE: i64 = 60_000;
+    const HOUR: i64 = 60 * MINUTE;
+    const ONE_MINUTE: Duration = Duration::from_secs(60);
+
+    /// Returns a job with a replica, whose run at the time 0 has succeeded after a second.
+    fn healthy(schedule: &str) -> JobState {
+        let run = JobRun {
+            tick_ms: 0,
+            attempt: 1,
+            runner: "host:1".to_owned(),
+            state: RunState::Succeeded,
+            error: None,
+            started_ms: 0,
+            ended_ms: Some(1000),
+        };
+        JobState {
+            revision: 7,
+            schedule: Some(schedule.to_owned()),
+            oldest_replica: Some(KeyAt::default()),
+            last: Some(run),
+            done_ms: Some(0),
+            ..JobState::default()
+        }
+    }
+
+    fn problems(
+        job: &JobState,
+        departure: Option<Departure>,
+        now_ms: i64,
+    ) -> Vec<(ProblemKind, Option<i64>)> {
+        let history = History { departure, ..History::calculate(job, 0) };
+        let thresholds = Thresholds {
+            failed: Duration::ZERO,
+            overdue: ONE_MINUTE,
+            runs_long: run_limit(history.period),
+            without_replica: ONE_MINUTE,
+        };
+        let subject = Subject::new(SubjectKind::Job, "j");
+        let found = judge(&subject, job, &history, &Stopwatch::default(), thresholds, now_ms);
+        found.iter().map(|problem| (problem.kind, problem.since_ms)).collect()
+    }
+
+    fn failing(schedule: &str, runs: u32, error: Option<&str>) -> JobState {
+        let streak = FailureStreak { since_ms: 5, revision: 3, runs, error: error.map(Into::into) };
+        JobState { failures: Some(streak), ..healthy(schedule) }
+    }
+
+    #[test]
+    fn a_job_is_overdue_after_the_next_tick_in_its_time_zone() {
+        // The time 0 is 09:00 in Tokyo.
+        for (schedule, due_ms) in
+            [("3600s", HOUR), ("0 12 * * * UTC", 12 * HOUR), ("0 12 * * * Asia/Tokyo", 3 * HOUR)]
+        {
+            let job = healthy(schedule);
+            assert_eq!(problems(&job, None, due_ms + MINUTE - 1), [], "{schedule}");
+            assert_eq!(problems(&job, None, due_ms + MINUTE), [(JobOverdue, Some(due_ms))], "{schedule}");
+        }
+        assert_eq!(problems(&healthy("0 12 * * * Mars/Olympus"), None, 0), [(Unchecked, None)]);
+    }
+
+    #[test]
+    fn a_run_may_last_two_periods_and_at_most_six_hours_and_is_not_overdue_meanwhile() {
+        for (schedule, limit_ms) in [("600s", 20 * MINUTE), ("0 0 * * * UTC", 6 * HOUR)] {
+            let job = JobState { claim_revision: Some(7), ..healthy(schedule) };
+            assert_eq!(problems(&job, None, limit_ms - 1), []);
+            assert_eq!(problems(&job, None, limit_ms), [(JobRunsLong, Some(0))]);
+        }
+    }
+
+    #[test]
+    fn a_single_crash_is_a_problem_only_of_a_rare_job() {
+        let failed = [(JobFailed, Some(5))];
+        assert_eq!(problems(&failing("60s", 1, None), None, 10), []);
+        assert_eq!(problems(&failing("60s", 2, None), None, 10), failed);
+        assert_eq!(problems(&failing("60s", 1, Some("exit 3")), None, 10), failed);
+        assert_eq!(problems(&failing("86400s", 1, None), None, 10), failed);
+    }
+
+    #[test]
+    fn a_missing_replica_has_a_grace_if_its_time_is_known() {
+        let job = JobState { oldest_replica: None, ..healthy("1s") };
+        let departure = Some(Departure { revision: 9, time_ms: Some(HOUR), is_expiry: false });
+        assert_eq!(problems(&job, departure, HOUR + MINUTE - 1), []);
+        assert_eq!(problems(&job, departure, HOUR + MINUTE), [(JobWithoutReplica, Some(HOUR))]);
+        assert_eq!(problems(&job, None, HOUR), [(JobWithoutReplica, None)]);
+        assert_eq!(problems(&JobState::default(), None, HOUR), []);
+    }
+
+    proptest! {
+        #[test]
+        fn a_paused_job_that_does_not_run_is_no_problem_and_no_stored_time_panics(
+            schedule in prop::sample::select(&["10ms", "86400s", "0 3 * * * UTC"][..]),
+            times in prop::array::uniform3(prop_oneof![any::<i64>(), Just(i64::MAX), Just(i64::MIN)]),
+            has_replica in any::<bool>(),
+            is_paused in any::<bool>(),
+        ) {
+            let mut job = JobState { is_paused, done_ms: Some(times[0]), ..failing(schedule, 2, Some("no")) };
+            job.oldest_replica = has_replica.then(KeyAt::default);
+            job.last = job.last.map(|run| JobRun { started_ms: times[1], ended_ms: Some(times[2]), ..run });
+            prop_assert_eq!(problems(&job, None, HOUR).is_empty(), is_paused);
+        }
+    }
+}

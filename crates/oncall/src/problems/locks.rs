@@ -1,0 +1,119 @@
+//! Locks that are held long while others wait.
+//!
+//! A waiter records its lock in the index after some seconds, so other locks cost nothing.
+
+use std::time::Duration;
+
+use folkmoot_client::recipes::state::{Admission, LockState};
+use folkmoot_client::{Client, RecipeKind, Result};
+
+use super::tracked::{Entry, Stopwatch, Tracked, counted, has_lasted, recorded, run_lookups};
+use super::{Problem, ProblemKind, Round};
+use crate::subject::{Subject, SubjectKind};
+
+/// The source of the problems of locks. The history is `None` if the holder has released the lock since the read.
+#[derive(Default)]
+pub(super) struct Locks(Tracked<LockState, Option<Admission>>);
+
+impl Locks {
+    pub(super) async fn survey(&mut self, round: &Round<'_>, found: &mut Vec<Problem>) -> Result<()> {
+        self.0.refresh(round, SubjectKind::Lock, recorded(round, RecipeKind::Lock), found).await?;
+
+        let mut lookups = Vec::new();
+        for entry in self.0.readable() {
+            let holder = entry.state.newest_holder.as_ref();
+            entry.stopwatch.observe(holder.map(|holder| holder.revision), round.now_ms);
+            if entry.state.waiters > 0 && entry.history.is_none() {
+                lookups.push(look_up(round.client, entry));
+            }
+        }
+        run_lookups(lookups).await?;
+
+        for Entry { subject, state, history, stopwatch, .. } in self.0.readable() {
+            let Some(Some(admission)) = history else { continue };
+            let threshold = round.notes.threshold(subject, ProblemKind::LockHeldLong);
+            found.extend(judge(subject, state, admission, stopwatch, threshold, round.now_ms));
+        }
+        self.0.report_faults(found);
+        Ok(())
+    }
+
+    pub(super) fn bytes_held(&self) -> usize {
+        self.0.bytes_held()
+    }
+}
+
+async fn look_up(client: &Client, entry: &mut Entry<LockState, Option<Admission>>) -> Result<()> {
+    let Some(holder) = &entry.state.newest_holder else { return Ok(()) };
+    let outcome = client.admission(&entry.subject.name, holder).await;
+    entry.set_history(outcome)
+}
+
+/// Returns the problem of one lock. Only the newest holder counts: while a shared lock admits waiters, it is busy.
+fn judge(
+    subject: &Subject,
+    lock: &LockState,
+    admission: &Admission,
+    stopwatch: &Stopwatch,
+    threshold: Duration,
+    now_ms: i64,
+) -> Option<Problem> {
+    // After a compaction, the history has only the time at which the holder began to wait.
+    let since_ms = match admission.time_ms {
+        Some(time_ms) => Some(time_ms.max(stopwatch.absent_ms.unwrap_or(time_ms))),
+        None => stopwatch.start_ms(),
+    };
+    if lock.waiters == 0 || !has_lasted(since_ms.unwrap_or(stopwatch.first_seen_ms), now_ms, threshold) {
+        return None;
+    }
+
+    let owner = &admission.owner;
+    let holders = match lock.holders {
+        0 | 1 => owner.clone(),
+        holders => format!("{owner} and {}", counted(holders - 1, "other")),
+    };
+    let cause = format!("Held by {holders}, with {}.", counted(lock.waiters, "waiter"));
+    Some(Problem::new(ProblemKind::LockHeldLong, subject.clone(), admission.revision, since_ms, cause))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Judges a lock with a threshold of 100 ms, after rounds that each have a holder and a time. Returns the start of
+    /// its problem.
+    fn start(waiters: u64, admitted_ms: Option<i64>, rounds: &[(i64, i64)]) -> Option<Option<i64>> {
+        let mut stopwatch = Stopwatch::default();
+        for (holder, now_ms) in rounds {
+            stopwatch.observe(Some(*holder), *now_ms);
+        }
+
+        let subject = Subject::new(SubjectKind::Lock, "l");
+        let lock = LockState { holders: 1, waiters, newest_holder: None };
+        let admission = Admission { time_ms: admitted_ms, ..Admission::default() };
+        let now_ms = rounds.last().unwrap().1;
+        let problem = judge(&subject, &lock, &admission, &stopwatch, Duration::from_millis(100), now_ms);
+        problem.map(|problem| problem.since_ms)
+    }
+
+    #[test]
+    fn a_lock_is_a_problem_only_with_a_waiter_and_after_the_threshold() {
+        assert_eq!(start(1, Some(0), &[(1, 100)]), Some(Some(0)));
+        assert_eq!(start(1, Some(0), &[(1, 99)]), None);
+        assert_eq!(start(0, Some(0), &[(1, 100)]), None);
+    }
+
+    #[test]
+    fn a_lock_whose_holders_change_is_no_problem_even_if_they_have_waited_long() {
+        for admitted_ms in [Some(0), None] {
+            assert_eq!(start(9, admitted_ms, &[(1, 500), (2, 550), (3, 600)]), None);
+        }
+    }
+
+    #[test]
+    fn without_times_a_survey_measures_the_holder_itself() {
+        assert_eq!(start(1, None, &[(1, 500)]), None);
+        assert_eq!(start(1, None, &[(1, 500), (1, 600)]), Some(None));
+        assert_eq!(start(1, None, &[(1, 400), (2, 500), (2, 600)]), Some(Some(500)));
+    }
+}

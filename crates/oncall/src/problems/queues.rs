@@ -1,0 +1,220 @@
+//! Queues whose oldest message is old, or that have dead letters. No problem shows the content of a message.
+
+use std::time::Duration;
+
+use folkmoot_client::recipes::config::redact;
+use folkmoot_client::recipes::state::{KeyAt, QueueState};
+use folkmoot_client::{Client, ErrorKind, MessageStatus, RecipeKind, Result};
+use serde_json::Value;
+
+use super::tracked::{Entry, Stopwatch, Tracked, counted, has_lasted, recorded, run_lookups, time_of};
+use super::{Problem, ProblemKind, Round};
+use crate::subject::{Subject, SubjectKind};
+
+/// Most characters that a cause shows of a consumer's error.
+const ERROR_CHARS_MAX: usize = 200;
+
+/// The source of the problems of queues.
+#[derive(Default)]
+pub(super) struct Queues(Tracked<QueueState, History>);
+
+#[derive(Clone, Debug, Default)]
+struct History {
+    /// The oldest message.
+    oldest: Deliveries,
+    /// The time of the oldest dead letter, and the deliveries of the newest one.
+    dead: Deliveries,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Deliveries {
+    /// Time of the arrival. On etcd, that of the first delivery.
+    since_ms: Option<i64>,
+    attempts: u32,
+    error: Option<String>,
+}
+
+impl Queues {
+    pub(super) async fn survey(&mut self, round: &Round<'_>, found: &mut Vec<Problem>) -> Result<()> {
+        self.0.refresh(round, SubjectKind::Queue, recorded(round, RecipeKind::Queue), found).await?;
+
+        let mut lookups = Vec::new();
+        for entry in self.0.readable() {
+            let queue = &entry.state;
+            entry.stopwatch.observe(queue.oldest.as_ref().map(|oldest| oldest.revision), round.now_ms);
+            if (queue.messages > 0 || queue.dead > 0) && entry.history.is_none() {
+                lookups.push(look_up(round.client, entry));
+            }
+        }
+        run_lookups(lookups).await?;
+
+        for Entry { subject, state, history, stopwatch, .. } in self.0.readable() {
+            let Some(history) = history else { continue };
+            let threshold = round.notes.threshold(subject, ProblemKind::QueueOldMessage);
+            found.extend(judge_oldest(subject, state, &history.oldest, stopwatch, threshold, round.now_ms));
+
+            let threshold = round.notes.threshold(subject, ProblemKind::QueueDeadLetters);
+            found.extend(judge_dead(subject, state, &history.dead, threshold, round.now_ms));
+        }
+        self.0.report_faults(found);
+        Ok(())
+    }
+
+    pub(super) fn bytes_held(&self) -> usize {
+        self.0.bytes_held()
+    }
+}
+
+async fn look_up(client: &Client, entry: &mut Entry<QueueState, History>) -> Result<()> {
+    let outcome = read_history(client, &entry.subject.name, &entry.state).await;
+    entry.set_history(outcome)
+}
+
+async fn read_history(client: &Client, name: &str, queue: &QueueState) -> Result<History> {
+    Ok(History {
+        oldest: read_deliveries(client, name, queue.oldest.as_ref(), &queue.oldest_id).await?,
+        dead: read_deliveries(client, name, queue.oldest_dead.as_ref(), &queue.newest_dead_id).await?,
+    })
+}
+
+/// Reads the time of `arrival`, and the deliveries of the message `id`.
+async fn read_deliveries(
+    client: &Client,
+    name: &str,
+    arrival: Option<&KeyAt>,
+    id: &[u8],
+) -> Result<Deliveries> {
+    if arrival.is_none() {
+        return Ok(Deliveries::default());
+    }
+
+    let since_ms = time_of(client, arrival).await?;
+    match client.message_status(name, id).await {
+        Ok(message) => Ok(Deliveries {
+            since_ms: since_ms.or(message.since_ms),
+            attempts: message.attempts,
+            error: error_without_content(&message),
+        }),
+        // A consumer has acknowledged it since the read.
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            Ok(Deliveries { since_ms, ..Deliveries::default() })
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the last error of a consumer, which may quote the message, without the parts that it quotes.
+fn error_without_content(message: &MessageStatus) -> Option<String> {
+    let error = message.error.as_ref()?;
+    let text = Value::from(String::from_utf8_lossy(&message.value));
+    // A consumer of JSON quotes single fields.
+    let fields = serde_json::from_slice(&message.value).unwrap_or(Value::Null);
+    Some(redact(error, [&text, &fields]).chars().take(ERROR_CHARS_MAX).collect())
+}
+
+impl Deliveries {
+    /// Returns the end of a sentence about the message.
+    fn describe(&self) -> String {
+        let attempts = counted(self.attempts.into(), "attempt");
+        match &self.error {
+            Some(error) => format!("has had {attempts}, with the error: {error}"),
+            None if self.attempts == 0 => "has never been delivered.".to_owned(),
+            None => format!("has had {attempts}."),
+        }
+    }
+}
+
+fn judge_oldest(
+    subject: &Subject,
+    queue: &QueueState,
+    oldest: &Deliveries,
+    stopwatch: &Stopwatch,
+    threshold: Duration,
+    now_ms: i64,
+) -> Option<Problem> {
+    let revision = queue.oldest.as_ref()?.revision;
+    if !has_lasted(oldest.since_ms.unwrap_or(stopwatch.first_seen_ms), now_ms, threshold) {
+        return None;
+    }
+
+    let messages = counted(queue.messages, "message");
+    let cause =
+        format!("It has {messages}, and consumers hold {}. The oldest {}", queue.held, oldest.describe());
+    Some(Problem::new(ProblemKind::QueueOldMessage, subject.clone(), revision, oldest.since_ms, cause))
+}
+
+fn judge_dead(
+    subject: &Subject,
+    queue: &QueueState,
+    dead: &Deliveries,
+    threshold: Duration,
+    now_ms: i64,
+) -> Option<Problem> {
+    // Each further dead letter ends a dismissal.
+    let revision = queue.newest_dead.as_ref()?.revision;
+    if dead.since_ms.is_some_and(|since_ms| !has_lasted(since_ms, now_ms, threshold)) {
+        return None;
+    }
+
+    let cause = format!("It has {}. The newest {}", counted(queue.dead, "dead letter"), dead.describe());
+    Some(Problem::new(ProblemKind::QueueDeadLetters, subject.clone(), revision, dead.since_ms, cause))
+}
+
+#[cfg(test)]
+mod tests {
+    use folkmoot_client::MessageState;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const THRESHOLD: Duration = Duration::from_millis(100);
+
+    fn at(revision: i64) -> Option<KeyAt> {
+        Some(KeyAt { revision, ..KeyAt::default() })
+    }
+
+    #[test]
+    fn a_message_is_old_by_its_arrival_or_else_by_the_time_for_which_the_survey_has_seen_it() {
+        let subject = Subject::new(SubjectKind::Queue, "q");
+        let queue = QueueState { messages: 1, oldest: at(5), ..QueueState::default() };
+        let mut stopwatch = Stopwatch::default();
+        stopwatch.observe(Some(5), 50);
+
+        for (since_ms, now_ms, is_old) in
+            [(Some(0), 99, false), (Some(0), 100, true), (None, 149, false), (None, 150, true)]
+        {
+            let oldest = Deliveries { since_ms, ..Deliveries::default() };
+            let problem = judge_oldest(&subject, &queue, &oldest, &stopwatch, THRESHOLD, now_ms);
+            assert_eq!(problem.map(|problem| problem.since_ms), is_old.then_some(since_ms));
+        }
+    }
+
+    #[test]
+    fn dead_letters_need_no_time_and_have_the_revision_of_the_newest() {
+        let subject = Subject::new(SubjectKind::Queue, "q");
+        let queue = QueueState { dead: 2, oldest_dead: at(5), newest_dead: at(9), ..QueueState::default() };
+        let judge = |queue: &QueueState| judge_dead(&subject, queue, &Deliveries::default(), THRESHOLD, 0);
+        assert_eq!(judge(&queue).map(|problem| problem.revision), Some(9));
+        assert!(judge(&QueueState::default()).is_none());
+    }
+
+    proptest! {
+        #[test]
+        fn an_error_keeps_its_words_and_loses_the_message_that_it_quotes(
+            secret in "[x-z7-9]{3,30}",
+            is_json in any::<bool>(),
+        ) {
+            let value = if is_json { format!(r#"{{"card":"{secret}"}}"#) } else { secret.clone() };
+            let message = MessageStatus {
+                value: value.into(),
+                state: MessageState::Dead,
+                attempts: 1,
+                since_ms: None,
+                due_ms: None,
+                error: Some(format!("declined '{secret}'")),
+            };
+            let error = error_without_content(&message).unwrap();
+            prop_assert!(error.starts_with("declined") && !error.contains(&secret), "{}", error);
+        }
+    }
+}
