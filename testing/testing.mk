@@ -189,7 +189,7 @@ discovery-bench: setup-test tools $(DISCOVERY)/ready ## compare the speed and th
 	$(IN_DISCOVERY) testing/discovery/bench.py
 
 # Folders of tests that run members and commands, and need no SDK. For one of them: `make operations SUBJECTS=failover`.
-SUBJECTS ?= operations failover memory bound_leases harness/python
+SUBJECTS ?= operations oncall failover memory bound_leases harness/python
 IN_OPERATIONS = FOLKMOOT_BINARY=$(abspath $(FOLKMOOT)) PATH="$$PATH:/usr/sbin" \
 	$(DISCOVERY)/bin/python -m pytest $(addprefix testing/,$(SUBJECTS))
 operations: setup-test tools $(DISCOVERY)/ready ## test moves from and to etcd, backups, lost members and deploy/

@@ -1,0 +1,173 @@
+"""Causes each kind of incident with real processes, and checks the list of problems."""
+
+import json
+import shlex
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import incidents
+import pytest
+from harness import ROOT, until
+from incidents import FOREVER, SECRET, START, THRESHOLD_SECONDS, Store, add_dead_letter, random_name, stop
+
+LATE_SECONDS_MAX = 15
+NO_SYNC = "--unsafe-no-fsync"
+
+
+@pytest.fixture
+def member(site):
+    return site.member(flags=[NO_SYNC, "--bcrypt-cost=4"]).start()
+
+
+@pytest.fixture
+def store(member):
+    return Store(member)
+
+
+def play(store, incident, has_times):
+    """Causes an incident, checks its problem, mends it, and waits until its subject has no problem."""
+    name = random_name(f"{START} {incident.__name__}")
+    began_ms = time.time() * 1000
+    steps = incident(store, name)
+    expected = next(steps)
+
+    def appears():
+        found = store.problems_of(name)
+        if expected.kind not in found or expected.cause not in found[expected.kind]["cause"]:
+            raise OSError(f"expected={expected} found={found}")
+        return found[expected.kind]
+
+    problem = until(appears, expected.delay + THRESHOLD_SECONDS + LATE_SECONDS_MAX)
+    assert problem["cause"] and problem["next_step"]
+    assert SECRET not in json.dumps(problem)
+    if has_times and expected.kind != "damaged-record":
+        assert began_ms - 1000 <= problem["since_ms"] <= time.time() * 1000
+    store.run(*shlex.split(problem["command"])[1:])
+
+    next(steps, None)
+
+    def goes():
+        if found := store.problems_of(name):
+            raise OSError(f"found={found}")
+        return True
+
+    until(goes, LATE_SECONDS_MAX)
+
+
+def play_together(store, chosen, has_times):
+    store.shorten_thresholds()
+    with ThreadPoolExecutor(len(chosen)) as threads:
+        plays = {incident.__name__: threads.submit(play, store, incident, has_times) for incident in chosen}
+    assert not {name: repr(done.exception()) for name, done in plays.items() if done.exception()}
+    until(lambda: not store.problems(), LATE_SECONDS_MAX)
+
+
+def test_each_incident_appears_with_its_start_and_its_cause_and_goes_when_it_is_mended(store):
+    play_together(store, incidents.INCIDENTS, has_times=True)
+
+
+def test_on_etcd_the_incidents_that_need_no_times_appear(site):
+    etcd = subprocess.check_output([ROOT / "scripts/setup", "which-etcd"], text=True).strip()
+    play_together(Store(site.member(etcd, flags=[NO_SYNC]).start()), incidents.WITHOUT_TIMES, has_times=False)
+
+
+def test_a_dismissal_holds_while_a_job_keeps_failing_and_ends_with_the_next_occurrence(store):
+    def last_states(count):
+        return [run["state"] for run in store.read("job", "runs", "sync") if run["state"] != "running"][:count]
+
+    store.start("every", "sync", "200ms", "--", "test", "-e", "works")
+    [first] = until(store.problems)
+    store.run("problems", "dismiss", "sync")
+    assert store.problems() == []
+
+    dismissed_at = store.revision()
+    until(lambda: store.revision() > dismissed_at + 4)
+    [later] = store.problems("--all")
+    assert later["is_dismissed"]
+    assert (later["since_ms"], later["revision"]) == (first["since_ms"], first["revision"])
+
+    works = store.touch("works")
+    until(lambda: last_states(1) == ["succeeded"])
+    assert store.problems("--all") == []
+    works.unlink()
+    [again] = until(store.problems)
+    assert again["since_ms"] > first["since_ms"]
+
+    store.run("problems", "dismiss", "sync")
+    store.run("problems", "restore", "sync")
+    assert store.kinds() == {("job-failed", "sync")}
+
+
+def test_runs_that_deployments_interrupt_are_no_problem(store):
+    for number in range(3):
+        script = f"touch run-{number}; exec {' '.join(FOREVER)}"
+        replica = store.start("every", "sync", "100ms", "--grace=0s", "--", "sh", "-c", script)
+        until((store.site.folder / f"run-{number}").exists)
+        stop(replica)
+    assert [run["state"] for run in store.read("job", "runs", "sync")] == ["interrupted"] * 3
+    assert store.problems() == []
+
+
+def test_a_user_sees_only_the_problems_of_the_keys_that_it_may_read(store):
+    for name in "mail", "payroll":
+        add_dead_letter(store, name)
+        store.run("put", f"config/{name}/head", "damaged")
+    setup = ["user add root:secret", "user grant-role root root", "user add app:secret", "role add app"]
+    for line in *setup, "user grant-role app app", "role permit app --queue mail --config mail", "auth enable":
+        store.run(*line.split())
+
+    own = {("queue-dead-letters", "mail"), ("damaged-record", "mail")}
+    foreign = {("queue-dead-letters", "payroll"), ("damaged-record", "payroll")}
+    assert store.kinds("--user=app:secret") == own
+    assert store.kinds("--user=root:secret") == own | foreign
+
+    store.run("problems", "dismiss", "queue:payroll", "--user=app:secret", fails=True)
+    store.run("problems", "dismiss", "queue:mail", "--user=app:secret")
+    assert store.kinds("--user=root:secret") == foreign | {("damaged-record", "mail")}
+
+
+def test_a_lost_service_outlasts_a_restart_and_a_declared_one_also_a_compaction(member, store):
+    store.run("problems", "threshold", "service-lost", f"{THRESHOLD_SECONDS}s")
+    store.run("registry", "expect", "declared", "--min", 1)
+    for name in "declared", "undeclared":
+        store.run("registry", "register", name, "127.0.0.1:1", "--drain=10ms", "--", "false", fails=True)
+    add_dead_letter(store, "mail")
+    lasting = {("service-lost", "declared"), ("queue-dead-letters", "mail")}
+    until(lambda: store.kinds() == lasting | {("service-lost", "undeclared")})
+    before = store.problems()
+
+    member.stop()
+    member.start()
+    assert store.problems() == before
+
+    store.run("compact", member.put("unrelated", "key"), "--physical")
+    assert store.kinds() >= lasting
+    assert store.problems("mail") == [problem for problem in before if problem["subject"]["name"] == "mail"]
+
+
+def test_an_oversized_subject_and_a_low_limit_of_operations_hide_no_other_subject(site):
+    member = site.member(flags=[NO_SYNC, "--max-txn-ops=8"]).start()
+    names = [f"job-{number}" for number in range(10)]
+    for name in names:
+        member.put(f".folkmoot/recipes/{name}/job", "")
+        member.put(f"{name}/last", "null")
+    lease = member.call("lease/grant", TTL=600)["ID"]
+    for number in range(9):
+        member.put(f"config/huge/readers/{number}.json", "x" * (1 << 20), lease=lease)
+    member.put("config/small/head", "damaged")
+
+    others = {("unchecked", "huge"), ("damaged-record", "small")}
+    assert Store(member).kinds() == {("job-without-replica", name) for name in names} | others
+
+
+def test_reading_writes_nothing(member, store):
+    member.put("/registry/pods/default/web", "pod")
+    for has_recipes in False, True:
+        if has_recipes:
+            add_dead_letter(store, "mail")
+        revision = store.revision()
+        assert len(store.problems()) == len(store.read("inspect")["problems"]) == int(has_recipes)
+        store.run("events", "--since=1h")
+        member.request("/metrics")
+        assert store.revision() == revision
