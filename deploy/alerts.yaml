@@ -264,3 +264,31 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} lacks a file or an address for its next start'
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootsettingunusable
+      # Only the leader exports the next metrics. The range bridges a change of leader, so that an alert keeps firing.
+      - alert: FolkmootApplicationDown
+        expr: >-
+          max by (job, kind, subject) (last_over_time(folkmoot_problems{job="folkmoot",kind=~"service-lost|service-down|election-without-candidate|partitions-unowned"}[90s])) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.kind }} {{ $labels.subject }}: run folkmoot problems'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootapplicationdown
+      - alert: FolkmootApplicationProblem
+        expr: >-
+          max by (job, kind, subject) (last_over_time(folkmoot_problems{job="folkmoot",kind!~"service-lost|service-down|election-without-candidate|partitions-unowned"}[90s])) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.kind }} {{ $labels.subject }}: run folkmoot problems'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootapplicationproblem
+      - alert: FolkmootProblemsStale
+        expr: >-
+          folkmoot_problems_age_seconds{job="folkmoot"} > 120
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} cannot check the applications'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootproblemsstale

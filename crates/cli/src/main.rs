@@ -34,6 +34,7 @@ mod help;
 mod os;
 mod output;
 mod password;
+mod problem_metrics;
 mod program;
 mod progress;
 mod proxy;

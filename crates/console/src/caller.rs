@@ -88,10 +88,7 @@ impl Caller {
         if endpoints == [OWN_MEMBER]
             && let Some(connect) = self.connect.clone()
         {
-            builder = builder.sockets(SocketSource(Arc::new(move || {
-                let socket = register(connect()?)?;
-                Ok(Box::new(socket))
-            })));
+            builder = builder.sockets(sockets_from(connect));
         }
         if let Some(tls) = endpoints.iter().find_map(|endpoint| self.tls(endpoint)) {
             builder = builder.tls(tls.clone());
@@ -109,6 +106,19 @@ impl Drop for Caller {
     fn drop(&mut self) {
         self.clients.get_mut().iter().for_each(Client::close);
     }
+}
+
+/// Returns a client of the member behind `connect`, without a login. It runs on the current runtime.
+pub fn own_member(connect: Connect) -> folkmoot_client::Result<Client> {
+    let builder = Client::builder().ignore_environment().on_current_runtime().endpoints([OWN_MEMBER]);
+    builder.sockets(sockets_from(connect)).connect_lazy()
+}
+
+fn sockets_from(connect: Connect) -> SocketSource {
+    SocketSource(Arc::new(move || {
+        let socket = register(connect()?)?;
+        Ok(Box::new(socket))
+    }))
 }
 
 /// Registers a socket with the current runtime.

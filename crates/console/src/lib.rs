@@ -29,6 +29,7 @@ use http::{Request, Response};
 pub use tonic::body::Body;
 
 pub use crate::api::active_alarms;
+pub use crate::caller::own_member;
 
 /// Opens a connection to the member that embeds the console.
 pub type Connect = Arc<dyn Fn() -> io::Result<UnixStream> + Send + Sync>;

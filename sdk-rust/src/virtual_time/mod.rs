@@ -180,7 +180,7 @@ fn r_16_a_new_reason_is_written_once_a_minute_and_is_no_event() {
         assert_ne!(last.reason, first.reason);
         assert_eq!(last.since_ms, first.since_ms);
         // The registration, the first new reason, and one a minute later.
-        let stored = client.get(crate::Get::prefix("services/")).await.unwrap();
+        let stored = client.get(crate::kv::Get::prefix("services/")).await.unwrap();
         assert_eq!(stored.kvs[0].version, 3);
     });
 }

@@ -14,6 +14,7 @@ pub(crate) mod identity;
 mod initial_cluster;
 mod listeners;
 mod log_rotation;
+pub mod problems;
 mod traces;
 mod url;
 mod validate;
@@ -218,6 +219,10 @@ pub struct Config {
     pub console_mode: Option<console::ConsoleMode>,
     /// The web console; `None` serves none.
     pub console: Option<std::sync::Arc<dyn console::Console>>,
+    /// `--problem-metrics`. The binary reads it to create [`Config::surveyor`].
+    pub problem_metrics: problems::ProblemMetrics,
+    /// The source of `folkmoot_problems`; `None` exports none.
+    pub surveyor: Option<std::sync::Arc<dyn problems::Surveyor>>,
     /// `--cors`: foreign origins whose web pages may send requests; `*` for all.
     pub cors: Vec<String>,
     /// `--host-whitelist`: values of the `Host` header that are accepted without TLS; `*` for all. If it is empty, only
@@ -310,6 +315,8 @@ impl Default for Config {
             enable_grpc_gateway: true,
             console_mode: None,
             console: None,
+            problem_metrics: problems::ProblemMetrics::default(),
+            surveyor: None,
             cors: Vec::new(),
             host_whitelist: Vec::new(),
             memory_mlock: false,

@@ -10,6 +10,7 @@ mod instruments;
 mod member;
 mod next_start;
 mod peers;
+mod problems;
 mod renderer;
 mod runtime;
 mod traces;
@@ -30,6 +31,7 @@ pub use member::{ApplyTimer, CoreMetrics, EngineMetrics, LogMetrics};
 pub use next_start::NextStart;
 pub use peers::PeerMetrics;
 use peers::PeerTable;
+pub use problems::Surveyed;
 use renderer::Renderer;
 pub use runtime::{MethodMetrics, RuntimeMetrics};
 pub use traces::{RequestSpan, Traces};
@@ -52,6 +54,8 @@ pub struct Metrics {
     pub tls: Vec<(&'static str, Acceptor, Connector)>,
     /// Results of the checks of the files and addresses that the next start needs.
     pub next_start: Arc<NextStart>,
+    /// The problems of applications; `None` unless this member surveys them.
+    pub problems: Mutex<Option<Surveyed>>,
     /// Scrapes in progress.
     pub scrapes_running: InProgress,
     /// Completed scrapes.
@@ -76,6 +80,7 @@ impl Metrics {
             backups: BackupMetrics::default(),
             tls: Vec::new(),
             next_start: Arc::default(),
+            problems: Mutex::default(),
             scrapes_running: InProgress::default(),
             scrapes: Counter::default(),
             renderer: Arc::default(),

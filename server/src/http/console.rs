@@ -1,21 +1,16 @@
 //! Passes requests to the web console, and serves its calls as those of any other client.
 
-use std::io;
-use std::net::SocketAddr;
-use std::os::unix::net::UnixStream;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use folkmoot_tls::Acceptor;
 use http::{Request, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 
-use super::listener::{Serves, Service};
+use super::listener::Serves;
+use super::own_connection::connector;
 use super::router::Router;
-use super::serve::spawn_connection;
-use crate::config::console::{Connect, Console};
+use crate::config::console::Console;
 use crate::limits::{Charge, Limit, limited_for};
 use crate::wire::{ResponseBody, plain_text};
 
@@ -52,8 +47,8 @@ pub async fn respond(
     };
 
     let address = usage.peer.map(|peer| peer.ip().to_canonical());
-    let response =
-        console.respond(Request::from_parts(head, body), address, connector(router.clone(), usage.peer));
+    let connect = connector(router.clone(), usage.peer, Serves::Everything);
+    let response = console.respond(Request::from_parts(head, body), address, connect);
     response.await.map(ResponseBody::Tonic)
 }
 
@@ -84,28 +79,4 @@ async fn receive(
         received.extend_from_slice(&data);
         charge.raise_to(received.capacity());
     }
-}
-
-/// Returns a function that opens an in-process connection to this member.
-///
-/// The connections carry no certificate for the same reason as calls of the gateway: it could belong to a proxy.
-fn connector(router: Router, peer: Option<SocketAddr>) -> Connect {
-    let runtime = tokio::runtime::Handle::current();
-    Arc::new(move || {
-        // The limit of connections also bounds the open files, and both ends are in this process.
-        let admit = || {
-            router.node().budgets().connections.admit(peer, 0).inspect_err(|limit| limited_for(*limit, peer))
-        };
-        let (Ok(admitted), Ok(other_end)) = (admit(), admit()) else {
-            return Err(io::Error::other("member has too many connections"));
-        };
-
-        let (member_end, console_end) = UnixStream::pair()?;
-        member_end.set_nonblocking(true)?;
-        let _inside = runtime.enter();
-        let service = Arc::new(Service::new(Acceptor::plain(), Serves::Everything));
-        let socket = tokio::net::UnixStream::from_std(member_end)?.into();
-        spawn_connection(socket, admitted, service, router.clone(), other_end);
-        Ok(console_end)
-    })
 }

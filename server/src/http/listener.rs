@@ -232,6 +232,8 @@ pub enum Serves {
     Everything,
     /// gRPC calls.
     Grpc,
+    /// gRPC calls with all permissions. Only the member's own survey has such connections, and no listener.
+    Member,
     /// Plain HTTP requests.
     Http,
     /// Plain HTTP requests for metrics and health checks.
@@ -243,7 +245,7 @@ impl Serves {
     pub fn traffic(self) -> &'static str {
         match self {
             Self::Everything => "grpc+http",
-            Self::Grpc => "grpc",
+            Self::Grpc | Self::Member => "grpc",
             Self::Http | Self::Metrics => "http",
         }
     }

@@ -11,6 +11,8 @@ mod fair;
 mod frames;
 mod hpack;
 pub(crate) mod listener;
+mod own_connection;
+mod problems;
 mod request_body;
 mod router;
 pub(crate) mod runtimes;
@@ -22,4 +24,5 @@ pub(crate) mod waiting;
 pub use authority::AnyAuthority;
 
 pub(crate) use listener::{Listener, Serves, Service, by_address};
+pub(crate) use problems::survey_while_leading;
 pub(crate) use runtimes::Runtimes;

@@ -1,7 +1,8 @@
 //! The table of all metrics: name, type, labels, description, and the source of the value.
 //!
 //! A metric that also exists in etcd has the same name, type and labels, even where etcd's labels are not lowercase.
-//! Labels are listed in alphabetical order. No label value comes from a client.
+//! Labels are listed in alphabetical order. No label value comes from a client, except the subjects that
+//! `--problem-metrics=subjects` allows.
 
 use std::collections::BTreeMap;
 
@@ -331,6 +332,14 @@ metrics! {
     "folkmoot_prefix_quota_used" Gauge ["prefix" "unit"] "Live keys, or bytes of live keys and values, below a prefix with a quota." =>
         |view, out| for usage in view.node.reader().quota_usages() {
             out.labelled(&[&usage.quota.prefix, usage.quota.unit()], usage.used);
+        };
+    "folkmoot_problems" Gauge ["kind" "subject"] "Problems of applications that are not dismissed. Only the leader exports them." =>
+        |view, out| for series in view.surveyed.iter().flat_map(|surveyed| &surveyed.counts) {
+            out.labelled(&[series.kind, &series.subject], series.count);
+        };
+    "folkmoot_problems_age_seconds" Gauge [] "Time since the leader has last checked the applications." =>
+        |view, out| if let Some(surveyed) = &view.surveyed {
+            out.value(surveyed.at.elapsed().as_secs());
         };
     "folkmoot_quota_compactions_total" Counter [] "Compactions that this member has caused because its database was near the quota." =>
         |view, out| out.value(view.metrics.engine.quota_compactions.get());

@@ -14,7 +14,7 @@ use http::{HeaderValue, Response, StatusCode, header};
 
 use super::table::METRICS;
 use super::text::write_metric;
-use crate::counters::{Metrics, PeerMetrics, RuntimeMetrics};
+use crate::counters::{Metrics, PeerMetrics, RuntimeMetrics, Surveyed};
 use crate::limits::{Client, acquire_permit, unread_bytes};
 use crate::member::{NodeHandle, Published};
 use crate::os::ProcessUsage;
@@ -49,6 +49,8 @@ pub struct View<'a> {
     pub engine: EngineState,
     /// Space on the disk of the data directory; `None` if it is unknown.
     pub disk: Option<DiskSpace>,
+    /// The problems of applications, if this member surveys them.
+    pub surveyed: Option<Surveyed>,
     /// Resources of the process.
     pub process: ProcessUsage,
 }
@@ -68,6 +70,7 @@ impl<'a> View<'a> {
         let engine = node.engine().current();
         let view = Self {
             node,
+            surveyed: metrics.problems.lock().clone(),
             status: node.status(),
             id: node.member_id().to_string(),
             vitals: crate::api::vitals(node),

@@ -32,7 +32,7 @@ use tokio::sync::watch;
 use self::auth_file::AuthFile;
 use crate::backup::{LastRound, Schedule, record_revision};
 use crate::config::{ClusterState, Config, ServiceUrl, Settings};
-use crate::http::{Listener, Runtimes, Serves, Service, by_address, listener};
+use crate::http::{Listener, Runtimes, Serves, Service, by_address, listener, survey_while_leading};
 use crate::limits::MemoryMonitor;
 use crate::member::peer::PeerSocket;
 use crate::member::{
@@ -101,6 +101,9 @@ impl Server {
         let runtimes = server.runtimes.as_ref().expect("not stopped yet");
         if server.node.settings().cluster_state == ClusterState::Auto {
             runtimes.spawn(auto::replace_lost_members(server.node.clone(), peer_tls.clone()));
+        }
+        if let Some(surveyor) = &server.node.settings().config.surveyor {
+            runtimes.spawn(survey_while_leading(server.node.clone(), Arc::clone(surveyor)));
         }
         if let Some(backups) = backups {
             server.last_backup = Some(LastRound::of(&backups));

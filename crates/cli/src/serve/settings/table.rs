@@ -8,6 +8,7 @@
 //! Every other setting must be either honoured or rejected.
 
 use folkmoot_server::config::console::ConsoleMode;
+use folkmoot_server::config::problems::ProblemMetrics;
 use folkmoot_server::config::{Gate, LogRotation, Quota};
 
 use super::value::{
@@ -347,6 +348,17 @@ settings! {
                     "read-only" => Some(ConsoleMode::ReadOnly),
                     "off" | "false" => Some(ConsoleMode::Off),
                     _ => return only(&["on", "read-only", "off"], text),
+                };
+                Ok(())
+            };
+        "problem-metrics" "off|kinds|subjects" "kinds" "Export the problems of applications; subjects shows their names at /metrics, which has no login"
+            differs "not in etcd" => |config, text| {
+                config.problem_metrics = match text {
+                    "kinds" => ProblemMetrics::Kinds,
+                    "subjects" => ProblemMetrics::Subjects,
+                    // YAML reads `off` as a boolean.
+                    "off" | "false" => ProblemMetrics::Off,
+                    _ => return only(&["off", "kinds", "subjects"], text),
                 };
                 Ok(())
             };

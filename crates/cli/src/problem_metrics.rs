@@ -1,0 +1,114 @@
+//! The survey behind the metric `folkmoot_problems` of a member.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use folkmoot_client::CATALOG_PREFIX;
+use folkmoot_console::Connect;
+use folkmoot_oncall::Scope;
+use folkmoot_oncall::problems::{Problem, ProblemKind, Survey};
+use folkmoot_server::config::problems::{self as hook, Findings, ProblemCount, ProblemMetrics};
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use tokio::sync::{mpsc, oneshot};
+
+/// Most problems of one kind that get a series of their own. Clients choose the names, and so their number.
+const NAMED_PER_KIND_MAX: usize = 100;
+/// A problem whose subject has a longer name is counted without it.
+const SUBJECT_BYTES_MAX: usize = 200;
+
+/// The place for the result of one round.
+type Request = oneshot::Sender<io::Result<Findings>>;
+
+/// Returns the surveyor of a member, unless it is turned off.
+pub fn of_member(config: &folkmoot_server::Config) -> Option<Arc<dyn hook::Surveyor>> {
+    let named_per_kind_max = match config.problem_metrics {
+        ProblemMetrics::Off => return None,
+        ProblemMetrics::Kinds => 0,
+        ProblemMetrics::Subjects => NAMED_PER_KIND_MAX,
+    };
+    Some(Arc::new(Surveyor { named_per_kind_max }))
+}
+
+#[derive(Debug)]
+struct Surveyor {
+    named_per_kind_max: usize,
+}
+
+impl hook::Surveyor for Surveyor {
+    fn prefixes(&self) -> &'static [&'static str] {
+        &[CATALOG_PREFIX, "config/", "services/"]
+    }
+
+    fn start(&self, connect: Connect) -> io::Result<Box<dyn hook::Survey>> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let named_per_kind_max = self.named_per_kind_max;
+        let (sender, requests) = mpsc::channel(1);
+
+        let work = move || match runtime {
+            Ok(runtime) => runtime.block_on(answer(requests, connect, named_per_kind_max)),
+            Err(error) => tracing::warn!(%error, "cannot start the survey of applications"),
+        };
+        std::thread::Builder::new().name("problems".into()).spawn(work)?;
+        Ok(Box::new(SurveyThread(sender)))
+    }
+}
+
+/// The thread of a survey. It ends when this is dropped.
+struct SurveyThread(mpsc::Sender<Request>);
+
+impl hook::Survey for SurveyThread {
+    fn round(&mut self) -> BoxFuture<'_, io::Result<Findings>> {
+        let round = async {
+            let (request, result) = oneshot::channel();
+            // A request that is not sent is dropped, which the next line reports.
+            let _ = self.0.send(request).await;
+            result.await.map_err(|_| io::Error::other("thread of the survey has ended"))?
+        };
+        round.boxed()
+    }
+}
+
+/// Runs a round for each request.
+async fn answer(mut requests: mpsc::Receiver<Request>, connect: Connect, named_per_kind_max: usize) {
+    let client = match folkmoot_console::own_member(connect) {
+        Ok(client) => client,
+        Err(error) => return tracing::warn!(%error, "cannot start the survey of applications"),
+    };
+    let mut survey = Survey::new(client.clone(), Scope::all());
+
+    while let Some(mut request) = requests.recv().await {
+        let problems = tokio::select! {
+            problems = survey.problems() => problems,
+            () = request.closed() => break,
+        };
+        let findings = problems.map(|problems| Findings {
+            counts: count(&problems, named_per_kind_max),
+            bytes_held: survey.bytes_held(),
+        });
+        let _ = request.send(findings.map_err(io::Error::other));
+    }
+    client.close();
+}
+
+/// Returns the series for the problems that are not dismissed. Their sum is the number of those problems.
+fn count(problems: &[Problem], named_per_kind_max: usize) -> Vec<ProblemCount> {
+    let mut counts = Vec::new();
+    for kind in ProblemKind::ALL {
+        // Each kind has the series without a name, so that a graph shows 0 and not a gap.
+        let mut by_subject = BTreeMap::from([(String::new(), 0)]);
+        let active = problems.iter().filter(|problem| problem.kind == kind && !problem.is_dismissed);
+        for (position, problem) in active.enumerate() {
+            let mut subject = problem.subject.full_name();
+            if position >= named_per_kind_max || subject.len() > SUBJECT_BYTES_MAX {
+                subject.clear();
+            }
+            *by_subject.entry(subject).or_default() += 1;
+        }
+
+        let series = |(subject, count)| ProblemCount { kind: kind.name(), subject, count };
+        counts.extend(by_subject.into_iter().map(series));
+    }
+    counts
+}

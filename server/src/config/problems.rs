@@ -1,0 +1,55 @@
+//! The interface between a member and the survey behind `folkmoot_problems`. The survey builds on the SDK, so the
+//! binary supplies it.
+
+use std::io;
+
+use futures_util::future::BoxFuture;
+
+use super::console::Connect;
+
+/// The value of `--problem-metrics`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ProblemMetrics {
+    /// The member surveys nothing.
+    Off,
+    /// One series for each kind of problem.
+    #[default]
+    Kinds,
+    /// One series for each problem, with the name of its subject. `/metrics` has no login, so this is no default.
+    Subjects,
+}
+
+/// One series of `folkmoot_problems`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProblemCount {
+    /// Kind of the problems, such as `job-failed`.
+    pub kind: &'static str,
+    /// Name of their subject; empty for the problems that are not listed by name.
+    pub subject: String,
+    /// Number of problems that are not dismissed.
+    pub count: u64,
+}
+
+/// The result of one round of a [`Survey`].
+#[derive(Clone, Debug, Default)]
+pub struct Findings {
+    /// The series of the metric.
+    pub counts: Vec<ProblemCount>,
+    /// Estimated memory that the survey keeps for its next round.
+    pub bytes_held: usize,
+}
+
+/// Starts the surveys of a member.
+pub trait Surveyor: std::fmt::Debug + Send + Sync {
+    /// Returns the prefixes that a survey begins with. None starts while the history has no key below them.
+    fn prefixes(&self) -> &'static [&'static str];
+
+    /// Starts a survey. Calls through `connect` may read all keys.
+    fn start(&self, connect: Connect) -> io::Result<Box<dyn Survey>>;
+}
+
+/// A series of rounds that find the problems of applications. Dropping it frees its memory and its connections.
+pub trait Survey: Send {
+    /// Runs one round. Must not compute on the calling thread.
+    fn round(&mut self) -> BoxFuture<'_, io::Result<Findings>>;
+}

@@ -1,0 +1,104 @@
+//! Keeps `folkmoot_problems` current on the leader.
+//!
+//! Only the leader surveys, so a cluster pays for one survey. The survey is a client of this member with a row in the
+//! table of connections: its reads take turns with all others, and it ends when the member needs its memory.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::time::{sleep, timeout};
+
+use super::listener::Serves;
+use super::own_connection::connector;
+use super::router::Router;
+use crate::config::problems::{ProblemCount, Surveyor};
+use crate::counters::Surveyed;
+use crate::limits::{WorkLength, read_in_background};
+use crate::member::NodeHandle;
+
+/// Shortest pause between two rounds.
+const PAUSE_MIN: Duration = Duration::from_secs(4);
+/// A pause is at least this many times as long as the round before it, so that a large store is not surveyed all the
+/// time.
+const PAUSE_PER_ROUND: u32 = 4;
+/// A round that takes longer has failed.
+const ROUND_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// Surveys the applications whenever this member leads, until its runtime ends.
+pub async fn survey_while_leading(node: NodeHandle, surveyor: Arc<dyn Surveyor>) {
+    let mut was_failing = false;
+    loop {
+        let outcome = survey(&node, &*surveyor, &mut was_failing).await;
+        if !leads(&node) {
+            *node.counters().problems.lock() = None;
+        } else if let Err(error) = outcome
+            && !was_failing
+        {
+            tracing::warn!(%error, "cannot check the applications, folkmoot_problems keeps its last values");
+            was_failing = true;
+        }
+        sleep(PAUSE_MIN).await;
+    }
+}
+
+fn leads(node: &NodeHandle) -> bool {
+    node.status().leader() == Some(node.member_id())
+}
+
+/// Runs rounds until one fails, or until this member no longer leads. Returns at once in a store without recipes.
+async fn survey(node: &NodeHandle, surveyor: &dyn Surveyor, was_failing: &mut bool) -> io::Result<()> {
+    if !leads(node) {
+        return Ok(());
+    }
+    // The age also grows if no round ever succeeds.
+    let nothing_yet = || Surveyed { counts: Vec::new(), at: Instant::now() };
+    node.counters().problems.lock().get_or_insert_with(nothing_yet);
+
+    if !has_recipes(node, surveyor.prefixes()).await? {
+        publish(node, Vec::new());
+        return Ok(());
+    }
+
+    let admitted = node.budgets().connections.admit(None, 0);
+    let admitted = admitted.map_err(|_| io::Error::other("member has too many connections"))?;
+    let mut charge = admitted.usage.charge(0);
+    let mut survey = surveyor.start(connector(Router::new(node.clone()), None, Serves::Member))?;
+
+    let rounds = async {
+        while leads(node) {
+            let start = Instant::now();
+            let findings = timeout(ROUND_TIME_MAX, survey.round()).await??;
+            charge.set(findings.bytes_held);
+            publish(node, findings.counts);
+            if std::mem::take(was_failing) {
+                tracing::info!("checking the applications again");
+            }
+
+            sleep(PAUSE_MIN.max(start.elapsed() * PAUSE_PER_ROUND)).await;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        outcome = rounds => outcome,
+        () = admitted.usage.must_close() => Err(io::Error::other("member needs the memory or the connection")),
+    }
+}
+
+/// Returns whether the history has a key below one of `prefixes`. Deleted keys count, because a lost service has no
+/// other.
+async fn has_recipes(node: &NodeHandle, prefixes: &'static [&'static str]) -> io::Result<bool> {
+    let found = read_in_background(WorkLength::Short, node.reader(), move |reader| {
+        for prefix in prefixes {
+            if reader.has_stored_version_below(prefix)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    });
+    found.await.map_err(|failure| io::Error::other(format!("{:?}", node.failed(failure))))
+}
+
+fn publish(node: &NodeHandle, counts: Vec<ProblemCount>) {
+    *node.counters().problems.lock() = Some(Surveyed { counts, at: Instant::now() });
+}

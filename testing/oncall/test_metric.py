@@ -1,0 +1,88 @@
+"""The metric `folkmoot_problems` of real members, and the alerts on it."""
+
+import json
+import re
+
+from harness import ROOT, start_all, until
+
+SERIES = re.compile(r'^folkmoot_problems\{kind="([^"]*)",subject="(.*)"\} (\d+)$', re.M)
+HEALTHY = '{"Addr":"127.0.0.1:80"}'
+
+
+def metrics(member):
+    return member.request("/metrics").decode()
+
+
+def problems(member):
+    """Returns the series above 0 as a map from kind and subject to the count."""
+    return {(kind, subject): int(count) for kind, subject, count in SERIES.findall(metrics(member)) if count != "0"}
+
+
+def surveying(members):
+    return [member for member in members if "\nfolkmoot_problems_age_seconds " in metrics(member)]
+
+
+def test_the_leader_counts_problems_without_a_login_and_names_no_subject(site):
+    members = start_all(site.cluster())
+    members[0].run("user", "add", "root:secret")
+    members[0].run("auth", "enable")
+    site.env["ETCDCTL_USER"] = "root:secret"
+    members[0].run("registry", "expect", "payments", "--min", "2")
+
+    [leader] = until(lambda: [member for member in members if problems(member)])
+    assert list(problems(leader).values()) == [1]
+    assert "payments" not in metrics(leader)
+
+    leader.stop()
+    others = [member for member in members if member is not leader]
+    [successor] = until(lambda: [member for member in others if problems(member)])
+    assert surveying(others) == [successor]
+
+    successor.run("problems", "dismiss", "payments")
+    until(lambda: not problems(successor))
+
+
+def test_subjects_are_named_on_request_and_raise_an_alert(site):
+    member = site.member().start("--problem-metrics=subjects")
+    silent = site.member().start("--problem-metrics=off")
+    for store in silent, member:
+        store.run("registry", "expect", "payments", "--min", "2")
+        store.put("services/default/payments/one", HEALTHY)
+
+    until(lambda: problems(member) == {("service-below-minimum", "payments"): 1})
+    assert not surveying([silent])
+
+    labels = {"job": "folkmoot", "kind": "service-below-minimum", "subject": "payments"}
+    selector = ",".join(f'{name}="{value}"' for name, value in labels.items())
+    # The first leader stops after ten minutes, and its successor needs one scrape to begin.
+    series = [
+        {"series": f'folkmoot_problems{{{selector},instance="a"}}', "values": "1x19 stale"},
+        {"series": f'folkmoot_problems{{{selector},instance="b"}}', "values": "_x21 1x20"},
+    ]
+    firing = {"labels": '{alertname="FolkmootApplicationProblem"}', "value": 1}
+    query = 'count by (alertname) (ALERTS{alertstate="firing"})'
+    checks = [{"expr": query, "eval_time": time, "exp_samples": [firing]} for time in ("5m", "10m", "11m")]
+    test = {"interval": "30s", "input_series": series, "promql_expr_test": checks}
+    suite = {"rule_files": [str(ROOT / "deploy/alerts.yaml")], "evaluation_interval": "30s", "tests": [test]}
+    (site.folder / "alerts.json").write_text(json.dumps(suite))
+    site.run("test", "rules", "alerts.json", program="promtool")
+
+    member.put("services/default/payments/two", HEALTHY)
+    until(lambda: not problems(member))
+
+
+def test_a_store_without_recipes_receives_no_call(site):
+    member = site.member().start()
+    member.put("/registry/pods/default/web", "x")
+
+    def calls():
+        return re.findall(r"^grpc_server_started_total\{.*$", metrics(member), re.M)
+
+    def age():
+        return [int(seconds) for seconds in re.findall(r"^folkmoot_problems_age_seconds (\d+)$", metrics(member), re.M)]
+
+    before = calls()
+    # The age returns to 0 with each round.
+    until(lambda: age() > [0])
+    until(lambda: age() == [0])
+    assert calls() == before
