@@ -141,6 +141,33 @@ on_each! {
         next(&mut reader(&config, "c").open().await.unwrap(), "new").await;
     }
 
+    async fn cf_22_a_worker_that_ends_after_each_trial_keeps_the_turn_only_until_it_has_passed(server) {
+        let passed = vec![Ok(())];
+        let crashed_later = vec![Ok(()), Err("crashed".to_owned())];
+        let cases = [(passed, "new"), (vec![], "old"), (crashed_later, "old")];
+        for (index, (verdicts, expected)) in cases.into_iter().enumerate() {
+            let config = server.client().await.config(format!("c{index}"));
+            let dir = tempfile::tempdir().unwrap();
+            let cached = |id| reader(&config, id).cache_dir(dir.path());
+            publish(&config, "old").await;
+            config.typed::<Value>().cache_dir(dir.path()).once().open().await.unwrap();
+            publish(&config, "new").await;
+
+            let mut worker = reader(&config, "a").open().await.unwrap();
+            let on_trial = next(&mut worker, "new").await;
+            let mut refused = cached("b").open().await.unwrap();
+            next(&mut refused, "old").await;
+            for verdict in verdicts {
+                worker.confirm(&on_trial, verdict).await;
+            }
+            worker.withdraw().await;
+
+            let mut successor = reader(&config, "a").open().await.unwrap();
+            next(&mut successor, "new").await;
+            next(&mut cached("c").open().await.unwrap(), expected).await;
+        }
+    }
+
     async fn cf_22_a_restart_stops_a_release_only_if_the_program_has_worked_with_its_cache(server) {
         for has_worked in [false, true] {
             let config = server.client().await.config(format!("worked-{has_worked}"));

@@ -4,12 +4,23 @@
 //! therefore first reports a trial, and then reads the other reports. Of several processes that start together, each
 //! finds the claims of those before it.
 
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use tokio::time::timeout;
+
 use super::feed::Received;
-use super::ledger;
+use super::key_of;
+use super::ledger::{self, READERS};
 use super::report::{Phase, Progress, Report, Reporter, TrialKind};
+use super::turn_wait::Position;
 use super::turns::{Turns, slots};
 use crate::client::Client;
 use crate::error::Result;
+use crate::kv::{EventKind, Keys};
+
+/// Longest delay of a start by the search for a proof among the readers that have ended.
+const REPLAY_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The state of the newest release among the other readers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,10 +58,57 @@ pub(super) async fn claim(
     };
 
     let mut reports = Vec::new();
+    let mut oldest_trial = position.revision;
     for (kv, _) in client.config(&position.namespace).reports().await? {
-        reports.push((kv.create_revision, ledger::decode(&kv)?));
+        let report: Report = ledger::decode(&kv)?;
+        if report.phase == Phase::Trial {
+            oldest_trial = oldest_trial.min(kv.mod_revision);
+        }
+        reports.push((kv.create_revision, report));
     }
-    Ok(judge(&reports, position.revision, &newest.version, turns.percent))
+    let mut claim = judge(&reports, position.revision, &newest.version, turns.percent);
+
+    // A worker that ends just after each trial takes its proof with it. Its successors would keep the turn for ever,
+    // and the readers that start meanwhile would get none.
+    let has_rival = oldest_trial < position.revision;
+    if has_rival && !claim.is_proven && claim.outcome != Outcome::Stopped {
+        let search = has_ended_with_proof(client, &position, oldest_trial, &newest.version);
+        // If the history is compacted or slow, the release only takes one more trial.
+        claim.is_proven = matches!(timeout(REPLAY_TIME_MAX, search).await, Ok(Ok(true)));
+    }
+    Ok(claim)
+}
+
+/// Returns whether a reader whose last report proves `version` has ended between the revision `since` and the claim at
+/// `position`. The last report of a reader that has failed after its trial is a rejection.
+async fn has_ended_with_proof(
+    client: &Client,
+    position: &Position,
+    since: i64,
+    version: &str,
+) -> Result<bool> {
+    let config = client.config(&position.namespace);
+    let keys = Keys::prefix(key_of(&position.namespace, READERS));
+    let mut history = client.watch(keys).prev().open_at(since)?;
+
+    while let Some(batch) = history.next().await.transpose()?
+        && batch.revision < position.revision
+    {
+        let deletions = batch.into_iter().filter(|event| event.kind == EventKind::Delete);
+        let mut proofs: Vec<_> = deletions.filter_map(|event| event.prev).collect();
+        proofs.retain(|kv| ledger::decode(kv).is_ok_and(|report: Report| proves(&report, version)));
+        if !proofs.is_empty() && !config.verified_reports(&proofs, since).await?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns whether a report shows that `version` has passed a trial. A reader without turns accepts a release without
+/// a trial, which proves nothing.
+fn proves(report: &Report, version: &str) -> bool {
+    let repeats_newest = report.version == version && report.trial_kind() == Some(TrialKind::RepeatsNewest);
+    report.turns.is_some() && (repeats_newest || report.has_accepted(version))
 }
 
 /// Judges the claim that was written at the revision `position`. Each report comes with the revision that created its
@@ -66,13 +124,10 @@ fn judge(reports: &[(i64, Report)], position: i64, version: &str, percent: u8) -
         let has_same_version = report.version == version;
         // The readers that wait repeat a stop, also after the rejecting one has ended.
         is_stopped |= has_same_version && (report.stops_release || report.phase == Phase::Stopped);
-        // A reader without turns accepts a release without a trial, which proves nothing.
+        is_proven |= proves(report, version);
         if report.turns.is_none() {
             continue;
         }
-
-        let repeats_newest = has_same_version && report.trial_kind() == Some(TrialKind::RepeatsNewest);
-        is_proven |= repeats_newest || report.has_accepted(version);
 
         readers_in_turns += 1;
         // Routine starts do not count, or else workers that recycle would never find a free turn.
