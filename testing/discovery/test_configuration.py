@@ -407,6 +407,16 @@ def test_cf_22_an_early_exit_with_0_is_not_repeated_and_does_not_replace_the_cac
     assert "mode=bad" not in stage.log("next")
 
 
+def test_cf_22_the_uptime_counts_from_the_first_successful_check(stage):
+    # The command starts for longer than its uptime, and crashes after its first successful checks.
+    ready = f"{stage.write('slow', '')}.ready"
+    script = f"sleep 4; touch {ready}; sleep 2; exit 1"
+    trial = ["--min-uptime=3s", f"--check-command=ls {ready}"]
+    stage.cli("config", "set", "shop", "mode", "slow")
+    start(stage, "exec", "config", "exec", "shop", "--only=MODE", *trial, "--", "sh", "-c", script)
+    until(lambda: "during its trial" in stage.log("exec"))
+
+
 @pytest.mark.parametrize("ending", ["|| exit 1", "|| sleep 600", "&& sleep 2.5"])
 def test_cf_22_only_a_check_after_the_uptime_passes_a_trial(stage, ending):
     # Only the first check can succeed, and the later ones never reach the threshold.

@@ -8,7 +8,7 @@ use folkmoot_agent::checks::{self, Probe, Report, Schedule, Targets};
 use folkmoot_client::recipes::registry::Health;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::child::CredentialArgs;
 use crate::commands::health_check::HealthCheckArgs;
@@ -33,10 +33,10 @@ pub(super) type Verdict = std::result::Result<(), String>;
 #[command(mut_arg("check_failures", |arg| arg.help("Failures in a row after which the command is down [default: 3]")))]
 #[command(mut_arg("check_successes", |arg| arg.help("Successes in a row after which the command is up again [default: 1]")))]
 pub(super) struct TrialArgs {
-    /// Time for which the command must run; 0 leaves the trial to the health check
+    /// Time for which the command must run, from its first successful health check if it has one
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration_or_zero)]
     min_uptime: Duration,
-    /// Time from the start within which the health check must pass
+    /// Time from the start within which the health check must first succeed
     #[arg(long, requires = "probe", value_name = "DURATION", default_value = "60s", value_parser = duration)]
     start_timeout: Duration,
     #[command(flatten)]
@@ -59,19 +59,19 @@ impl TrialArgs {
             words.splice(..0, without_credentials);
         }
 
-        // The longest time until the first verdict.
         // A command that exits with 1 during a slow start is degraded, and one success must still pass the trial.
         let defaults = Schedule { interval: CHECK_INTERVAL, successes: 1, ..Schedule::default() };
         let schedule = self.check.schedule(defaults);
+
         let limit = if probe.is_none() {
             self.min_uptime
         } else if self.min_uptime.is_zero() {
             self.start_timeout
         } else {
             let one_check = schedule.timeout.saturating_add(CHECK_INTERVAL);
-            self.start_timeout.max(self.min_uptime.saturating_add(one_check))
+            self.start_timeout.saturating_add(self.min_uptime).saturating_add(one_check)
         };
-        Ok(Rules { min_uptime: self.min_uptime, limit, probe, schedule })
+        Ok(Rules { min_uptime: self.min_uptime, start_timeout: self.start_timeout, limit, probe, schedule })
     }
 }
 
@@ -79,6 +79,7 @@ impl TrialArgs {
 #[derive(Clone)]
 pub(super) struct Rules {
     min_uptime: Duration,
+    start_timeout: Duration,
     /// Longest time until the first verdict.
     pub limit: Duration,
     probe: Option<Probe>,
@@ -116,8 +117,11 @@ impl CheckState {
 impl Rules {
     /// Returns the usual duration of a trial.
     pub fn typical(&self) -> Duration {
-        let until_healthy = START_TYPICAL.min(self.limit);
-        self.min_uptime.max(until_healthy)
+        if self.probe.is_none() {
+            return self.min_uptime;
+        }
+        let until_healthy = START_TYPICAL.min(self.start_timeout);
+        until_healthy.saturating_add(self.min_uptime)
     }
 
     /// Begins the trial of a command that has just started. Results of earlier checks do not count for it.
@@ -149,8 +153,16 @@ impl Rules {
                 state.send_modify(|state| state.record(&report));
             };
             let early_checks = checks::run(probe, self.schedule, &Targets::Any, Health::Starting, record);
-            // The checks never end by themselves.
-            let _ = timeout(self.min_uptime, early_checks).await;
+            // The uptime counts from the first success, or else a slow start would use it up.
+            let uptime = async {
+                // `state` is the sender, so the wait cannot fail.
+                let _ = state.subscribe().wait_for(|state| state.has_been_up).await;
+                sleep(self.min_uptime).await;
+            };
+            tokio::select! {
+                never = early_checks => match never {},
+                () = uptime => {}
+            }
         }
 
         let record = |report: Report| {
@@ -162,13 +174,20 @@ impl Rules {
         let _: Infallible = checks::run(probe, self.schedule, &Targets::Any, status, record).await;
     }
 
-    /// Sends the first verdict after the minimum uptime, once the health check passes or the limit is reached. Then
-    /// sends a verdict each time the command stops working or recovers.
+    /// Sends the first verdict once the command has passed, or has missed the start timeout or the limit. Then sends a
+    /// verdict each time the command stops working or recovers.
     async fn judge(&self, mut check: watch::Receiver<CheckState>, verdict: &watch::Sender<Option<Verdict>>) {
-        sleep(self.min_uptime).await;
-        let rest = self.limit.saturating_sub(self.min_uptime);
         let passes = |state: &CheckState| state.is_up && state.has_passed_after_uptime;
-        let mut works = timeout(rest, check.wait_for(passes)).await.is_ok();
+        let mut works = if self.probe.is_none() {
+            sleep(self.min_uptime).await;
+            true
+        } else {
+            let began = Instant::now();
+            let has_started =
+                timeout(self.start_timeout, check.wait_for(|state| state.has_been_up)).await.is_ok();
+            let rest = self.limit.saturating_sub(began.elapsed());
+            has_started && timeout(rest, check.wait_for(passes)).await.is_ok()
+        };
 
         loop {
             let outcome = if works { Ok(()) } else { Err(check.borrow().failure()) };
