@@ -923,6 +923,11 @@ void uniffi_folkmoot_ffi_fn_method_nativeregistration_drain(uint64_t ptr, int64_
 uint64_t uniffi_folkmoot_ffi_fn_method_nativeregistration_events(uint64_t ptr, RustCallStatus *_Nonnull out_status
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEREGISTRATION_FAIL
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEREGISTRATION_FAIL
+void uniffi_folkmoot_ffi_fn_method_nativeregistration_fail(uint64_t ptr, int64_t call, RustBuffer reason, RustCallStatus *_Nonnull out_status
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEREGISTRATION_ID
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEREGISTRATION_ID
 RustBuffer uniffi_folkmoot_ffi_fn_method_nativeregistration_id(uint64_t ptr, RustCallStatus *_Nonnull out_status
@@ -930,7 +935,7 @@ RustBuffer uniffi_folkmoot_ffi_fn_method_nativeregistration_id(uint64_t ptr, Rus
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEREGISTRATION_SET_HEALTH
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEREGISTRATION_SET_HEALTH
-void uniffi_folkmoot_ffi_fn_method_nativeregistration_set_health(uint64_t ptr, RustBuffer health, RustCallStatus *_Nonnull out_status
+void uniffi_folkmoot_ffi_fn_method_nativeregistration_set_health(uint64_t ptr, RustBuffer health, RustBuffer reason, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_CLONE_NATIVEREGISTRY
@@ -990,7 +995,7 @@ void uniffi_folkmoot_ffi_fn_free_probe(uint64_t handle, RustCallStatus *_Nonnull
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_PROBE_ANSWER
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_PROBE_ANSWER
-void uniffi_folkmoot_ffi_fn_method_probe_answer(uint64_t ptr, RustBuffer health, RustCallStatus *_Nonnull out_status
+void uniffi_folkmoot_ffi_fn_method_probe_answer(uint64_t ptr, RustBuffer health, RustBuffer reason, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_CLONE_NATIVEELECTION
@@ -1232,6 +1237,12 @@ RustBuffer uniffi_folkmoot_ffi_fn_func_next_completions(RustCallStatus *_Nonnull
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_FUNC_OPEN_COMPLETIONS
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_FUNC_OPEN_COMPLETIONS
 int32_t uniffi_folkmoot_ffi_fn_func_open_completions(RustCallStatus *_Nonnull out_status
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_FUNC_METRICS_SNAPSHOT
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_FUNC_METRICS_SNAPSHOT
+RustBuffer uniffi_folkmoot_ffi_fn_func_metrics_snapshot(RustCallStatus *_Nonnull out_status
 
 );
 #endif
@@ -1532,6 +1543,12 @@ uint16_t uniffi_folkmoot_ffi_checksum_func_next_completions(void
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_FUNC_OPEN_COMPLETIONS
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_FUNC_OPEN_COMPLETIONS
 uint16_t uniffi_folkmoot_ffi_checksum_func_open_completions(void
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_FUNC_METRICS_SNAPSHOT
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_FUNC_METRICS_SNAPSHOT
+uint16_t uniffi_folkmoot_ffi_checksum_func_metrics_snapshot(void
 
 );
 #endif
@@ -2222,6 +2239,12 @@ uint16_t uniffi_folkmoot_ffi_checksum_method_nativeregistration_drain(void
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEREGISTRATION_EVENTS
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEREGISTRATION_EVENTS
 uint16_t uniffi_folkmoot_ffi_checksum_method_nativeregistration_events(void
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEREGISTRATION_FAIL
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEREGISTRATION_FAIL
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeregistration_fail(void
 
 );
 #endif

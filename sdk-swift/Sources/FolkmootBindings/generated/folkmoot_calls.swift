@@ -3220,9 +3220,11 @@ public protocol NativeRegistrationProtocol: AnyObject, Sendable {
 
     func events() throws  -> NativeStream
 
+    func fail(call: Int64, reason: String)
+
     func id() throws  -> String
 
-    func setHealth(health: Health) throws
+    func setHealth(health: Health, reason: String) throws
 
 }
 open class NativeRegistration: NativeRegistrationProtocol, @unchecked Sendable {
@@ -3303,6 +3305,16 @@ open func events()throws  -> NativeStream  {
 })
 }
 
+open func fail(call: Int64, reason: String)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeregistration_fail(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterString.lower(reason),uniffiCallStatus
+    )
+}
+}
+
 open func id()throws  -> String  {
     return try  FfiConverterString.lift(try rustCallWithError(FfiConverterTypeCallError_lift) {
         uniffiCallStatus in
@@ -3312,11 +3324,12 @@ open func id()throws  -> String  {
 })
 }
 
-open func setHealth(health: Health)throws   {try rustCallWithError(FfiConverterTypeCallError_lift) {
+open func setHealth(health: Health, reason: String)throws   {try rustCallWithError(FfiConverterTypeCallError_lift) {
         uniffiCallStatus in
     uniffi_folkmoot_ffi_fn_method_nativeregistration_set_health(
             self.uniffiCloneHandle(),
-        FfiConverterTypeHealth_lower(health),uniffiCallStatus
+        FfiConverterTypeHealth_lower(health),
+        FfiConverterString.lower(reason),uniffiCallStatus
     )
 }
 }
@@ -4191,7 +4204,7 @@ public func FfiConverterTypeNativeView_lift(_ handle: UInt64) throws -> NativeVi
  */
 public protocol ProbeProtocol: AnyObject, Sendable {
 
-    func answer(health: Health)
+    func answer(health: Health, reason: String)
 
 }
 /**
@@ -4247,11 +4260,12 @@ open class Probe: ProbeProtocol, @unchecked Sendable {
         try! rustCall { uniffi_folkmoot_ffi_fn_free_probe(handle, $0) }
     }
 
-open func answer(health: Health)  {try! rustCall() {
+open func answer(health: Health, reason: String)  {try! rustCall() {
         uniffiCallStatus in
     uniffi_folkmoot_ffi_fn_method_probe_answer(
             self.uniffiCloneHandle(),
-        FfiConverterTypeHealth_lower(health),uniffiCallStatus
+        FfiConverterTypeHealth_lower(health),
+        FfiConverterString.lower(reason),uniffiCallStatus
     )
 }
 }
@@ -5792,6 +5806,31 @@ fileprivate struct FfiConverterSequenceTypeMember: FfiConverterRustBuffer {
 #if swift(>=5.8)
 @_documentation(visibility: private)
 #endif
+fileprivate struct FfiConverterSequenceTypeMetric: FfiConverterRustBuffer {
+    typealias SwiftType = [Metric]
+
+    public static func write(_ value: [Metric], into buf: inout [UInt8]) {
+        let len = Int32(value.count)
+        writeInt(&buf, len)
+        for item in value {
+            FfiConverterTypeMetric.write(item, into: &buf)
+        }
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> [Metric] {
+        let len: Int32 = try readInt(&buf)
+        var seq = [Metric]()
+        seq.reserveCapacity(Int(len))
+        for _ in 0 ..< len {
+            seq.append(try FfiConverterTypeMetric.read(from: &buf))
+        }
+        return seq
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
 fileprivate struct FfiConverterSequenceTypePermission: FfiConverterRustBuffer {
     typealias SwiftType = [Permission]
 
@@ -6014,6 +6053,16 @@ public func openCompletions()throws  -> Int32  {
 })
 }
 /**
+ * Returns all metrics with their current values.
+ */
+public func metricsSnapshot() -> [Metric]  {
+    return try!  FfiConverterSequenceTypeMetric.lift(try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_func_metrics_snapshot(uniffiCallStatus
+    )
+})
+}
+/**
  * Returns an instance of a service at `host:port`, with the default values.
  */
 public func newInstance(service: String, address: String) -> Instance  {
@@ -6064,6 +6113,9 @@ private let initializationResult: InitializationResult = {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_func_open_completions() != 16531) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_func_metrics_snapshot() != 55191) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_func_new_instance() != 32923) {
@@ -6411,10 +6463,13 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativeregistration_events() != 36450) {
         return InitializationResult.apiChecksumMismatch
     }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeregistration_fail() != 4972) {
+        return InitializationResult.apiChecksumMismatch
+    }
     if (uniffi_folkmoot_ffi_checksum_method_nativeregistration_id() != 33552) {
         return InitializationResult.apiChecksumMismatch
     }
-    if (uniffi_folkmoot_ffi_checksum_method_nativeregistration_set_health() != 28719) {
+    if (uniffi_folkmoot_ffi_checksum_method_nativeregistration_set_health() != 36215) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeregistry_balancer() != 28853) {
@@ -6438,7 +6493,7 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativeregistry_subscribe_all() != 54750) {
         return InitializationResult.apiChecksumMismatch
     }
-    if (uniffi_folkmoot_ffi_checksum_method_probe_answer() != 15891) {
+    if (uniffi_folkmoot_ffi_checksum_method_probe_answer() != 37190) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeelection_campaign() != 52608) {

@@ -549,6 +549,22 @@ fileprivate struct FfiConverterInt64: FfiConverterPrimitive {
 #if swift(>=5.8)
 @_documentation(visibility: private)
 #endif
+fileprivate struct FfiConverterDouble: FfiConverterPrimitive {
+    typealias FfiType = Double
+    typealias SwiftType = Double
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> Double {
+        return try lift(readDouble(&buf))
+    }
+
+    public static func write(_ value: Double, into buf: inout [UInt8]) {
+        writeDouble(&buf, lower(value))
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
 fileprivate struct FfiConverterBool : FfiConverter {
     typealias FfiType = Int8
     typealias SwiftType = Bool
@@ -2295,6 +2311,14 @@ public struct Instance: Equatable, Hashable {
      * The checks of that agent. Only `health` decides on calls.
      */
     public var checks: [CheckStatus]
+    /**
+     * Why the instance is not [`Health::Up`], such as `status 503`: one line of at most 120 bytes. Empty if it is up.
+     */
+    public var reason: String
+    /**
+     * Start of the current health, in milliseconds since 1970 on the clock of its writer; 0 if it is unknown.
+     */
+    public var sinceMs: Int64
 
     // Default memberwise initializers are never public by default, so we
     // declare one manually.
@@ -2349,7 +2373,13 @@ public struct Instance: Equatable, Hashable {
          */node: String = "",
         /**
          * The checks of that agent. Only `health` decides on calls.
-         */checks: [CheckStatus] = []) {
+         */checks: [CheckStatus] = [],
+        /**
+         * Why the instance is not [`Health::Up`], such as `status 503`: one line of at most 120 bytes. Empty if it is up.
+         */reason: String = "",
+        /**
+         * Start of the current health, in milliseconds since 1970 on the clock of its writer; 0 if it is unknown.
+         */sinceMs: Int64 = Int64(0)) {
         self.v = v
         self.id = id
         self.service = service
@@ -2367,6 +2397,8 @@ public struct Instance: Equatable, Hashable {
         self.ttl = ttl
         self.node = node
         self.checks = checks
+        self.reason = reason
+        self.sinceMs = sinceMs
     }
 
 }
@@ -2398,7 +2430,9 @@ public struct FfiConverterTypeInstance: FfiConverterRustBuffer {
                 incarnation: FfiConverterString.read(from: &buf),
                 ttl: FfiConverterUInt64.read(from: &buf),
                 node: FfiConverterString.read(from: &buf),
-                checks: FfiConverterSequenceTypeCheckStatus.read(from: &buf)
+                checks: FfiConverterSequenceTypeCheckStatus.read(from: &buf),
+                reason: FfiConverterString.read(from: &buf),
+                sinceMs: FfiConverterInt64.read(from: &buf)
         )
     }
 
@@ -2420,6 +2454,8 @@ public struct FfiConverterTypeInstance: FfiConverterRustBuffer {
         FfiConverterUInt64.write(value.ttl, into: &buf)
         FfiConverterString.write(value.node, into: &buf)
         FfiConverterSequenceTypeCheckStatus.write(value.checks, into: &buf)
+        FfiConverterString.write(value.reason, into: &buf)
+        FfiConverterInt64.write(value.sinceMs, into: &buf)
     }
 }
 
@@ -3565,6 +3601,164 @@ public func FfiConverterTypeMemberStatus_lift(_ buf: RustBuffer) throws -> Membe
 #endif
 @Sendable public func FfiConverterTypeMemberStatus_lower(_ value: MemberStatus) -> RustBuffer {
     return FfiConverterTypeMemberStatus.lower(value)
+}
+
+/**
+ * A metric, with the current values of its series.
+ */
+public struct Metric: Equatable, Hashable {
+    /**
+     * Name in the style of OpenTelemetry, such as `folkmoot.lock.waits`.
+     */
+    public var name: String
+    /**
+     * `s` for seconds, or the counted thing in braces, such as `{wait}`.
+     */
+    public var unit: String
+    /**
+     * The meaning, in one sentence.
+     */
+    public var description: String
+    /**
+     * Whether it is a counter or a gauge.
+     */
+    public var kind: MetricKind
+    /**
+     * One sample for each series. All have the same keys in their attributes.
+     */
+    public var samples: [MetricSample]
+
+    // Default memberwise initializers are never public by default, so we
+    // declare one manually.
+    public init(
+        /**
+         * Name in the style of OpenTelemetry, such as `folkmoot.lock.waits`.
+         */name: String,
+        /**
+         * `s` for seconds, or the counted thing in braces, such as `{wait}`.
+         */unit: String,
+        /**
+         * The meaning, in one sentence.
+         */description: String,
+        /**
+         * Whether it is a counter or a gauge.
+         */kind: MetricKind,
+        /**
+         * One sample for each series. All have the same keys in their attributes.
+         */samples: [MetricSample]) {
+        self.name = name
+        self.unit = unit
+        self.description = description
+        self.kind = kind
+        self.samples = samples
+    }
+
+}
+
+#if compiler(>=6)
+extension Metric: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeMetric: FfiConverterRustBuffer {
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> Metric {
+        return
+            try Metric(
+                name: FfiConverterString.read(from: &buf),
+                unit: FfiConverterString.read(from: &buf),
+                description: FfiConverterString.read(from: &buf),
+                kind: FfiConverterTypeMetricKind.read(from: &buf),
+                samples: FfiConverterSequenceTypeMetricSample.read(from: &buf)
+        )
+    }
+
+    public static func write(_ value: Metric, into buf: inout [UInt8]) {
+        FfiConverterString.write(value.name, into: &buf)
+        FfiConverterString.write(value.unit, into: &buf)
+        FfiConverterString.write(value.description, into: &buf)
+        FfiConverterTypeMetricKind.write(value.kind, into: &buf)
+        FfiConverterSequenceTypeMetricSample.write(value.samples, into: &buf)
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeMetric_lift(_ buf: RustBuffer) throws -> Metric {
+    return try FfiConverterTypeMetric.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeMetric_lower(_ value: Metric) -> RustBuffer {
+    return FfiConverterTypeMetric.lower(value)
+}
+
+/**
+ * The current value of one series.
+ */
+public struct MetricSample: Equatable, Hashable {
+    /**
+     * The attributes that identify the series, such as the `name` of a lock.
+     */
+    public var attributes: Attributes
+    /**
+     * The value, in the unit of the metric.
+     */
+    public var value: Double
+
+    // Default memberwise initializers are never public by default, so we
+    // declare one manually.
+    public init(
+        /**
+         * The attributes that identify the series, such as the `name` of a lock.
+         */attributes: Attributes,
+        /**
+         * The value, in the unit of the metric.
+         */value: Double) {
+        self.attributes = attributes
+        self.value = value
+    }
+
+}
+
+#if compiler(>=6)
+extension MetricSample: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeMetricSample: FfiConverterRustBuffer {
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> MetricSample {
+        return
+            try MetricSample(
+                attributes: FfiConverterTypeAttributes.read(from: &buf),
+                value: FfiConverterDouble.read(from: &buf)
+        )
+    }
+
+    public static func write(_ value: MetricSample, into buf: inout [UInt8]) {
+        FfiConverterTypeAttributes.write(value.attributes, into: &buf)
+        FfiConverterDouble.write(value.value, into: &buf)
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeMetricSample_lift(_ buf: RustBuffer) throws -> MetricSample {
+    return try FfiConverterTypeMetricSample.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeMetricSample_lower(_ value: MetricSample) -> RustBuffer {
+    return FfiConverterTypeMetricSample.lower(value)
 }
 
 /**
@@ -5703,6 +5897,72 @@ public func FfiConverterTypeLostReason_lift(_ buf: RustBuffer) throws -> LostRea
 }
 
 /**
+ * The way in which the value of a metric changes.
+ */
+
+public enum MetricKind: Equatable, Hashable {
+
+    /**
+     * A total since the start of the process, which never falls.
+     */
+    case counter
+    /**
+     * A current value.
+     */
+    case gauge
+
+}
+
+#if compiler(>=6)
+extension MetricKind: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeMetricKind: FfiConverterRustBuffer {
+    typealias SwiftType = MetricKind
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> MetricKind {
+        let variant: Int32 = try readInt(&buf)
+        switch variant {
+
+        case 1: return .counter
+
+        case 2: return .gauge
+
+        default: throw UniffiInternalError.unexpectedEnumCase
+        }
+    }
+
+    public static func write(_ value: MetricKind, into buf: inout [UInt8]) {
+        switch value {
+
+        case .counter:
+            writeInt(&buf, Int32(1))
+
+        case .gauge:
+            writeInt(&buf, Int32(2))
+
+        }
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeMetricKind_lift(_ buf: RustBuffer) throws -> MetricKind {
+    return try FfiConverterTypeMetricKind.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeMetricKind_lower(_ value: MetricKind) -> RustBuffer {
+    return FfiConverterTypeMetricKind.lower(value)
+}
+
+/**
  * The treatment of ticks that passed during a long run, during an outage, or while no replica was alive.
  */
 
@@ -6599,7 +6859,7 @@ public enum ServiceEvent: Equatable, Hashable {
          * New instances.
          */added: [Instance],
         /**
-         * Instances whose record has changed, with the new content.
+         * Instances whose record has changed, with the new content. A new reason alone is no change.
          */updated: [Instance],
         /**
          * Removed instances, with their last content.
@@ -7359,6 +7619,31 @@ fileprivate struct FfiConverterSequenceTypeKeyValue: FfiConverterRustBuffer {
         seq.reserveCapacity(Int(len))
         for _ in 0 ..< len {
             seq.append(try FfiConverterTypeKeyValue.read(from: &buf))
+        }
+        return seq
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+fileprivate struct FfiConverterSequenceTypeMetricSample: FfiConverterRustBuffer {
+    typealias SwiftType = [MetricSample]
+
+    public static func write(_ value: [MetricSample], into buf: inout [UInt8]) {
+        let len = Int32(value.count)
+        writeInt(&buf, len)
+        for item in value {
+            FfiConverterTypeMetricSample.write(item, into: &buf)
+        }
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> [MetricSample] {
+        let len: Int32 = try readInt(&buf)
+        var seq = [MetricSample]()
+        seq.reserveCapacity(Int(len))
+        for _ in 0 ..< len {
+            seq.append(try FfiConverterTypeMetricSample.read(from: &buf))
         }
         return seq
     }
