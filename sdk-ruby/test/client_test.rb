@@ -271,6 +271,21 @@ class ClientTest < Minitest::Test
     end
   end
 
+  def test_r_16_reasons_reach_the_readers_of_a_service
+    reasons = -> { @client.registry("r").resolve("s").map(&:reason) }
+    assert_output(nil, /secret/) do
+      register(health: -> { raise "secret" }) { assert_equal ["check raised RuntimeError"], reasons.call }
+    end
+    register(health: -> { [:down, "no database"] }) { assert_equal ["no database"], reasons.call }
+
+    register do |registration|
+      registration.health = :degraded, "slow disk"
+      eventually { reasons.call == ["slow disk"] }
+      registration.fail("out of memory")
+      assert_empty reasons.call
+    end
+  end
+
   def test_errors_name_the_invalid_argument
     {
       /value/ => -> { @client.put("k", 1) }, /leas/ => -> { @client.put("k", "v", leas: 1) },
