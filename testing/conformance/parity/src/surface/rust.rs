@@ -52,7 +52,7 @@ impl Crate {
                     let flat = children.join(format!("{name}.rs"));
                     let deep = children.join(&name);
                     let file: PathBuf = if flat.exists() { flat } else { deep.join("mod.rs") };
-                    if is_public(&module.vis) {
+                    if is_public(&module.vis) && !has_attribute(&module.attrs, "doc", "hidden") {
                         self.module(&path).public_modules.push(name.clone());
                     }
                     self.read([path.clone(), vec![name]].concat(), &file, &deep)?;

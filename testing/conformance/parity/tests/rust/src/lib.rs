@@ -1,6 +1,8 @@
 //! A crate whose public names the tests read.
 
 mod client;
+#[doc(hidden)]
+pub mod internal;
 pub mod kinds;
 mod watch;
 

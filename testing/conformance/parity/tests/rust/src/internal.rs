@@ -1,0 +1,1 @@
+pub fn for_other_crates() {}
