@@ -92,8 +92,8 @@ pub(super) fn dead_letter(queue: &Subject, id: &str, change: &KeyChange) -> Even
         return Event::of(change, EventKind::DeadLetterRemoved, queue, &text).about(id);
     };
 
-    let DeadLetter { attempts, error } = DeadLetter::decode(value);
+    // The consumer's error is left out: it may quote the message, and events are sent to chats.
+    let DeadLetter { attempts } = DeadLetter::decode(value);
     let text = format!("Message {} of {queue} became a dead letter after attempt {attempts}", detail(id));
-    let text = with_detail(text, error.as_deref().unwrap_or_default());
     Event::of(change, EventKind::DeadLetterAdded, queue, &text).about(id).bad()
 }

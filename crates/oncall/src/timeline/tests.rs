@@ -232,7 +232,7 @@ fn dead_letters_and_notes_are_events() {
     let mut timeline = Timeline::of_all();
     assert_eq!(
         timeline.text(&[create("mail/dead-attempts/7", &attempts)]),
-        "! Message 7 of queue mail became a dead letter after attempt 5: no route."
+        "! Message 7 of queue mail became a dead letter after attempt 5."
     );
     assert_eq!(
         timeline.text(&[create(".folkmoot/recipes/services/prod/web/.expected", "2")]),

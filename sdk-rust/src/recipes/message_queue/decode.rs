@@ -10,8 +10,6 @@ use crate::kv::{KeyValue, Keys};
 pub struct DeadLetter {
     /// Number of deliveries; 0 if the record is damaged.
     pub attempts: u32,
-    /// The last error of a consumer.
-    pub error: Option<String>,
 }
 
 impl DeadLetter {
@@ -28,7 +26,7 @@ impl DeadLetter {
     /// Decodes the value of such a record.
     pub fn decode(value: &Bytes) -> Self {
         let attempts = Attempts::parse(&KeyValue { value: value.clone(), ..KeyValue::default() });
-        Self { attempts: attempts.count, error: attempts.error }
+        Self { attempts: attempts.count }
     }
 }
 
