@@ -127,6 +127,8 @@ async def test_health_checks_are_called(client: Client, caplog: pytest.LogCaptur
 
     async with registry.register("users", port=1, health=check, drain=0):
         await asyncio.wait_for(asked.wait(), 20)
+        (instance,) = await registry.resolve("users")
+        assert (instance.health, instance.reason) == (Health.UP, "")
 
     def failing() -> Health:
         raise ZeroDivisionError

@@ -24,7 +24,8 @@ log = logging.getLogger("folkmoot")
 def _answer(probe: native.Probe, result: object) -> None:
     """Report the result of a check: a health, or a health and its reason."""
     status, reason = result if isinstance(result, tuple) and len(result) == 2 else (result, "")
-    probe.answer(health(status, "health check result"), enc.text(reason, "reason of the health check"))
+    reason = enc.text(reason, "reason of the health check", empty=True)
+    probe.answer(health(status, "health check result"), reason)
 
 
 def _raised(error: BaseException) -> str:

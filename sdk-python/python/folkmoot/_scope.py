@@ -222,7 +222,12 @@ async def until_done(claims: native.Claims, kind: type[E], work: Callable[[E], A
         held = kind(await settle(claims.claim()))
         try:
             async with held:
-                return await work(held)
+                try:
+                    return await work(held)
+                except Exception:
+                    # Records the failure, so that the resignation does not look like an orderly end.
+                    await settle(held._native.finish("failed"))
+                    raise
         except WORK_FAILURES as error:
             # An error in the cleanup of the work can hide a cancellation.
             if cancellations() > cancels or not held._native.should_retry(with_stack(error)):

@@ -57,7 +57,7 @@ class Registration(Held):
         Every reader of the service sees the reason, so it must not contain a secret. It is cut to one line of
         120 bytes. While the health stays the same, a new reason is written at most once a minute.
         """
-        self._native.set_health(health(status, "status"), enc.text(reason, "reason"))
+        self._native.set_health(health(status, "status"), enc.text(reason, "reason", empty=True))
 
     def events(self) -> RegistrationWatch:
         """Watch the events of the registration."""

@@ -139,7 +139,13 @@ def until_done(claims: native.Claims, kind: type[E], work: Callable[[E], T]) -> 
         held = kind(settle(claims.claim()))
         try:
             with held:
-                return perform(work, held)
+                try:
+                    return perform(work, held)
+                except Exception as error:
+                    # Records the failure, so that the resignation does not look like an orderly end.
+                    if not hides_exit(error):
+                        settle(held._native.finish("failed"))
+                    raise
         except Exception as error:
             if hides_exit(error) or not held._native.should_retry(with_stack(error)):
                 raise
