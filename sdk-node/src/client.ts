@@ -253,7 +253,8 @@ export class Client implements AsyncDisposable {
   }
   /**
    * Closes the client and all clients derived from it with `namespace`: calls fail, and streams end. Close sessions
-   * first: otherwise their leases remain until the TTL expires.
+   * first: otherwise their leases remain until the TTL expires. Remaining instances are deregistered, which blocks
+   * for up to a second.
    */
   async close(): Promise<void> {
     this.#native.stop()

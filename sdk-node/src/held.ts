@@ -186,9 +186,15 @@ export async function untilDone<H extends Held, T>(
     else if (signal) onAbort(signal, stop)
     let running: Promise<T> | T | undefined
     try {
-      return await during(held, () => {
-        running = work(held)
-        return running
+      return await during(held, async () => {
+        try {
+          running = work(held)
+          return await running
+        } catch (thrown) {
+          // Records the failure, so that the resignation does not look like an orderly end.
+          if (!held.lostSignal.aborted) await call({}, (cancel) => claim.finish('failed', cancel))
+          throw thrown
+        }
       })
     } catch (thrown) {
       // After an abort, the next claim rejects with the reason of the signal.

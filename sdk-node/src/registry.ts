@@ -5,6 +5,7 @@ import * as native from '../native.cjs'
 import { atOnce, type CallOptions, call, giveBack } from './call.js'
 import type { Bytes } from './check.js'
 import * as check from './check.js'
+import { perform } from './held.js'
 import { warn } from './log.js'
 import { opened, Stream, type StreamOptions } from './stream.js'
 
@@ -153,6 +154,16 @@ function strings(name: string, given: Record<string, string>): Record<string, st
   return Object.fromEntries(entries.map(([key, value]) => [key, check.text(`${name}.${key}`, value)]))
 }
 
+/** Names what was thrown, without its message. */
+function nameOf(thrown: unknown): string {
+  return thrown instanceof Error ? thrown.name : typeof thrown
+}
+
+/** Whether `thrown` reports a cancellation, which is no crash (R-17). */
+function isAbort(thrown: unknown, signal: AbortSignal | undefined): boolean {
+  return nameOf(thrown) === 'AbortError' || (signal?.aborted === true && thrown === signal.reason)
+}
+
 /** The service registry of a namespace. */
 export class Registry {
   readonly #native: native.Registry
@@ -201,6 +212,35 @@ export class Registry {
     })
     const entry = await call(options, (cancel) => this.#native.register(given, ask, cancel))
     return new Registration(entry)
+  }
+  /**
+   * Registers an instance while `work` runs, and returns its result. If `work` throws anything but an abort, the end
+   * counts as a crash. `await using` cannot see an exception, and always deregisters in order.
+   */
+  async withRegistration<T>(
+    instance: NewInstance,
+    work: (registration: Registration) => Promise<T> | T,
+    options?: RegisterOptions,
+  ): Promise<T> {
+    check.callable('work', work)
+    const registration = await this.register(instance, options)
+
+    let result: T
+    try {
+      result = await perform(work, registration)
+    } catch (thrown) {
+      // The reason omits the message, which can be secret.
+      const ended = isAbort(thrown, options?.signal)
+        ? registration.deregister()
+        : registration.fail(`application threw ${nameOf(thrown)}`)
+      // Only warn, so that this does not mask the error thrown by `work`.
+      await ended.catch((trouble: Error) =>
+        warn('deregistration failed', { service: instance.service }, trouble),
+      )
+      throw thrown
+    }
+    await registration.deregister()
+    return result
   }
   /** Returns a registry whose `resolve`, `subscribe` and `balancer` find only such instances. */
   matching(filter: FilterOptions): Registry {
@@ -269,10 +309,7 @@ async function reportHealth(request: number, probe: HealthProbe): Promise<void> 
   } catch (thrown) {
     trouble = thrown instanceof Error ? thrown : inspect(thrown)
     // Only the log gets the message, which can be secret.
-    report = {
-      health: 'down',
-      reason: `check threw ${thrown instanceof Error ? thrown.name : typeof thrown}`,
-    }
+    report = { health: 'down', reason: `check threw ${nameOf(thrown)}` }
   }
   native.answerProbe(request, report.health, report.reason)
   if (trouble !== undefined && !probe.warned) {

@@ -149,6 +149,38 @@ test('R-16, R-17: an instance has the reason of its check, and its last record s
   events.close()
 })
 
+test('R-17: the last record shows how the work of withRegistration, or its client, has ended', async () => {
+  const orderly = ['draining', 'shutting down']
+  const stop = new AbortController()
+  const throwing = (thrown: unknown) => () => Promise.reject(thrown)
+  const stopping = () => {
+    stop.abort('SIGTERM')
+    stop.signal.throwIfAborted()
+  }
+  const owner = (stores[0] as Store).client()
+  const cases: [work: () => unknown, outcome: unknown, last: string[], signal?: AbortSignal][] = [
+    [() => 'done', 'done', orderly],
+    [throwing(new RangeError('secret')), new RangeError('secret'), ['down', 'application threw RangeError']],
+    [throwing('secret'), 'secret', ['down', 'application threw string']],
+    [() => AbortSignal.abort().throwIfAborted(), AbortSignal.abort().reason, orderly],
+    [stopping, 'SIGTERM', orderly, stop.signal],
+    [() => owner.close(), undefined, orderly],
+  ]
+
+  const instance = { service: 's', host: 'h', port: 1, health: 'down' } as const
+  for (const [work, outcome, last, signal] of cases) {
+    const events = await client.registry('endings').subscribe('s')
+    const ended = owner.registry('endings').withRegistration(instance, work, { signal })
+    assert.equal(String(await ended.catch((thrown) => thrown)), String(outcome))
+    for await (const event of events) {
+      if (event.type !== 'delta' || event.removed.length === 0) continue
+      assert.deepEqual([event.removed[0]?.health, event.removed[0]?.reason], last)
+      break
+    }
+    events.close()
+  }
+})
+
 test('an instance is registered again when its lease is revoked', async () => {
   const registry = client.registry('again')
   const registration = await registry.register({ service: 's', host: 'h', port: 1, id: 'x' }, { ttl: 5 })
