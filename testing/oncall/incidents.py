@@ -136,7 +136,8 @@ def random_name(seed):
 
 def checked_by(file):
     """Returns the flags of a health check that follows a file at once."""
-    return f"--check-command=test -e {file}", "--check-interval=1s", "--check-failures=1", "--check-successes=1"
+    # `test -e` would fail with status 1, which only degrades the instance.
+    return f"--check-command=ls {file}", "--check-interval=1s", "--check-failures=1", "--check-successes=1"
 
 
 def service_lost(store, name):
@@ -311,7 +312,10 @@ def partition_unclaimed(store, name):
 
 
 def group_crashed(store, name):
-    join_group(store, name, store.lease(TTL_SECONDS), [0, 1])
+    lease = store.lease(TTL_SECONDS)
+    renewal = store.start("lease", "keep-alive", lease)
+    join_group(store, name, lease, [0, 1])
+    renewal.kill()
     yield Expected("partitions-unowned", cause="expired", delay=TTL_SECONDS)
     successor = store.lease(600)
     join_group(store, name, successor, [0, 1])

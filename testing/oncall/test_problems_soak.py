@@ -95,13 +95,20 @@ def cpu_seconds(member):
     return (int(user_ticks) + int(system_ticks)) / os.sysconf("SC_CLK_TCK")
 
 
-def fastest_seconds(command):
-    durations = []
+def cost(member, command):
+    """Describes the fastest of three runs. Its CPU time depends little on the load of the machine."""
+
+    def clocks():
+        times = os.times()
+        return time.monotonic(), times.children_user + times.children_system, cpu_seconds(member)
+
+    runs = []
     for _ in range(3):
-        began = time.monotonic()
+        before = clocks()
         command()
-        durations.append(time.monotonic() - began)
-    return min(durations)
+        runs.append([end - start for start, end in zip(before, clocks(), strict=True)])
+    elapsed, of_command, of_member = min(runs)
+    return f"{elapsed:.2f} s, with {of_command:.2f} s of CPU in the command and {of_member:.2f} s in the member"
 
 
 def test_measure_a_store_with_ten_thousand_instances_and_a_thousand_jobs(site):
@@ -129,8 +136,8 @@ def test_measure_a_store_with_ten_thousand_instances_and_a_thousand_jobs(site):
     put_all(member, [(f".folkmoot/recipes/{job}/job", "") for job in jobs])
     assert store.problems() == []
 
-    print(f"\nproblems: {fastest_seconds(store.problems):.2f} s")
-    print(f"events --since 1h: {fastest_seconds(lambda: store.run('events', '--since=1h')):.2f} s")
+    print(f"\nproblems: {cost(member, store.problems)}")
+    print(f"events --since 1h: {cost(member, lambda: store.run('events', '--since=1h'))}")
     for label, unrelated_keys in ("idle", 0), ("with an unrelated write each second", 1):
         before = cpu_seconds(member)
         for second in range(IDLE_SECONDS):
