@@ -1,6 +1,7 @@
 package io.folkmoot.test
 
 import io.folkmoot.FolkmootException
+import io.folkmoot.Health
 import io.folkmoot.Keys
 import io.folkmoot.kotlin.*
 import java.util.concurrent.Executor
@@ -91,6 +92,20 @@ class KotlinTest : WithStore() {
     @Test
     fun `cancelled registrations leak nothing`() = assertCancellationsLeakNothing {
         client.registry("r").register("s", "h:1", ttl = 5.seconds, drain = Duration.ZERO).use {}
+    }
+
+    @Test
+    fun `a check gives its reason, and an exception in use counts as a crash`(): Unit = runBlocking {
+        val registry = client.registry("r")
+        val registration =
+            registry.register("s", "h:1", id = "i", drain = Duration.ZERO) { Health.DEGRADED.because("slow disk") }
+        assertEquals("slow disk", registry.resolve("s").single().reason())
+
+        val outcome = runCatching { registration.use { check(false) { "secret" } } }
+        assertEquals("secret", outcome.exceptionOrNull()?.message)
+        assertTrue(registry.resolve("s").isEmpty())
+        val records = client.history("services/r/s/i").joinToString { it.value().toString() }
+        assertTrue("application threw IllegalStateException" in records && "secret" !in records, records)
     }
 
     @Test
