@@ -101,7 +101,9 @@ fn count(problems: &[Problem], named_per_kind_max: usize) -> Vec<ProblemCount> {
         let active = problems.iter().filter(|problem| problem.kind == kind && !problem.is_dismissed);
         for (position, problem) in active.enumerate() {
             let mut subject = problem.subject.full_name();
-            if position >= named_per_kind_max || subject.len() > SUBJECT_BYTES_MAX {
+            // The format of metrics has no escape for most control characters.
+            let is_fit_for_label = subject.len() <= SUBJECT_BYTES_MAX && !subject.contains(char::is_control);
+            if position >= named_per_kind_max || !is_fit_for_label {
                 subject.clear();
             }
             *by_subject.entry(subject).or_default() += 1;
@@ -111,4 +113,35 @@ fn count(problems: &[Problem], named_per_kind_max: usize) -> Vec<ProblemCount> {
         counts.extend(by_subject.into_iter().map(series));
     }
     counts
+}
+
+#[cfg(test)]
+mod tests {
+    use folkmoot_oncall::{Subject, SubjectKind};
+
+    use super::*;
+
+    #[test]
+    fn each_open_problem_is_counted_and_only_a_fit_name_becomes_a_label() {
+        let kind = ProblemKind::JobFailed;
+        let failed = |name: &str| Problem::new(kind, Subject::new(SubjectKind::Job, name), 1, None, "");
+        let problems = [
+            failed("a"),
+            failed("\x1b[31m"),
+            failed("nul\0"),
+            failed(&"x".repeat(SUBJECT_BYTES_MAX + 1)),
+            Problem { is_dismissed: true, ..failed("dismissed") },
+            failed("b"),
+        ];
+        let series = |named_per_kind_max| {
+            let counts = count(&problems, named_per_kind_max);
+            let of_kind = counts.iter().filter(|series| series.kind == kind.name());
+            Vec::from_iter(of_kind.map(|series| format!("{}={}", series.subject, series.count)))
+        };
+
+        assert_eq!(series(NAMED_PER_KIND_MAX), ["=3", "a=1", "b=1"]);
+        assert_eq!(series(1), ["=4", "a=1"]);
+        assert_eq!(series(0), ["=5"]);
+        assert_eq!(count(&[], NAMED_PER_KIND_MAX).len(), ProblemKind::ALL.len());
+    }
 }
