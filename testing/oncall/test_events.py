@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import signal
 
 import pytest
 from harness import HANG_SECONDS, b64, start_all, until
@@ -145,6 +146,33 @@ def test_a_follower_continues_after_an_outage_a_compaction_and_a_restoration(sit
     until(lambda: labels(log)[-1] == "d")
     assert [label for label in labels(log)[4:] if label != "gap"] == ["d"]
     assert "restored" in in_file(log)[4]["text"]
+
+
+def test_a_follower_that_starts_in_an_outage_waits_and_loses_nothing(site, member):
+    log = site.folder / "follow.log"
+    register(member, "before")
+    member.stop()
+    follower = spawn(member, "events", "web", "--follow", "-w", "json", "--command-timeout=1s", log="follow.log")
+    until(lambda: "waiting for it" in log.read_text())
+
+    # The event happens before the follower can connect.
+    follower.send_signal(signal.SIGSTOP)
+    member.start()
+    register(member, "a")
+    follower.send_signal(signal.SIGCONT)
+    until(lambda: labels(log) == ["a"])
+
+
+def test_a_follower_refuses_at_its_start_what_cannot_work(member):
+    follow(member, "--follow")
+    assert "another process uses" in member.run("events", "--follow", "--state-file=state", fails=True)
+    assert "no such executable" in member.run("events", "--", "no-such-program", fails=True)
+    assert "write job:x" in member.run("events", "jobs:x", "--follow", fails=True)
+    assert 'no events of "job:x"' in member.run("events", "job:x")
+
+    member.run("user", "add", "root:secret")
+    member.run("auth", "enable")
+    assert "password" in member.run("events", "--follow", "--user=root:wrong", fails=True)
 
 
 def test_a_follower_notices_a_new_job(site, member):

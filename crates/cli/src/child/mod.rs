@@ -10,7 +10,9 @@ pub mod watchdog;
 use std::ffi::{OsStr, OsString};
 use std::future::Future;
 use std::io::{self, IsTerminal as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::ExitStatusExt as _;
+use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -47,6 +49,30 @@ pub struct ChildArgs {
     /// Time from SIGTERM until SIGKILL when the command is stopped
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     pub kill_after: Duration,
+}
+
+/// Fails unless `program` is an executable file. For a command that runs only later, perhaps when nobody looks.
+pub fn check_program(program: &OsStr) -> Result<()> {
+    const EXECUTE_BITS: u32 = 0o111;
+    let is_executable = |path: &Path| {
+        path.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & EXECUTE_BITS != 0)
+    };
+
+    let is_found = if program.as_encoded_bytes().contains(&b'/') {
+        is_executable(Path::new(program))
+    } else {
+        // Without the variable, the system searches folders of its own choice.
+        std::env::var_os("PATH").is_none_or(|folders| {
+            std::env::split_paths(&folders).any(|folder| is_executable(&folder.join(program)))
+        })
+    };
+    if is_found {
+        return Ok(());
+    }
+    Err(Failure::new(format!(
+        "cannot run command: no such executable file, check its path and its mode; command={}",
+        program.to_string_lossy()
+    )))
 }
 
 /// A running child process. Dropping it kills its process group.

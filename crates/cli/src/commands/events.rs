@@ -1,6 +1,7 @@
 //! The timeline: `events`.
 
 use std::ffi::{OsStr, OsString};
+use std::fs::{File, TryLockError};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -15,7 +16,8 @@ use tempfile::NamedTempFile;
 use tokio::time::{sleep, timeout};
 
 use super::history::time;
-use crate::child::{ChildArgs, CredentialArgs, Running};
+use super::problem::selector;
+use crate::child::{ChildArgs, CredentialArgs, Running, check_program};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::{list, log_warnings, note, plain};
@@ -28,6 +30,8 @@ const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Interval at which a position without new events is saved, so that a compaction does not overtake it.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause between two attempts to reach the store at the start. A start that takes longer has waited for it.
+const START_PAUSE: Duration = Duration::from_secs(1);
 const NEEDS_TIMES: &str = "store is etcd or an older Folkmoot, which records no times; \
     only --follow works there, without --since and --state-file";
 
@@ -50,6 +54,7 @@ Examples:
                                                    continues after a restart")]
 pub struct EventsArgs {
     /// Only this subject: NAME, NAMESPACE/SERVICE, KIND:NAME, or KIND: for all of a kind
+    #[arg(value_parser = subject)]
     subject: Option<String>,
     /// Command to run for each event, with its arguments, after --; implies --follow
     #[arg(last = true)]
@@ -66,7 +71,7 @@ pub struct EventsArgs {
     /// Number of events, of which the newest are kept; 0 for up to 100,000
     #[arg(long, value_name = "N", default_value_t = 1000, conflicts_with = "following")]
     limit: usize,
-    /// Save the position in this file, and continue there if it exists
+    /// Save the position in this file, and continue there if it exists; FILE.lock keeps a second process out
     #[arg(long, value_name = "FILE", requires = "following")]
     state_file: Option<PathBuf>,
     /// Time after which an attempt of the command is stopped, and has failed
@@ -82,6 +87,14 @@ pub struct EventsArgs {
     child: ChildArgs,
     #[command(flatten)]
     credentials: CredentialArgs,
+}
+
+/// Parses a selector that can have events.
+fn subject(text: &str) -> std::result::Result<String, String> {
+    if matches!(text.split_once(':'), Some(("lock" | "shards", _))) {
+        return Err("locks and shards have no events, see folkmoot locks".to_owned());
+    }
+    selector(text)
 }
 
 /// Parses a duration before now, or a time, into milliseconds since 1970.
@@ -108,13 +121,17 @@ enum Delivery {
 
 impl EventsArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
+        if let Some(program) = self.command.first() {
+            check_program(program)?;
+        }
+        if self.follow || !self.command.is_empty() {
+            let store = context.connect.lazy()?.namespace(&self.key_prefix);
+            return self.follow_events(context, &store).await;
+        }
+
         let store = context.store().await?.namespace(&self.key_prefix);
         let scope = Scope::of(&store).await?;
-        if self.follow || !self.command.is_empty() {
-            self.follow_events(context, &store, &scope).await
-        } else {
-            self.print_period(context, &store, &scope).await
-        }
+        self.print_period(context, &store, &scope).await
     }
 
     fn is_wanted(&self, event: &Event) -> bool {
@@ -133,7 +150,8 @@ impl EventsArgs {
             print(context, event)?;
         }
         if found.events.is_empty() {
-            note(&format!("no events since {}", list::time(Some(since_ms))));
+            let of_subject = self.subject.as_ref().map(|text| format!(" of {text:?}")).unwrap_or_default();
+            note(&format!("no events{of_subject} since {}", list::time(Some(since_ms))));
         }
         if found.omitted > 0 {
             note(&format!(
@@ -147,16 +165,58 @@ impl EventsArgs {
         Ok(())
     }
 
+    /// Returns a follower as soon as the store is available.
+    async fn wait_for_follower(&self, store: &Client, start: Start) -> Result<Follower> {
+        let started_ms = Timestamp::now().as_millisecond();
+        let mut has_reported = false;
+        loop {
+            match self.follower(store, start, started_ms).await {
+                Ok(follower) => {
+                    if has_reported {
+                        note("store is available, events begin");
+                    }
+                    return Ok(follower);
+                }
+                Err(error) if error.is_unsupported_by_store() => return Err(Failure::new(NEEDS_TIMES)),
+                Err(error) if !timeline::is_transient(&error) => return Err(error.into()),
+                Err(error) if !has_reported => {
+                    note(&format!("store is unavailable, waiting for it: {error}"));
+                    has_reported = true;
+                }
+                Err(_) => {}
+            }
+            sleep(START_PAUSE).await;
+        }
+    }
+
+    async fn follower(
+        &self,
+        store: &Client,
+        start: Start,
+        started_ms: i64,
+    ) -> folkmoot_client::Result<Follower> {
+        store.verify().await?;
+        let scope = Scope::of(store).await?;
+        let follower = Follower::new(store, &scope, self.subject.as_deref(), start).await?;
+
+        // Other clients may have reached the store before this one. etcd, which has no position, cannot go back.
+        let has_waited = started_ms <= before_now(START_PAUSE);
+        if start == Start::Now && has_waited && follower.position().is_some() {
+            return Follower::new(store, &scope, self.subject.as_deref(), Start::Since(started_ms)).await;
+        }
+        Ok(follower)
+    }
+
     /// Prints and delivers events until a stop request. Fails at the end if an event was not delivered.
-    async fn follow_events(&self, context: &Context, store: &Client, scope: &Scope) -> Result<()> {
+    async fn follow_events(&self, context: &Context, store: &Client) -> Result<()> {
         log_warnings()?;
         let mut state = StateFile::open(self.state_file.as_deref())?;
         let start = state.saved.map(Start::At).or(self.since.map(Start::Since)).unwrap_or(Start::Now);
-        let mut follower = match Follower::new(store, scope, self.subject.as_deref(), start).await {
-            Err(error) if error.is_unsupported_by_store() => return Err(Failure::new(NEEDS_TIMES)),
-            follower => follower?,
-        };
         let mut stop_requests = StopRequests::listen_to_all()?;
+        let mut follower = tokio::select! {
+            follower = self.wait_for_follower(store, start) => follower?,
+            () = stop_requests.next() => return Ok(()),
+        };
         state.save(&follower)?;
 
         let mut undelivered = 0;
@@ -292,11 +352,14 @@ struct StateFile<'a> {
     path: Option<&'a Path>,
     saved: Option<Position>,
     saved_at: Instant,
+    /// Keeps a second process out, which would deliver each event again.
+    _lock: Option<File>,
 }
 
 impl<'a> StateFile<'a> {
     fn open(path: Option<&'a Path>) -> Result<Self> {
-        let mut state = Self { path, saved: None, saved_at: Instant::now() };
+        let lock = path.map(lock_beside).transpose()?;
+        let mut state = Self { path, saved: None, saved_at: Instant::now(), _lock: lock };
         let Some(path) = path else { return Ok(state) };
 
         let failed = |why: String| Failure::new(format!("{why}; file={}", path.display()));
@@ -325,6 +388,23 @@ impl<'a> StateFile<'a> {
         self.saved = Some(position);
         self.saved_at = Instant::now();
         Ok(())
+    }
+}
+
+/// Locks `PATH.lock` until the result is dropped. A lock on the state file itself would end when that is replaced.
+fn lock_beside(path: &Path) -> Result<File> {
+    let mut lock_path = path.as_os_str().to_owned();
+    lock_path.push(".lock");
+
+    let failed = |why: String| Failure::new(format!("{why}; file={}", path.display()));
+    let cannot_lock = |error: io::Error| failed(format!("cannot lock the state file: {error}"));
+    let file = File::options().create(true).append(true).open(lock_path).map_err(cannot_lock)?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => {
+            Err(failed("another process uses the state file, stop it or choose another file".to_owned()))
+        }
+        Err(TryLockError::Error(error)) => Err(cannot_lock(error)),
     }
 }
 

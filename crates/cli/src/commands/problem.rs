@@ -8,6 +8,7 @@ use folkmoot_client::Client;
 use folkmoot_oncall::problems::{Problem, ProblemKind, Survey};
 use folkmoot_oncall::{Scope, Subject, SubjectKind, notes};
 use serde_json::json;
+use similar::{Algorithm, capture_diff_slices, diff_ratio};
 use tokio::time::Instant;
 
 use crate::context::Context;
@@ -16,6 +17,8 @@ use crate::output::{list, note, plain};
 use crate::units::parse_duration;
 
 const TITLES: [&str; 5] = ["SUBJECT", "PROBLEM", "SINCE", "CAUSE", "COMMAND"];
+/// Similarity, from 0 to 1, at which a word is taken for a misspelled kind. `clock` stays below it.
+const MISSPELLING_SIMILARITY: f32 = 0.9;
 
 /// List and dismiss the problems of applications
 ///
@@ -46,6 +49,7 @@ Examples:
   folkmoot problems -w json | jq -r '.[].next_step'")]
     List {
         /// Only this subject: NAME, NAMESPACE/SERVICE, or either after service:, job:, config: and so on
+        #[arg(value_parser = selector)]
         subject: Option<String>,
         /// Include the dismissed problems
         #[arg(long)]
@@ -66,6 +70,7 @@ Examples:
 #[derive(Args)]
 struct Selection {
     /// Subject: NAME, NAMESPACE/SERVICE, or either after service:, job:, config: and so on
+    #[arg(value_parser = selector)]
     subject: String,
     /// Only problems of this kind
     #[arg(value_parser = kind())]
@@ -90,6 +95,7 @@ struct ThresholdArgs {
     #[arg(value_name = "DURATION|default", value_parser = threshold)]
     threshold: Threshold,
     /// Only for this subject: NAME or NAMESPACE/SERVICE [default: all subjects]
+    #[arg(value_parser = selector)]
     subject: Option<String>,
 }
 
@@ -100,6 +106,30 @@ struct Threshold(Option<Duration>);
 fn kind() -> impl TypedValueParser<Value = ProblemKind> {
     let names = PossibleValuesParser::new(ProblemKind::ALL.map(ProblemKind::name));
     names.try_map(|name| ProblemKind::from_name(&name).ok_or("unknown kind of problem"))
+}
+
+/// Parses the selector of a subject, and refuses a slip that would select nothing. Any name is accepted after its kind.
+pub(super) fn selector(text: &str) -> std::result::Result<String, String> {
+    if text.trim().is_empty() {
+        return Err("expected a name such as payments, or a kind such as job:".to_owned());
+    }
+    let kinds = SubjectKind::ALL.map(SubjectKind::name);
+    let Some((word, name)) = text.split_once(':').filter(|(word, _)| !kinds.contains(word)) else {
+        return Ok(text.to_owned());
+    };
+
+    let word = word.to_lowercase();
+    let same_stem = kinds.into_iter().find(|kind| kind.trim_end_matches('s') == word.trim_end_matches('s'));
+    let misspelled = kinds.into_iter().find(|kind| {
+        let changes = capture_diff_slices(Algorithm::Myers, kind.as_bytes(), word.as_bytes());
+        diff_ratio(&changes, kind.len(), word.len()) >= MISSPELLING_SIMILARITY
+    });
+    let advice = match same_stem.or(misspelled) {
+        Some(kind) => format!("write {kind}:{name}"),
+        None if name.is_empty() => format!("expected one of {}", kinds.join(", ")),
+        None => return Ok(text.to_owned()),
+    };
+    Err(format!("unknown kind of subject, {advice}; if the colon is part of the name, write KIND:{text}"))
 }
 
 fn threshold(text: &str) -> std::result::Result<Threshold, &'static str> {
@@ -162,7 +192,10 @@ fn print_list(
     if hidden > 0 {
         note(&format!("dismissed problems are hidden, --all shows them count={hidden}"));
     } else if problems.is_empty() {
-        note("no problems of applications; folkmoot inspect checks the cluster");
+        note(&match selector {
+            Some(text) => format!("no problems of {text:?}, or no such subject; folkmoot problems lists all"),
+            None => "no problems of applications; folkmoot inspect checks the cluster".to_owned(),
+        });
     }
 
     let row = |problem: &Problem| {
@@ -235,6 +268,24 @@ fn parse_subject(kind: SubjectKind, selector: &str) -> Subject {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_slip_in_a_selector_is_refused_and_every_name_can_be_selected() {
+        for (slip, advice) in [
+            ("", "expected a name"),
+            ("jobs:x", "write job:x"),
+            ("Job:", "write job:"),
+            ("shard:x", "write shards:x"),
+            ("servce:x", "write service:x"),
+            ("svc:", "expected one of service, "),
+        ] {
+            assert!(selector(slip).unwrap_err().contains(advice), "{slip}");
+        }
+        for text in ["jobs", "billing:eu", "clock:x", "job:jobs:x", "job:svc:"] {
+            assert_eq!(selector(text).as_deref(), Ok(text));
+        }
+        assert!(Subject::new(SubjectKind::Job, "jobs:x").is_selected_by("job:jobs:x"));
+    }
 
     #[test]
     fn the_subject_of_a_threshold_is_the_one_that_its_selector_selects() {

@@ -222,7 +222,7 @@ impl Follower {
 }
 
 /// Returns whether the same read may succeed later.
-fn is_transient(error: &Error) -> bool {
+pub fn is_transient(error: &Error) -> bool {
     let kind = error.kind();
     kind.is_retryable()
         || kind.maybe_applied()

@@ -25,7 +25,7 @@ use folkmoot_client::{Client, Result};
 use serde::Serialize;
 
 pub use self::event::{Event, EventKind};
-pub use self::follower::{Follower, Position, Start};
+pub use self::follower::{Follower, Position, Start, is_transient};
 use self::history::History;
 use self::members::Members;
 use self::selection::Selection;
