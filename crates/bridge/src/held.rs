@@ -363,6 +363,8 @@ impl Held {
     /// Ends a claim after its work, instead of a release: records a tick, releases a partition, acknowledges a message,
     /// or waits until all have left a double barrier. `error` is the failure of the work.
     ///
+    /// For a leadership, an `error` only records that the work has failed, without its text. The caller then resigns.
+    ///
     /// # Cancel safety
     /// As for [`Held::release`]. Dropping the future ends only the wait at a barrier.
     pub fn finish(
@@ -371,11 +373,22 @@ impl Held {
     ) -> impl Future<Output = Result<(), BridgeError>> + Send + use<> {
         // The status changes at once. A detached task then takes the resource and starts to finish the claim. It
         // returns the future of the outcome, or `None` if nothing is left to finish.
-        let previous_status = self.0.get().map(|state| state.status.send_replace(Status::Released));
+        let previous_status = self.0.get().map(|state| {
+            let is_failed_leader = state.kind == Kind::Leadership && error.is_some();
+            (!is_failed_leader).then(|| state.status.send_replace(Status::Released))
+        });
         let state = self.0.clone();
         let started = detached(async move {
             let state = state.get()?;
-            let resource = match previous_status? {
+            let Some(previous_status) = previous_status? else {
+                let resource = state.resource.read().await;
+                if let Some(Resource::Leadership(leadership)) = &*resource {
+                    leadership.record_failure(None).await;
+                }
+                return Ok(None);
+            };
+
+            let resource = match previous_status {
                 Status::Released => None,
                 _ => state.resource.write().await.take(),
             };

@@ -1,7 +1,7 @@
 //! The names and kinds of jobs, queues, groups, elections and contended locks, below one reserved prefix (M-15).
 //!
 //! A record is the empty key `.folkmoot/recipes/<name>/<kind>`. No recipe depends on its record, so a client without
-//! the right to write it still works.
+//! the right to write it still works. Only a leader whose work has failed gives its record a value: the reason.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::session::Session;
 pub const CATALOG_PREFIX: &str = ".folkmoot/recipes/";
 /// Most records that a client remembers. If there are more, it forgets all.
 const REMEMBERED_MAX: usize = 1024;
-/// A record is empty, but a later version may give it a value.
+/// A record is empty or has a short reason, but a later version may give it more.
 const RECORD_BYTES_MAX: usize = 1024;
 /// Time for which a waiter waits before it records its lock.
 const LONG_WAIT: Duration = Duration::from_secs(5);
@@ -127,6 +127,16 @@ pub(super) async fn record_leader(leader: &Waiter) -> Result<()> {
         Err(error) => log_failure(&leader.name, &error),
     }
     leader.check()
+}
+
+/// Leaves the reason of a leader's failure in its record, so that its resignation does not look like an orderly end.
+pub(super) async fn record_failure(leader: &Waiter, reason: &str) {
+    let put = Put::new(RecipeKind::Election.key(&leader.name), reason).lease(leader.session.lease());
+    let txn = Txn::new().when(leader.fence()).and_then(put);
+    // Boxed, because each leader would otherwise pay for the size of this future.
+    if let Err(error) = Box::pin(commit_with_retry(&leader.session, &txn)).await {
+        tracing::debug!(%error, name = %leader.name, "failure of the leader was not recorded");
+    }
 }
 
 /// Keeps a lock recorded from [`LONG_WAIT`] after the first poll until the future is dropped. `queue_keys` is the

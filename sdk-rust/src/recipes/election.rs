@@ -40,6 +40,8 @@ use crate::view::{PrefixView, ViewEvent};
 
 /// Longest pause before a former leader campaigns again.
 const CAMPAIGN_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The reason for a failure of a leader's work. The error itself may quote a secret.
+const WORK_FAILED: &str = "its work ended with an error";
 
 /// A handle to a named election. Creating it sends no request.
 #[derive(Clone, Debug)]
@@ -206,6 +208,11 @@ pub struct Tenure {
 }
 
 impl Tenure {
+    /// See [`Leadership::record_failure`].
+    pub(super) async fn record_failure(&self) {
+        catalog::record_failure(&self.waiter, WORK_FAILED).await;
+    }
+
     /// Returns the fencing token, which is greater than those of all earlier leaders.
     pub fn token(&self) -> FencingToken {
         self.waiter.token()
@@ -348,6 +355,13 @@ impl Leadership {
             is_lost.store(true, Ordering::Relaxed);
             not_leader(why)
         }
+    }
+
+    /// Records that the leader's work has failed, for the problems and the timeline. Call it before resigning. `reason`
+    /// is short, and never the message of an error. Has no effect after a loss, or without the right to write the index.
+    #[doc(hidden)]
+    pub async fn record_failure(&self, reason: Option<&str>) {
+        catalog::record_failure(self.lock.waiter(), reason.unwrap_or(WORK_FAILED)).await;
     }
 
     /// Resigns, and waits for the store to confirm. Returns false if another client had already deleted the leader's

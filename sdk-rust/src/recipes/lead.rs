@@ -63,7 +63,8 @@ impl Client {
             let leadership = candidate.campaign().await?;
             let run = LeaderRun::of(&leadership);
             let mut was_lost = false;
-            let error = match leadership.run(&mut work).await {
+            let recorded = |tenure: Tenure| record_if_failed(work(tenure.clone()), tenure);
+            let error = match leadership.run(recorded).await {
                 // The outer result is that of the leadership, and the inner one that of the work.
                 Ok(Ok(done)) => return Ok(done),
                 Ok(Err(error)) => error,
@@ -84,6 +85,15 @@ impl Client {
     pub fn candidate(&self, name: &str, options: AcquireOptions) -> Candidate {
         Candidate::new(self.session_with_ttl(options.ttl), name, options.value, options.timeout)
     }
+}
+
+/// Awaits the work of a leader, and records its failure while the leadership still lasts.
+async fn record_if_failed<T, E>(work: impl Future<Output = Result<T, E>>, tenure: Tenure) -> Result<T, E> {
+    let outcome = work.await;
+    if outcome.is_err() {
+        tenure.record_failure().await;
+    }
+    outcome
 }
 
 /// The campaigns of one process in one election.

@@ -130,13 +130,18 @@ impl ElectArgs {
             let outcome = self.lead(context, &leadership, loss, &mut stop_leading).await;
             has_started |= started.elapsed() >= STARTED_AFTER;
 
+            let was_stopped = stop_requests.next().now_or_never().is_some();
+            let is_recorded = !was_stopped && !was_lost && !conventions().campaigns_like_etcdctl;
+            let crash = outcome.as_ref().err().filter(|_| is_recorded).and_then(crash_of);
+
             // A lost session needs no resignation, and the store may be unreachable.
             let resigned = match leadership.check() {
-                Ok(()) => release_in_time(context, "the leadership", leadership.resign()).await,
+                Ok(()) => release_in_time(context, "the leadership", resign(leadership, crash)).await,
                 Err(_) => Ok(()),
             };
             let Err(failure) = outcome else { return resigned };
-            let is_stopped = stop_requests.next().now_or_never().is_some() || child::is_ctrl_c(&failure);
+            let is_stopped =
+                was_stopped || stop_requests.next().now_or_never().is_some() || child::is_ctrl_c(&failure);
             if !repeats || is_stopped {
                 return Err(failure);
             }
@@ -200,6 +205,26 @@ impl ElectArgs {
         )
         .await
     }
+}
+
+/// Returns the reason that the problems and the timeline show for the end of a command; `None` for an orderly stop.
+fn crash_of(failure: &Failure) -> Option<String> {
+    if child::is_signalled(failure) {
+        return None;
+    }
+    // A message may quote the command line.
+    Some(if failure.message().is_empty() {
+        failure.describe()
+    } else {
+        "its command could not run".to_owned()
+    })
+}
+
+async fn resign(leadership: Leadership, crash: Option<String>) -> folkmoot_client::Result<bool> {
+    if let Some(reason) = &crash {
+        leadership.record_failure(Some(reason)).await;
+    }
+    leadership.resign().await
 }
 
 fn interrupted() -> Failure {

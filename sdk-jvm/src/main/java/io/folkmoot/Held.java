@@ -70,6 +70,11 @@ public abstract sealed class Held implements AutoCloseable permits Guard, Leader
         return Calls.start(handle::leave);
     }
 
+    /** Records that the work of a leader has failed, so that its resignation is no orderly end. Never fails. */
+    CompletableFuture<Void> recordFailure() {
+        return finish("failed").exceptionally(error -> null);
+    }
+
     /** Decides whether to campaign again after the work of a leader has failed, and logs that. */
     boolean shouldRetry(Throwable failure) {
         var stack = new StringWriter();
@@ -80,10 +85,21 @@ public abstract sealed class Held implements AutoCloseable permits Guard, Leader
 
     /** Runs the work under a leadership, and again for as long as the native library decides so. */
     static <H extends Held, T, E extends Exception> T untilDone(Supplier<H> acquire, Work<H, T, E> work) throws E {
+        Work<H, T, E> recorded = leadership -> {
+            try {
+                return work.run(leadership);
+            } catch (Exception | Error error) {
+                if (!(error instanceof InterruptedException) && !Thread.currentThread().isInterrupted()) {
+                    leadership.recordFailure().join();
+                }
+                throw error;
+            }
+        };
+
         while (true) {
             H held = acquire.get();
             try {
-                return run(held, work);
+                return run(held, recorded);
             } catch (Exception | Error error) {
                 if (error instanceof InterruptedException || Thread.currentThread().isInterrupted()
                         || !held.shouldRetry(error)) {

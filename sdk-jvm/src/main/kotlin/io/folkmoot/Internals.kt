@@ -43,6 +43,8 @@ internal fun NativeClaims.leaveAsync(): CompletableFuture<*> = Claims.leave(this
 
 internal fun Held.shouldRetryAfter(failure: Throwable) = shouldRetry(failure)
 
+internal fun Held.recordFailureAsync(): CompletableFuture<*> = recordFailure()
+
 internal fun Held.finishAsync() = finish(null)
 
 internal fun Held.endAsync(failure: Throwable?, isCancelled: Boolean): CompletableFuture<*> =

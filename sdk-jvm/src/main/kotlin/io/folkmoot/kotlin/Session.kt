@@ -7,6 +7,7 @@ import io.folkmoot.FolkmootException
 import io.folkmoot.Leader
 import io.folkmoot.LeaderEvent
 import io.folkmoot.SessionState
+import io.folkmoot.recordFailureAsync
 import io.folkmoot.shouldRetryAfter
 import java.util.concurrent.atomic.AtomicLong
 import kotlin.coroutines.AbstractCoroutineContextElement
@@ -87,6 +88,10 @@ public sealed class Held(private val java: io.folkmoot.Held) : SuspendCloseable 
 
     internal fun shouldRetry(failure: Throwable) = java.shouldRetryAfter(failure)
 
+    internal suspend fun recordFailure() {
+        java.recordFailureAsync().await()
+    }
+
     /** Returns a transaction that the store rejects once the resource is lost. */
     public fun txn(): Txn = Txn(java.txn())
 
@@ -121,7 +126,15 @@ internal suspend fun <H : Held, T> untilDone(acquire: suspend () -> H, block: su
     while (true) {
         val held = acquire()
         try {
-            return held.runUntilLost(block)
+            return held.runUntilLost {
+                try {
+                    block(it)
+                } catch (error: Throwable) {
+                    currentCoroutineContext().ensureActive()
+                    it.recordFailure()
+                    throw error
+                }
+            }
         } catch (error: Throwable) {
             currentCoroutineContext().ensureActive()
             if (!held.shouldRetry(error)) throw error
