@@ -142,7 +142,7 @@ def test_a_lost_service_outlasts_a_restart_and_a_declared_one_also_a_compaction(
     assert store.problems() == before
 
     store.run("compact", member.put("unrelated", "key"), "--physical")
-    assert store.kinds() >= lasting
+    until(lambda: store.kinds() >= lasting)
     assert store.problems("mail") == [problem for problem in before if problem["subject"]["name"] == "mail"]
 
 

@@ -7,6 +7,9 @@ use folkmoot_client::{KeyChange, KeyValue};
 /// Stands for the lease of an earlier record, which the history omits. Without one, the record would read as down.
 const ANY_LEASE: i64 = 1;
 
+/// Longest reason of a leader's failure that is shown.
+pub(crate) const LEADER_REASON_BYTES_MAX: u32 = 100;
+
 /// The way in which an instance has left the registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
@@ -49,6 +52,13 @@ pub(crate) fn of_instance(deletion: &KeyChange) -> Ending {
         Some((Health::Down, reason)) => Ending::Failed(reason),
         _ => Ending::Orderly,
     }
+}
+
+/// Returns the reason that a leader whose work has failed has left in the record of its election.
+pub(crate) fn failure_of_leader(record: Option<&[u8]>) -> Option<String> {
+    let record = record.filter(|record| !record.is_empty())?;
+    let shown = record.get(..LEADER_REASON_BYTES_MAX as usize).unwrap_or(record);
+    Some(String::from_utf8_lossy(shown).into_owned())
 }
 
 #[cfg(test)]

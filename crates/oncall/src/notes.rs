@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use folkmoot_client::recipes::state::KeyAt;
 use folkmoot_client::{CATALOG_PREFIX, Client, Delete, Error, KeyValue, Put, Result, Txn};
 use jiff::Timestamp;
 
@@ -22,7 +23,7 @@ use crate::subject::{Subject, SubjectKind};
 
 /// The prefix, within the index, of the notes that apply to all subjects.
 pub const SHARED_PREFIX: &str = ".all/";
-/// The longest threshold of [`ProblemKind::ServiceFlapping`]. A survey reads and holds that much history.
+/// The longest threshold of the kinds that count failures. A survey reads and holds that much history.
 pub const FLAPPING_THRESHOLD_MAX: Duration = Duration::from_secs(60 * 60);
 /// Time for which a dismissal holds if one occurrence of the problem cannot be told from the next.
 const BLIND_DISMISSAL_MS: i64 = 24 * 60 * 60 * 1000;
@@ -138,6 +139,18 @@ impl Notes {
         with_subject.collect()
     }
 
+    /// Returns the change that has declared the minimum of a service.
+    pub(crate) fn declaration(&self, service: &Subject) -> Option<KeyAt> {
+        let prefix = service.prefix()?;
+        let note = self.get(Topic::Expected, &prefix)?;
+        Some(KeyAt { key: Topic::Expected.key(&prefix).into_bytes(), revision: note.revision })
+    }
+
+    /// Returns the time at which an operator has last dismissed any occurrence of a problem.
+    pub(crate) fn dismissed_ms(&self, problem: &Problem) -> Option<i64> {
+        Some(self.get(Topic::Dismissed(problem.kind), &problem.subject.prefix()?)?.number)
+    }
+
     /// Returns whether an operator has dismissed this occurrence of a problem.
     pub(crate) fn is_dismissed(&self, problem: &Problem, now_ms: i64) -> bool {
         let dismissal =
@@ -148,7 +161,7 @@ impl Notes {
 
         match problem.kind {
             // Its start moves on with the window of the history.
-            ProblemKind::ServiceFlapping => is_recent,
+            ProblemKind::ServiceFlapping | ProblemKind::ElectionFlapping => is_recent,
             ProblemKind::ServiceLost | ProblemKind::ServiceDown | ProblemKind::ServiceBelowMinimum => {
                 match problem.since_ms {
                     // A new reason rewrites the record of an instance, but leaves the start of its state.
@@ -312,7 +325,8 @@ fn check_threshold(subject: Option<&Subject>, kind: ProblemKind, threshold: Opti
     if subject.is_some_and(|subject| Some(subject.kind) != kind.subject_kind()) {
         return refuse("this kind of problem does not apply to the subject");
     }
-    if kind == ProblemKind::ServiceFlapping && threshold > Some(FLAPPING_THRESHOLD_MAX) {
+    let is_flapping = matches!(kind, ProblemKind::ServiceFlapping | ProblemKind::ElectionFlapping);
+    if is_flapping && threshold > Some(FLAPPING_THRESHOLD_MAX) {
         return refuse("threshold must be at most 1h");
     }
     Ok(())

@@ -64,6 +64,32 @@ fn an_election_is_listed_from_the_crash_of_its_leader_until_a_candidate_returns(
 }
 
 #[test]
+fn a_leader_whose_command_fails_is_lost_and_three_of_them_flap() {
+    let server = Server::start();
+    output(&server, "problems threshold election-without-candidate 0s");
+    for _ in 0..3 {
+        server.run(["elect", "report", "a", "--once", "--", "sh", "-c", "exit 7"]);
+        assert_eq!(listed(&server, "problems"), ["election-without-candidate report"]);
+    }
+    assert!(output(&server, "events").contains("failed: exit code 7"));
+
+    let _successor = server.spawn(["elect", "report", "b"]);
+    eventually("the flapping", || listed(&server, "problems") == ["election-flapping report"]);
+}
+
+#[test]
+fn a_compaction_raises_no_problem_before_its_threshold() {
+    let server = Server::start();
+    output(&server, "problems threshold service-lost 1h");
+    output(&server, "registry expect api --min 1");
+    output(&server, r#"put services/default/api/a {"Addr":"h:1"}"#);
+    output(&server, "delete services/default/api/a");
+    let put = server.json(["put", "unrelated", "key"]);
+    output(&server, &format!("compact {} --physical", put["header"]["revision"]));
+    assert_eq!(listed(&server, "problems"), [""; 0]);
+}
+
+#[test]
 fn a_declared_service_is_listed_without_a_history() {
     for kind in STORES {
         let server = Server::start_as(kind);
@@ -71,6 +97,7 @@ fn a_declared_service_is_listed_without_a_history() {
         output(&server, r#"put services/default/api/a {"Addr":"h:1"}"#);
         assert_eq!(listed(&server, "problems"), [""; 0]);
 
+        output(&server, "problems threshold service-lost 0s");
         output(&server, "delete services/default/api/a");
         let put = server.json(["put", "services/default/web/a", "{"]);
         output(&server, &format!("compact {}", put["header"]["revision"]));

@@ -1,15 +1,18 @@
 //! Elections that have lost their last candidate.
 //!
 //! The record of an election lies on the lease of its leader, so the index alone shows no election without one. The
-//! deleted records do: one that has expired makes its election a suspect. The election's own keys then decide, because
-//! the leader may have resigned before its session expired, and a successor need not write a record.
+//! deleted records do: one that has expired, or has the reason of a failure, makes its election a suspect. The
+//! election's own keys then decide, because the leader may have resigned before its session expired, and a successor
+//! need not write a record.
 
 use std::collections::BTreeMap;
 
 use folkmoot_client::recipes::decode::recorded_recipe;
 use folkmoot_client::{CATALOG_PREFIX, Get, KeyChange, Keys, RecipeKind, Result};
 
+use super::leaders::Leaders;
 use super::{CRASH_MEMORY, Problem, ProblemKind, Round, has_lasted, is_remembered, millis};
+use crate::ending;
 use crate::notes::Notes;
 use crate::subject::{Subject, SubjectKind};
 
@@ -18,7 +21,7 @@ const SUSPECTS_MAX: usize = 256;
 /// Number of suspects that a round examines again.
 const RECHECKS_MAX: usize = 8;
 /// Memory of a suspect, without its name.
-const SUSPECT_BYTES: usize = 128;
+const SUSPECT_BYTES: usize = 512;
 
 /// The source of the problems of elections.
 #[derive(Default)]
@@ -29,18 +32,21 @@ pub(super) struct Elections {
     suspects: BTreeMap<String, Suspect>,
     /// Time of the newest suspect that was forgotten for lack of room.
     forgotten_ms: Option<i64>,
+    leaders: Leaders,
 }
 
-/// An election whose record has expired.
+/// An election whose record has expired, or whose leader has failed.
 struct Suspect {
     expiry: Expiry,
+    /// The reason that the leader has left in its record.
+    failure: Option<String>,
     /// Revision at which its keys were last read; 0 before that.
     examined_at: i64,
     /// The end of its last candidate, if that has crashed.
     loss: Option<Expiry>,
 }
 
-/// The deletion of a key whose lease has expired.
+/// The deletion of a key whose lease has expired, or of the record of a leader that has failed.
 #[derive(Clone, Copy)]
 struct Expiry {
     revision: i64,
@@ -67,11 +73,18 @@ impl Elections {
         }
         self.suspects.retain(|_, suspect| is_remembered(suspect.expiry.time_ms, round.now_ms));
         found.extend(self.judge(round.notes, round.now_ms));
-        Ok(())
+
+        // A store without elections needs no search in its history.
+        if self.suspects.is_empty() && round.recipes.iter().all(|(_, kind)| *kind != RecipeKind::Election) {
+            self.leaders = Leaders::default();
+            return Ok(());
+        }
+        self.leaders.survey(round, found).await
     }
 
     pub(super) fn bytes_held(&self) -> usize {
-        self.suspects.keys().map(|name| SUSPECT_BYTES + name.len()).sum()
+        let suspects: usize = self.suspects.keys().map(|name| SUSPECT_BYTES + name.len()).sum();
+        suspects + self.leaders.bytes_held()
     }
 
     async fn read(&mut self, round: &Round<'_>) -> Result<()> {
@@ -111,7 +124,7 @@ impl Elections {
                     continue;
                 }
             }
-            suspect.loss = last_candidate_lost(round, name, suspect.expiry).await?;
+            suspect.loss = last_candidate_lost(round, name, suspect).await?;
             suspect.examined_at = round.revision;
         }
         Ok(())
@@ -119,11 +132,13 @@ impl Elections {
 
     /// Takes note of the deletion of an election's record.
     fn add_deletion(&mut self, name: String, deletion: &KeyChange) {
-        let Some(expiry) = Expiry::of(deletion) else {
+        let failure = ending::failure_of_leader(deletion.previous.as_deref());
+        if failure.is_none() && !deletion.stamp.is_expiry {
             self.suspects.remove(&name);
             return;
-        };
-        self.suspects.insert(name, Suspect { expiry, examined_at: 0, loss: None });
+        }
+        let expiry = Expiry { revision: deletion.revision, time_ms: deletion.stamp.time_ms };
+        self.suspects.insert(name, Suspect { expiry, failure, examined_at: 0, loss: None });
 
         if self.suspects.len() > SUSPECTS_MAX
             && let Some((name, oldest)) =
@@ -145,7 +160,10 @@ impl Elections {
             let Some(Expiry { revision, time_ms }) = suspect.loss else { continue };
             let subject = Subject::new(SubjectKind::Election, name);
             if has_lasted(time_ms, notes.threshold(&subject, kind), now_ms) {
-                let cause = "Its last candidate crashed or was cut off (its lease expired).";
+                let cause = match suspect.failure.as_ref().filter(|_| revision == suspect.expiry.revision) {
+                    Some(reason) => format!("Its last leader failed ({reason})."),
+                    None => "Its last candidate crashed or was cut off (its lease expired).".to_owned(),
+                };
                 found.push(Problem::new(kind, subject, revision, time_ms, cause));
             }
         }
@@ -160,7 +178,7 @@ impl Elections {
 }
 
 /// Returns the end of an election's last candidate, if there is none now and that one has crashed.
-async fn last_candidate_lost(round: &Round<'_>, name: &str, record: Expiry) -> Result<Option<Expiry>> {
+async fn last_candidate_lost(round: &Round<'_>, name: &str, suspect: &Suspect) -> Result<Option<Expiry>> {
     let keys = Keys::prefix(format!("{name}/"));
     if round.client.get(Get::new(keys.clone()).count_only()).await?.count > 0 {
         return Ok(None);
@@ -168,13 +186,19 @@ async fn last_candidate_lost(round: &Round<'_>, name: &str, record: Expiry) -> R
 
     // The key of a leader that crashes is deleted in the same revision as its record.
     let mut newest: Option<KeyChange> = None;
-    for_each_deletion(round, &keys, record.revision, |deletion| {
+    for_each_deletion(round, &keys, suspect.expiry.revision, |deletion| {
         if newest.as_ref().is_none_or(|known| known.revision < deletion.revision) {
             newest = Some(deletion.clone());
         }
     })
     .await?;
-    Ok(newest.as_ref().and_then(Expiry::of))
+
+    Ok(match &newest {
+        Some(deletion) if deletion.revision > suspect.expiry.revision => Expiry::of(deletion),
+        // A leader whose work has failed resigns before its record ends.
+        _ if suspect.failure.is_some() => Some(suspect.expiry),
+        _ => newest.as_ref().and_then(Expiry::of),
+    })
 }
 
 /// Passes the last deletion of each missing key to `visit`, if it is at or after `from_revision`.

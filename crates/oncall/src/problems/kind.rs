@@ -28,6 +28,8 @@ pub enum ProblemKind {
     ServiceBelowMinimum,
     /// Instances of a service fail again and again. The threshold is the time in which the failures are counted.
     ServiceFlapping,
+    /// Leaders of an election fail again and again. The threshold is the time in which the failures are counted.
+    ElectionFlapping,
     /// The last run of a job has failed.
     JobFailed,
     /// A tick of a job has not started.
@@ -56,13 +58,14 @@ pub enum ProblemKind {
 
 impl ProblemKind {
     /// All kinds, in their order.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::ServiceLost,
         Self::ServiceDown,
         Self::ElectionWithoutCandidate,
         Self::PartitionsUnowned,
         Self::ServiceBelowMinimum,
         Self::ServiceFlapping,
+        Self::ElectionFlapping,
         Self::JobFailed,
         Self::JobOverdue,
         Self::JobWithoutReplica,
@@ -86,6 +89,7 @@ impl ProblemKind {
             Self::PartitionsUnowned => "partitions-unowned",
             Self::ServiceBelowMinimum => "service-below-minimum",
             Self::ServiceFlapping => "service-flapping",
+            Self::ElectionFlapping => "election-flapping",
             Self::JobFailed => "job-failed",
             Self::JobOverdue => "job-overdue",
             Self::JobWithoutReplica => "job-without-replica",
@@ -112,7 +116,7 @@ impl ProblemKind {
             Self::ServiceLost | Self::ServiceDown | Self::ServiceBelowMinimum => GRACE,
             Self::ElectionWithoutCandidate => GRACE,
             Self::PartitionsUnowned | Self::JobOverdue | Self::JobWithoutReplica => MINUTE,
-            Self::ServiceFlapping | Self::ReadersLag => 5 * MINUTE,
+            Self::ServiceFlapping | Self::ElectionFlapping | Self::ReadersLag => 5 * MINUTE,
             Self::LockHeldLong | Self::QueueOldMessage => 15 * MINUTE,
             // The least limit: it grows with the period of the job's schedule.
             Self::JobRunsLong => MINUTE,
@@ -138,7 +142,7 @@ impl ProblemKind {
             }
             Self::ReleaseRejected | Self::ReadersLag | Self::RolloutForgotten => SubjectKind::Config,
             Self::QueueOldMessage | Self::QueueDeadLetters => SubjectKind::Queue,
-            Self::ElectionWithoutCandidate => SubjectKind::Election,
+            Self::ElectionWithoutCandidate | Self::ElectionFlapping => SubjectKind::Election,
             Self::PartitionsUnowned => SubjectKind::Shards,
             Self::LockHeldLong => SubjectKind::Lock,
             Self::DamagedRecord | Self::Unchecked => return None,
@@ -153,6 +157,7 @@ impl ProblemKind {
             Self::PartitionsUnowned => "Start a member of the group, or read the logs of those that run.",
             Self::ServiceBelowMinimum => "Start or mend instances, or declare a lower minimum.",
             Self::ServiceFlapping => "Read the log of an instance around the times of its failures.",
+            Self::ElectionFlapping => "Read the log of a leader around the time of its failure.",
             Self::JobFailed => "Mend the cause of the failure, and then run the job again.",
             Self::JobOverdue => "Read the logs of the job's replicas, and compare their clocks.",
             Self::JobWithoutReplica => "Start a replica, or pause or delete the job.",
@@ -174,7 +179,10 @@ impl ProblemKind {
     fn command(self, subject: &Subject) -> String {
         let name = argument(&subject.name);
         let arguments = match self {
-            Self::ServiceLost | Self::ServiceFlapping | Self::ElectionWithoutCandidate => {
+            Self::ServiceLost
+            | Self::ServiceFlapping
+            | Self::ElectionWithoutCandidate
+            | Self::ElectionFlapping => {
                 let selector = format!("{}:{}", subject.kind.name(), subject.full_name());
                 format!("events --since 1d {}", argument(&selector))
             }
@@ -216,7 +224,7 @@ pub struct Problem {
     pub next_step: String,
     /// A command that shows more and changes nothing, quoted for a shell.
     pub command: String,
-    /// Revision at which the state began, or 0 if it is unknown. A dismissal at or after it hides the problem.
+    /// Revision by which the state had begun, or 0 if it is unknown. A dismissal at or after it hides the problem.
     pub revision: i64,
     /// Whether an operator has dismissed it.
     pub is_dismissed: bool,
@@ -241,6 +249,11 @@ impl Problem {
             revision,
             is_dismissed: false,
         }
+    }
+
+    /// Replaces the command by one that lists `key`, which lies outside the keys of the subject.
+    pub(super) fn about_key(self, key: &str) -> Self {
+        Self { command: format!("folkmoot get --keys-only {}", argument(key)), ..self }
     }
 
     /// Creates the problem that a part of the list is missing.

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use folkmoot_client::recipes::state::{Admission, LockState};
-use folkmoot_client::{Client, RecipeKind, Result};
+use folkmoot_client::{RecipeKind, Result};
 
 use super::tracked::{Entry, Stopwatch, Tracked, counted, has_lasted, recorded, run_lookups};
 use super::{Problem, ProblemKind, Round};
@@ -24,7 +24,7 @@ impl Locks {
             let holder = entry.state.newest_holder.as_ref();
             entry.stopwatch.observe(holder.map(|holder| holder.revision), round.now_ms);
             if entry.state.waiters > 0 && entry.history.is_none() {
-                lookups.push(look_up(round.client, entry));
+                lookups.push(look_up(round, entry));
             }
         }
         run_lookups(lookups).await?;
@@ -32,7 +32,8 @@ impl Locks {
         for Entry { subject, state, history, stopwatch, .. } in self.0.readable() {
             let Some(Some(admission)) = history else { continue };
             let threshold = round.notes.threshold(subject, ProblemKind::LockHeldLong);
-            found.extend(judge(subject, state, admission, stopwatch, threshold, round.now_ms));
+            let is_compacted = admission.revision < round.compact_revision;
+            found.extend(judge(subject, state, admission, is_compacted, stopwatch, threshold, round.now_ms));
         }
         self.0.report_faults(found);
         Ok(())
@@ -43,9 +44,15 @@ impl Locks {
     }
 }
 
-async fn look_up(client: &Client, entry: &mut Entry<LockState, Option<Admission>>) -> Result<()> {
+async fn look_up(round: &Round<'_>, entry: &mut Entry<LockState, Option<Admission>>) -> Result<()> {
     let Some(holder) = &entry.state.newest_holder else { return Ok(()) };
-    let outcome = client.admission(&entry.subject.name, holder).await;
+    let mut outcome = round.client.admission(&entry.subject.name, holder).await;
+    // After a compaction, the history has only the time at which the holder began to wait.
+    if let Ok(Some(admission)) = &mut outcome
+        && admission.revision < round.compact_revision
+    {
+        admission.time_ms = None;
+    }
     entry.set_history(outcome)
 }
 
@@ -54,16 +61,19 @@ fn judge(
     subject: &Subject,
     lock: &LockState,
     admission: &Admission,
+    is_compacted: bool,
     stopwatch: &Stopwatch,
     threshold: Duration,
     now_ms: i64,
 ) -> Option<Problem> {
-    // After a compaction, the history has only the time at which the holder began to wait.
     let since_ms = match admission.time_ms {
         Some(time_ms) => Some(time_ms.max(stopwatch.absent_ms.unwrap_or(time_ms))),
         None => stopwatch.start_ms(),
     };
-    if lock.waiters == 0 || !has_lasted(since_ms.unwrap_or(stopwatch.first_seen_ms), now_ms, threshold) {
+    // The horizon applies the threshold to a start that is compacted.
+    let is_start_lost = is_compacted && since_ms.is_none();
+    let is_due = is_start_lost || has_lasted(since_ms.unwrap_or(stopwatch.first_seen_ms), now_ms, threshold);
+    if lock.waiters == 0 || !is_due {
         return None;
     }
 
@@ -92,7 +102,8 @@ mod tests {
         let lock = LockState { holders: 1, waiters, newest_holder: None };
         let admission = Admission { time_ms: admitted_ms, ..Admission::default() };
         let now_ms = rounds.last().unwrap().1;
-        let problem = judge(&subject, &lock, &admission, &stopwatch, Duration::from_millis(100), now_ms);
+        let problem =
+            judge(&subject, &lock, &admission, false, &stopwatch, Duration::from_millis(100), now_ms);
         problem.map(|problem| problem.since_ms)
     }
 

@@ -18,9 +18,11 @@ use crate::notes::Notes;
 use crate::scope::Scope;
 
 mod elections;
+mod horizon;
 mod index;
 mod jobs;
 mod kind;
+mod leaders;
 mod locks;
 mod queues;
 mod releases;
@@ -48,6 +50,8 @@ struct Round<'a> {
     now_ms: i64,
     /// Revision of the store at the start of the round.
     revision: i64,
+    /// The history before this revision is gone; 0 if it is complete, and on etcd. See [`horizon`].
+    compact_revision: i64,
     /// Whether the previous round was complete and had this revision. A source then judges its facts again, and reads
     /// nothing.
     is_unchanged: bool,
@@ -68,6 +72,7 @@ struct Cache {
     revision: i64,
     /// Whether all sources have finished that round.
     is_complete: bool,
+    horizon: horizon::Horizon,
     index: index::Index,
     services: services::Services,
     elections: elections::Elections,
@@ -107,6 +112,7 @@ impl Survey {
     pub fn bytes_held(&self) -> usize {
         let Cache { index, services, elections, jobs, releases, locks, shards, queues, .. } = &self.cache;
         let parts = [
+            self.cache.horizon.bytes_held(),
             index.bytes_held(),
             services.bytes_held(),
             elections.bytes_held(),
@@ -122,7 +128,8 @@ impl Survey {
     async fn run_round(&mut self, deadline: Instant) -> Result<Vec<Problem>> {
         let Self { client, scope, cache } = self;
         let Some(key) = scope.any_key() else { return Ok(Vec::new()) };
-        let revision = match tokio::time::timeout_at(deadline, client.get(Get::new(key).count_only())).await {
+        let probe = Get::new(key.clone()).count_only();
+        let revision = match tokio::time::timeout_at(deadline, client.get(probe)).await {
             Ok(Ok(response)) => response.header.revision,
             // The scope of a certificate or a token is a guess.
             Ok(Err(error)) if error.kind() == ErrorKind::PermissionDenied => {
@@ -147,6 +154,7 @@ impl Survey {
 
         let mut failures = Vec::new();
         if !is_unchanged {
+            failures.extend(attempt("the history", deadline, cache.horizon.refresh(client, &key)).await?);
             failures
                 .extend(attempt("the index of recipes", deadline, cache.index.refresh(client, scope)).await?);
         }
@@ -154,7 +162,8 @@ impl Survey {
         let now_ms = Timestamp::now().as_millisecond();
         let notes = cache.index.notes();
         let recipes = cache.index.recipes();
-        let round = Round { client, scope, notes, now_ms, revision, is_unchanged, recipes };
+        let compact_revision = cache.horizon.revision();
+        let round = Round { client, scope, notes, now_ms, revision, compact_revision, is_unchanged, recipes };
 
         // The sources overlap, so that a slow one takes no time from the others.
         let mut lists: [Vec<Problem>; 7] = Default::default();
@@ -172,7 +181,9 @@ impl Survey {
         cache.is_complete = failures.is_empty();
 
         let found = lists.into_iter().flatten().chain(cache.index.damaged_notes()).chain(failures);
-        Ok(arrange(found.collect(), notes, now_ms))
+        let mut found: Vec<_> = found.collect();
+        cache.horizon.apply(&mut found, notes, now_ms);
+        Ok(arrange(found, notes, now_ms))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use folkmoot_client::recipes::state::ShardsState;
-use folkmoot_client::{Client, KeyChange, Keys, RecipeKind, Result};
+use folkmoot_client::{KeyChange, Keys, RecipeKind, Result};
 
 use super::tracked::{
     Departure, Entry, Stopwatch, Tracked, changed_keys, counted, has_lasted, recorded, run_lookups, time_of,
@@ -42,7 +42,7 @@ impl Shards {
 
             let is_suspect = group.members == 0 || unowned(group) > 0;
             if is_suspect && matches!(entry.history, None | Some(Vacancy::Moving)) {
-                lookups.push(look_up(round.client, entry));
+                lookups.push(look_up(round, entry));
             }
         }
         run_lookups(lookups).await?;
@@ -65,18 +65,19 @@ fn unowned(group: &ShardsState) -> u64 {
     u64::from(group.partitions).saturating_sub(group.owned)
 }
 
-async fn look_up(client: &Client, entry: &mut Entry<ShardsState, Vacancy>) -> Result<()> {
-    let outcome = find_vacancy(client, &entry.subject.name, &entry.state, entry.revision).await;
+async fn look_up(round: &Round<'_>, entry: &mut Entry<ShardsState, Vacancy>) -> Result<()> {
+    let outcome = find_vacancy(round, &entry.subject.name, &entry.state, entry.revision).await;
     entry.set_history(outcome)
 }
 
 /// Finds the oldest vacancy of a group that was read at `read_revision`.
 async fn find_vacancy(
-    client: &Client,
+    round: &Round<'_>,
     name: &str,
     group: &ShardsState,
     read_revision: i64,
 ) -> Result<Vacancy> {
+    let client = round.client;
     let Some(oldest_member) = &group.oldest_member else {
         let departure = Departure::newest(client, Keys::prefix(ShardsState::members_prefix(name)), 0).await?;
         return Ok(departure
@@ -101,7 +102,10 @@ async fn find_vacancy(
     if changed.is_some_and(|keys| !keys.is_empty()) {
         return Ok(Vacancy::Moving);
     }
-    let time_ms = time_of(client, Some(oldest_member)).await?;
+
+    // A compaction may have removed the release.
+    let is_complete = oldest_member.revision >= round.compact_revision;
+    let time_ms = time_of(client, is_complete.then_some(oldest_member)).await?;
     Ok(Vacancy::Unclaimed { revision: oldest_member.revision, time_ms })
 }
 

@@ -9,6 +9,7 @@ use folkmoot_client::{Client, Get, KeyChange, Keys, Result};
 use super::event::{Event, EventKind};
 use super::lookups::{Lookups, read_candidates};
 use super::selection::Selection;
+use crate::ending;
 use crate::subject::{Subject, SubjectKind};
 
 /// Most recipes of a timeline. Each is a range of every request, and a watch of a follower.
@@ -22,6 +23,8 @@ struct Leader {
     lease: i64,
     /// The value that it had at its election; its lease if that could not be read.
     name: String,
+    /// The reason that it has left in its record, if its work has failed.
+    failure: Option<String>,
 }
 
 /// The selected recipes. An election has its leader, until that ends.
@@ -66,7 +69,7 @@ impl Recipes {
         let candidates = read_candidates(client, keys).await?;
         for (election, lease) in elections {
             if let Some(value) = candidates.get(&(candidate_key(&election.name, lease), revision)) {
-                recipes.known.insert(election, Some(Leader { lease, name: value.clone() }));
+                recipes.known.insert(election, Some(Leader { lease, name: value.clone(), failure: None }));
             }
         }
         Ok(recipes)
@@ -125,9 +128,11 @@ impl Recipes {
             return None;
         }
 
-        // A leader repeats its put if the response is lost.
+        // A leader repeats its put if the response is lost, and adds a reason if its work fails.
         let current = self.known.get_mut(subject)?;
-        if current.as_ref().is_some_and(|leader| leader.lease == change.lease) {
+        let failure = ending::failure_of_leader(change.value.as_deref());
+        if let Some(leader) = current.as_mut().filter(|leader| leader.lease == change.lease) {
+            leader.failure = failure;
             return None;
         }
 
@@ -135,7 +140,7 @@ impl Recipes {
         let name = value.cloned().unwrap_or_else(|| format!("{:x}", change.lease));
         let text = format!("Candidate {name} became the leader of {subject}");
         let event = Event::of(change, EventKind::LeaderElected, subject, &text).about(&name);
-        *current = Some(Leader { lease: change.lease, name });
+        *current = Some(Leader { lease: change.lease, name, failure });
         Some(event)
     }
 
@@ -154,6 +159,10 @@ impl Recipes {
 
 fn leader_ended(election: &Subject, leader: &Leader, deletion: &KeyChange) -> Event {
     let name = &leader.name;
+    if let Some(reason) = &leader.failure {
+        let text = format!("Leader {name} of {election} failed: {reason}");
+        return Event::of(deletion, EventKind::LeaderLost, election, &text).about(name).bad();
+    }
     if deletion.stamp.is_expiry {
         let text = format!("Leader {name} of {election} was lost: its lease expired");
         return Event::of(deletion, EventKind::LeaderLost, election, &text).about(name).bad();

@@ -105,10 +105,8 @@ fn rejection(config: &Subject, change: &KeyChange) -> Option<Event> {
         return None;
     }
 
-    let mut text = format!("Reader {} rejected the newest values of {config}", detail(&rejection.reader));
-    if rejection.release > 0 {
-        text += &format!(", and stays on release {}", rejection.release);
-    }
+    // The release in the report may be the rejected one, if the reader has had it on trial.
+    let text = format!("Reader {} rejected the newest values of {config}", detail(&rejection.reader));
     let text = with_detail(text, &rejection.reason);
     Some(Event::of(change, EventKind::ReleaseRejected, config, &text).about(&rejection.reader).bad())
 }

@@ -220,7 +220,7 @@ fn a_rejection_is_reported_once_and_only_for_the_reader_that_tried_the_release()
 
     assert_eq!(
         timeline.text(&[change(key, Some(&accepted), Some(&returning))]),
-        "! Reader r1 rejected the newest values of config shop, and stays on release 13: port is taken."
+        "! Reader r1 rejected the newest values of config shop: port is taken."
     );
     assert_eq!(timeline.text(&[change(key, Some(&returning), Some(&report("settled", Some("port"))))]), "");
     assert_eq!(timeline.text(&[change(key, Some(&accepted), Some(&report("stopped", Some("other"))))]), "");

@@ -11,6 +11,7 @@ use folkmoot_client::recipes::registry;
 use folkmoot_client::{ChangeCursor, KeyChange, Keys, Pages, Result};
 
 use super::index::{Fingerprint, too_large};
+use super::tracked::time_of;
 use super::{Problem, ProblemKind, Round, is_remembered, millis};
 use crate::notes::FLAPPING_THRESHOLD_MAX;
 use crate::subject::Subject;
@@ -37,6 +38,8 @@ const HISTORY_TIME_MAX: Duration = Duration::from_secs(2);
 pub(super) struct Services {
     /// `None` before the first round, and after one that has failed.
     registry: Option<Registry>,
+    /// The times of the declarations that have never been met, by revision.
+    declaration_times: BTreeMap<i64, Option<i64>>,
 }
 
 /// The facts about all readable services.
@@ -84,13 +87,44 @@ impl Services {
             found
                 .extend(Case { subject, service, minimum, notes: round.notes, now_ms: round.now_ms }.judge());
         }
+        for problem in &mut *found {
+            // The record of an unhealthy instance does not show for how long the healthy ones have been gone.
+            let is_shortage =
+                matches!(problem.kind, ProblemKind::ServiceDown | ProblemKind::ServiceBelowMinimum);
+            if is_shortage && problem.revision < round.compact_revision {
+                problem.since_ms = None;
+            }
+        }
         if registry.history_begins_ms.is_some_and(|begins_ms| begins_ms > window_begins_ms) {
             found.push(Problem::unchecked(
-                "Cannot check whether services flap: the store has too many recent writes.",
+                "Cannot check whether services flap: their recent history was not read in time.",
             ));
         }
 
         self.registry = Some(registry);
+        self.date_by_declarations(round, found).await
+    }
+
+    /// Adds the start of each shortage that began with the declaration of its minimum, and not with a loss.
+    async fn date_by_declarations(&mut self, round: &Round<'_>, found: &mut [Problem]) -> Result<()> {
+        let Some(registry) = &self.registry else { return Ok(()) };
+        let mut times = BTreeMap::new();
+        for problem in found {
+            if matches!(problem.kind, ProblemKind::ServiceLost | ProblemKind::ServiceBelowMinimum)
+                && problem.since_ms.is_none()
+                && let Some(declaration) = round.notes.declaration(&problem.subject)
+                && declaration.revision >= round.compact_revision
+                && let Some(service) = registry.services.get(&problem.subject)
+                && service.is_at_its_best_since(declaration.revision)
+            {
+                problem.since_ms = match self.declaration_times.get(&declaration.revision) {
+                    Some(time_ms) => *time_ms,
+                    None => time_of(round.client, Some(&declaration)).await?,
+                };
+                times.insert(declaration.revision, problem.since_ms);
+            }
+        }
+        self.declaration_times = times;
         Ok(())
     }
 

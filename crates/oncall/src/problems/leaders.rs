@@ -1,0 +1,180 @@
+//! Elections whose leaders keep failing. They have candidates, so only the history of their records shows it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use folkmoot_client::recipes::decode::recorded_recipe;
+use folkmoot_client::{CATALOG_PREFIX, ChangeCursor, KeyChange, RecipeKind, Result};
+
+use super::{Problem, ProblemKind, Round, millis};
+use crate::ending::{self, LEADER_REASON_BYTES_MAX};
+use crate::notes::{FLAPPING_THRESHOLD_MAX, Notes};
+use crate::subject::{Subject, SubjectKind};
+
+const KIND: ProblemKind = ProblemKind::ElectionFlapping;
+/// Number of failures within the threshold that is a problem.
+const FAILURES_MIN: usize = 3;
+/// Most elections with recent failures.
+const ELECTIONS_MAX: usize = 1024;
+/// Memory of the failures of one election, without its name.
+const ELECTION_BYTES: usize = 1024;
+/// Longest time of one round for reading the history, whose cost grows with all writes of the store.
+const HISTORY_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// The recent failures of leaders.
+#[derive(Default)]
+pub(super) struct Leaders {
+    /// Length of the history that is held.
+    window: Duration,
+    /// The first unread change; `None` before the first round.
+    cursor: Option<ChangeCursor>,
+    /// The last failures of each election, oldest first.
+    failures: BTreeMap<String, VecDeque<Failure>>,
+    /// Time of the newest failure that was dropped for lack of room.
+    dropped_ms: Option<i64>,
+}
+
+struct Failure {
+    revision: i64,
+    time_ms: Option<i64>,
+    reason: String,
+}
+
+impl Leaders {
+    /// Adds the elections that flap, unless `found` has another problem of them.
+    pub async fn survey(&mut self, round: &Round<'_>, found: &mut Vec<Problem>) -> Result<()> {
+        let window = round.notes.longest_threshold(KIND).min(FLAPPING_THRESHOLD_MAX);
+        if self.window != window {
+            *self = Self { window, ..Self::default() };
+        }
+        let begins_ms = round.now_ms.saturating_sub(millis(window));
+
+        let outcome = tokio::time::timeout(HISTORY_TIME_MAX, self.read(round, begins_ms)).await;
+        match outcome {
+            Ok(Err(error)) if error.is_unsupported_by_store() => {
+                self.cursor = Some((round.revision + 1).into())
+            }
+            Ok(outcome) => outcome?,
+            Err(_) => found.push(Problem::unchecked(
+                "Cannot check whether elections flap: their recent history was not read in time.",
+            )),
+        }
+
+        self.failures
+            .retain(|_, failures| failures.back().is_some_and(|last| last.time_ms > Some(begins_ms)));
+        if self.dropped_ms > Some(begins_ms) {
+            let cause = format!("Only {ELECTIONS_MAX} elections are checked for leaders that keep failing.");
+            found.push(Problem::unchecked(cause));
+        }
+
+        let mut flapping = self.judge(round.notes, round.now_ms);
+        flapping.retain(|problem| found.iter().all(|other| other.subject != problem.subject));
+        found.append(&mut flapping);
+        Ok(())
+    }
+
+    pub fn bytes_held(&self) -> usize {
+        self.failures.keys().map(|name| ELECTION_BYTES + name.len()).sum()
+    }
+
+    /// Reads the changes up to the round. After a cancellation, the next call continues.
+    async fn read(&mut self, round: &Round<'_>, begins_ms: i64) -> Result<()> {
+        let ranges = round.scope.within(CATALOG_PREFIX);
+        let Some(first) = ranges.first() else { return Ok(()) };
+        let mut cursor = match self.cursor {
+            Some(cursor) => cursor,
+            None => round.client.revision_since(first, begins_ms).await?.into(),
+        };
+
+        while cursor.revision <= round.revision {
+            let page = round.client.changes(&ranges, cursor, LEADER_REASON_BYTES_MAX).await?;
+            for change in &page.changes {
+                if let Some((name, RecipeKind::Election)) = recorded_recipe(&change.key)
+                    && round.scope.covers(&format!("{name}/"))
+                {
+                    self.add(name, change);
+                }
+            }
+
+            cursor = page.next;
+            self.cursor = Some(cursor);
+            if !page.more {
+                break;
+            }
+        }
+        self.cursor = Some(cursor);
+        Ok(())
+    }
+
+    /// Takes note of a change of an election's record.
+    fn add(&mut self, name: String, change: &KeyChange) {
+        // A leader may repeat its put, and its lease may expire afterwards. That is the same failure.
+        if ending::failure_of_leader(change.previous.as_deref()).is_some() {
+            return;
+        }
+        let expiry = change.stamp.is_expiry.then(|| "its lease expired".to_owned());
+        let Some(reason) = ending::failure_of_leader(change.value.as_deref()).or(expiry) else { return };
+
+        if self.failures.len() >= ELECTIONS_MAX && !self.failures.contains_key(&name) {
+            self.dropped_ms = change.stamp.time_ms;
+            return;
+        }
+        let failures = self.failures.entry(name).or_default();
+        if failures.len() == FAILURES_MIN {
+            failures.pop_front();
+        }
+        failures.push_back(Failure { revision: change.revision, time_ms: change.stamp.time_ms, reason });
+    }
+
+    fn judge(&self, notes: &Notes, now_ms: i64) -> Vec<Problem> {
+        let mut found = Vec::new();
+        for (name, failures) in &self.failures {
+            let (Some(first), Some(last)) = (failures.front(), failures.back()) else { continue };
+            let subject = Subject::new(SubjectKind::Election, name);
+            let begins_ms = now_ms.saturating_sub(millis(notes.threshold(&subject, KIND)));
+
+            if failures.len() == FAILURES_MIN && first.time_ms > Some(begins_ms) {
+                let cause = format!(
+                    "Leaders have failed at least {FAILURES_MIN} times. Most recently: {}.",
+                    last.reason
+                );
+                found.push(Problem::new(KIND, subject, first.revision, first.time_ms, cause));
+            }
+        }
+        found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use folkmoot_client::Stamp;
+
+    use super::*;
+
+    fn change(previous: &'static str, value: Option<&'static str>, is_expiry: bool) -> KeyChange {
+        KeyChange {
+            previous: Some(previous.into()),
+            value: value.map(Into::into),
+            stamp: Stamp { time_ms: Some(0), is_expiry, ..Stamp::default() },
+            ..KeyChange::default()
+        }
+    }
+
+    #[test]
+    fn three_failures_within_the_threshold_are_a_problem_and_each_counts_once() {
+        let mut leaders = Leaders::default();
+        for (change, problems) in [
+            (change("", Some("exit code 1"), false), 0),
+            (change("exit code 1", Some("exit code 1"), false), 0),
+            (change("exit code 1", None, true), 0),
+            (change("", Some(""), false), 0),
+            (change("", None, false), 0),
+            (change("", None, true), 0),
+            (change("", Some("exit code 2"), false), 1),
+        ] {
+            leaders.add("report".into(), &change);
+            assert_eq!(leaders.judge(&Notes::default(), 1).len(), problems, "{change:?}");
+        }
+        assert_eq!(leaders.judge(&Notes::default(), millis(KIND.default_threshold())), []);
+    }
+}
