@@ -105,7 +105,7 @@ impl Index {
             let subject =
                 notes::service_of(&note.prefix).unwrap_or_else(|| Subject::new(SubjectKind::Store, ""));
             let cause = format!("The note {:?} holds no number, and is ignored.", note.key);
-            Problem::new(ProblemKind::DamagedRecord, subject, note.revision, None, cause)
+            Problem::new(ProblemKind::DamagedRecord, subject, note.revision, None, cause).about_key(&note.key)
         })
     }
 
