@@ -178,6 +178,12 @@ impl Service {
         self.instances.is_empty() && self.damaged.is_empty()
     }
 
+    /// Returns whether the service has at no time since `revision` had more healthy instances than now.
+    pub fn is_at_its_best_since(&self, revision: i64) -> bool {
+        let is_all_healthy = self.damaged.is_empty() && self.count(State::Healthy) == self.instances.len();
+        is_all_healthy && self.departure.as_ref().is_none_or(|departure| departure.at.revision < revision)
+    }
+
     pub fn departure_ms(&self) -> Option<i64> {
         self.departure.as_ref()?.at.time_ms
     }
