@@ -62,6 +62,7 @@ export type Problem = {
 export type TimelineEvent = {
   time_ms: number | null
   revision: number
+  kind: string
   subject: Subject
   instance?: string | null
   text: string

@@ -38,8 +38,15 @@ export function pageOf({ kind, namespace, name }: Subject): string {
 
 export const eventsOf = (subject: Subject) => link('timeline', { subject: selectorOf(subject) })
 
+/** The kinds whose names do not read as English. */
+const TITLES: Record<string, string> = {
+  'queue-dead-letters': 'Dead letters',
+  'queue-old-message': 'Old message',
+  unchecked: 'Not checked',
+}
+
 /** Returns the kind of a problem as words, such as `Job failed`. */
-export const titleOf = ({ kind }: Problem) => capital(kind.replaceAll('-', ' '))
+export const titleOf = ({ kind }: Problem) => TITLES[kind] ?? capital(kind.replaceAll('-', ' '))
 
 /** Returns the most urgent problem of each subject, by its selector. A dismissed problem still describes the state. */
 export const worstOf = (problems: Problem[] = []) =>

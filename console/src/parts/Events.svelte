@@ -2,9 +2,10 @@
 <script lang="ts">
   import type { Calls } from '../lib/api'
   import { link } from '../lib/app.svelte'
+  import { type EventRow, foldRuns } from '../lib/events'
   import { count } from '../lib/format'
   import { every, Live } from '../lib/live.svelte'
-  import { nameOf, pageOf } from '../lib/subjects'
+  import { eventsOf, nameOf, pageOf } from '../lib/subjects'
   import Loaded from './Loaded.svelte'
   import Status from './Status.svelte'
   import Table from './Table.svelte'
@@ -16,24 +17,29 @@
 
 <Loaded from={list}>
   {#snippet children({ events, omitted, gap })}
+    {const rows: EventRow[] = $derived(query.selector ? events : foldRuns(events))}
     {#if gap}<div class="notice warn"><Status tone="warn" text={gap} /></div>{/if}
     <section class="card">
       <header><h2>{title}</h2></header>
       <Table
         label="Events"
         titles={['Time', 'Event', 'Subject', 'Author']}
-        rows={events.toReversed()}
+        rows={rows.toReversed()}
         id={({ revision, time_ms, text }) => `${revision} ${time_ms} ${text}`}
         empty="No event is recorded for this period."
       >
-        {#snippet cells({ time_ms, text, subject, instance, author, is_bad })}
+        {#snippet cells({ time_ms, text, subject, instance, author, is_bad, folded })}
           <td><Time ms={time_ms} withClock /></td>
           <td class="wrap long">
             {#if is_bad}<span class="unseen">Bad:</span><Status tone="bad" {text} />{:else}{text}{/if}
+            {#if folded}
+              <div><a class="small" href={eventsOf(subject)}>{count(folded, 'more run')} ended like this</a></div>
+            {/if}
           </td>
           <td>
             <a href={pageOf(subject)}>{nameOf(subject) || 'Cluster'}</a>
             {#if instance && subject.kind === 'service'}
+              <br />
               <a class="tag" href={link('services', { namespace: subject.namespace, service: subject.name, instance })}>
                 {instance}
               </a>
