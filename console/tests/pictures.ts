@@ -1,15 +1,15 @@
 import { DEMO_PAGES, test } from './stage'
 
-test.use({ deviceScaleFactor: 1.5, viewport: { width: 1280, height: 622 } })
+test.use({ deviceScaleFactor: 1.5, viewport: { width: 1280, height: 700 } })
 
 test('pictures of the demo', async ({ stage, page }) => {
   await stage.demo()
   for (const [name, address, text] of DEMO_PAGES) {
     await stage.open(address)
     await page.getByText(text).first().waitFor()
-    // The charts fill while the page is open.
     if (name === 'overview') {
-      await page.waitForTimeout(33_000)
+      // The services are counted last.
+      await page.getByText('5 of 6').waitFor()
       await page.screenshot({ path: '../docs/console.png' })
     }
     for (const [colorScheme, width] of [
