@@ -284,7 +284,7 @@ fn r_17_only_a_command_that_fails_leaves_a_last_record_that_is_down() {
     assert!(seen.next().starts_with("added other"));
 
     for (script, last_record) in [
-        ("exit 0", "UP, 100, , , "),
+        ("exit 0", "UP, 100, , ,"),
         ("exit 2", "DOWN, 100, , , , exited with status 2"),
         ("kill -9 $$", "DOWN, 100, , , , killed by signal 9"),
     ] {
