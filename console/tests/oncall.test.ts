@@ -23,8 +23,11 @@ for (const store of ['Folkmoot', 'etcd']) {
     })
 
     test('a failed job is a problem that can be dismissed, and goes after a good run', async ({ stage, page, ui }) => {
+      // As `inspect` does, the overview always reports that etcd does not show its disks and backups.
+      const isEtcd = store === 'etcd'
+      const calm = isEtcd ? /1 problem.*were not checked/s : 'healthy'
       await stage.open('overview')
-      await expect(ui.main).toContainText('healthy')
+      await expect(ui.main).toContainText(calm)
       stage.start(['every', '--ttl', '60', 'report', '0 0 1 1 *', '--', 'test', '-e', 'mended'])
       await link(page, 'Jobs').click()
       await link(page, 'report').click()
@@ -36,12 +39,12 @@ for (const store of ['Folkmoot', 'etcd']) {
       await link(page, 'Overview').click()
       await problem(page, 'Job failed').getByRole('button', { name: 'Dismiss' }).click()
       await ui.confirm()
-      await expect(ui.main).toContainText('No open problem')
+      await expect(ui.main).toContainText(isEtcd ? calm : 'No open problem')
       await expect(ui.main).not.toContainText('healthy')
       await page.getByText('1 dismissed').click()
       await ui.button('Restore').click()
       await ui.confirm()
-      await expect(ui.main).toContainText('1 problem')
+      await expect(ui.main).toContainText(isEtcd ? '2 problems' : '1 problem')
 
       await link(page, 'report').click()
       stage.file('mended', '')
@@ -51,18 +54,19 @@ for (const store of ['Folkmoot', 'etcd']) {
       }
       await expect(ui.row('Succeeded')).toBeVisible()
       await link(page, 'Overview').click()
-      await expect(ui.main).toContainText('healthy')
+      await expect(ui.main).toContainText('0 of 0')
+      await expect(ui.main).toContainText(calm)
     })
 
     test('dead letters are retried and deleted, and a secret in one stays hidden', async ({ stage, page, ui }) => {
-      await deadLetters(stage, 'mail', 'first', 'password=hunter2', 'third')
+      await deadLetters(stage, 'mail', 'receipt', 'password=hunter2', 'third')
       await stage.open('overview')
       await link(page, 'mail').click()
       await expect(ui.row('id1')).toContainText(/value hidden.*mailbox full/s)
-      await ui.button('Retry', 'first').click()
+      await ui.button('Retry', 'receipt').click()
       await expect(ui.dialog).toContainText('folkmoot queue retry mail id0')
       await ui.confirm()
-      await expect(ui.row('first')).toContainText('Ready')
+      await expect(ui.row('receipt')).toContainText('Ready')
       await ui.button('Delete these 2').click()
       await ui.confirm()
       await link(page, 'Queues').click()
@@ -96,7 +100,7 @@ test('a crashed service keeps its row and its pages, and the timeline marks the 
   const { ID: lease } = await stage.gateway('lease/grant', { TTL: 4 })
   await stage.run(`put services/default/api/web-1 --lease ${BigInt(lease).toString(16)}`, String(record))
   await expect(ui.main).toContainText('not registered')
-  await expect(ui.row('Bad:')).toContainText('web-1')
+  await expect(ui.row('Bad:').filter({ hasText: 'web-1' })).toBeVisible()
 
   await link(page, 'Services').click()
   await expect(ui.row('api')).toContainText('Service lost')
@@ -104,13 +108,29 @@ test('a crashed service keeps its row and its pages, and the timeline marks the 
   await expect(problem(page, 'Service lost')).toContainText('began')
   await link(page, 'Events').first().click()
   await expect(page).toHaveURL(/timeline\?subject=service%3Adefault\/api/)
-  await expect(ui.row('Bad:')).toBeVisible()
+  await expect(ui.row('Bad:').filter({ hasText: 'web-1' })).toBeVisible()
   await expect(ui.row('shop')).toHaveCount(0)
   await page.getByLabel('Subject').clear()
   await page.getByLabel('Period').selectOption('15m')
   await expect(page).toHaveURL(/timeline\?since=15m$/)
   await link(page, 'shop').click()
   await expect(ui.row('Release 1')).toBeVisible()
+})
+
+test('the timeline folds the runs of a job that ended alike, and links to all of them', async ({ stage, page, ui }) => {
+  await stage.members()
+  await stage.put('.folkmoot/recipes/report/job', '')
+  const states = ['succeeded', 'failed', 'failed', 'failed', 'failed']
+  for (const [index, state] of states.entries()) {
+    const number = index + 1
+    const error = state === 'failed' ? `error ${number}` : undefined
+    const run = { schedule: '1h', number, tick_ms: number, attempt: 1, runner: 'a', state, error, started_ms: number }
+    await stage.put('report/last', JSON.stringify(run))
+  }
+  await stage.open('timeline')
+  await expect(ui.row('A run of')).toHaveText([/error 5/, /error 2/, /succeeded/])
+  await link(page, '2 more runs ended like this').click()
+  await expect(ui.row('A run of')).toHaveCount(states.length)
 })
 
 test('the overview does not say healthy while it cannot read the problems', async ({ stage, page, ui }) => {
@@ -131,6 +151,33 @@ test('a group of shards is one row, also with more partitions than a list has ro
   await expect(ui.row('orders')).toHaveText([/600 partitions owned:\s*600 by worker-1/])
   await link(page, 'orders').click()
   await expect(ui.button('Break', 'orders/99')).toBeVisible()
+})
+
+test('a user with the rights for one job and one queue can use their pages', async ({ stage, page, ui }) => {
+  await stage.members()
+  await deadLetters(stage, 'mail', 'receipt')
+  await stage.users()
+  await stage.run('role permit team --job report --queue mail')
+  stage.start(['every', '--ttl', '60', 'report', '0 0 1 1 *', '--', 'false'])
+  await stage.open('jobs')
+  await ui.logIn('kim')
+  await link(page, 'report').click()
+  await ui.button('Run now').click()
+  await ui.confirm()
+  await expect(ui.row('Failed')).toContainText('ago')
+
+  await link(page, 'Overview').click()
+  await problem(page, 'Job failed').getByRole('button', { name: 'Dismiss' }).click()
+  await ui.confirm()
+  await expect(ui.main).toContainText('1 dismissed')
+  await expect(ui.main).toContainText('1 problem')
+  await link(page, 'Queues').click()
+  await page.getByRole('region', { name: 'Queues' }).getByRole('link', { name: 'mail' }).click()
+  await ui.button('Retry', 'receipt').click()
+  await ui.confirm()
+  await expect(ui.row('receipt')).toContainText('Ready')
+  await link(page, 'Timeline').click()
+  await expect(ui.row('Bad:').filter({ hasText: 'report' })).toBeVisible()
 })
 
 test('a user sees only the problems, events and queues of readable keys', async ({ stage, page, ui }) => {
