@@ -100,7 +100,7 @@ test('a crashed service keeps its row and its pages, and the timeline marks the 
   const { ID: lease } = await stage.gateway('lease/grant', { TTL: 4 })
   await stage.run(`put services/default/api/web-1 --lease ${BigInt(lease).toString(16)}`, String(record))
   await expect(ui.main).toContainText('not registered')
-  await expect(ui.row('Bad:').filter({ hasText: 'web-1' })).toBeVisible()
+  await expect(ui.row('Bad:').filter({ hasText: 'web-1' }).first()).toBeVisible()
 
   await link(page, 'Services').click()
   await expect(ui.row('api')).toContainText('Service lost')
@@ -108,7 +108,7 @@ test('a crashed service keeps its row and its pages, and the timeline marks the 
   await expect(problem(page, 'Service lost')).toContainText('began')
   await link(page, 'Events').first().click()
   await expect(page).toHaveURL(/timeline\?subject=service%3Adefault\/api/)
-  await expect(ui.row('Bad:').filter({ hasText: 'web-1' })).toBeVisible()
+  await expect(ui.row('Bad:').filter({ hasText: 'web-1' }).first()).toBeVisible()
   await expect(ui.row('shop')).toHaveCount(0)
   await page.getByLabel('Subject').clear()
   await page.getByLabel('Period').selectOption('15m')
