@@ -18,8 +18,6 @@ const FAILURES_MIN: usize = 3;
 const ELECTIONS_MAX: usize = 1024;
 /// Memory of the failures of one election, without its name.
 const ELECTION_BYTES: usize = 1024;
-/// Longest time of one round for reading the history, whose cost grows with all writes of the store.
-const HISTORY_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The recent failures of leaders.
 #[derive(Default)]
@@ -49,7 +47,7 @@ impl Leaders {
         }
         let begins_ms = round.now_ms.saturating_sub(millis(window));
 
-        let outcome = tokio::time::timeout(HISTORY_TIME_MAX, self.read(round, begins_ms)).await;
+        let outcome = tokio::time::timeout(round.time_for_history(), self.read(round, begins_ms)).await;
         match outcome {
             Ok(Err(error)) if error.is_unsupported_by_store() => {
                 self.cursor = Some((round.revision + 1).into())

@@ -34,6 +34,8 @@ pub use kind::{Problem, ProblemKind};
 
 /// Longest round of [`Survey::problems`].
 const ROUND_TIME_MAX: Duration = Duration::from_secs(20);
+/// Part of a round's remaining time that a source may spend on the recent history.
+const HISTORY_TIME_SHARE: f64 = 0.6;
 /// Most problems of one kind in a list.
 const PROBLEMS_PER_KIND_MAX: usize = 1000;
 /// Time after which a crash is forgotten, unless the service is declared.
@@ -48,6 +50,8 @@ struct Round<'a> {
     notes: &'a Notes,
     /// Time on this machine, in milliseconds since 1970.
     now_ms: i64,
+    /// Time at which the sources that have not finished are cancelled.
+    deadline: Instant,
     /// Revision of the store at the start of the round.
     revision: i64,
     /// The history before this revision is gone; 0 if it is complete, and on etcd. See [`horizon`].
@@ -57,6 +61,14 @@ struct Round<'a> {
     is_unchanged: bool,
     /// The recipes of the index whose keys the caller may read.
     recipes: &'a [(String, RecipeKind)],
+}
+
+impl Round<'_> {
+    /// Returns the longest time for reading the recent history, whose cost grows with all writes of the store. The rest
+    /// of the round ensures that the source reports its other problems.
+    fn time_for_history(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now()).mul_f64(HISTORY_TIME_SHARE)
+    }
 }
 
 /// Finds the problems in a store. It keeps what it has read, so that a repeated call costs little.
@@ -163,7 +175,17 @@ impl Survey {
         let notes = cache.index.notes();
         let recipes = cache.index.recipes();
         let compact_revision = cache.horizon.revision();
-        let round = Round { client, scope, notes, now_ms, revision, compact_revision, is_unchanged, recipes };
+        let round = Round {
+            client,
+            scope,
+            notes,
+            now_ms,
+            deadline,
+            revision,
+            compact_revision,
+            is_unchanged,
+            recipes,
+        };
 
         // The sources overlap, so that a slow one takes no time from the others.
         let mut lists: [Vec<Problem>; 7] = Default::default();

@@ -30,8 +30,6 @@ const BYTES_MAX: usize = 48 << 20;
 /// The registry reads no longer key, and no larger record.
 const KEY_BYTES_MAX: usize = 1 << 10;
 const RECORD_BYTES_MAX: u32 = 64 << 10;
-/// Longest time for reading the history of the window, whose cost grows with all writes of the store.
-const HISTORY_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The source of the problems of services.
 #[derive(Default)]
@@ -176,7 +174,7 @@ impl Registry {
             return Ok(registry);
         }
 
-        match tokio::time::timeout(HISTORY_TIME_MAX, registry.read_window(round, &ranges)).await {
+        match tokio::time::timeout(round.time_for_history(), registry.read_window(round, &ranges)).await {
             Ok(outcome) => outcome?,
             Err(_) => {
                 registry.services.values_mut().for_each(|service| service.forget_steps_before(i64::MAX));
