@@ -33,9 +33,10 @@ impl Stamp {
         self.address.filter(|address| *address != Self::NO_IP_ADDRESS)
     }
 
-    /// Returns whether a member wrote the revision without a client's request.
+    /// Returns whether a member wrote the revision without a client's request. It may still have a user: the leader
+    /// ends a bound lease in the name of the client that has disconnected.
     pub fn is_by_member(&self) -> bool {
-        self.address.is_none() && self.user.is_none()
+        self.address.is_none()
     }
 
     pub(crate) fn encode(&self, buf: &mut Vec<u8>) {

@@ -42,6 +42,20 @@ def test_the_leader_counts_problems_without_a_login_and_names_no_subject(site):
     until(lambda: not problems(successor))
 
 
+def test_a_killed_instance_counts_as_lost_also_if_it_has_logged_in(site):
+    member = site.member().start()
+    member.run("user", "add", "root:secret")
+    member.run("auth", "enable")
+    site.env["ETCDCTL_USER"] = "root:secret"
+    # Only the end of its connection can remove this instance in time.
+    register = ["registry", "register", "payments", "127.0.0.7:80", "--ttl=1h", "--endpoints", member.endpoint]
+    instance = site.spawn(site.folkmoot, *register, log=site.folder / "instance.log")
+    until(lambda: "payments" in member.run("registry", "list"))
+    instance.kill()
+
+    until(lambda: problems(member) == {("service-lost", ""): 1})
+
+
 def test_subjects_are_named_on_request_and_raise_an_alert(site):
     member = site.member().start("--problem-metrics=subjects")
     silent = site.member().start("--problem-metrics=off")
