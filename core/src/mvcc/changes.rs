@@ -410,9 +410,9 @@ impl Deleted {
             // The walk may need a seek to pass the older versions of the key.
             work_bytes += SEEK_WORK_BYTES + key.len();
             if row.tombstone && !unstored.contains_key(key) {
-                let groups_before = self.groups.len();
-                self.add(Bytes::copy_from_slice(key), row.revision);
-                held_bytes += (self.groups.len() - groups_before) * key.len();
+                // A key that replaces another one of its folder counts too, because it may be much longer.
+                let is_kept = self.add(Bytes::copy_from_slice(key), row.revision);
+                held_bytes += if is_kept { key.len() } else { 0 };
             }
             ControlFlow::Continue(())
         })?;
@@ -425,16 +425,19 @@ impl Deleted {
         Ok(unvisited)
     }
 
-    fn add(&mut self, key: Bytes, revision: Revision) {
+    /// Returns whether the deletion is kept, as the newest of its group so far.
+    fn add(&mut self, key: Bytes, revision: Revision) -> bool {
         let group_bytes = match self.newest_per_folder {
             true => key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1),
             false => key.len(),
         };
         let group = key.slice(..group_bytes);
         let is_newest = self.groups.get(&group).is_none_or(|(newest, _)| *newest < revision);
-        if is_newest && revision.main >= self.from {
+        let is_kept = is_newest && revision.main >= self.from;
+        if is_kept {
             self.groups.insert(group, (revision, key));
         }
+        is_kept
     }
 }
 
