@@ -68,9 +68,13 @@ impl<'a> View<'a> {
     pub fn of(node: &'a NodeHandle) -> Self {
         let metrics = node.counters();
         let engine = node.engine().current();
+        // The survey notices a lost leadership only after its pause.
+        let is_leader = node.status().leader() == Some(node.member_id());
+        let surveyed = if is_leader { metrics.problems.lock().clone() } else { None };
+
         let view = Self {
             node,
-            surveyed: metrics.problems.lock().clone(),
+            surveyed,
             status: node.status(),
             id: node.member_id().to_string(),
             vitals: crate::api::vitals(node),
