@@ -51,7 +51,7 @@ pub struct ChildArgs {
     pub kill_after: Duration,
 }
 
-/// Fails unless `program` is an executable file. For a command that runs only later, perhaps when nobody looks.
+/// Fails unless `program` is an executable file. For a command that runs only later, perhaps unattended.
 pub fn check_program(program: &OsStr) -> Result<()> {
     const EXECUTE_BITS: u32 = 0o111;
     let is_executable = |path: &Path| {
