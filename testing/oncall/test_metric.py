@@ -55,6 +55,12 @@ def test_a_killed_instance_counts_as_lost_also_if_it_has_logged_in(site):
 
     until(lambda: problems(member) == {("service-lost", ""): 1})
 
+    # A compaction removes the crash from the list, where it could be dismissed. The metric must follow.
+    revision = json.loads(member.run("put", "other", "key", "-w", "json"))["header"]["revision"]
+    member.run("compact", revision)
+    assert json.loads(member.run("problems", "-w", "json")) == []
+    until(lambda: not problems(member))
+
 
 def test_subjects_are_named_on_request_and_raise_an_alert(site):
     member = site.member().start("--problem-metrics=subjects")

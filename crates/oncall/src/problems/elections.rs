@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use folkmoot_client::recipes::decode::recorded_recipe;
 use folkmoot_client::{CATALOG_PREFIX, Get, KeyChange, Keys, RecipeKind, Result};
 
 use super::leaders::Leaders;
@@ -71,7 +70,9 @@ impl Elections {
                 outcome => outcome?,
             }
         }
-        self.suspects.retain(|_, suspect| is_remembered(suspect.expiry.time_ms, round.now_ms));
+        self.suspects.retain(|_, Suspect { expiry, .. }| {
+            round.has_history_of(expiry.revision) && is_remembered(expiry.time_ms, round.now_ms)
+        });
         found.extend(self.judge(round.notes, round.now_ms));
 
         // A store without elections needs no search in its history.
@@ -97,7 +98,7 @@ impl Elections {
 
         for keys in &ranges {
             for_each_deletion(round, keys, from_revision, |deletion| {
-                if let Some((name, RecipeKind::Election)) = recorded_recipe(&deletion.key)
+                if let Some((name, RecipeKind::Election)) = super::index::recipe_of(&deletion.key)
                     && round.scope.covers(&format!("{name}/"))
                 {
                     self.add_deletion(name, deletion);
@@ -116,7 +117,9 @@ impl Elections {
 
         let mut rechecks = 0;
         for (name, suspect) in suspects {
-            let has_news = suspect.examined_at == 0 || (suspect.loss.is_some() && is_recorded(name));
+            // A lost election may have a leader again, and one without a leader may have lost its standby.
+            let contradicts_index = suspect.loss.is_some() == is_recorded(name);
+            let has_news = suspect.examined_at == 0 || contradicts_index;
             if !has_news {
                 // These take turns, for the sake of candidates that write no record.
                 rechecks += 1;

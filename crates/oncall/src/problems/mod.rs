@@ -4,7 +4,7 @@
 //! judge them. A source keeps its facts between rounds, and judges them without I/O.
 //!
 //! Invariants:
-//! - A round at an unchanged revision sends one request, and looks up only what has newly passed a threshold.
+//! - A round at an unchanged revision sends a few requests, and looks up only what has newly passed a threshold.
 //! - A source that fails or hangs becomes a problem of the kind `unchecked`, and hides no other source.
 //! - A round may be cancelled at any point. The next one then reads again.
 
@@ -64,6 +64,12 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
+    /// Returns whether the change at `revision` is not compacted. A survey forgets a crash that is, or else the metric
+    /// would count a problem that no user can list or dismiss.
+    fn has_history_of(&self, revision: i64) -> bool {
+        revision >= self.compact_revision
+    }
+
     /// Returns the longest time for reading the recent history, whose cost grows with all writes of the store. The rest
     /// of the round ensures that the source reports its other problems.
     fn time_for_history(&self) -> Duration {
@@ -164,9 +170,10 @@ impl Survey {
         cache.revision = revision;
         cache.is_complete = false;
 
+        // A compaction leaves the revision unchanged.
         let mut failures = Vec::new();
+        failures.extend(attempt("the history", deadline, cache.horizon.refresh(client, &key)).await?);
         if !is_unchanged {
-            failures.extend(attempt("the history", deadline, cache.horizon.refresh(client, &key)).await?);
             failures
                 .extend(attempt("the index of recipes", deadline, cache.index.refresh(client, scope)).await?);
         }

@@ -56,6 +56,12 @@ impl Releases {
         let mut lookups = Vec::new();
         for entry in self.namespaces.readable() {
             entry.stopwatch.observe(entry.state.lag_start.as_ref().map(|start| start.revision), round.now_ms);
+            // Without a live reader that rejects, a failure is known only from the history.
+            if entry.state.rejection.is_none()
+                && let Some(history) = &mut entry.history
+            {
+                history.failure.take_if(|failure| !round.has_history_of(failure.report.revision));
+            }
             if entry.history.is_none() {
                 lookups.push(look_up(round.client, entry));
             }

@@ -49,6 +49,9 @@ impl Shards {
 
         for Entry { subject, state, history, stopwatch, .. } in self.0.readable() {
             let Some(vacancy) = history else { continue };
+            if matches!(vacancy, Vacancy::Crashed(last) if !round.has_history_of(last.revision)) {
+                continue;
+            }
             let threshold = round.notes.threshold(subject, ProblemKind::PartitionsUnowned);
             found.extend(judge(subject, state, *vacancy, stopwatch, threshold, round.now_ms));
         }

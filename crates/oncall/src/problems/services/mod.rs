@@ -72,6 +72,9 @@ impl Services {
         let window_begins_ms = round.now_ms.saturating_sub(millis(registry.window));
         registry.services.retain(|subject, service| {
             service.forget_steps_before(window_begins_ms);
+            if !expected.contains_key(subject) {
+                service.departure.take_if(|departure| !round.has_history_of(departure.at.revision));
+            }
             !service.is_vacant()
                 || is_remembered(service.departure_ms(), round.now_ms)
                 || expected.contains_key(subject)
