@@ -51,6 +51,14 @@ pub(super) struct Index {
     notes: Notes,
 }
 
+/// Returns the recipe that a key of the index records, unless the key is too long to keep. Any client chooses names,
+/// and those of deleted records count for no other limit.
+pub(super) fn recipe_of(key: &[u8]) -> Option<(String, RecipeKind)> {
+    const KEY_BYTES_MAX: usize = 1 << 10;
+
+    if key.len() > KEY_BYTES_MAX { None } else { recorded_recipe(key) }
+}
+
 impl Index {
     /// Reads the index again if it has changed. After a failure, the former content stays.
     pub async fn refresh(&mut self, client: &Client, scope: &Scope) -> Result<()> {
@@ -74,7 +82,7 @@ impl Index {
         let mut count = 0;
         while let Some(page) = pages.next().await? {
             for kv in &page.kvs {
-                match recorded_recipe(&kv.key) {
+                match recipe_of(&kv.key) {
                     Some((name, kind)) if scope.covers(&format!("{name}/")) => {
                         self.recipes.push((name, kind))
                     }

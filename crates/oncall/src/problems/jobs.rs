@@ -16,6 +16,8 @@ const RUN_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 const FREQUENT: Duration = Duration::from_secs(5 * 60);
 /// A last tick that lies this far in the future is no difference between clocks.
 const FUTURE_MAX: Duration = Duration::from_secs(10 * 60);
+/// The error of a schedule quotes it, and is kept for each job.
+const SCHEDULE_ERROR_CHARS_MAX: usize = 200;
 
 /// The source of the problems of jobs.
 #[derive(Default)]
@@ -75,6 +77,10 @@ impl Jobs {
                 .stopwatch
                 .observe(job.oldest_replica.as_ref().map(|replica| replica.revision), round.now_ms);
 
+            // A schedule that never fires takes milliseconds to evaluate, and the round must notice its deadline.
+            if entry.history.is_none() {
+                tokio::task::yield_now().await;
+            }
             let history = entry.history.get_or_insert_with(|| History::calculate(job, round.now_ms));
             let overdue = round.notes.threshold(&entry.subject, ProblemKind::JobOverdue);
             let is_suspect =
@@ -102,8 +108,9 @@ impl Jobs {
 impl History {
     /// Evaluates the schedule. The tick that is due may still be too early, because the record shows no pause.
     fn calculate(job: &JobState, now_ms: i64) -> Self {
+        let shorten = |error: &str| String::from_iter(error.chars().take(SCHEDULE_ERROR_CHARS_MAX));
         let parse =
-            |schedule: &String| Ticks::parse(schedule, now_ms).map_err(|error| error.message().to_owned());
+            |schedule: &String| Ticks::parse(schedule, now_ms).map_err(|error| shorten(error.message()));
         let mut history = Self { ticks: job.schedule.as_ref().map(parse), ..Self::default() };
         let Some(Ok(ticks)) = &history.ticks else { return history };
 

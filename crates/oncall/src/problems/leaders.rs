@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use folkmoot_client::recipes::decode::recorded_recipe;
 use folkmoot_client::{CATALOG_PREFIX, ChangeCursor, KeyChange, RecipeKind, Result};
 
 use super::{Problem, ProblemKind, Round, millis};
@@ -87,7 +86,7 @@ impl Leaders {
         while cursor.revision <= round.revision {
             let page = round.client.changes(&ranges, cursor, LEADER_REASON_BYTES_MAX).await?;
             for change in &page.changes {
-                if let Some((name, RecipeKind::Election)) = recorded_recipe(&change.key)
+                if let Some((name, RecipeKind::Election)) = super::index::recipe_of(&change.key)
                     && round.scope.covers(&format!("{name}/"))
                 {
                     self.add(name, change);

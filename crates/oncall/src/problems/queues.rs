@@ -13,6 +13,8 @@ use crate::subject::{Subject, SubjectKind};
 
 /// Most characters that a cause shows of a consumer's error.
 const ERROR_CHARS_MAX: usize = 200;
+/// The error of a longer message is not shown, because the search for its quotes would take too long.
+const SEARCHED_BYTES_MAX: usize = 16 << 10;
 
 /// The source of the problems of queues.
 #[derive(Default)]
@@ -105,7 +107,7 @@ async fn read_deliveries(
 
 /// Returns the last error of a consumer, which may quote the message, without the parts that it quotes.
 fn error_without_content(message: &MessageStatus) -> Option<String> {
-    let error = message.error.as_ref()?;
+    let error = message.error.as_ref().filter(|_| message.value.len() <= SEARCHED_BYTES_MAX)?;
     let text = Value::from(String::from_utf8_lossy(&message.value));
     // A consumer of JSON quotes single fields.
     let fields = serde_json::from_slice(&message.value).unwrap_or(Value::Null);
