@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind};
 use crate::recipes::acquire::AcquireOptions;
-use crate::recipes::registry::{Health, Instance, RegistrationEvent};
+use crate::recipes::registry::{Health, Instance, RegistrationEvent, ServiceEvent};
 use crate::virtual_store::{self as store, Fault, TICK, outage};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -175,7 +175,11 @@ fn r_16_a_new_reason_is_written_once_a_minute_and_is_no_event() {
         let mut subscription = registry.subscribe("s").await.unwrap();
         subscription.next().await.unwrap();
 
-        assert!(timeout(100 * SECOND, subscription.next()).await.is_err());
+        // The virtual store answers no request for progress, so a silent watch counts as stale now and then.
+        let other_event = async {
+            while matches!(subscription.next().await, Ok(ServiceEvent::Stale | ServiceEvent::Fresh)) {}
+        };
+        assert!(timeout(100 * SECOND, other_event).await.is_err());
         let last = subscription.instances().remove(0);
         assert_ne!(last.reason, first.reason);
         assert_eq!(last.since_ms, first.since_ms);
