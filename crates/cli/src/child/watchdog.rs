@@ -11,7 +11,8 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use folkmoot_client::Session;
+use folkmoot_client::recipes::decode::recorded_recipe;
+use folkmoot_client::{Client, Compare, Is, Put, RecipeKind, Session};
 use rustix::process::{Pid, Signal, getpid, kill_process_group};
 use serde::{Deserialize, Serialize};
 
@@ -46,9 +47,25 @@ impl Release {
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let store = runtime.block_on(self.connect.store())?;
+        // The release matters more than its explanation.
+        let _ = runtime.block_on(record_crash(&store, self.lease));
         runtime.block_on(store.lease_revoke(self.lease))?;
         Ok(())
     }
+}
+
+/// Leaves a reason in the record of an election that `lease` leads. The revocation would look like a resignation.
+async fn record_crash(store: &Client, lease: i64) -> folkmoot_client::Result<()> {
+    let with_keys = true;
+    let Some(state) = store.lease_ttl(lease, with_keys).await? else { return Ok(()) };
+    for key in state.keys {
+        if let Some((_, RecipeKind::Election)) = recorded_recipe(&key) {
+            let is_own = Compare::lease(key.clone(), Is::Equal, lease);
+            let reason = Put::new(key, "its process was killed or has stalled").lease(lease);
+            store.txn().when(is_own).and_then(reason).commit().await?;
+        }
+    }
+    Ok(())
 }
 
 /// A running watchdog. Dropping it kills the group, unless it was dismissed.

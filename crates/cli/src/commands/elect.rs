@@ -130,6 +130,8 @@ impl ElectArgs {
             let outcome = self.lead(context, &leadership, loss, &mut stop_leading).await;
             has_started |= started.elapsed() >= STARTED_AFTER;
 
+            // An outage of the store stops the command just before the session is lost.
+            let was_lost = was_lost || outcome.as_ref().is_err_and(|failure| *failure == child::expired());
             let was_stopped = stop_requests.next().now_or_never().is_some();
             let is_recorded = !was_stopped && !was_lost && !conventions().campaigns_like_etcdctl;
             let crash = outcome.as_ref().err().filter(|_| is_recorded).and_then(crash_of);
@@ -150,7 +152,6 @@ impl ElectArgs {
             // has not seen the command's requests, and the resignation succeeds even on a full store.
             let _ = store.lease_grant(PROBE_LEASE_TTL).await;
 
-            let was_lost = was_lost || failure == child::expired();
             let error = failure.describe();
             let is_unexplained = !was_lost && !run.has_met_outage();
             if is_unexplained {
