@@ -60,6 +60,17 @@ def register(member, name, **fields):
     return member.put(f"services/default/web/{name}", RECORD, **fields)
 
 
+@pytest.mark.parametrize("command", [[], ["--", "sleep", "600"]])
+def test_a_follower_reports_the_crash_of_a_leader_that_was_elected_before_it_started(member, command):
+    leader = spawn(member, "elect", "--ttl=5s", "boss", "host-a", *command)
+    until(lambda: events(member, "boss"))
+    follow(member, "boss")
+
+    leader.kill()
+    followed = until(lambda: in_file(member.site.folder / "follow.log"))
+    assert kinds(followed) == ["leader-lost"]
+
+
 def test_an_incident_is_told_in_order(member):
     member.run("config", "set", "shop", "token", "SEKRET", "--message", "rotate the token")
     member.put("config/shop/items/limit", "SEKRET")

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 use folkmoot_client::recipes::decode::{JobKey, candidate_key};
-use folkmoot_client::{Client, Get, KeyChange, Result};
+use folkmoot_client::{Client, Get, KeyChange, KeyValue, Result};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::event::detail;
@@ -49,7 +49,7 @@ impl Lookups {
             }
         }
 
-        let records = read_all(client, records, JobKey::is_stopped).await.unwrap_or_default();
+        let records = read_all(client, records, |kv| JobKey::is_stopped(&kv.value)).await.unwrap_or_default();
         Self {
             candidates: read_candidates(client, candidates).await.unwrap_or_default(),
             stopped_runs: records
@@ -62,14 +62,19 @@ impl Lookups {
 
 /// Returns the shortened values of the candidates that exist.
 pub(super) async fn read_candidates(client: &Client, keys: Vec<KeyAt>) -> Result<HashMap<KeyAt, String>> {
-    read_all(client, keys, |value| detail(&String::from_utf8_lossy(value))).await
+    read_all(client, keys, |kv| detail(&String::from_utf8_lossy(&kv.value))).await
 }
 
-/// Returns the keys that exist, each with the result of `decode` for its value.
+/// Returns the leases of the keys that exist.
+pub(super) async fn read_leases(client: &Client, keys: Vec<KeyAt>) -> Result<HashMap<KeyAt, i64>> {
+    read_all(client, keys, |kv| kv.lease).await
+}
+
+/// Returns the keys that exist, each with the result of `decode`.
 async fn read_all<T>(
     client: &Client,
     keys: Vec<KeyAt>,
-    decode: fn(&Bytes) -> T,
+    decode: fn(&KeyValue) -> T,
 ) -> Result<HashMap<KeyAt, T>> {
     let mut reads = Vec::new();
     for key in keys {
@@ -79,8 +84,8 @@ async fn read_all<T>(
     Ok(found.into_iter().flatten().collect())
 }
 
-async fn read_one<T>(client: &Client, at: KeyAt, decode: fn(&Bytes) -> T) -> Result<Option<(KeyAt, T)>> {
+async fn read_one<T>(client: &Client, at: KeyAt, decode: fn(&KeyValue) -> T) -> Result<Option<(KeyAt, T)>> {
     let (key, revision) = at.clone();
     let response = client.get(Get::new(key).at_revision(revision)).await?;
-    Ok(response.first().map(|kv| (at, decode(&kv.value))))
+    Ok(response.first().map(|kv| (at, decode(kv))))
 }

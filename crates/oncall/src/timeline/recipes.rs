@@ -7,7 +7,7 @@ use folkmoot_client::recipes::decode::{DeadLetter, JobKey, candidate_key};
 use folkmoot_client::{Client, Get, KeyChange, Keys, Result};
 
 use super::event::{Event, EventKind};
-use super::lookups::{Lookups, read_candidates};
+use super::lookups::{Lookups, read_candidates, read_leases};
 use super::selection::Selection;
 use crate::ending;
 use crate::subject::{Subject, SubjectKind};
@@ -40,7 +40,7 @@ impl Recipes {
     /// Reads the index as it was at `revision`.
     pub async fn read(client: &Client, selection: &Selection, revision: i64) -> Result<Self> {
         let mut recipes = Self::default();
-        let mut elections = Vec::new();
+        let mut records = Vec::new();
         for range in &selection.index {
             let (_start, end) = range.bounds();
             let mut rest = range.clone();
@@ -50,7 +50,7 @@ impl Recipes {
                 for kv in &page.kvs {
                     let Some(subject) = selection.recipe(&kv.key) else { continue };
                     if recipes.add(&subject) && subject.kind == SubjectKind::Election {
-                        elections.push((subject, kv.lease));
+                        records.push((Bytes::copy_from_slice(&kv.key), revision));
                     }
                 }
 
@@ -61,6 +61,12 @@ impl Recipes {
                 rest = Keys::range(after_last..end.clone());
             }
         }
+
+        // A list of keys omits their leases.
+        let leases = read_leases(client, records).await?;
+        let elections =
+            leases.into_iter().filter_map(|((key, _), lease)| Some((selection.recipe(&key)?, lease)));
+        let elections = Vec::from_iter(elections);
 
         // A record outlasts a leader that resigns and keeps its session, so only the candidate's key proves a leader.
         let keys =
