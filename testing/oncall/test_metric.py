@@ -58,7 +58,7 @@ def test_a_killed_instance_counts_as_lost_also_if_it_has_logged_in(site):
     # A compaction removes the crash from the list, where it could be dismissed. The metric must follow.
     revision = json.loads(member.run("put", "other", "key", "-w", "json"))["header"]["revision"]
     member.run("compact", revision)
-    assert json.loads(member.run("problems", "-w", "json")) == []
+    assert "no problems" in member.run("problems")
     until(lambda: not problems(member))
 
 

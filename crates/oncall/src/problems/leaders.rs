@@ -57,8 +57,10 @@ impl Leaders {
             )),
         }
 
-        self.failures
-            .retain(|_, failures| failures.back().is_some_and(|last| last.time_ms > Some(begins_ms)));
+        self.failures.retain(|_, failures| {
+            failures.retain(|failure| round.has_history_of(failure.revision));
+            failures.back().is_some_and(|last| last.time_ms > Some(begins_ms))
+        });
         if self.dropped_ms > Some(begins_ms) {
             let cause = format!("Only {ELECTIONS_MAX} elections are checked for leaders that keep failing.");
             found.push(Problem::unchecked(cause));
