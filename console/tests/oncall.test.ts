@@ -10,7 +10,7 @@ const link = (page: Page, name: string) => page.getByRole('link', { name, exact:
 /** Writes a queue with dead letters, as an SDK would leave it. */
 async function deadLetters(stage: Stage, queue: string, ...values: string[]) {
   await stage.put(`.folkmoot/recipes/${queue}/queue`, '')
-  const attempts = JSON.stringify({ due_ms: 1, count: 5, since_ms: 1, error: 'mailbox full' })
+  const attempts = JSON.stringify({ due_ms: 1, count: 5, since_ms: 1, error: `mailbox full in ${queue}` })
   await stage.fill(values.length, (index) => [`${queue}/dead-attempts/id${index}`, attempts])
   await stage.fill(values.length, (index) => [`${queue}/dead/id${index}`, values[index]!])
 }
@@ -199,6 +199,6 @@ test('a user sees only the problems, events and queues of readable keys', async 
   // The ranges that a browser sends grant nothing.
   for (const name of ['problems/list', 'events/list', 'queues/get']) {
     const response = await stage.call(name, { prefix: '', seconds: 3600, name: 'theirs', readable: null })
-    expect(JSON.stringify(response), name).not.toMatch(/mailbox full|hello|queue-dead-letters.{0,50}theirs/)
+    expect(JSON.stringify(response), name).not.toMatch(/full in theirs|hello|queue-dead-letters.{0,50}theirs/)
   }
 })

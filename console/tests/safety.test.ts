@@ -233,7 +233,8 @@ test('the first page has less than 150 KB, and all files less than 500 KB', asyn
 })
 
 test('no call leaves a connection or a worker behind', async ({ stage }) => {
-  const [member] = await stage.members()
+  // The survey for the metric would open its own connection at some moment of the test.
+  const [member] = await stage.members(1, ['--problem-metrics=off'])
   await prepare(stage)
   const sockets = () =>
     String(execSync(`ls -l /proc/${member!.pid}/fd || true`, { stdio: 'pipe' })).match(/socket|pidfd/g)!.length
