@@ -64,7 +64,7 @@ def register(member, name, **fields):
 def test_a_follower_reports_the_crash_of_a_leader_that_was_elected_before_it_started(member, command):
     leader = spawn(member, "elect", "--ttl=5s", "boss", "host-a", *command)
     until(lambda: events(member, "boss"))
-    follow(member, "boss")
+    follow(member, "--follow", "boss")
 
     leader.kill()
     followed = until(lambda: in_file(member.site.folder / "follow.log"))
