@@ -51,12 +51,14 @@ minimal-build: ## build with the oldest supported Rust and without RocksDB, and 
 # Each part is a target of an included file. PART_TIMEOUT limits each part, in seconds. The stages are: the builds; the
 # tests that compute; the tests that wait for real deadlines; the console and others that do both; and chaos, which
 # limits the time without a write. The simulator has no real clock, and gets the CPU time that the others leave.
+# The long parts of a stage come first, so that its lanes end together.
 PARTS ?= programs client-tools then clients \
 	then idle:sim unit oracle quick-starts virtual-time doctests crash slips certificates attacks-dose \
 	python-lint node-lint console-lint examples-lint \
-	then operations conformance python-test node-test examples-test deadlines software jvm compat recipes spring ruby \
-	then console-test discovery testkit stories-dose tour then chaos
-# The soak also runs five members, and the scenarios and examples on etcd.
+	then operations-rest conformance examples-test operations-founding python-test node-test deadlines software \
+	compat recipes jvm spring ruby \
+	then console-test discovery operations-backups stories-dose operations-moves testkit tour then chaos
+# The soak also runs five members, and the scenarios, the examples and the console on etcd.
 test: export ROUNDS = 2
 test: export SIZES = 3
 test: export STORES = embedded
@@ -70,7 +72,7 @@ test: setup-test ### run the gate: a short dose of most tests
 soak: setup-test tools ### run the oldest parts of the soak for an hour (ARGS names parts; see testing/soak.md)
 	scripts/soak --logs $(TARGET)/soak $(ARGS)
 
-verify: lint ffi-dev generators docs-check ### check lints, generated code, links and dependencies; changes no files
+verify: lint ffi-dev generators docs-check workflows-lint ### check lints, generated code, links and dependencies; changes no files
 	$(PROTO_GEN) --check
 	$(call swift_bindings,--check)
 	scripts/version

@@ -96,7 +96,7 @@ parity: actors ## run each scenario in every SDK, and compare the results
 
 # Compares Folkmoot with the newest etcd. A third of the seeds each have users, use the JSON gateway, or run against the
 # packaged etcd.
-oracle: setup-test tools ## compare the responses of Folkmoot and etcd (SEEDS=1000 for more)
+oracle: setup-etcd tools ## compare the responses of Folkmoot and etcd (SEEDS=1000 for more)
 	$(ORACLE) diff --seeds $(SEEDS) --start $(START) --etcd "$$(scripts/setup which-etcd)" --folkmoot $(FOLKMOOT)
 	$(foreach profile,auth gateway,$(ORACLE) diff --profile $(profile) --seeds $$(($(SEEDS) / 3)) --start $(START) \
 		--etcd "$$(scripts/setup which-etcd)" --folkmoot $(FOLKMOOT) &&) true
@@ -193,7 +193,19 @@ SUBJECTS ?= operations oncall failover memory bound_leases harness/python
 IN_OPERATIONS = FOLKMOOT_BINARY=$(abspath $(FOLKMOOT)) PATH="$$PATH:/usr/sbin" \
 	$(DISCOVERY)/bin/python -m pytest $(addprefix testing/,$(SUBJECTS))
 operations: setup-test tools $(DISCOVERY)/ready ## test moves from and to etcd, backups, lost members and deploy/
-	$(IN_OPERATIONS) -q -m 'not soak' $(ARGS)
+	$(IN_OPERATIONS) -q -m 'not soak' --durations=5 $(ARGS)
+
+# These tests run one after another and mostly wait, so the gate gives them four lanes. A new file belongs to the rest.
+FILES_founding := founding auto cluster_slips
+FILES_backups := backups restores networks
+FILES_moves := migration way_back deploy
+FILES_APART := $(FILES_founding) $(FILES_backups) $(FILES_moves)
+.PHONY: operations-founding operations-backups operations-moves operations-rest
+operations-founding operations-backups operations-moves: operations-%:
+	$(MAKE) operations SUBJECTS='$(patsubst %,operations/test_%.py,$(FILES_$*))'
+
+operations-rest:
+	$(MAKE) operations ARGS='$(patsubst %,--ignore=testing/operations/test_%.py,$(FILES_APART))'
 
 operations-soak: setup-test tools $(DISCOVERY)/ready ## also with large stores, S3, an upgrade, the image and a kubelet
 	$(IN_OPERATIONS) -v -s -m soak $(ARGS)
