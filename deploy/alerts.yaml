@@ -228,6 +228,15 @@ groups:
         annotations:
           summary: 'Files in the data directory of {{ $labels.instance }} are missing'
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootdatamissing
+      - alert: FolkmootUpgradeNotFinalized
+        expr: >-
+          min(folkmoot_upgrade_unfinalized{job="folkmoot"}) > 0
+        for: 14d
+        labels:
+          severity: warning
+        annotations:
+          summary: 'All members were upgraded two weeks ago, and the upgrade is not finalized'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootupgradenotfinalized
       - alert: FolkmootLimitNearlyUsed
         expr: >-
           folkmoot_limit_used_ratio{job="folkmoot"} >= 0.9

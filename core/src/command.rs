@@ -19,12 +19,14 @@
 //!
 //! There is one format so far. [`ENTRY_FORMAT`] increases when a release extends it, or changes the rows that a command
 //! writes. A member halts at a command that it cannot read, so members reject the commands of a newer format with
-//! `NotCapable` until the cluster has agreed on that format ([`Kind::EntryFormat`]). A new cluster starts at
-//! [`ENTRY_FORMAT_MIN`]. The leader proposes a newer format once every member has reported support for it.
+//! `NotFinalized` until the cluster has agreed on that format ([`Kind::EntryFormat`]). An operator starts that agreement
+//! by finalizing the upgrade. Until then, a release must write nothing that the previous one cannot read: no entry, no
+//! row, no file and no backup. See `docs/decisions/0062-finalize.md`.
 //!
 //! Decoding never panics: any bytes give an [`Entry`] or a [`Fatal::Entry`].
 
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -44,6 +46,19 @@ const ENTRY_VERSION_WITH_TIME: u8 = 2;
 pub const ENTRY_FORMAT: u64 = 6;
 /// Oldest entry format that this build can read. Lower numbers belong to builds that were never released.
 pub const ENTRY_FORMAT_MIN: u64 = 6;
+
+static NEWEST_ENTRY_FORMAT: AtomicU64 = AtomicU64::new(ENTRY_FORMAT);
+
+/// Returns the newest entry format that this process accepts. Outside tests of upgrades, that is [`ENTRY_FORMAT`].
+pub fn newest_entry_format() -> u64 {
+    NEWEST_ENTRY_FORMAT.load(Ordering::Relaxed)
+}
+
+/// Makes this process act as a later release, whose format differs only in its number. Call it before a store is opened.
+#[doc(hidden)]
+pub fn pretend_next_format() {
+    NEWEST_ENTRY_FORMAT.store(ENTRY_FORMAT + 1, Ordering::Relaxed);
+}
 
 /// Flag in the `kind` byte, set if the command carries a caller.
 const HAS_CALLER: u8 = 0x80;

@@ -201,6 +201,8 @@ errors! {
     NotPrimaryLessor = Unknown, "not a primary lessor";
     /// The request was cancelled inside the server.
     Canceled = Canceled, "etcdserver: request canceled";
+    /// The request needs a format that the previous release cannot read. Not in etcd.
+    NotFinalized = FailedPrecondition, "etcdserver: request needs the format of this release, upgrade all members and run 'folkmoot upgrade finalize'";
 }
 
 /// A failure that is local to this member and not caused by a client. The member must stop, because its state could
@@ -230,7 +232,7 @@ pub enum Fatal {
     #[error(
         "data has the entry format of a newer version; start that version, or restore a backup from before the \
          upgrade: format={format} newest_readable={newest}",
-        newest = crate::command::ENTRY_FORMAT
+        newest = crate::command::newest_entry_format()
     )]
     NewerFormat {
         /// The format found.

@@ -128,6 +128,21 @@ impl Messages {
         connections.unary(call, BackUpRequest {}, rpc).await
     }
 
+    /// Makes the leader at `endpoint` switch the cluster to the format of its release. This cannot be undone.
+    ///
+    /// # Errors
+    /// `FailedPrecondition` if the member does not lead, or if another member is down or runs an older release.
+    pub async fn finalize_upgrade(
+        &self,
+        endpoint: &str,
+    ) -> Result<folkmoot_proto::folkmootpb::FinalizeResponse> {
+        use folkmoot_proto::folkmootpb::{FinalizeRequest, upgrade_client::UpgradeClient};
+        let connections = self.connections()?;
+        let call = CallOptions { only: Some(connections.index_of(endpoint)?), ..CallOptions::once() };
+        let rpc = |channel, request| async move { UpgradeClient::new(channel).finalize(request).await };
+        connections.unary(call, FinalizeRequest {}, rpc).await
+    }
+
     /// See [`Client::move_leader`].
     pub async fn move_leader(
         &self,

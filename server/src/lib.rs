@@ -30,6 +30,8 @@ mod server;
 mod upkeep;
 
 pub use config::Config;
+#[doc(hidden)]
+pub use folkmoot_core::command::pretend_next_format;
 pub use folkmoot_core::limits::RECOVERY_REVISION_BUMP;
 pub use folkmoot_storage::archive::{ArchiveSummary, verify_archive};
 pub use folkmoot_storage::{DataDir, EngineKind, etcd};

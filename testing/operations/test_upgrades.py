@@ -11,7 +11,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from harness import FOLKMOOT, ROOT, b64, until
+from harness import FOLKMOOT, ROOT, b64, start_all, until
+
+# This build, acting as a later release with a new format.
+NEXT_RELEASE = ["env", "UNSAFE_FOLKMOOT_NEXT_FORMAT=1", FOLKMOOT]
+NEWER_FORMAT = "entry format of a newer version"
 
 
 @pytest.fixture
@@ -113,8 +117,64 @@ def test_a_copy_of_a_live_directory_is_correct_or_refused(site, copies):
     assert copy.start().keys() == member.keys()
 
 
+def upgrade_state(member):
+    return json.loads(member.run("upgrade", "status", "-w", "json"))["state"]
+
+
+def restart_as(member, program):
+    member.stop()
+    member.program = program
+    return member.launch()
+
+
+def test_a_new_format_waits_for_the_operator(site):
+    first, second, third = members = start_all(site.cluster())
+    assert "Nothing to finalize" in first.run("upgrade", "finalize")
+
+    for member in first, second:
+        restart_as(member, NEXT_RELEASE).ready()
+    assert upgrade_state(first) == "mixed"
+    assert "members=m3" in first.run("upgrade", "finalize", fails=True)
+
+    restart_as(third, NEXT_RELEASE).ready()
+    assert upgrade_state(first) == "ready"
+    until(lambda: "folkmoot upgrade finalize" in first.run("inspect"))
+    assert b"folkmoot_upgrade_unfinalized 1" in first.request("/metrics")
+
+    assert "Upgrade finalized" in first.run("upgrade", "finalize")
+    third.put("after", "finalize")
+    assert not restart_as(third, FOLKMOOT).comes_up()
+    assert NEWER_FORMAT in third.latest_log()
+    restart_as(third, NEXT_RELEASE).ready()
+    assert {upgrade_state(member) for member in members} == {"finalized"}
+
+
+def test_a_new_cluster_starts_finalized(site):
+    members = start_all(site.cluster(program=NEXT_RELEASE))
+    until(lambda: upgrade_state(members[0]) == "finalized")
+
+
+def test_the_previous_release_restores_only_backups_from_before_the_finalization(site):
+    url = f"file://{site.folder}/backups"
+    member = restart_as(site.member(flags=["--backup-to", url]).start(), NEXT_RELEASE).ready()
+
+    def restore_with_previous_release(name, fails):
+        member.run("snapshot", "save", name)
+        member.run("backup", "now")
+        member.put(name, "in a change file")
+        member.stop()
+        return [site.run("snapshot", "restore", source, *site.member().identity(), fails=fails) for source in (name, url)]
+
+    restore_with_previous_release("before.db", fails=False)
+    member.start().run("upgrade", "finalize")
+    assert all(NEWER_FORMAT in error for error in restore_with_previous_release("after.db", fails=True))
+
+
 @pytest.mark.soak
-def test_a_rolling_upgrade_and_rollback_under_load_lose_nothing(site, previous):
+@pytest.mark.parametrize("direction", ["from-previous", "to-next"])
+def test_a_rolling_upgrade_and_rollback_under_load_lose_nothing(site, request, direction):
+    previous = request.getfixturevalue("previous") if direction == "from-previous" else FOLKMOOT
+    upgraded = FOLKMOOT if direction == "from-previous" else NEXT_RELEASE
     members = [member.launch() for member in site.cluster(program=previous)]
     old = [version(member.ready()) for member in members][0]
     versions = {previous: old, FOLKMOOT: json.loads(site.run("version", "-w", "json"))["version"]}
@@ -134,7 +194,7 @@ def test_a_rolling_upgrade_and_rollback_under_load_lose_nothing(site, previous):
         member.stop()
         writer.advance(300)
         member.program = program
-        assert version(member.start()) == versions[program]
+        assert version(member.start()) == versions[previous if program is previous else FOLKMOOT]
         # Both builds must lead followers of the other one.
         site.run(*client, "move-leader", f"{int(member.call('maintenance/status')['header']['member_id']):x}")
         writer.advance(1000)
@@ -142,10 +202,12 @@ def test_a_rolling_upgrade_and_rollback_under_load_lose_nothing(site, previous):
     with repeating(writer, writer, writer):
         writer.advance(1000)
         with repeating(read):
-            # The second rollback holds only for a release that keeps the entry format.
-            for count, program in ((2, FOLKMOOT), (2, previous), (3, FOLKMOOT), (3, previous)):
+            for count, program in ((2, upgraded), (2, previous), (3, upgraded), (3, previous), (3, upgraded)):
                 for member in members[:count]:
                     switch(member, program)
+            site.run(*client, "upgrade", "finalize")
+            assert upgrade_state(members[0]) == "finalized"
+            writer.advance(1000)
 
     revision = members[0].put("load/end", "")
     for member in members:

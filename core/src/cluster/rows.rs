@@ -120,10 +120,29 @@ pub fn load_entry_format(engine: &dyn Engine) -> Result<u64, Fatal> {
 /// `OlderFormat` or `NewerFormat`. A newer format may derive other rows from the same commands.
 pub fn check_entry_format(engine: &dyn Engine) -> Result<(), Fatal> {
     let format = load_entry_format(engine)?;
-    if format > command::ENTRY_FORMAT {
+    if format > command::newest_entry_format() {
         return Err(Fatal::NewerFormat { format });
     }
     Ok(())
+}
+
+/// Returns whether a key of [`Family::Sys`] is that of the entry format.
+pub fn is_entry_format_row(key: &[u8]) -> bool {
+    key == ENTRY_FORMAT
+}
+
+/// Returns the entry format for a cluster that is restored from these rows. It keeps the format of its backup, so a
+/// restore neither finalizes an upgrade nor takes one back.
+///
+/// # Errors
+/// `NewerFormat` if this build cannot read the backup.
+pub fn restored_entry_format(backup: &dyn Engine) -> Result<u64, Fatal> {
+    match check_entry_format(backup) {
+        Ok(()) => load_entry_format(backup),
+        // A backup has no log, and the rows of older formats are still readable.
+        Err(Fatal::OlderFormat { .. }) => Ok(ENTRY_FORMAT_MIN),
+        Err(other) => Err(other),
+    }
 }
 
 /// Reads the members, the alarms and the cluster version.

@@ -67,6 +67,7 @@ impl Node {
                 |origin, generation, request| self.proposals.is_awaited(origin, generation, request);
             let mut effects = Vec::new();
             self.machine.apply(entry, &awaited, &mut effects)?;
+            self.check_entry_format()?;
             self.integrity.applied(index, self.machine.applied().chain_hash);
             emitted = self.machine.rows_bytes() >= limits::APPLY_BYTES_BUDGET.min(self.config.piece_bytes);
             if emitted {

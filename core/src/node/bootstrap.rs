@@ -3,7 +3,8 @@
 //! A new cluster starts as if a snapshot at log index 1 had been installed on every initial member. A member that joins
 //! later with an empty disk therefore needs a real snapshot: the log alone does not record the initial membership.
 //!
-//! A new cluster starts at the oldest entry format, so that its founders may run different releases.
+//! These rows have the oldest entry format, so that they are equal even if the founders run different releases. The
+//! founders then agree on the newest one.
 
 use crate::apply::meta::{Applied, load_installed, mark_installed};
 use crate::cluster::{Member, rows};
@@ -66,14 +67,14 @@ fn write_first_position(batch: &mut WriteBatch, mut applied: Applied) {
 }
 
 /// Writes the membership of a new cluster that is restored from an old cluster's data. `found` is the applied position
-/// stored in that data.
-pub fn bootstrap_restored(batch: &mut WriteBatch, found: Applied, cluster: &Bootstrap) {
+/// stored in that data, and `entry_format` the result of [`rows::restored_entry_format`].
+pub fn bootstrap_restored(batch: &mut WriteBatch, found: Applied, entry_format: u64, cluster: &Bootstrap) {
     let mut conf_state = ConfState::default();
     for member in &cluster.members {
         rows::put_member(batch, member);
         conf_state.voters.push(member.id);
     }
-    rows::put_entry_format(batch, ENTRY_FORMAT_MIN);
+    rows::put_entry_format(batch, entry_format);
     let (index, term) = GENESIS;
     write_first_position(batch, Applied { index, term, cluster_id: cluster.cluster_id, conf_state, ..found });
 }

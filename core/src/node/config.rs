@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::command::ENTRY_FORMAT;
+use crate::command::newest_entry_format;
 use crate::limits;
 use crate::types::{ClusterId, MemberId};
 
@@ -54,6 +54,9 @@ pub struct NodeConfig {
     pub auto_repair: bool,
     /// Newest entry format that this member reports and proposes. Only tests change it, to act as a later release.
     pub newest_entry_format: u64,
+    /// Whether this process has created the cluster. A new cluster has no release to return to, so it agrees on the
+    /// newest entry format without an operator.
+    pub is_founder: bool,
 }
 
 impl NodeConfig {
@@ -81,7 +84,8 @@ impl NodeConfig {
             max_learners: 1,
             lease_checkpoints: false,
             auto_repair: false,
-            newest_entry_format: ENTRY_FORMAT,
+            newest_entry_format: newest_entry_format(),
+            is_founder: false,
         }
     }
 

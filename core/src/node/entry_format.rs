@@ -1,7 +1,8 @@
 //! Agrees on the format of log entries, and writes them in it. See [`crate::command`].
 //!
-//! Once a second, each member reports to the leader which format it can read. The leader proposes that format once all
-//! members have reported it. The reports stop once that proposal is applied.
+//! Once a second, each member that can read a newer format reports it to the leader. The switch ends the way back to
+//! the previous release, so the leader proposes it only with the reports of all members, and only for a short time after
+//! an operator's request or the founding of the cluster. The reports stop once that proposal is applied.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,18 +12,26 @@ use super::message::Message;
 use crate::auth::Caller;
 use crate::codec;
 use crate::command::{Command, ENTRY_FORMAT_MIN, add_time};
-use crate::error::Error;
+use crate::error::{Error, Fatal};
 use crate::limits::USER_NAME_BYTES_MAX;
 use crate::raft::Role;
 use crate::types::{Instant64, MemberId};
 
 /// Time for which a member's report stays valid. Reports expire because the member may restart with an older build.
 const REPORT_VALID_FOR: Duration = Duration::from_millis(2500);
+/// Time in which all members must report after a request to finalize. A request that has failed must not take effect
+/// later, when the operator may be rolling back.
+pub const FINALIZE_WITHIN: Duration = Duration::from_secs(3);
+/// Time in which all founders must start, for a new cluster to begin with the newest format.
+const FOUNDING_WITHIN: Duration = Duration::from_secs(600);
 
-/// Members that can read this build's entry format, each with the time at which it reported that to this leader.
+/// The agreement on this build's entry format.
 #[derive(Default)]
 pub struct EntryFormats {
+    /// Members that can read it, each with the time at which it reported that to this leader.
     reported: BTreeMap<MemberId, Instant64>,
+    /// Time until which this member may propose it.
+    permitted_until: Option<Instant64>,
 }
 
 /// Returns the oldest entry format that can represent this command.
@@ -35,8 +44,30 @@ fn format_of(command: &Command) -> u64 {
 }
 
 impl Node {
-    /// Reports this build's format to the leader. If this member is the leader, proposes the format once all members
-    /// can read it. Called once a second, and at the start of a term.
+    /// Handles an operator's request to switch to this build's format.
+    pub(super) fn finalize(&mut self) {
+        // A member may have been rolled back since its last report.
+        self.entry_formats.reported.clear();
+        self.entry_formats.permitted_until = Some(self.now.after(FINALIZE_WITHIN));
+        self.agree_on_entry_format();
+    }
+
+    /// Permits the switch for a cluster that this process has just created.
+    pub(super) fn finalize_new_cluster(&mut self) {
+        self.entry_formats.permitted_until = Some(self.now.after(FOUNDING_WITHIN));
+    }
+
+    /// Stops a member that was rolled back before it had applied the switch to a newer format.
+    pub(super) fn check_entry_format(&self) -> Result<(), Fatal> {
+        let format = self.machine.entry_format();
+        if format > self.config.newest_entry_format {
+            return Err(Fatal::NewerFormat { format });
+        }
+        Ok(())
+    }
+
+    /// Reports this build's format to the leader. If this member is the leader and may switch, proposes the format once
+    /// all members can read it. Called once a second, and at the start of a term.
     pub(super) fn agree_on_entry_format(&mut self) {
         let newest = self.config.newest_entry_format;
         if self.machine.entry_format() >= newest {
@@ -49,7 +80,8 @@ impl Node {
             let reported = &self.entry_formats.reported;
             let can_read =
                 |id| id == me || reported.get(&id).is_some_and(|at| now.since(*at) < REPORT_VALID_FOR);
-            if self.machine.members().iter().all(|member| can_read(member.id)) {
+            let is_permitted = self.entry_formats.permitted_until.is_some_and(|until| now < until);
+            if is_permitted && self.machine.members().iter().all(|member| can_read(member.id)) {
                 self.proposals.push_own(codec::cluster::entry_format(newest));
             }
         } else if let Some(leader) = self.raft.leader() {
@@ -85,11 +117,11 @@ impl Node {
     /// authentication is disabled.
     ///
     /// # Errors
-    /// `NotCapable` if the cluster has not agreed on the format of the command. `PermissionDenied` if the caller's name
+    /// `NotFinalized` if the cluster has not agreed on the format of the command. `PermissionDenied` if the caller's name
     /// exceeds the maximum user name length.
     pub(super) fn in_agreed_format(&self, command: Command) -> Result<Command, Error> {
         if format_of(&command) > self.machine.entry_format() {
-            return Err(Error::NotCapable);
+            return Err(Error::NotFinalized);
         }
 
         if !self.machine.auth().is_enabled() {
@@ -110,12 +142,11 @@ mod tests {
 
     use super::super::cluster_tests::{SECOND, same_everywhere};
     use super::super::test_cluster::{CLUSTER, TestCluster};
-    use super::super::{NodeConfig, Reply};
+    use super::super::{Input, NodeConfig, Reply};
     use super::*;
     use crate::cluster::rows::put_entry_format;
     use crate::command::{ENTRY_FORMAT, Kind};
     use crate::env::{Engine, WriteBatch};
-    use crate::error::Fatal;
     use crate::stamp::Stamp;
 
     /// A format that exists only in these tests. It adds [`newer_command`].
@@ -151,19 +182,31 @@ mod tests {
         cluster.hosts.iter().map(|host| host.node().machine.entry_format()).collect()
     }
 
-    #[test]
-    fn commands_of_a_newer_format_are_refused_until_all_members_can_read_them() {
+    /// Sends the request to the leader, and waits until it has succeeded or expired.
+    fn finalize(cluster: &mut TestCluster, leader: usize) {
+        cluster.submit(leader, |_| Input::Finalize);
+        cluster.pass(FINALIZE_WITHIN);
+    }
+
+    /// Returns three upgraded members whose reports have arrived, and the leader.
+    fn upgraded_cluster() -> (TestCluster, usize) {
         let mut cluster = TestCluster::new(3);
-        upgrade(&mut cluster, 0);
-        upgrade(&mut cluster, 1);
-        cluster.elect();
+        for at in 0..3 {
+            upgrade(&mut cluster, at);
+        }
+        let leader = cluster.elect();
         cluster.pass(5 * SECOND);
+        (cluster, leader)
+    }
+
+    #[test]
+    fn commands_of_a_newer_format_are_refused_until_the_upgrade_is_finalized() {
+        let (mut cluster, leader) = upgraded_cluster();
         assert_eq!(agreed_formats(&cluster), [ENTRY_FORMAT; 3]);
-        assert_eq!(result(&mut cluster, 0, newer_command()), Err(Error::NotCapable));
+        assert_eq!(result(&mut cluster, 0, newer_command()), Err(Error::NotFinalized));
         result(&mut cluster, 0, put()).unwrap();
 
-        upgrade(&mut cluster, 2);
-        cluster.pass(10 * SECOND);
+        finalize(&mut cluster, leader);
         assert_eq!(agreed_formats(&cluster), [NEWER_FORMAT; 3]);
         result(&mut cluster, 0, newer_command()).unwrap();
         cluster.pass(SECOND);
@@ -171,20 +214,51 @@ mod tests {
     }
 
     #[test]
-    fn the_report_of_a_member_that_was_rolled_back_expires() {
-        let mut cluster = TestCluster::new(3);
-        for at in 0..3 {
-            upgrade(&mut cluster, at);
-        }
-        cluster.crash(2);
-        let leader = cluster.elect();
-        cluster.pass(2 * SECOND);
+    fn a_request_fails_for_good_if_a_member_has_just_been_rolled_back_or_stopped() {
+        for withdraw in [roll_back, TestCluster::crash] {
+            let (mut cluster, leader) = upgraded_cluster();
+            let follower = (leader + 1) % 3;
+            withdraw(&mut cluster, follower);
+            finalize(&mut cluster, leader);
 
-        roll_back(&mut cluster, 1 - leader);
-        cluster.pass(REPORT_VALID_FOR);
-        upgrade(&mut cluster, 2);
-        cluster.pass(5 * SECOND);
-        assert_eq!(agreed_formats(&cluster), [ENTRY_FORMAT; 3]);
+            upgrade(&mut cluster, follower);
+            cluster.pass(5 * SECOND);
+            assert_eq!(agreed_formats(&cluster), [ENTRY_FORMAT; 3]);
+        }
+    }
+
+    #[test]
+    fn a_member_that_is_rolled_back_too_late_stops_and_continues_with_the_new_release() {
+        let (mut cluster, leader) = upgraded_cluster();
+        let follower = (leader + 1) % 3;
+        finalize(&mut cluster, leader);
+
+        roll_back(&mut cluster, follower);
+        cluster.pass(SECOND);
+        assert_eq!(cluster.hosts[follower].fatal.take(), Some(Fatal::NewerFormat { format: NEWER_FORMAT }));
+
+        upgrade(&mut cluster, follower);
+        cluster.pass(2 * SECOND);
+        same_everywhere(&cluster);
+    }
+
+    #[test]
+    fn a_new_cluster_starts_finalized_if_all_founders_start_in_time() {
+        for (delay, format) in [(SECOND, NEWER_FORMAT), (FOUNDING_WITHIN, ENTRY_FORMAT)] {
+            let mut cluster = TestCluster::new(3);
+            cluster.tune = |config| {
+                config.newest_entry_format = NEWER_FORMAT;
+                config.is_founder = true;
+            };
+            (0..3).for_each(|at| cluster.crash(at));
+            (0..2).for_each(|at| cluster.start(at));
+            cluster.elect();
+
+            cluster.pass(delay);
+            cluster.start(2);
+            cluster.pass(5 * SECOND);
+            assert_eq!(agreed_formats(&cluster), [format; 3]);
+        }
     }
 
     #[test]

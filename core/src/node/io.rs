@@ -132,6 +132,9 @@ pub enum Input {
     StoredKeysDiffer,
     /// Sends and compares the state hashes now, in addition to the comparison of every second.
     CompareStates,
+    /// An operator finalizes an upgrade. If this member leads, and all members report its newest entry format within
+    /// [`super::FINALIZE_WITHIN`], the cluster switches to it. The status shows the result.
+    Finalize,
     /// The engine copy (snapshot) requested by [`Output::MakeSnapshot`] is ready.
     SnapshotMade {
         /// Number from the request.

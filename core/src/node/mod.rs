@@ -66,6 +66,7 @@ pub use alone::force_new_cluster;
 pub use bootstrap::{Bootstrap, bootstrap, bootstrap_restored, check_log};
 use bytes::Bytes;
 pub use config::NodeConfig;
+pub use entry_format::FINALIZE_WITHIN;
 pub use io::{Input, Output, Slot, SnapshotId, StoreWrite, Uncounted, WalWrite};
 pub use lease_binding::Renewal;
 pub use message::is_heartbeat;
@@ -320,6 +321,7 @@ impl Node {
             Input::StepDown { slot } => self.step_down(slot),
             Input::StoredKeysDiffer => self.integrity.mark_corrupt(self.other_members()),
             Input::CompareStates => self.corruption.comparison_requested = true,
+            Input::Finalize => self.finalize(),
             Input::WalDone { number } => {
                 self.leadership.disk.done(number);
                 self.raft.wal_done(number, &mut self.ready);
@@ -410,6 +412,9 @@ impl Node {
             return;
         }
         let first = self.next_tick == Instant64(0);
+        if first && self.config.is_founder {
+            self.finalize_new_cluster();
+        }
         self.leadership.leaderless_since = match self.raft.leader() {
             Some(_) => None,
             None => self.leadership.leaderless_since.or(Some(self.now)),

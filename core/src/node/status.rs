@@ -45,6 +45,8 @@ pub struct Status {
     pub alarms: Arc<Vec<Alarm>>,
     /// Replicated cluster version such as `3.6.0`; empty until it is decided.
     pub cluster_version: Arc<str>,
+    /// Entry format that the cluster has agreed on.
+    pub entry_format: u64,
     /// Counters for metrics. Changes to these alone do not trigger a status update.
     pub counts: StatusCounts,
 }
@@ -89,6 +91,7 @@ impl PublishedStatus {
             members: Arc::new(machine.members().list()),
             alarms: Arc::new(machine.alarms().list(None)),
             cluster_version: machine.cluster_version().into(),
+            entry_format: machine.entry_format(),
             counts: counts(raft, machine),
         };
         Self { current, changed: true }
@@ -147,6 +150,7 @@ impl Node {
             status.corrupt = self.corruption.detected;
             status.state_hash = (applied, self.machine.applied().chain_hash);
             status.growths = self.machine.growths();
+            status.entry_format = self.machine.entry_format();
             status.counts = counts(&self.raft, &self.machine);
             out.push(Output::Status(status.clone()));
         }

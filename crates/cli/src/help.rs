@@ -27,6 +27,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
             "member",
             "endpoint",
             "move-leader",
+            "upgrade",
             "alarm",
             "compact",
             "defrag",

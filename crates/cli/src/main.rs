@@ -45,7 +45,14 @@ mod values;
 mod variables;
 mod words;
 
+/// With this variable, the tests of upgrades run this binary as a later release with a new format.
+const NEXT_FORMAT_VARIABLE: &str = "UNSAFE_FOLKMOOT_NEXT_FORMAT";
+
 fn main() -> ExitCode {
+    if env::var_os(NEXT_FORMAT_VARIABLE).is_some() {
+        folkmoot_server::pretend_next_format();
+    }
+
     match run(env::args_os().collect()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {

@@ -1278,6 +1278,31 @@ pub struct Vitals {
     /// Absent without --backup-to.
     #[prost(message, optional, tag = "10")]
     pub backup_setup: ::core::option::Option<BackupSetup>,
+    /// Format in which the cluster writes its data, as far as this member has applied the log.
+    #[prost(uint64, tag = "11")]
+    pub format: u64,
+    /// Newest format that its binary reads. It is above `format` until an upgrade is finalized.
+    #[prost(uint64, tag = "12")]
+    pub newest_format: u64,
+    /// Absent with --scrub-interval 0.
+    #[prost(message, optional, tag = "13")]
+    pub scrub: ::core::option::Option<ScrubStatus>,
+}
+/// Result of the scrub, which checks the stored rows of a member. Only in Folkmoot.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScrubStatus {
+    /// End of the last pass without damage, in milliseconds since 1970; 0 for none.
+    #[prost(int64, tag = "1")]
+    pub passed_time_ms: i64,
+    /// Whether the next pass should have ended long ago.
+    #[prost(bool, tag = "2")]
+    pub overdue: bool,
+    /// Describes the damage, without keys or values; empty for none.
+    #[prost(string, tag = "3")]
+    pub damage: ::prost::alloc::string::String,
+    /// Time at which the damage was first found; 0 for none.
+    #[prost(int64, tag = "4")]
+    pub damage_time_ms: i64,
 }
 /// The used part of a limit. Only in Folkmoot.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -76,7 +76,7 @@ macro_rules! headed {
 headed! {
     folkmootpb:
     VersionsResponse RevisionAtResponse WritersResponse ChangesResponse DeletionsResponse MemberEventsResponse
-    TopResponse BackUpResponse
+    TopResponse BackUpResponse FinalizeResponse
 }
 
 headed! {

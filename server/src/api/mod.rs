@@ -20,6 +20,7 @@ mod maintenance;
 mod recipe;
 mod response_stream;
 mod snapshot;
+mod upgrade;
 mod vitals;
 mod watch;
 mod watch_access;
@@ -39,6 +40,7 @@ pub use lock::Lock;
 pub use maintenance::Maintenance;
 pub use recipe::prefix_end;
 pub use response_stream::in_etcds_words;
+pub use upgrade::Upgrade;
 pub use vitals::{UNUSABLE_SETTING, vitals};
 pub use watch::{Watch, WatchCodec};
 

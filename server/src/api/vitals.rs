@@ -1,6 +1,7 @@
 //! Collects the facts that announce an outage. `folkmoot inspect` receives them in the status, and the alerts in the
 //! metrics, so that both judge the same facts.
 
+use folkmoot_core::command::newest_entry_format;
 use folkmoot_proto::etcdserverpb::{CertificateExpiry, LimitUsage, TlsStatus, Vitals};
 use folkmoot_storage::DiskSpace;
 use folkmoot_tls::{Expiry, TlsState};
@@ -34,6 +35,9 @@ pub fn vitals(node: &NodeHandle) -> Vitals {
         limits: limits(node),
         tls: tls.collect(),
         backup_setup: crate::backup::setup(node),
+        format: node.status().entry_format(),
+        newest_format: newest_entry_format(),
+        scrub: None,
     }
 }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use folkmoot_core::apply::meta::Applied;
 use folkmoot_core::auth::rows::is_auth_row;
+use folkmoot_core::cluster::rows::is_entry_format_row;
 use folkmoot_core::env::{Engine, Family, MemoryEngine, ScanStep, WriteBatch};
 use folkmoot_core::lease;
 use folkmoot_core::mvcc::copy::{Change, describes_history};
@@ -315,7 +316,7 @@ impl Loader<'_> {
         let Plan { repository, history, .. } = &self.plan;
         repository.read(history, object, &ignore_progress, &mut |family, key, row| {
             self.provenance.add_row(family, key, row);
-            if family != Family::Sys || is_auth_row(key) {
+            if family != Family::Sys || is_auth_row(key) || is_entry_format_row(key) {
                 batch.put(family, key, row);
             }
             write_if_large(self.engine, &mut batch)
@@ -403,7 +404,9 @@ impl Loader<'_> {
     fn delete_tables(&self, batch: &mut WriteBatch) -> Result<()> {
         for family in [Family::Lease, Family::Sys] {
             self.engine.scan(family, &[], None, &mut |key, _| {
-                batch.delete(family, key);
+                if family == Family::Lease || is_auth_row(key) {
+                    batch.delete(family, key);
+                }
                 ScanStep::Next
             })?;
         }

@@ -16,6 +16,7 @@ use folkmoot_proto::etcdserverpb::lease_server::LeaseServer;
 use folkmoot_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use folkmoot_proto::folkmootpb::activity_server::ActivityServer;
 use folkmoot_proto::folkmootpb::backups_server::BackupsServer;
+use folkmoot_proto::folkmootpb::upgrade_server::UpgradeServer;
 use folkmoot_proto::health::health_server::HealthServer;
 use folkmoot_proto::v3electionpb::election_server::ElectionServer;
 use folkmoot_proto::v3lockpb::lock_server::LockServer;
@@ -94,6 +95,7 @@ struct Services {
     history: api::History,
     activity: ActivityServer<api::Activity>,
     backups: BackupsServer<api::Backups>,
+    upgrade: UpgradeServer<api::Upgrade>,
     access: AccessRules,
     receive_bytes_max: usize,
     slow: Duration,
@@ -121,6 +123,7 @@ impl Router {
             history: api::History::new(of(&node)),
             activity: ActivityServer::new(api::Activity::new(of(&node))).max_decoding_message_size(limit),
             backups: BackupsServer::new(api::Backups::new(of(&node))).max_decoding_message_size(limit),
+            upgrade: UpgradeServer::new(api::Upgrade::new(of(&node))).max_decoding_message_size(limit),
             access: AccessRules::new(config),
             receive_bytes_max: limit,
             slow: if slow.is_zero() { SLOW_DEFAULT } else { slow },
@@ -493,6 +496,7 @@ impl Services {
             ServiceName::Health => self.health.clone().call(request).await,
             ServiceName::Activity => self.activity.clone().call(request).await,
             ServiceName::Backups => self.backups.clone().call(request).await,
+            ServiceName::Upgrade => self.upgrade.clone().call(request).await,
             ServiceName::Unknown => {
                 return failed(Status::unimplemented(format!("unknown service {service_name}")));
             }

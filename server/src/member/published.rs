@@ -31,6 +31,7 @@ pub struct Published {
     accepts_clients: AtomicBool,
     leader_since: RwLock<Instant>,
     growths: AtomicU64,
+    entry_format: AtomicU64,
     disk_low: AtomicBool,
     has_disk_alarm: AtomicBool,
     memory_low: AtomicBool,
@@ -93,6 +94,7 @@ impl Published {
             accepts_clients: AtomicBool::new(false),
             leader_since: RwLock::new(Instant::now()),
             growths: AtomicU64::new(0),
+            entry_format: AtomicU64::new(status.entry_format),
             memory_low: AtomicBool::new(false),
             disk_low: AtomicBool::new(false),
             has_disk_alarm: AtomicBool::new(false),
@@ -124,6 +126,11 @@ impl Published {
         self.confirmed.store(status.confirmed, Ordering::Release);
         self.growths.store(status.growths, Ordering::Release);
         *self.counts.write() = status.counts;
+
+        if self.entry_format() != status.entry_format {
+            self.entry_format.store(status.entry_format, Ordering::Release);
+            tracing::info!(format = status.entry_format, "switched to a format that older releases refuse");
+        }
 
         let lists = self.lists.read();
         let lists_changed = !Arc::ptr_eq(&lists.members, &status.members)
@@ -248,6 +255,11 @@ impl Published {
     /// Returns the number of commands and snapshots applied since startup that could have made the store larger.
     pub fn growths(&self) -> u64 {
         self.growths.load(Ordering::Acquire)
+    }
+
+    /// Returns the entry format that the cluster has agreed on.
+    pub fn entry_format(&self) -> u64 {
+        self.entry_format.load(Ordering::Acquire)
     }
 
     /// Returns the number of leader changes that this member has seen since startup.

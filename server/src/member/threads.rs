@@ -64,6 +64,8 @@ pub struct OpenedStore {
     pub disks: KnownDisks,
     /// Whether this start has removed all other members, for `--force-new-cluster`.
     pub is_forced: bool,
+    /// Whether this start has created a new cluster.
+    pub is_founder: bool,
 }
 
 /// A member whose threads run.
@@ -128,8 +130,18 @@ pub fn start_member(
     peer_sockets: Vec<PeerSocket>,
     certificates: Certificates,
 ) -> Result<StartedMember, StartError> {
-    let OpenedStore { dir, engine, wal, recovered, identity, generation, contacts, disks, is_forced } =
-        opened;
+    let OpenedStore {
+        dir,
+        engine,
+        wal,
+        recovered,
+        identity,
+        generation,
+        contacts,
+        disks,
+        is_forced,
+        is_founder,
+    } = opened;
     let config = &settings.config;
     let traces = match config.tracing.enabled {
         true => Some(Traces::new(&config.tracing).map_err(StartError::Traces)?),
@@ -139,7 +151,9 @@ pub fn start_member(
     let step_bytes = DiskSpace::step_bytes(dir.path()).min(DiskSpace::step_bytes(&dir.wal_dir()));
     let budgets = Budgets::new(config);
     let backlog_bytes = budgets.connections.limits.backlog_bytes();
-    let node_config = node_config(&settings, &budgets.connections.limits, identity, generation, step_bytes);
+    let mut node_config =
+        node_config(&settings, &budgets.connections.limits, identity, generation, step_bytes);
+    node_config.is_founder = is_founder;
     let moved = moved_members(Arc::clone(&engine) as Arc<dyn Engine>, &recovered)?;
     let mut node = Node::new(node_config, Arc::clone(&engine) as Arc<dyn Engine>, recovered)?;
 

@@ -349,6 +349,8 @@ metrics! {
         |view, out| out.value(view.status.corrupt());
     "folkmoot_storage_engine_info" Gauge ["engine"] "Storage engine, as a label." =>
         |view, out| out.labelled(&[view.node.engine().current().kind().name()], true);
+    "folkmoot_upgrade_unfinalized" Gauge [] "Whether this member's release has a format that the cluster does not use yet." =>
+        |view, out| out.value(view.vitals.format < view.vitals.newest_format);
     "folkmoot_voters" Gauge [] "Members that count for the quorum, whether they run or not." =>
         |view, out| out.value(view.status.members().iter().filter(|member| !member.learner).count());
     "folkmoot_write_queue_connections" Gauge [] "Connections whose writes wait for their fair share." =>

@@ -157,11 +157,13 @@ fn create(
         wal_dir: config.wal_dir.as_deref(),
     };
 
-    // Collects the rows that `RestoreRow::End` reads: the applied position, users and roles.
+    // Collects the rows that `RestoreRow::End` reads: the applied position, the format, users and roles.
     let kept_rows = MemoryEngine::new();
     let mut revision = 0;
     let rewrite: &mut Rewrite<'_> = &mut |row, batch| match row {
-        RestoreRow::Row { family, key, value } if family == Family::Meta || is_auth_row(key) => {
+        RestoreRow::Row { family, key, value }
+            if family == Family::Meta || is_auth_row(key) || rows::is_entry_format_row(key) =>
+        {
             let mut copy = WriteBatch::new();
             copy.put(family, key, value);
             batch.append(&copy);
@@ -174,7 +176,13 @@ fn create(
                 Applied::load(&kept_rows).map_err(|error| error.to_string())?.ok_or("no applied position")?;
             revision = before.bump_revision(changes.revision_bump).ok_or("revision bump is too large")?;
             let members = cluster.members.clone();
-            bootstrap_restored(batch, before, &Bootstrap { cluster_id: identity.cluster_id, members });
+            let format = rows::restored_entry_format(&kept_rows).map_err(|error| error.to_string())?;
+            bootstrap_restored(
+                batch,
+                before,
+                format,
+                &Bootstrap { cluster_id: identity.cluster_id, members },
+            );
             rows::put_cluster_version(batch, CLUSTER_VERSION);
             rows::put_cluster_token(batch, &config.initial_cluster_token);
 

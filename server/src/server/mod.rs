@@ -549,13 +549,13 @@ async fn check_state(node: &NodeHandle) -> Result<(), String> {
     Ok(())
 }
 
-/// Proposes a command until it succeeds. Gives up only if other members are too old for it. `what` names the action in
+/// Proposes a command until it succeeds. Gives up only if it needs a finalized upgrade. `what` names the action in
 /// the log.
 async fn propose_until_done(node: &NodeHandle, command: Command, what: &str) {
     const PAUSE: Duration = Duration::from_millis(100);
     while let Err(error) = node.propose(&Caller::Member, command.clone()).await {
-        if error == Error::NotCapable.into() {
-            tracing::warn!("cannot {what}: upgrade all members, then restart this one");
+        if error == Error::NotFinalized.into() {
+            tracing::warn!("cannot {what}: finalize the upgrade, then restart this member");
             return;
         }
         tracing::warn!(?error, "cannot {what}, retrying");

@@ -107,6 +107,7 @@ pub fn open(
     // contact the other members.
     let has_data = DataDir::has_data(&config.data_dir)?;
     let admission = if has_data { None } else { founding::wait(settings, ports, certificates)? };
+    let is_founder = matches!(admission, Some(Admission::Found));
     let mut new_member = admission.map(|admission| NewMember::admitted(admission, settings)).transpose()?;
     let dir = match &new_member {
         Some(member) => member.create(settings)?,
@@ -170,6 +171,7 @@ pub fn open(
         contacts: new_member.map_or_else(Vec::new, |new_member| new_member.contacts),
         disks,
         is_forced: forced.is_some(),
+        is_founder,
     })
 }
 

@@ -38,6 +38,7 @@ pub enum ServiceName {
     History,
     Activity,
     Backups,
+    Upgrade,
     Unknown,
 }
 
@@ -162,6 +163,7 @@ methods! {
     MemberEvents History Unary "/folkmootpb.History/MemberEvents" "folkmoot/member-events";
     Top Activity Unary "/folkmootpb.Activity/Top" "folkmoot/top";
     BackUp Backups Unary "/folkmootpb.Backups/BackUp" "folkmoot/backup";
+    Finalize Upgrade Unary "/folkmootpb.Upgrade/Finalize" "folkmoot/upgrade/finalize";
 }
 
 impl Method {
@@ -194,6 +196,7 @@ impl Method {
                 | ServiceName::History
                 | ServiceName::Activity
                 | ServiceName::Backups
+                | ServiceName::Upgrade
         )
     }
 }

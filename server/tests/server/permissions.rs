@@ -8,8 +8,8 @@ use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::authpb::permission::Type as Access;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::folkmootpb::{
-    BackUpRequest, ChangesRequest, DeletionsRequest, KeyRange, KeyRevision, MemberEventsRequest,
-    RevisionAtRequest, TopRequest, VersionsRequest, WritersRequest,
+    BackUpRequest, ChangesRequest, DeletionsRequest, FinalizeRequest, KeyRange, KeyRevision,
+    MemberEventsRequest, RevisionAtRequest, TopRequest, VersionsRequest, WritersRequest,
 };
 use folkmoot_proto::health::HealthCheckRequest;
 use folkmoot_proto::v3electionpb as election;
@@ -220,6 +220,7 @@ fn table() -> Vec<(&'static str, Bytes, Outcomes)> {
             &BackUpRequest {},
             root_gets("member has no destination for backups: start it with --backup-to"),
         ),
+        row("/folkmootpb.Upgrade/Finalize", &FinalizeRequest {}, ROOT),
         row("/v3lockpb.Lock/Lock", &lock::LockRequest { name: bytes("q/lock"), lease: 9 }, WRITERS),
         row("/v3lockpb.Lock/Unlock", &lock::UnlockRequest { key: bytes("q/lock/9") }, WRITERS),
         row("/v3electionpb.Election/Campaign", &campaign, WRITERS),

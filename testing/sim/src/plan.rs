@@ -412,6 +412,7 @@ impl Plan {
         // Several founders act as a later release, so that they agree on its entry format under faults.
         if self.members > 1 {
             config.newest_entry_format = ENTRY_FORMAT + 1;
+            config.is_founder = true;
         }
     }
 }

@@ -41,6 +41,7 @@ pub mod snapshot;
 pub mod statefulset;
 pub mod top;
 pub mod txn;
+pub mod upgrade;
 pub mod user;
 pub mod watch;
 
@@ -79,6 +80,7 @@ pub enum ClientCommand {
     Defrag(maintenance::DefragArgs),
     Convert(maintenance::ConvertArgs),
     MoveLeader(maintenance::MoveLeaderArgs),
+    Upgrade(upgrade::UpgradeArgs),
     Snapshot(snapshot::SnapshotArgs),
     Backup(backup::BackupArgs),
     Import(Box<import::ImportArgs>),
@@ -123,6 +125,7 @@ impl ClientCommand {
             Self::Defrag(args) => args.run(context).await,
             Self::Convert(args) => args.run(context),
             Self::MoveLeader(args) => args.run(context).await,
+            Self::Upgrade(args) => args.run(context).await,
             Self::Snapshot(args) => args.run(context).await,
             Self::Import(args) => args.run(context).await,
             Self::Backup(args) => args.run(context).await,

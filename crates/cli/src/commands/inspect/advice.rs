@@ -60,6 +60,7 @@ pub enum Check {
     TwoVoters,
     Versions,
     Unchecked,
+    Unfinalized,
     Fragmentation,
     History,
 }
@@ -73,6 +74,8 @@ impl Check {
             }
             // These only take space, which other checks cover.
             Self::Fragmentation | Self::History => Verdict::Sound,
+            // An operator may keep the way back open for days.
+            Self::Unfinalized => Verdict::Sound,
             _ => Verdict::Degraded,
         }
     }
@@ -93,6 +96,7 @@ pub enum FirstStep {
     AlarmList,
     BackUp,
     Top,
+    UpgradeStatus,
     /// Repeats the checks, after a repair that no command of Folkmoot makes.
     Inspect,
     /// Repeats the checks with more time.
@@ -118,6 +122,7 @@ impl FirstStep {
             Self::AlarmList => "alarm list".into(),
             Self::BackUp => "backup now".into(),
             Self::Top => "top".into(),
+            Self::UpgradeStatus => "upgrade status".into(),
             Self::Inspect => "inspect".into(),
             Self::InspectLonger => "inspect --command-timeout 5m".into(),
         };

@@ -27,7 +27,7 @@ mod sample;
 
 use advice::{Advice, Verdict};
 use checks::Cluster;
-use members::MemberReport;
+pub(super) use members::MemberReport;
 use sample::Sample;
 
 /// Part of `--command-timeout` in which members must report their status: 2 s by default.
@@ -171,6 +171,12 @@ pub fn advise(members: &[(Member, MemberState)]) -> Vec<serde_json::Value> {
     let members = members.iter().cloned().map(|(member, state)| MemberReport::of_state(member, state));
     let all = Cluster::new(members.collect()).advice();
     all.iter().filter(|advice| !advice.is_hint()).map(Advice::document).collect()
+}
+
+/// Returns all members, each with its status or with the reason why it does not respond.
+pub(super) async fn all_members(context: &Context) -> Result<Vec<MemberReport>> {
+    let cluster = members::reach(context, deadline_at(context, STATUS_SHARE)).await?;
+    Ok(cluster.members)
 }
 
 /// Returns the endpoint of the leader, which need not be among `--endpoints`, and a client for it.

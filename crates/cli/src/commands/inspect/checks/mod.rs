@@ -47,6 +47,7 @@ impl Cluster {
             certificates::check,
             backups::check,
             next_start,
+            unfinalized,
             without_vitals,
         ];
         let mut all: Vec<_> = checks.iter().flat_map(|check| check(self)).collect();
@@ -115,6 +116,20 @@ fn next_start(cluster: &Cluster) -> Vec<Advice> {
         }
     }
     all
+}
+
+/// Reminds the operator of a format that all members read, and that the cluster does not use yet.
+fn unfinalized(cluster: &Cluster) -> Vec<Advice> {
+    let waits =
+        |member: &MemberReport| member.vitals().is_some_and(|vitals| vitals.format < vitals.newest_format);
+    if !cluster.members.iter().all(waits) {
+        return Vec::new();
+    }
+
+    let problem = "the upgrade is not finalized: members can return to the previous release, and features that need \
+                   the new format are refused";
+    let advice = Advice::new(Check::Unfinalized, problem, FirstStep::UpgradeStatus);
+    vec![advice.with_remedy("Once you no longer need the way back", "folkmoot upgrade finalize")]
 }
 
 /// Reports the responding members that send no vitals, which only Folkmoot has.

@@ -169,6 +169,7 @@ const HARMS: &[(Check, Harm)] = &[
     (Check::Unchecked, |all| {
         all.strays.push(Stray::Silent { endpoint: "x:1".into(), reason: "late".into() });
     }),
+    (Check::Unfinalized, |all| (0..3).for_each(|index| all.vitals_at(index).newest_format += 1)),
     (Check::Fragmentation, |all| all.status_at(FOLLOWER).db_size_in_use = 1),
     (Check::History, |all| (0..3).for_each(|index| all.hash_at(index).compact_revision = 1)),
 ];
@@ -190,7 +191,8 @@ fn a_healthy_cluster_is_sound_with_and_without_backups_and_tls() {
 
 #[test]
 fn each_harm_is_reported_by_its_check_with_a_harmless_command() {
-    const CHANGES: [&str; 7] = ["remove", "promote", " add ", "disarm", "compact", "defrag", "force"];
+    const CHANGES: [&str; 8] =
+        ["remove", "promote", " add ", "disarm", "compact", "defrag", "force", "finalize"];
     for (row, (check, harm)) in HARMS.iter().enumerate() {
         let mut cluster = Cluster::healthy(3);
         harm(&mut cluster);
