@@ -156,17 +156,22 @@ def test_a_new_cluster_starts_finalized(site):
 
 def test_the_previous_release_restores_only_backups_from_before_the_finalization(site):
     url = f"file://{site.folder}/backups"
-    member = restart_as(site.member(flags=["--backup-to", url]).start(), NEXT_RELEASE).ready()
+    member = site.member(flags=["--backup-to", url, "--backup-changes-interval=1s"]).start()
+    restart_as(member, NEXT_RELEASE).ready()
+
+    def restorable_revision():
+        [history] = json.loads(site.run("backup", "list", url, "-w", "json"))["histories"]
+        return history["restorable"][-1]["last"]["revision"]
 
     def restore_with_previous_release(name, fails):
         member.run("snapshot", "save", name)
-        member.run("backup", "now")
-        member.put(name, "in a change file")
-        member.stop()
+        revision = member.put(name, "in a change file")
+        until(lambda: restorable_revision() >= revision)
         return [site.run("snapshot", "restore", source, *site.member().identity(), fails=fails) for source in (name, url)]
 
+    member.run("backup", "now")
     restore_with_previous_release("before.db", fails=False)
-    member.start().run("upgrade", "finalize")
+    member.run("upgrade", "finalize")
     assert all(NEWER_FORMAT in error for error in restore_with_previous_release("after.db", fails=True))
 
 

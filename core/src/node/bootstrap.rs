@@ -7,6 +7,7 @@
 //! founders then agree on the newest one.
 
 use crate::apply::meta::{Applied, load_installed, mark_installed};
+use crate::auth::rows::is_auth_row;
 use crate::cluster::{Member, rows};
 use crate::command::ENTRY_FORMAT_MIN;
 use crate::env::{Engine, WriteBatch};
@@ -64,6 +65,12 @@ fn write_first_position(batch: &mut WriteBatch, mut applied: Applied) {
     applied.conf_state.learners.sort_unstable();
     mark_installed(batch, applied.index);
     applied.write(batch);
+}
+
+/// Returns whether a restore keeps the row of the family `sys` with this key. Users, roles and the format belong to the
+/// data. The other rows describe the original cluster.
+pub fn is_restored_row(key: &[u8]) -> bool {
+    is_auth_row(key) || rows::is_entry_format_row(key)
 }
 
 /// Writes the membership of a new cluster that is restored from an old cluster's data. `found` is the applied position

@@ -63,7 +63,7 @@ mod transition_tests;
 use std::sync::Arc;
 
 pub use alone::force_new_cluster;
-pub use bootstrap::{Bootstrap, bootstrap, bootstrap_restored, check_log};
+pub use bootstrap::{Bootstrap, bootstrap, bootstrap_restored, check_log, is_restored_row};
 use bytes::Bytes;
 pub use config::NodeConfig;
 pub use entry_format::FINALIZE_WITHIN;

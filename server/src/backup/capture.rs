@@ -3,11 +3,11 @@
 //! A change file is an archive with the `rev` rows of its revisions, the changed rows of leases and users (an empty
 //! value is a deletion), and the family `meta`. A leader's first file has all leases and users, and the row [`WHOLE`].
 
-use folkmoot_core::auth::rows::is_auth_row;
 use folkmoot_core::cluster::Member;
 use folkmoot_core::env::{Engine, EngineError, Family, MemoryEngine, RowChange, ScanStep, WriteBatch};
 use folkmoot_core::limits::RECOVERY_REVISION_BUMP;
 use folkmoot_core::mvcc::copy::{Change, first_row_key};
+use folkmoot_core::node::is_restored_row;
 use folkmoot_storage::archive::RowSource;
 use ring::hmac;
 
@@ -118,12 +118,12 @@ fn visit_revisions(
     })
 }
 
-/// Returns the rows of all leases, users and roles, in order.
+/// Returns the rows of all leases, users and roles, and that of the format, in order.
 pub(super) fn tables(view: &dyn RowSource) -> Result<WriteBatch> {
     let mut rows = WriteBatch::new();
     for family in [Family::Lease, Family::Sys] {
         view.visit_rows(family, &mut |key, value| {
-            if family == Family::Lease || is_auth_row(key) {
+            if family == Family::Lease || is_restored_row(key) {
                 rows.put(family, key, value);
             }
             ScanStep::Next

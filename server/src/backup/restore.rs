@@ -5,11 +5,10 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use folkmoot_core::apply::meta::Applied;
-use folkmoot_core::auth::rows::is_auth_row;
-use folkmoot_core::cluster::rows::is_entry_format_row;
 use folkmoot_core::env::{Engine, Family, MemoryEngine, ScanStep, WriteBatch};
 use folkmoot_core::lease;
 use folkmoot_core::mvcc::copy::{Change, describes_history};
+use folkmoot_core::node::is_restored_row;
 use folkmoot_core::types::LeaseId;
 use folkmoot_storage::archive::{RestoreOptions, RestoreRow, Rewrite, RowSource as _, read_archive};
 use folkmoot_storage::{CreateOptions, DataDir, Origin, StorageError, store};
@@ -316,7 +315,7 @@ impl Loader<'_> {
         let Plan { repository, history, .. } = &self.plan;
         repository.read(history, object, &ignore_progress, &mut |family, key, row| {
             self.provenance.add_row(family, key, row);
-            if family != Family::Sys || is_auth_row(key) || is_entry_format_row(key) {
+            if family != Family::Sys || is_restored_row(key) {
                 batch.put(family, key, row);
             }
             write_if_large(self.engine, &mut batch)
@@ -400,13 +399,11 @@ impl Loader<'_> {
         Ok(self.engine.write(&batch)?)
     }
 
-    /// Adds the deletion of all leases, users and roles to `batch`.
+    /// Adds the deletion of all leases, users and roles, and of the format, to `batch`.
     fn delete_tables(&self, batch: &mut WriteBatch) -> Result<()> {
         for family in [Family::Lease, Family::Sys] {
             self.engine.scan(family, &[], None, &mut |key, _| {
-                if family == Family::Lease || is_auth_row(key) {
-                    batch.delete(family, key);
-                }
+                batch.delete(family, key);
                 ScanStep::Next
             })?;
         }

@@ -9,10 +9,10 @@
 use std::path::Path;
 
 use folkmoot_core::apply::meta::Applied;
-use folkmoot_core::auth::rows::{end_logins, is_auth_row, remove_all};
+use folkmoot_core::auth::rows::{end_logins, remove_all};
 use folkmoot_core::cluster::rows;
 use folkmoot_core::env::{Engine as _, Family, MemoryEngine, WriteBatch};
-use folkmoot_core::node::{Bootstrap, bootstrap_restored};
+use folkmoot_core::node::{Bootstrap, bootstrap_restored, is_restored_row};
 use folkmoot_core::types::ClusterId;
 use folkmoot_storage::archive::{self, RestoreOptions, RestoreRow, Rewrite};
 use folkmoot_storage::etcd::Import;
@@ -161,9 +161,7 @@ fn create(
     let kept_rows = MemoryEngine::new();
     let mut revision = 0;
     let rewrite: &mut Rewrite<'_> = &mut |row, batch| match row {
-        RestoreRow::Row { family, key, value }
-            if family == Family::Meta || is_auth_row(key) || rows::is_entry_format_row(key) =>
-        {
+        RestoreRow::Row { family, key, value } if family == Family::Meta || is_restored_row(key) => {
             let mut copy = WriteBatch::new();
             copy.put(family, key, value);
             batch.append(&copy);

@@ -5,9 +5,9 @@ use std::io::{BufReader, Read as _, Seek as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use folkmoot_core::auth::rows::is_auth_row;
 use folkmoot_core::env::Family;
 use folkmoot_core::mvcc::builder::KeyCounter;
+use folkmoot_core::node::is_restored_row;
 use folkmoot_storage::archive::{self, ArchiveHeader};
 use folkmoot_storage::etcd::{self, Import};
 use folkmoot_storage::{DataDir, StorageError};
@@ -137,7 +137,7 @@ impl Source {
                 keys.add(key, row);
             }
             provenance.add_row(family, key, row);
-            is_whole_store |= family == Family::Idx || (family == Family::Sys && !is_auth_row(key));
+            is_whole_store |= family == Family::Idx || (family == Family::Sys && !is_restored_row(key));
             Ok::<_, StorageError>(())
         })?;
 

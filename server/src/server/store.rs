@@ -32,7 +32,7 @@ struct NewMember {
 impl NewMember {
     fn admitted(admission: Admission, settings: &Settings) -> Result<Self, StartError> {
         Ok(match admission {
-            Admission::Found => {
+            Admission::Found | Admission::FoundLate => {
                 Self::founding(settings.new_cluster()?, &settings.config.initial_cluster_token)
             }
             Admission::Join(identity, info) => Self::joining(identity, info),

@@ -356,8 +356,10 @@ fn check_one_cluster(known: &[ClusterInfo]) -> Result<(), JoinError> {
 /// The way in which an empty member enters a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Admission {
-    /// It writes the first rows that follow from its flags, as the other initial members do or did.
+    /// It writes the first rows that follow from its flags, as the other initial members do.
     Found,
+    /// It writes the same rows, after the other initial members have begun to use the cluster.
+    FoundLate,
     /// It takes these ids in this cluster, and waits for a snapshot. Until then it cannot become the leader.
     Join(DirIdentity, ClusterInfo),
 }
@@ -412,7 +414,7 @@ pub fn admission(
     // Restores and imports have other ids than the flags give, and their logs do not start from an empty store.
     let place = DirIdentity { cluster_id, member_id };
     if place == identity && !has_emptied_founder {
-        return Ok(Admission::Found);
+        return Ok(Admission::FoundLate);
     }
     Ok(Admission::Join(place, info.clone()))
 }
@@ -602,7 +604,7 @@ mod tests {
         let restored = ClusterInfo { cluster_id: ClusterId(8), ..same.clone() };
         let emptied = ClusterInfo { standing: Standing::Blank(served.id), ..same.clone() };
 
-        assert!(matches!(admit(&[&same]), Ok(Admission::Found)));
+        assert!(matches!(admit(&[&same]), Ok(Admission::FoundLate)));
         for with_data in [&same, &imported, &restored] {
             let place = DirIdentity { cluster_id: with_data.cluster_id, member_id: with_data.members[0].id };
             assert_eq!(admit(&[&emptied, with_data]).unwrap(), Admission::Join(place, with_data.clone()));
