@@ -13,7 +13,14 @@
       <url>https://www.apache.org/licenses/LICENSE-2.0</url>
     </license>
   </licenses>
+  <developers>
+    <developer>
+      <name>The Folkmoot authors</name>
+      <url>https://github.com/folkmoot</url>
+    </developer>
+  </developers>
   <scm>
+    <connection>scm:git:https://github.com/folkmoot/folkmoot.git</connection>
     <url>https://github.com/folkmoot/folkmoot</url>
   </scm>
 
