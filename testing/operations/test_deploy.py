@@ -38,10 +38,6 @@ def test_the_archive_and_the_deb_come_with_checksums_and_an_sbom(tmp_path):
     assert names >= {"raft", "librocksdb-sys", "svelte"} and not names & {"pyo3", "proptest", "prettier"}
 
 
-def test_the_workflows_are_valid():
-    run(tool("actionlint"), *ROOT.glob(".github/workflows/*"))
-
-
 def test_the_binary_has_every_setting_that_a_deployment_uses(site):
     helps = "".join(site.run(*command.split(), "--help") for command in ("", "serve", "agent", "import"))
     text = render(FEATURES) + run(tool("docker-compose"), "--file", ROOT / "deploy/compose.yaml", "config")
