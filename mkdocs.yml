@@ -106,6 +106,7 @@ nav:
           - Parity: parity.md
       - Project:
           - Known limitations: open.md
+          - Stability: stability.md
           - Security policy: ../SECURITY.md
           - Changelog: ../CHANGELOG.md
   - API:

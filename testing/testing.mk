@@ -210,6 +210,19 @@ operations-rest:
 operations-soak: setup-test tools $(DISCOVERY)/ready ## also with large stores, S3, an upgrade, the image and a kubelet
 	$(IN_OPERATIONS) -v -s -m soak $(ARGS)
 
+STABILITY := $(abspath $(TARGET))/stability
+$(STABILITY)/ready: testing/stability/requirements.txt
+	@scripts/setup python
+	$(PYTHON) -m venv $(STABILITY)
+	$(STABILITY)/bin/pip install --quiet --disable-pip-version-check -r $<
+	touch $@
+
+# With an absolute target directory, the copies of the sources share their compiled dependencies.
+.PHONY: stability
+stability: build $(STABILITY)/ready ## compare the stable interfaces with those of the previous release
+	CARGO_TARGET_DIR=$(abspath $(TARGET)) FOLKMOOT_BINARY=$(abspath $(FOLKMOOT)) BASELINE=$(BASELINE) \
+		$(STABILITY)/bin/python -m pytest -v --tb=short testing/stability $(ARGS)
+
 GO_RECIPES := $(abspath $(TARGET))/go-recipes
 go-recipes:
 	! command -v go >/dev/null || CGO_ENABLED=0 go build -C testing/compat -trimpath -o $(GO_RECIPES) ./recipes
