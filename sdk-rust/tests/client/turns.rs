@@ -205,6 +205,27 @@ on_each! {
         assert_eq!(accept(&mut watch, "good").await, Source::Fallback);
     }
 
+    async fn cf_4_only_a_trial_makes_a_release_displace_its_predecessor_as_the_fallback(server) {
+        for (peer_has_trials, has_trials, falls_back) in [(false, true, true), (true, true, false), (false, false, false)] {
+            let config = server.client().await.config(format!("c-{peer_has_trials}-{has_trials}"));
+            let open = async |id, in_turns: bool| {
+                let builder = if in_turns { reader(&config, id) } else { config.typed().id(id).confirm_manually() };
+                builder.open().await.unwrap()
+            };
+            publish(&config, "good").await;
+            publish(&config, "bad").await;
+            let mut peer = open("a", peer_has_trials).await;
+            accept(&mut peer, "bad").await;
+            eventually("its report", async || config.readers().await.unwrap().pop().filter(|peer| peer.release > 0)).await;
+
+            let mut watch = open("b", has_trials).await;
+            assert_eq!(reject(&mut watch, "bad").await, falls_back);
+            if falls_back {
+                assert_eq!(accept(&mut watch, "good").await, Source::Fallback);
+            }
+        }
+    }
+
     async fn cf_4_a_rollout_is_a_fallback_only_for_the_readers_that_it_selected(server) {
         let config = server.client().await.config("c");
         let is_good = |_: Option<&Value>, new: &Value| if new["mode"] == "good" { Ok(()) } else { Err("bad") };

@@ -1,9 +1,10 @@
 //! Finds the release with which a new reader starts if it has rejected the newest one, or has no turn for it (CF-4).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, UNIX_EPOCH};
 
 use super::history::{ReleaseKind, Snapshot};
-use super::ledger::Record;
+use super::ledger::{Ledger, Record};
 use super::report::{Identity, Report};
 use super::tree::Items;
 use super::{is_plain, ledger};
@@ -12,6 +13,9 @@ use crate::error::{ErrorKind, Result};
 
 /// Most combinations of releases whose values are read.
 const CANDIDATES_MAX: usize = 16;
+/// Age up to which a release without a trial is suspected of a failed start. Later, the cause more likely lies
+/// elsewhere, and the values before that release may be out of date.
+const SUSPECT_AGE_MAX: Duration = Duration::from_secs(10 * 60);
 /// Stands for an empty namespace before its first release. The number 0 can also mean unknown items.
 pub(super) const UNPUBLISHED: i64 = -1;
 
@@ -22,21 +26,23 @@ pub(super) struct Fallback {
     pub revision: i64,
 }
 
-/// The rollouts whose values a reader may start with.
+/// The releases that a search for a fallback considers.
 #[derive(Clone, Copy)]
-pub(super) enum Rollouts<'a> {
-    Excluded,
-    /// Those that selected this reader. The values of the others are not meant for it.
-    Selecting(&'a Identity),
+pub(super) enum Search<'a> {
+    /// Those that other readers run, without rollouts.
+    Stable,
+    /// Also the rollouts that selected this reader; the values of the others are not meant for it. For a reader with
+    /// trials, also the predecessor of a release that only readers without trials run.
+    LastResort { reader: &'a Identity, has_trials: bool },
 }
 
-impl Rollouts<'_> {
+impl Search<'_> {
     /// Returns whether the reader may start with the release of this record.
-    fn admit(self, namespace: &str, record: &Record) -> bool {
+    fn admits(self, namespace: &str, record: &Record) -> bool {
         if record.kind != ReleaseKind::Rollout {
             return true;
         }
-        let Self::Selecting(reader) = self else { return false };
+        let Self::LastResort { reader, .. } = self else { return false };
         record.rollout.as_ref().is_some_and(|rollout| rollout.selects(namespace, &reader.id, &reader.labels))
     }
 }
@@ -44,18 +50,36 @@ impl Rollouts<'_> {
 /// The namespaces that have releases, by their index among those of the reader.
 type Snapshots = BTreeMap<usize, Snapshot>;
 
-/// Returns the newest releases that one other reader runs, and whose items differ from the rejected ones.
+/// The releases that the readers of a namespace run.
+struct Running {
+    /// Each has one number for each namespace: a release, [`UNPUBLISHED`], or 0 if no usable release is known.
+    combinations: BTreeSet<Vec<i64>>,
+    /// Whether any reader runs releases that have passed a trial.
+    has_proof: bool,
+    snapshots: Snapshots,
+}
+
+/// Returns the newest releases that one other reader runs, and whose items differ from the rejected ones. For
+/// the exception, see [`Search::LastResort`].
 ///
 /// A report supplies only a number. The values come from the history, which readers cannot write.
 pub(super) async fn find(
     client: &Client,
     namespaces: &[String],
     rejected: &BTreeMap<String, Items>,
-    rollouts: Rollouts<'_>,
+    search: Search<'_>,
 ) -> Result<Option<Fallback>> {
-    let (candidates, snapshots) = running_releases(client, namespaces, rollouts).await?;
-    // A candidate has one release number for each namespace. The set ascends, so the newest candidates are at its end.
-    for releases in candidates.into_iter().rev().take(CANDIDATES_MAX) {
+    let Running { combinations, has_proof, snapshots } = running_releases(client, namespaces, search).await?;
+    // The set ascends, so the newest combinations are at its end.
+    let mut candidates: Vec<_> = combinations.into_iter().rev().take(CANDIDATES_MAX).collect();
+
+    // Readers without trials leave a release at once, and prove nothing about the next one.
+    if matches!(search, Search::LastResort { has_trials: true, .. }) && !has_proof {
+        let earlier = candidates.first().and_then(|newest| before_last_release(newest, &snapshots));
+        candidates.extend(earlier);
+    }
+
+    for releases in candidates {
         if let Some(fallback) = load(client, namespaces, &snapshots, releases, rejected).await?
             && fallback.layers != *rejected
         {
@@ -65,16 +89,40 @@ pub(super) async fn find(
     Ok(None)
 }
 
-/// Returns the combinations of releases that other readers run, and the snapshots of the namespaces with releases.
-///
-/// A combination has one number for each namespace: a release, [`UNPUBLISHED`], or 0 if no usable release is known.
-async fn running_releases(
-    client: &Client,
-    namespaces: &[String],
-    rollouts: Rollouts<'_>,
-) -> Result<(BTreeSet<Vec<i64>>, Snapshots)> {
+/// Returns `releases` with the most recent one replaced by its [`predecessor`].
+fn before_last_release(releases: &[i64], snapshots: &Snapshots) -> Option<Vec<i64>> {
+    let (&index, snapshot) = snapshots.iter().max_by_key(|(index, snapshot)| {
+        snapshot.ledger.0.get(&releases[**index]).map(|record| record.revision)
+    })?;
+    let now_ms = i64::try_from(UNIX_EPOCH.elapsed().ok()?.as_millis()).ok()?;
+
+    let mut earlier = releases.to_vec();
+    earlier[index] = predecessor(&snapshot.ledger, releases[index], now_ms)?;
+    Some(earlier)
+}
+
+/// Returns the stable release that `release` has replaced, if `release` has recently brought new values.
+fn predecessor(ledger: &Ledger, release: i64, now_ms: i64) -> Option<i64> {
+    let record = ledger.0.get(&release)?;
+    // The publisher's clock may be ahead of this one.
+    let age = Duration::from_millis(now_ms.abs_diff(record.time_ms?));
+    // The values before a rollback were taken back on purpose.
+    let has_new_values =
+        matches!(record.kind, ReleaseKind::Publish | ReleaseKind::Rollout | ReleaseKind::Promote);
+    if !has_new_values || age > SUSPECT_AGE_MAX {
+        return None;
+    }
+
+    let (&number, _) = ledger.0.range(..release).rfind(|(_, record)| record.kind != ReleaseKind::Rollout)?;
+    // A schema may precede the first items, and a program must not start without any.
+    (!ledger.stable(number).is_empty()).then_some(number)
+}
+
+/// Reads the reports and the history of each namespace that has releases.
+async fn running_releases(client: &Client, namespaces: &[String], search: Search<'_>) -> Result<Running> {
     let mut snapshots = Snapshots::new();
     let mut releases_by_reader = BTreeMap::new();
+    let mut has_proof = false;
     // The reader's own namespace is the last one with releases, so it is visited first.
     for (index, namespace) in namespaces.iter().enumerate().rev() {
         if is_plain(namespace) {
@@ -88,8 +136,10 @@ async fn running_releases(
             let instance = (reader.id, reader.process);
             // Other services also read a base namespace, and prove nothing about this one.
             if is_own_namespace {
-                let report = ledger::decode::<Report>(&kv).ok();
-                let proven = report.and_then(|report| report.proven?.releases_of(namespaces));
+                let report = ledger::decode::<Report>(&kv).unwrap_or_default();
+                let proven = report.proven.and_then(|proven| proven.releases_of(namespaces));
+                has_proof |= report.turns.is_some() && (reader.release > 0 || proven.is_some());
+
                 let releases =
                     releases_by_reader.entry(instance.clone()).or_insert_with(|| vec![0; namespaces.len()]);
                 if let Some(proven) = proven {
@@ -107,13 +157,13 @@ async fn running_releases(
         // A release is unusable if its record is gone, or if it is a rollout that is not meant for this reader.
         for releases in releases_by_reader.values_mut().filter(|releases| releases[index] != UNPUBLISHED) {
             let record = snapshot.ledger.0.get(&releases[index]);
-            if !record.is_some_and(|record| rollouts.admit(namespace, record)) {
+            if !record.is_some_and(|record| search.admits(namespace, record)) {
                 releases[index] = 0;
             }
         }
         snapshots.insert(index, snapshot);
     }
-    Ok((releases_by_reader.into_values().collect(), snapshots))
+    Ok(Running { combinations: releases_by_reader.into_values().collect(), has_proof, snapshots })
 }
 
 /// Replaces the `rejected` items by those of `releases`. Returns `None` if a reader cannot start with these releases.
@@ -158,4 +208,47 @@ async fn load(
         }
     }
     Ok(Some(Fallback { layers, releases, revision }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ReleaseKind::{Abort, Promote, Publish, Rollback, Rollout, Schema};
+    use super::*;
+
+    /// Returns the predecessor of the last of these releases, which are all published at the time 0.
+    fn predecessor_of_last(kinds: &[ReleaseKind], now_ms: i64) -> Option<i64> {
+        let mut ledger = Ledger::default();
+        for (number, &kind) in (1_i64..).zip(kinds) {
+            let mut record = Record { kind, time_ms: Some(0), ..Record::default() };
+            if kind != Schema {
+                record.changes.insert("mode".to_owned(), Some(number.to_string()));
+            }
+            ledger.0.insert(number, record);
+        }
+        predecessor(&ledger, ledger.last(), now_ms)
+    }
+
+    #[test]
+    fn cf_4_a_predecessor_is_stable_has_items_and_was_not_taken_back() {
+        for (kinds, expected) in [
+            (vec![Publish, Publish, Publish], Some(2)),
+            (vec![Publish, Rollout], Some(1)),
+            (vec![Publish, Rollout, Promote], Some(1)),
+            (vec![Publish, Rollout, Abort], None),
+            (vec![Publish, Publish, Rollback], None),
+            (vec![Schema, Publish], None),
+            (vec![Publish], None),
+        ] {
+            assert_eq!(predecessor_of_last(&kinds, 0), expected, "{kinds:?}");
+        }
+    }
+
+    #[test]
+    fn cf_4_only_a_recent_release_gives_way_to_its_predecessor() {
+        let limit_ms = i64::try_from(SUSPECT_AGE_MAX.as_millis()).unwrap();
+        for (now_ms, expected) in [(limit_ms, Some(1)), (limit_ms + 1, None), (-1, Some(1)), (i64::MIN, None)]
+        {
+            assert_eq!(predecessor_of_last(&[Publish, Publish], now_ms), expected, "{now_ms}");
+        }
+    }
 }

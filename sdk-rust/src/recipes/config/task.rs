@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::cache::{Cache, Cached, RejectedRelease};
-use super::fallback::{self, Rollouts};
+use super::fallback::{self, Search};
 use super::feed::{Feed, Received};
 use super::model::{self, Validate};
 use super::reader::Loaded;
@@ -206,7 +206,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         let mut spare = None;
         if !has_older_cache && !is_proven && claim.outcome == Outcome::Granted {
             // A failed search is repeated, and reported, if the fallback is needed.
-            let search = Box::pin(self.find_running(&newest.layers, Rollouts::Excluded));
+            let search = Box::pin(self.find_running(&newest.layers, Search::Stable));
             spare = timeout(time_limit, search).await.unwrap_or(Ok(None)).unwrap_or(None);
         }
         Ok(First { is_proven, spare, ..live })
@@ -236,7 +236,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             return None;
         }
 
-        let running = self.load_running(&newest.layers, Rollouts::Excluded).await?;
+        let running = self.load_running(&newest.layers, Search::Stable).await?;
         (self.notice)(&format!(
             "starting with an older release that another reader runs, because {reason}; releases={:?}",
             running.releases
@@ -302,9 +302,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         }
     }
 
-    /// Builds the newest release that another reader runs, other than the `rejected` items. A rollout comes last, because
-    /// it may have been aborted.
-    /// `spare` takes its place if no other reader runs one any longer.
+    /// Builds the newest release that another reader runs, other than the `rejected` items. `spare` takes its place if
+    /// no other reader runs one any longer. A rollout comes after these, because it may have been aborted.
     pub async fn load_fallback(
         &self,
         rejected: &BTreeMap<String, Items>,
@@ -312,13 +311,14 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
     ) -> Option<Candidate<T>> {
         let identity = self.identity.as_ref().filter(|_| !self.is_once)?;
         let spare = spare.filter(|spare| spare.loaded.layers != *rejected);
-        let fallback = match self.load_running(rejected, Rollouts::Excluded).await.or(spare) {
+        let last_resort = Search::LastResort { reader: identity, has_trials: self.turns.is_some() };
+        let fallback = match self.load_running(rejected, Search::Stable).await.or(spare) {
             Some(stable) => stable,
-            None => self.load_running(rejected, Rollouts::Selecting(identity)).await?,
+            None => self.load_running(rejected, last_resort).await?,
         };
 
         (self.notice)(&format!(
-            "newest release rejected, starting with an older release that another reader runs; \
+            "newest release rejected, starting with an older release; \
              correct it or roll it back; namespaces={:?} releases={:?}",
             self.namespaces, fallback.releases
         ));
@@ -329,19 +329,19 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
     async fn load_running(
         &self,
         newest: &BTreeMap<String, Items>,
-        rollouts: Rollouts<'_>,
+        search: Search<'_>,
     ) -> Option<Candidate<T>> {
-        let search = Box::pin(async {
+        let attempts = Box::pin(async {
             let mut backoff = Backoff::default();
             loop {
-                match self.find_running(newest, rollouts).await {
+                match self.find_running(newest, search).await {
                     Err(error) if error.is_retryable() => backoff.wait().await,
                     result => return result,
                 }
             }
         });
 
-        let failure = match timeout(FALLBACK_TIME_MAX, search).await {
+        let failure = match timeout(FALLBACK_TIME_MAX, attempts).await {
             Ok(Ok(running)) => return running,
             Ok(Err(error)) => error.to_string(),
             Err(elapsed) => elapsed.to_string(),
@@ -354,9 +354,9 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
     async fn find_running(
         &self,
         newest: &BTreeMap<String, Items>,
-        rollouts: Rollouts<'_>,
+        search: Search<'_>,
     ) -> Result<Option<Candidate<T>>> {
-        let Some(older) = fallback::find(&self.client, &self.namespaces, newest, rollouts).await? else {
+        let Some(older) = fallback::find(&self.client, &self.namespaces, newest, search).await? else {
             return Ok(None);
         };
         let loaded = self.decode(older.layers, older.revision, Source::Fallback, None).await?;
