@@ -10,6 +10,8 @@ use crate::error::Result;
 use crate::kv::Keys;
 use crate::transport::CallOptions;
 
+/// The revision of a new store.
+const FIRST_REVISION: i64 = 1;
 /// Begins the error of a member whose history begins after the requested time.
 const TOO_EARLY: &str = "history at this time is compacted";
 
@@ -148,6 +150,19 @@ impl Client {
         })
     }
 
+    /// Returns the oldest readable revision; 0 if the store was never compacted.
+    ///
+    /// # Errors
+    /// On etcd, `is_unsupported_by_store` is true.
+    #[doc(hidden)]
+    pub async fn compact_revision(&self) -> Result<i64> {
+        // Each page states it, and one without ranges needs no permission.
+        let after_all_changes = i64::MAX;
+        let value_bytes_max = 0;
+        let empty_page = self.changes(&[], after_all_changes, value_bytes_max).await?;
+        Ok(empty_page.compact_revision)
+    }
+
     /// Returns a page of the keys that no longer exist, each with its last deletion, if that is at or after
     /// `from_revision` and not compacted. With `newest_per_folder`, a page has only the newest deletion of each folder,
     /// which is a key up to its last `/`.
@@ -213,8 +228,7 @@ impl Client {
         match self.revision_at(keys, time_ms.saturating_sub(1)).await {
             Ok(before) => Ok(before.revision.saturating_add(1)),
             Err(error) if error.message().starts_with(TOO_EARLY) => {
-                let empty_page = self.changes(&[], i64::MAX, 0).await?;
-                Ok(empty_page.compact_revision.max(1))
+                Ok(self.compact_revision().await?.max(FIRST_REVISION))
             }
             Err(error) => Err(error),
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::series::{Counter, Definition, Label, Probe, Source};
+use super::series::{Counter, Definition, Label, NO_LABEL, NO_NAME, Probe, Source};
 use crate::clock::BootInstant;
 
 const SUM: Source = Source::Probes(|left, right| left + right);
@@ -157,14 +157,14 @@ pub(crate) fn session(
     is_suspended: impl Fn() -> bool + Send + Sync + 'static,
 ) -> Vec<Probe> {
     vec![
-        SESSIONS_OPEN.probe("", ACTIVE, move || f64::from(is_active())),
-        SESSIONS_OPEN.probe("", SUSPENDED, move || f64::from(is_suspended())),
+        SESSIONS_OPEN.probe(NO_NAME, ACTIVE, move || f64::from(is_active())),
+        SESSIONS_OPEN.probe(NO_NAME, SUSPENDED, move || f64::from(is_suspended())),
     ]
 }
 
 /// Counts the loss of a session.
 pub(crate) fn count_loss(reason: &'static str) {
-    SESSION_LOSSES.counter("", reason).add(1.0);
+    SESSION_LOSSES.counter(NO_NAME, reason).add(1.0);
 }
 
 /// A wait or a run in progress. Dropping it counts its outcome and its time, so a cancelled one counts too.
@@ -187,8 +187,8 @@ impl Timer {
             started: BootInstant::now(),
             ends: &LOCK_WAITS,
             outcome: LOCK_WAITS.counter(name, ABANDONED),
-            time: LOCK_WAIT_TIME.counter(name, ""),
-            _in_progress: LOCK_WAITING.probe(name, "", || 1.0),
+            time: LOCK_WAIT_TIME.counter(name, NO_LABEL),
+            _in_progress: LOCK_WAITING.probe(name, NO_LABEL, || 1.0),
         }
     }
 
@@ -199,8 +199,8 @@ impl Timer {
             started: BootInstant::now(),
             ends: &JOB_RUNS,
             outcome: JOB_RUNS.counter(name, INTERRUPTED),
-            time: JOB_RUN_TIME.counter(name, ""),
-            _in_progress: JOB_RUNNING.probe(name, "", || 1.0),
+            time: JOB_RUN_TIME.counter(name, NO_LABEL),
+            _in_progress: JOB_RUNNING.probe(name, NO_LABEL, || 1.0),
         }
     }
 
@@ -239,12 +239,12 @@ pub(crate) struct LeadershipMeter {
 
 impl LeadershipMeter {
     pub fn won(name: &str, is_session_valid: impl Fn() -> bool + Send + Sync + 'static) -> Self {
-        ELECTION_WINS.counter(name, "").add(1.0);
+        ELECTION_WINS.counter(name, NO_LABEL).add(1.0);
 
         let is_lost = Arc::new(AtomicBool::new(false));
         let probed = is_lost.clone();
         let is_leading = move || !probed.load(Ordering::Relaxed) && is_session_valid();
-        Self { probe: ELECTION_LEADING.probe(name, "", move || f64::from(is_leading())), is_lost }
+        Self { probe: ELECTION_LEADING.probe(name, NO_LABEL, move || f64::from(is_leading())), is_lost }
     }
 }
 
@@ -269,14 +269,14 @@ impl ReleaseMeter {
     pub fn update(&mut self, release: i64, is_stale: bool) {
         if self.in_use.as_ref().is_none_or(|(in_use, _)| *in_use != release) {
             let since = BootInstant::now();
-            let number = CONFIG_RELEASE.probe(&self.namespace, "", move || release as f64);
+            let number = CONFIG_RELEASE.probe(&self.namespace, NO_LABEL, move || release as f64);
             let read_age = move || BootInstant::now().since(since).as_secs_f64();
-            let age = CONFIG_RELEASE_AGE.probe(&self.namespace, "", read_age);
+            let age = CONFIG_RELEASE_AGE.probe(&self.namespace, NO_LABEL, read_age);
             self.in_use = Some((release, [number, age]));
         }
 
         if self.stale.is_some() != is_stale {
-            self.stale = is_stale.then(|| CONFIG_STALE.probe(&self.namespace, "", || 1.0));
+            self.stale = is_stale.then(|| CONFIG_STALE.probe(&self.namespace, NO_LABEL, || 1.0));
         }
     }
 }

@@ -14,6 +14,10 @@ const NAMES_MAX: usize = 100;
 const NAME_BYTES_MAX: usize = 200;
 /// Stands for all names beyond the limits.
 const OTHER_NAME: &str = "_other";
+/// The name of a series whose metric has no names.
+pub(super) const NO_NAME: &str = "";
+/// The label of a series whose metric has no label.
+pub(super) const NO_LABEL: &str = "";
 
 /// The origin of the value of a series.
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +41,7 @@ pub(super) struct Definition {
     pub unit: &'static str,
     pub description: &'static str,
     pub source: Source,
-    /// Whether its series have the attribute `name`. Otherwise callers pass an empty name.
+    /// Whether its series have the attribute `name`. Otherwise callers pass [`NO_NAME`].
     pub is_named: bool,
     pub label: Option<Label>,
 }
@@ -48,6 +52,7 @@ pub(super) struct Counter(Arc<AtomicU64>);
 
 impl Counter {
     pub fn add(&self, amount: f64) {
+        // There is no atomic float, so the integer holds the bits of one.
         let add = |bits| Some((f64::from_bits(bits) + amount).to_bits());
         // The update fails only if `add` returns `None`.
         let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
@@ -108,7 +113,7 @@ fn of_this_process() -> &'static PerProcess {
 }
 
 impl Definition {
-    /// Returns the counter of a series. `label` is the value of the metric's label, or empty if it has none.
+    /// Returns the counter of a series. `label` is the value of the metric's label, or [`NO_LABEL`].
     pub fn counter(&self, name: &str, label: &'static str) -> Counter {
         self.with_name(name, |series| series.entry(label).or_default().counter.clone())
     }
@@ -147,7 +152,7 @@ impl Definition {
         let has_room = own_names < NAMES_MAX && name.len() <= NAME_BYTES_MAX;
         let name = if has_room || names.contains_key(name) { name } else { OTHER_NAME };
 
-        let labels = self.label.as_ref().map_or(&[""][..], |label| label.values);
+        let labels = self.label.as_ref().map_or(&[NO_LABEL][..], |label| label.values);
         let at_zero = || labels.iter().map(|label| (*label, Series::default())).collect();
         work(names.entry(name.to_owned()).or_insert_with(at_zero))
     }
@@ -155,7 +160,7 @@ impl Definition {
     /// Returns the metric with its current values.
     pub fn read(&self) -> Metric {
         if !self.is_named {
-            self.announce("");
+            self.announce(NO_NAME);
         }
         // Probes take the locks of their objects, so they run on a copy, outside the lock of the series.
         let names = of_this_process().metrics.lock().get(self.name).cloned().unwrap_or_default();

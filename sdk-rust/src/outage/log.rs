@@ -41,13 +41,15 @@ impl OutageLog {
         }
 
         let sent = now.checked_sub(waited).unwrap_or(now);
-        if state.last_failed.replace(now).is_some_and(|before| before + FORGOTTEN_AFTER < sent) {
+        let previous_failure = state.last_failed.replace(now);
+        if previous_failure.is_some_and(|before| before + FORGOTTEN_AFTER < sent) {
             state.failing.clear();
         }
         // One slow request among others that succeed is no outage.
         let since = state.last_served.map_or(sent, |served| served.max(sent));
         state.failing.entry(index).or_insert(since);
 
+        // `None` while any member has not failed. Otherwise the outage began when the last one did.
         let starts: Option<Vec<Instant>> =
             members.iter().map(|member| state.failing.get(member).copied()).collect();
         if let Some(start) = starts.and_then(|starts| starts.into_iter().max())
@@ -66,6 +68,7 @@ impl OutageLog {
         state.failing.clear();
 
         if let Some(start) = state.logged_start.take() {
+            // Whole milliseconds, for the log line.
             let duration = Duration::from_millis((now - start).as_millis() as u64);
             // A warning too, so that no filter shows the start of an outage without its end.
             tracing::warn!(?duration, "store available again");

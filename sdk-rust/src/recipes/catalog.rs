@@ -154,6 +154,7 @@ pub(super) async fn record_long_wait(session: &Session, name: &str, queue_keys: 
         // Boxed, because each waiter would otherwise pay for the size of this future.
         match Box::pin(record.until_missing()).await {
             Ok(()) => {}
+            // The watch may have missed the deletion, so the record is read again.
             Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => {}
             Err(error) => {
                 tracing::debug!(%error, name, "lock was not recorded, so the list of problems omits it");
@@ -179,6 +180,7 @@ impl LockRecord<'_> {
         let mut revision = existing.header.revision;
 
         if existing.kvs.is_empty() {
+            // Set before the put, which may be applied although this future is dropped.
             self.may_be_own = true;
             let put = Put::new(&self.key, "").lease(session.lease());
             let create = Txn::new().when(Compare::absent(self.key.clone())).and_then(put);

@@ -164,6 +164,8 @@ impl RecipeState for LockState {
         // Each key below the name counts, as it does for a waiter.
         let limit = |kv: &KeyValue| limit_of(kv.key.get(name.len() + 1..).unwrap_or_default());
         let limits: Vec<_> = queue.kvs.iter().map(limit).collect();
+
+        // The holders are the front of the queue, so a binary search finds the first waiter.
         let positions = Vec::from_iter(0..limits.len());
         let holders = positions.partition_point(|&at| admits(limits[at], limits[..at].iter().copied()));
 

@@ -227,6 +227,7 @@ impl Drop for HeldLock {
             waiter.session.begin_withdrawal(waiter.folder(), gate.pending.subscribe());
         }
         let connections = waiter.session.connections().clone();
+        // A panic is a crash, which the absence of this put shows.
         let last_put = self.last_put.take().filter(|_| !std::thread::panicking());
         connections.spawn_cleanup(async move {
             let outcome = leave(waiter, gate, last_put).await;

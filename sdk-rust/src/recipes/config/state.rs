@@ -89,6 +89,7 @@ impl ConfigState {
         let reason = match state {
             ReaderState::Current => return Some(Ok(())),
             ReaderState::Rejected if self.is_blamed(&report) => report.rejection.as_deref().map(excerpt),
+            // The reader has died during its trial, and left no reason.
             ReaderState::Lagging if tries_new_values && deletion.stamp.is_expiry => None,
             _ => return None,
         };
@@ -105,7 +106,9 @@ impl ConfigState {
     /// it only extends, in which its report has no version.
     fn is_blamed(&self, report: &Report) -> bool {
         let newest = self.head.rollout.as_ref().map_or(self.head.release, |rollout| rollout.release);
-        !report.version.is_empty() || report.release != newest || self.is_changed_outside
+        let is_own_namespace = !report.version.is_empty();
+        let runs_newest_items = report.release == newest && !self.is_changed_outside;
+        is_own_namespace || !runs_newest_items
     }
 
     fn failure(
@@ -154,6 +157,7 @@ impl ConfigState {
                     self.add_lagging(last_report, &report)
                 }
                 ReaderState::Lagging => self.add_lagging(kv, &report),
+                // The reader is current, or has rejected only the release of another namespace.
                 _ => self.is_accepted |= self.receives_newest(namespace, &report),
             }
         }
@@ -193,6 +197,8 @@ impl RecipeState for ConfigState {
             }
             state.rollout_changed = state.head.rollout.is_some().then(|| KeyAt::modified(kv));
         }
+
+        // Each release writes the head, so a later put is no part of one.
         state.is_changed_outside = head.first().is_none_or(|kv| kv.mod_revision < state.revision());
 
         state.add_reports(namespace, &reports.kvs);

@@ -131,6 +131,7 @@ impl Record {
         let JobRun { state, started_ms, ended_ms, error, .. } = &self.run;
         match state {
             RunState::Succeeded => return None,
+            // A run that has not ended, or was given up in an orderly stop, neither ends nor extends a streak.
             RunState::Running => return self.failing.clone(),
             RunState::Interrupted if self.is_stopped => return self.failing.clone(),
             RunState::Interrupted | RunState::Failed => {}

@@ -17,6 +17,7 @@ pub struct Ticks(Schedule);
 impl Ticks {
     /// Parses a schedule as replicas store it. Fails also if this machine lacks its time zone.
     pub fn parse(stored: &str, now_ms: i64) -> Result<Self> {
+        // A cron expression ends with its time zone, and an interval has no space.
         let schedule = match stored.rsplit_once(' ') {
             Some((cron, zone)) => Schedule::parse(cron, Some(zone).filter(|zone| *zone != "UTC"), now_ms),
             None => Schedule::parse(stored, None, now_ms),
@@ -78,8 +79,10 @@ impl JobState {
         if self.schedule.is_none() && record.schedule.len() <= SCHEDULE_BYTES_MAX {
             self.schedule = Some(record.schedule.clone());
         }
+        // The ticks of an earlier schedule say nothing about this one.
         self.done_ms = (self.schedule.as_ref() == Some(&record.schedule)).then(|| record.done());
 
+        // `failures` already has the start of the error.
         record.run.error = None;
         record.run.runner = excerpt(&record.run.runner);
         self.last = Some(record.run);

@@ -255,6 +255,7 @@ impl Entry {
             if response.succeeded {
                 self.revision = response.header.revision;
                 self.stored_health = report.map(|report| report.health);
+                // The next attempt deletes the key.
                 if is_last_report {
                     continue;
                 }
