@@ -14,8 +14,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use folkmoot_client::recipes::registry::Layout;
 use folkmoot_client::recipes::state::KeyAt;
-use folkmoot_client::{CATALOG_PREFIX, Client, Delete, Error, KeyValue, Put, Result, Txn};
+use folkmoot_client::{CATALOG_PREFIX, Client, Delete, Error, KeyChange, KeyValue, Put, Result, Txn};
 use jiff::Timestamp;
 
 use crate::problems::{Problem, ProblemKind};
@@ -69,6 +70,18 @@ struct Note {
     revision: i64,
 }
 
+impl Note {
+    /// Decodes the value of a note; `None` if it is damaged.
+    fn parse(value: &[u8], revision: i64) -> Option<Self> {
+        let number: i64 = str::from_utf8(value).ok()?.trim().parse().ok()?;
+        (number >= 0).then_some(Self { number, revision })
+    }
+
+    fn duration(self) -> Duration {
+        Duration::from_millis(self.number.unsigned_abs())
+    }
+}
+
 /// A note whose value is no number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DamagedNote {
@@ -93,11 +106,8 @@ impl Notes {
         let prefix = prefix.to_owned();
         let revision = kv.mod_revision;
 
-        let number = std::str::from_utf8(&kv.value).ok().and_then(|text| text.trim().parse::<i64>().ok());
-        match number.filter(|number| *number >= 0) {
-            Some(number) => {
-                _ = self.notes.entry(topic).or_default().insert(prefix, Note { number, revision })
-            }
+        match Note::parse(&kv.value, revision) {
+            Some(note) => _ = self.notes.entry(topic).or_default().insert(prefix, note),
             None => self.damaged.push(DamagedNote { key: topic.key(&prefix), prefix, revision }),
         }
     }
@@ -120,13 +130,13 @@ impl Notes {
         let topic = Topic::Threshold(kind);
         let own = self.notes.get(&topic).and_then(|notes| notes.get(&subject.prefix()?).copied());
         let note = own.or_else(|| self.get(topic, SHARED_PREFIX));
-        note.map(|note| Duration::from_millis(note.number.unsigned_abs()))
+        note.map(Note::duration)
     }
 
     /// Returns a duration that no threshold of this kind exceeds.
     pub(crate) fn longest_threshold(&self, kind: ProblemKind) -> Duration {
         let notes = self.all(Topic::Threshold(kind));
-        let thresholds = notes.map(|(_, note)| Duration::from_millis(note.number.unsigned_abs()));
+        let thresholds = notes.map(|(_, note)| note.duration());
         thresholds.fold(kind.default_threshold(), Duration::max)
     }
 
@@ -148,29 +158,31 @@ impl Notes {
 
     /// Returns the time at which an operator has last dismissed any occurrence of a problem.
     pub(crate) fn dismissed_ms(&self, problem: &Problem) -> Option<i64> {
-        Some(self.get(Topic::Dismissed(problem.kind), &problem.subject.prefix()?)?.number)
+        self.dismissal(problem).map(|note| note.number)
+    }
+
+    fn dismissal(&self, problem: &Problem) -> Option<Note> {
+        self.get(Topic::Dismissed(problem.kind), &problem.subject.prefix()?)
     }
 
     /// Returns whether an operator has dismissed this occurrence of a problem.
     pub(crate) fn is_dismissed(&self, problem: &Problem, now_ms: i64) -> bool {
-        let dismissal =
-            problem.subject.prefix().and_then(|prefix| self.get(Topic::Dismissed(problem.kind), &prefix));
-        let Some(Note { number: dismissed_ms, revision }) = dismissal else { return false };
-        let is_covered = revision >= problem.revision;
+        let Some(Note { number: dismissed_ms, revision }) = self.dismissal(problem) else { return false };
+        let is_after_start = revision >= problem.revision;
         let is_recent = now_ms.saturating_sub(dismissed_ms) < BLIND_DISMISSAL_MS;
 
         match problem.kind {
             // Its start moves on with the window of the history.
-            ProblemKind::ServiceFlapping | ProblemKind::ElectionFlapping => is_recent,
+            kind if kind.is_flapping() => is_recent,
             ProblemKind::ServiceLost | ProblemKind::ServiceDown | ProblemKind::ServiceBelowMinimum => {
                 match problem.since_ms {
                     // A new reason rewrites the record of an instance, but leaves the start of its state.
-                    Some(since_ms) => is_covered || since_ms < dismissed_ms,
+                    Some(since_ms) => is_after_start || since_ms < dismissed_ms,
                     // Without a history, an old dismissal must not hide each later outage.
-                    None => is_covered && is_recent,
+                    None => is_after_start && is_recent,
                 }
             }
-            _ => is_covered,
+            _ => is_after_start,
         }
     }
 
@@ -193,7 +205,7 @@ pub(crate) fn service_of(prefix: &str) -> Option<Subject> {
 }
 
 /// Returns the subject and a sentence for the timeline, if `change` is that of a note.
-pub(crate) fn describe(change: &folkmoot_client::KeyChange) -> Option<(Subject, String)> {
+pub(crate) fn describe(change: &KeyChange) -> Option<(Subject, String)> {
     let (prefix, topic) = Topic::of_key(&change.key)?;
     let name = prefix.strip_suffix('/')?;
     let recipe_kind = match topic {
@@ -207,35 +219,36 @@ pub(crate) fn describe(change: &folkmoot_client::KeyChange) -> Option<(Subject, 
         // The note of a problem that any recipe can have does not reveal the kind of its recipe.
         (None, None) => Subject::new(recipe_kind.unwrap_or(SubjectKind::Store), name),
     };
+
     let target = match subject.kind {
         SubjectKind::Store if prefix == SHARED_PREFIX => "all subjects".to_owned(),
         SubjectKind::Store => name.to_owned(),
         _ => subject.to_string(),
     };
 
-    let number = change.value.as_ref().map(|value| str::from_utf8(value).ok()?.trim().parse::<u64>().ok());
-    let text = match (topic, number) {
-        (_, Some(None)) => format!("A note on {target} received a value that is no number"),
-        (Topic::Expected, Some(Some(minimum))) => {
-            format!("The minimum of healthy instances of {target} was set to {minimum}")
-        }
-        (Topic::Expected, None) => format!("The minimum of healthy instances of {target} was removed"),
-        (Topic::Dismissed(kind), Some(_)) => format!("Problem {} of {target} was dismissed", kind.name()),
-        (Topic::Dismissed(kind), None) => {
-            format!("Problem {} of {target} is no longer dismissed", kind.name())
-        }
-        (Topic::Threshold(kind), Some(Some(millis))) => {
-            format!(
-                "The threshold of {} for {target} was set to {:?}",
-                kind.name(),
-                Duration::from_millis(millis)
-            )
-        }
-        (Topic::Threshold(kind), None) => {
-            format!("The threshold of {} for {target} was removed", kind.name())
-        }
+    Some((subject, sentence(topic, &target, change)))
+}
+
+/// Describes the change of a note on `target`.
+fn sentence(topic: Topic, target: &str, change: &KeyChange) -> String {
+    let Some(value) = &change.value else {
+        return match topic {
+            Topic::Expected => format!("The minimum of healthy instances of {target} was removed"),
+            Topic::Dismissed(kind) => format!("Problem {} of {target} is no longer dismissed", kind.name()),
+            Topic::Threshold(kind) => format!("The threshold of {} for {target} was removed", kind.name()),
+        };
     };
-    Some((subject, text))
+    let Some(note) = Note::parse(value, change.revision) else {
+        return format!("A note on {target} received a value that is no number");
+    };
+
+    match topic {
+        Topic::Expected => format!("The minimum of healthy instances of {target} was set to {}", note.number),
+        Topic::Dismissed(kind) => format!("Problem {} of {target} was dismissed", kind.name()),
+        Topic::Threshold(kind) => {
+            format!("The threshold of {} for {target} was set to {:?}", kind.name(), note.duration())
+        }
+    }
 }
 
 /// Returns the prefix of a subject that can have notes.
@@ -261,7 +274,7 @@ fn prefix_of(subject: &Subject) -> Result<String> {
 /// `InvalidArgument` if the subject is no service of Folkmoot's own registry; `PermissionDenied` without the right to
 /// write its notes.
 pub async fn expect(client: &Client, service: &Subject, minimum: Option<u32>) -> Result<()> {
-    let is_foreign = folkmoot_client::recipes::registry::Layout::of(&service.namespace).is_foreign();
+    let is_foreign = Layout::of(&service.namespace).is_foreign();
     if service.kind != SubjectKind::Service || is_foreign {
         let text = "only a service below services/ can have a minimum";
         return Err(Error::invalid(format!("{text} subject={:?}", service.to_string())));
@@ -325,8 +338,7 @@ fn check_threshold(subject: Option<&Subject>, kind: ProblemKind, threshold: Opti
     if subject.is_some_and(|subject| Some(subject.kind) != kind.subject_kind()) {
         return refuse("this kind of problem does not apply to the subject");
     }
-    let is_flapping = matches!(kind, ProblemKind::ServiceFlapping | ProblemKind::ElectionFlapping);
-    if is_flapping && threshold > Some(FLAPPING_THRESHOLD_MAX) {
+    if kind.is_flapping() && threshold > Some(FLAPPING_THRESHOLD_MAX) {
         return refuse("threshold must be at most 1h");
     }
     Ok(())

@@ -131,6 +131,11 @@ impl ProblemKind {
         self.subject_kind().is_some()
     }
 
+    /// Returns whether this kind counts the failures within its threshold, instead of the duration of a state.
+    pub(crate) fn is_flapping(self) -> bool {
+        matches!(self, Self::ServiceFlapping | Self::ElectionFlapping)
+    }
+
     /// Returns the kind of the subjects that can have this problem; `None` if all can.
     pub fn subject_kind(self) -> Option<SubjectKind> {
         Some(match self {
@@ -178,6 +183,7 @@ impl ProblemKind {
     /// Returns the command that shows more about a problem of this kind. It changes nothing.
     fn command(self, subject: &Subject) -> String {
         let name = argument(&subject.name);
+        let is_in_default_namespace = subject.full_name() == subject.name;
         let arguments = match self {
             Self::ServiceLost
             | Self::ServiceFlapping
@@ -186,7 +192,7 @@ impl ProblemKind {
                 let selector = format!("{}:{}", subject.kind.name(), subject.full_name());
                 format!("events --since 1d {}", argument(&selector))
             }
-            Self::ServiceDown | Self::ServiceBelowMinimum if subject.full_name() == subject.name => {
+            Self::ServiceDown | Self::ServiceBelowMinimum if is_in_default_namespace => {
                 format!("registry list {name}")
             }
             Self::ServiceDown | Self::ServiceBelowMinimum => {
@@ -265,7 +271,9 @@ impl Problem {
 fn one_short_line(text: &str) -> String {
     let mut characters = text.chars().map(|character| if character.is_control() { ' ' } else { character });
     let mut line: String = characters.by_ref().take(CAUSE_CHARS_MAX).collect();
-    line.extend(characters.next().map(|_| '…'));
+    if characters.next().is_some() {
+        line.push('…');
+    }
     line
 }
 
