@@ -44,6 +44,7 @@ impl Span {
     /// Converts a range of the protocol; `None` if it is empty.
     fn new(key: &[u8], range_end: &[u8]) -> Option<Self> {
         let end = match range_end {
+            // Without an end, the range is this one key.
             [] => End::Before([key, b"\0"].concat()),
             OPEN => End::Open,
             end => End::Before(end.to_vec()),
@@ -81,6 +82,7 @@ impl Span {
                 OPEN => None,
                 end => Self::new(start, end),
             },
+            // The span reaches the end of the namespace.
             _ => Self::new(start, OPEN),
         }
     }
@@ -134,6 +136,7 @@ impl Scope {
         let mut spans: Vec<Span> = Vec::new();
         for span in unordered {
             match spans.last_mut() {
+                // The two overlap or touch.
                 Some(last) if last.end >= End::Before(span.start.clone()) => {
                     last.end = span.end.max(last.end.clone());
                 }

@@ -113,9 +113,9 @@ impl Subject {
 
 impl fmt::Display for Subject {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.name.is_empty() {
-            true => formatter.write_str(self.kind.name()),
-            false => write!(formatter, "{} {}", self.kind.name(), self.full_name()),
+        if self.name.is_empty() {
+            return formatter.write_str(self.kind.name());
         }
+        write!(formatter, "{} {}", self.kind.name(), self.full_name())
     }
 }

@@ -36,24 +36,25 @@ pub(super) struct Elections {
 
 /// An election whose record has expired, or whose leader has failed.
 struct Suspect {
-    expiry: Expiry,
+    /// The deletion of its record.
+    crash: Crash,
     /// The reason that the leader has left in its record.
     failure: Option<String>,
     /// Revision at which its keys were last read; 0 before that.
     examined_at: i64,
     /// The end of its last candidate, if that has crashed.
-    loss: Option<Expiry>,
+    loss: Option<Crash>,
 }
 
 /// The deletion of a key whose lease has expired, or of the record of a leader that has failed.
 #[derive(Clone, Copy)]
-struct Expiry {
+struct Crash {
     revision: i64,
     time_ms: Option<i64>,
 }
 
-impl Expiry {
-    fn of(deletion: &KeyChange) -> Option<Self> {
+impl Crash {
+    fn if_expired(deletion: &KeyChange) -> Option<Self> {
         deletion
             .stamp
             .is_expiry
@@ -62,6 +63,7 @@ impl Expiry {
 }
 
 impl Elections {
+    /// Updates the cached state, and adds the problems of elections to `found`.
     pub(super) async fn survey(&mut self, round: &Round<'_>, found: &mut Vec<Problem>) -> Result<()> {
         if !round.is_unchanged {
             match self.read(round).await {
@@ -70,8 +72,8 @@ impl Elections {
                 outcome => outcome?,
             }
         }
-        self.suspects.retain(|_, Suspect { expiry, .. }| {
-            round.has_history_of(expiry.revision) && is_remembered(expiry.time_ms, round.now_ms)
+        self.suspects.retain(|_, Suspect { crash, .. }| {
+            round.has_history_of(crash.revision) && is_remembered(crash.time_ms, round.now_ms)
         });
         found.extend(self.judge(round.notes, round.now_ms));
 
@@ -88,6 +90,7 @@ impl Elections {
         suspects + self.leaders.bytes_held()
     }
 
+    /// Finds new suspects among the deleted records, and examines the suspects.
     async fn read(&mut self, round: &Round<'_>) -> Result<()> {
         let ranges = round.scope.within(CATALOG_PREFIX);
         let Some(first) = ranges.first() else { return Ok(()) };
@@ -98,16 +101,18 @@ impl Elections {
 
         for keys in &ranges {
             for_each_deletion(round, keys, from_revision, |deletion| {
-                if let Some((name, RecipeKind::Election)) = super::index::recipe_of(&deletion.key)
-                    && round.scope.covers(&format!("{name}/"))
-                {
+                if let Some(name) = round.election_of(&deletion.key) {
                     self.add_deletion(name, deletion);
                 }
             })
             .await?;
         }
         self.next_revision = Some(round.revision + 1);
+        self.examine_suspects(round).await
+    }
 
+    /// Reads the keys of the suspects that are new or may have changed, and those of a few others.
+    async fn examine_suspects(&mut self, round: &Round<'_>) -> Result<()> {
         // The index may be older than a deletion, so a record alone clears no suspect.
         let is_recorded = |name: &str| {
             round.recipes.iter().any(|(recorded, kind)| *kind == RecipeKind::Election && recorded == name)
@@ -133,24 +138,25 @@ impl Elections {
         Ok(())
     }
 
-    /// Takes note of the deletion of an election's record.
+    /// Makes an election a suspect after a crash has deleted its record, and clears it after an orderly end.
     fn add_deletion(&mut self, name: String, deletion: &KeyChange) {
         let failure = ending::failure_of_leader(deletion.previous.as_deref());
         if failure.is_none() && !deletion.stamp.is_expiry {
             self.suspects.remove(&name);
             return;
         }
-        let expiry = Expiry { revision: deletion.revision, time_ms: deletion.stamp.time_ms };
-        self.suspects.insert(name, Suspect { expiry, failure, examined_at: 0, loss: None });
+        let crash = Crash { revision: deletion.revision, time_ms: deletion.stamp.time_ms };
+        self.suspects.insert(name, Suspect { crash, failure, examined_at: 0, loss: None });
 
         if self.suspects.len() > SUSPECTS_MAX
             && let Some((name, oldest)) =
-                self.suspects.iter().min_by_key(|(_, suspect)| suspect.expiry.revision)
+                self.suspects.iter().min_by_key(|(_, suspect)| suspect.crash.revision)
         {
             let name = name.clone();
+            // Forgetting a suspect that was examined and had no loss hides no problem.
             let was_cleared = oldest.examined_at > 0 && oldest.loss.is_none();
             if !was_cleared {
-                self.forgotten_ms = self.forgotten_ms.max(oldest.expiry.time_ms);
+                self.forgotten_ms = self.forgotten_ms.max(oldest.crash.time_ms);
             }
             self.suspects.remove(&name);
         }
@@ -160,10 +166,12 @@ impl Elections {
         let kind = ProblemKind::ElectionWithoutCandidate;
         let mut found = Vec::new();
         for (name, suspect) in &self.suspects {
-            let Some(Expiry { revision, time_ms }) = suspect.loss else { continue };
+            let Some(Crash { revision, time_ms }) = suspect.loss else { continue };
             let subject = Subject::new(SubjectKind::Election, name);
             if has_lasted(time_ms, notes.threshold(&subject, kind), now_ms) {
-                let cause = match suspect.failure.as_ref().filter(|_| revision == suspect.expiry.revision) {
+                // The reason is that of the leader, and does not explain the later crash of a standby.
+                let was_leader_last = revision == suspect.crash.revision;
+                let cause = match suspect.failure.as_ref().filter(|_| was_leader_last) {
                     Some(reason) => format!("Its last leader failed ({reason})."),
                     None => "Its last candidate crashed or was cut off (its lease expired).".to_owned(),
                 };
@@ -181,7 +189,7 @@ impl Elections {
 }
 
 /// Returns the end of an election's last candidate, if there is none now and that one has crashed.
-async fn last_candidate_lost(round: &Round<'_>, name: &str, suspect: &Suspect) -> Result<Option<Expiry>> {
+async fn last_candidate_lost(round: &Round<'_>, name: &str, suspect: &Suspect) -> Result<Option<Crash>> {
     let keys = Keys::prefix(format!("{name}/"));
     if round.client.get(Get::new(keys.clone()).count_only()).await?.count > 0 {
         return Ok(None);
@@ -189,7 +197,7 @@ async fn last_candidate_lost(round: &Round<'_>, name: &str, suspect: &Suspect) -
 
     // The key of a leader that crashes is deleted in the same revision as its record.
     let mut newest: Option<KeyChange> = None;
-    for_each_deletion(round, &keys, suspect.expiry.revision, |deletion| {
+    for_each_deletion(round, &keys, suspect.crash.revision, |deletion| {
         if newest.as_ref().is_none_or(|known| known.revision < deletion.revision) {
             newest = Some(deletion.clone());
         }
@@ -197,10 +205,11 @@ async fn last_candidate_lost(round: &Round<'_>, name: &str, suspect: &Suspect) -
     .await?;
 
     Ok(match &newest {
-        Some(deletion) if deletion.revision > suspect.expiry.revision => Expiry::of(deletion),
+        // Another candidate has outlasted the leader, so its end decides.
+        Some(deletion) if deletion.revision > suspect.crash.revision => Crash::if_expired(deletion),
         // A leader whose work has failed resigns before its record ends.
-        _ if suspect.failure.is_some() => Some(suspect.expiry),
-        _ => newest.as_ref().and_then(Expiry::of),
+        _ if suspect.failure.is_some() => Some(suspect.crash),
+        _ => newest.as_ref().and_then(Crash::if_expired),
     })
 }
 
@@ -254,7 +263,7 @@ mod tests {
         assert_eq!(kinds(&elections, 11_000), []);
 
         for suspect in elections.suspects.values_mut() {
-            suspect.loss = Some(suspect.expiry);
+            suspect.loss = Some(suspect.crash);
         }
         assert_eq!(kinds(&elections, 10_999), []);
         assert_eq!(kinds(&elections, 11_000), [ProblemKind::ElectionWithoutCandidate]);

@@ -61,15 +61,15 @@ impl Horizon {
 
     /// Reads the compacted revision and its time. The caller must have the right to read `keys`.
     pub async fn refresh(&mut self, client: &Client, keys: &Keys) -> Result<()> {
-        let revision = match client.changes(&[], i64::MAX, 0).await {
+        let revision = match client.compact_revision().await {
             Err(error) if error.is_unsupported_by_store() => 0,
-            empty_page => empty_page?.compact_revision,
+            revision => revision?,
         };
         if revision == self.revision {
             return Ok(());
         }
 
-        // The refusal of a time before the history names the start of that.
+        // The store refuses the year 1970, and its error names the time at which the history begins.
         self.time_ms = match client.revision_at(keys, 0).await {
             Ok(_) => None,
             Err(error) if is_outage(&error) => return Err(error),
@@ -90,7 +90,8 @@ impl Horizon {
             let is_compacted = self.revision > 0 && problem.revision <= self.revision;
 
             if let Some(since_ms) = problem.since_ms {
-                // A survey that has seen a state begin knows its time, but only an older revision.
+                // A survey that has seen a state begin has its time, but only an older revision. With that, the
+                // dismissal of an earlier occurrence would hide this one.
                 if is_compacted && notes.dismissed_ms(problem).is_some_and(|time_ms| time_ms < since_ms) {
                     problem.revision = self.revision;
                 }
@@ -104,6 +105,7 @@ impl Horizon {
                 return true;
             }
 
+            // A remembered start before the revision of the problem belongs to an earlier occurrence.
             let bound = Start { revision: self.revision, time_ms: self.time_ms, is_exact: false };
             let start =
                 former.get(&key).copied().filter(|start| start.revision >= problem.revision).unwrap_or(bound);

@@ -11,6 +11,8 @@ use crate::subject::{Subject, SubjectKind};
 
 /// Most memory of the index.
 const BYTES_MAX: usize = 16 << 20;
+/// Longest key of a recipe that is checked.
+const KEY_BYTES_MAX: usize = 1 << 10;
 /// Memory of a recipe, without its name.
 const RECIPE_BYTES: usize = 48;
 
@@ -54,8 +56,6 @@ pub(super) struct Index {
 /// Returns the recipe that a key of the index records, unless the key is too long to keep. Any client chooses names,
 /// and those of deleted records count for no other limit.
 pub(super) fn recipe_of(key: &[u8]) -> Option<(String, RecipeKind)> {
-    const KEY_BYTES_MAX: usize = 1 << 10;
-
     if key.len() > KEY_BYTES_MAX { None } else { recorded_recipe(key) }
 }
 
@@ -77,6 +77,7 @@ impl Index {
         Ok(())
     }
 
+    /// Adds the recipes and the notes of one range.
     async fn read(&mut self, client: &Client, scope: &Scope, keys: Keys) -> Result<Fingerprint> {
         let mut pages = Pages::new(client, keys.clone(), GetOptions::default());
         let mut count = 0;
@@ -86,6 +87,7 @@ impl Index {
                     Some((name, kind)) if scope.covers(&format!("{name}/")) => {
                         self.recipes.push((name, kind))
                     }
+                    // The caller may read the record, but not the keys of its recipe.
                     Some(_) => {}
                     None => self.notes.add(kv),
                 }

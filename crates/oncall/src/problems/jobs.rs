@@ -5,15 +5,15 @@ use std::time::Duration;
 use folkmoot_client::recipes::state::{FailureStreak, JobState, Ticks};
 use folkmoot_client::{Client, Keys, RecipeKind, Result};
 
-use super::tracked::{Departure, Entry, Stopwatch, Tracked, has_lasted, recorded, run_lookups, time_of};
-use super::{Problem, ProblemKind, Round};
+use super::tracked::{Departure, Entry, Stopwatch, Tracked, has_elapsed, recorded, run_lookups, time_of};
+use super::{Problem, ProblemKind, Round, millis};
 use crate::subject::{Subject, SubjectKind};
 
 /// Without a threshold of an operator, a run may last this many periods of its schedule, up to a limit.
 const RUN_PERIODS: u32 = 2;
 const RUN_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 /// A single crash is no problem of a job with at most this period, because the next run shows whether it lasts.
-const FREQUENT: Duration = Duration::from_secs(5 * 60);
+const FREQUENT_PERIOD_MAX: Duration = Duration::from_secs(5 * 60);
 /// A last tick that lies this far in the future is no difference between clocks.
 const FUTURE_MAX: Duration = Duration::from_secs(10 * 60);
 /// The error of a schedule quotes it, and is kept for each job.
@@ -49,14 +49,12 @@ struct Thresholds {
 impl Thresholds {
     fn of(round: &Round<'_>, subject: &Subject, period: Duration) -> Self {
         let threshold = |kind| round.notes.threshold(subject, kind);
+        let by_operator = round.notes.custom_threshold(subject, ProblemKind::JobRunsLong);
         let by_schedule = || run_limit(period).max(threshold(ProblemKind::JobRunsLong));
         Self {
             failed: threshold(ProblemKind::JobFailed),
             overdue: threshold(ProblemKind::JobOverdue),
-            runs_long: round
-                .notes
-                .custom_threshold(subject, ProblemKind::JobRunsLong)
-                .unwrap_or_else(by_schedule),
+            runs_long: by_operator.unwrap_or_else(by_schedule),
             without_replica: threshold(ProblemKind::JobWithoutReplica),
         }
     }
@@ -67,21 +65,23 @@ fn run_limit(period: Duration) -> Duration {
 }
 
 impl Jobs {
+    /// Updates the cached state, and adds the problems of jobs to `found`.
     pub(super) async fn survey(&mut self, round: &Round<'_>, found: &mut Vec<Problem>) -> Result<()> {
         self.0.refresh(round, SubjectKind::Job, recorded(round, RecipeKind::Job), found).await?;
 
         let mut lookups = Vec::new();
         for entry in self.0.readable() {
             let job = &entry.state;
-            entry
-                .stopwatch
-                .observe(job.oldest_replica.as_ref().map(|replica| replica.revision), round.now_ms);
+            let oldest_replica = job.oldest_replica.as_ref().map(|replica| replica.revision);
+            entry.stopwatch.observe(oldest_replica, round.now_ms);
 
             // A schedule that never fires takes milliseconds to evaluate, and the round must notice its deadline.
             if entry.history.is_none() {
                 tokio::task::yield_now().await;
             }
             let history = entry.history.get_or_insert_with(|| History::calculate(job, round.now_ms));
+
+            // A lookup costs requests, so only a job that may have a problem gets one.
             let overdue = round.notes.threshold(&entry.subject, ProblemKind::JobOverdue);
             let is_suspect =
                 lacks_replica(job) || overdue_since(job, history, round.now_ms, overdue).is_some();
@@ -169,7 +169,8 @@ async fn add_times(
 }
 
 fn lacks_replica(job: &JobState) -> bool {
-    job.revision != 0 && !job.is_paused && job.oldest_replica.is_none()
+    let exists = job.revision != 0;
+    exists && !job.is_paused && job.oldest_replica.is_none()
 }
 
 /// Returns whether a replica could start a tick now.
@@ -177,11 +178,19 @@ fn is_idle(job: &JobState) -> bool {
     job.oldest_replica.is_some() && !job.is_paused && job.claim_revision.is_none()
 }
 
-fn overdue_since(job: &JobState, history: &History, now_ms: i64, threshold: Duration) -> Option<i64> {
-    history.due_ms.filter(|due_ms| is_idle(job) && *due_ms < now_ms && has_lasted(*due_ms, now_ms, threshold))
+/// Returns whether the record marks ticks as done that lie far in the future.
+fn is_done_in_future(job: &JobState, now_ms: i64) -> bool {
+    job.done_ms.is_some_and(|done_ms| done_ms.saturating_sub(now_ms) >= millis(FUTURE_MAX))
 }
 
-fn describe(streak: &FailureStreak) -> String {
+/// Returns the time of the due tick, if an idle job has not started it within `threshold`.
+fn overdue_since(job: &JobState, history: &History, now_ms: i64, threshold: Duration) -> Option<i64> {
+    history
+        .due_ms
+        .filter(|due_ms| is_idle(job) && *due_ms < now_ms && has_elapsed(*due_ms, now_ms, threshold))
+}
+
+fn describe_failures(streak: &FailureStreak) -> String {
     let end = match &streak.error {
         Some(error) => format!("failed: {error}"),
         None => "was interrupted, because its replica died or lost the store.".to_owned(),
@@ -189,6 +198,16 @@ fn describe(streak: &FailureStreak) -> String {
     match streak.runs {
         0 | 1 => format!("The last run {end}"),
         runs => format!("{runs} runs in a row have failed. The last one {end}"),
+    }
+}
+
+fn describe_absence(last_replica: Option<Departure>) -> &'static str {
+    match last_replica {
+        Some(departure) if departure.is_expiry => {
+            "The last replica crashed or was cut off (its lease expired)."
+        }
+        Some(_) => "The last replica has stopped.",
+        None => "No replica is alive.",
     }
 }
 
@@ -202,6 +221,7 @@ fn judge(
     now_ms: i64,
 ) -> Vec<Problem> {
     let mut found = Vec::new();
+    // `Tracked::report_faults` reports it.
     if job.damage.is_some() {
         return found;
     }
@@ -211,7 +231,7 @@ fn judge(
 
     // A pause does not end a running tick.
     if let (Some(claim_revision), Some(run)) = (job.claim_revision, &job.last)
-        && has_lasted(run.started_ms, now_ms, thresholds.runs_long)
+        && has_elapsed(run.started_ms, now_ms, thresholds.runs_long)
     {
         let cause = format!("The run on {} has not ended, so no further tick starts.", run.runner);
         report(ProblemKind::JobRunsLong, claim_revision, Some(run.started_ms), cause);
@@ -222,23 +242,18 @@ fn judge(
 
     if let Some(streak) = &job.failures {
         let is_single_crash = streak.runs == 1 && streak.error.is_none();
-        let is_excused = is_single_crash && history.period <= FREQUENT;
-        if !is_excused && has_lasted(streak.since_ms, now_ms, thresholds.failed) {
-            report(ProblemKind::JobFailed, streak.revision, Some(streak.since_ms), describe(streak));
+        let is_excused = is_single_crash && history.period <= FREQUENT_PERIOD_MAX;
+        if !is_excused && has_elapsed(streak.since_ms, now_ms, thresholds.failed) {
+            report(ProblemKind::JobFailed, streak.revision, Some(streak.since_ms), describe_failures(streak));
         }
     }
 
     if lacks_replica(job) {
         let departure = history.departure.unwrap_or_default();
         let since_ms = departure.time_ms.or(stopwatch.start_ms());
-        if since_ms.is_none_or(|since_ms| has_lasted(since_ms, now_ms, thresholds.without_replica)) {
-            let cause = match history.departure {
-                Some(departure) if departure.is_expiry => {
-                    "The last replica crashed or was cut off (its lease expired)."
-                }
-                Some(_) => "The last replica has stopped.",
-                None => "No replica is alive.",
-            };
+        // Without a start, the state is reported at once. After a compaction, the horizon applies the threshold.
+        if since_ms.is_none_or(|since_ms| has_elapsed(since_ms, now_ms, thresholds.without_replica)) {
+            let cause = describe_absence(history.departure);
             let revision = departure.revision.max(job.revision);
             report(ProblemKind::JobWithoutReplica, revision, since_ms, cause.to_owned());
         }
@@ -254,7 +269,7 @@ fn judge(
     } else if let Some(due_ms) = overdue_since(job, history, now_ms, thresholds.overdue) {
         let cause = "A tick is due, and no replica has started it. The replicas may be frozen or cut off.";
         report(ProblemKind::JobOverdue, job.revision, Some(due_ms), cause.to_owned());
-    } else if is_idle(job) && job.done_ms.is_some_and(|done_ms| has_lasted(now_ms, done_ms, FUTURE_MAX)) {
+    } else if is_idle(job) && is_done_in_future(job, now_ms) {
         let cause = "The last tick lies in the future, so no tick starts.";
         report(ProblemKind::JobOverdue, job.revision, None, cause.to_owned());
     }

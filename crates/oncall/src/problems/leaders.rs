@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use folkmoot_client::{CATALOG_PREFIX, ChangeCursor, KeyChange, RecipeKind, Result};
+use folkmoot_client::{CATALOG_PREFIX, ChangeCursor, KeyChange, Result};
 
 use super::{Problem, ProblemKind, Round, millis};
 use crate::ending::{self, LEADER_REASON_BYTES_MAX};
@@ -41,6 +41,7 @@ impl Leaders {
     /// Adds the elections that flap, unless `found` has another problem of them.
     pub async fn survey(&mut self, round: &Round<'_>, found: &mut Vec<Problem>) -> Result<()> {
         let window = round.notes.longest_threshold(KIND).min(FLAPPING_THRESHOLD_MAX);
+        // A longer window needs failures that were already dropped, so the history is read again.
         if self.window != window {
             *self = Self { window, ..Self::default() };
         }
@@ -48,6 +49,7 @@ impl Leaders {
 
         let outcome = tokio::time::timeout(round.time_for_history(), self.read(round, begins_ms)).await;
         match outcome {
+            // etcd has no such history. The cursor avoids another request until the revision changes.
             Ok(Err(error)) if error.is_unsupported_by_store() => {
                 self.cursor = Some((round.revision + 1).into())
             }
@@ -88,9 +90,7 @@ impl Leaders {
         while cursor.revision <= round.revision {
             let page = round.client.changes(&ranges, cursor, LEADER_REASON_BYTES_MAX).await?;
             for change in &page.changes {
-                if let Some((name, RecipeKind::Election)) = super::index::recipe_of(&change.key)
-                    && round.scope.covers(&format!("{name}/"))
-                {
+                if let Some(name) = round.election_of(&change.key) {
                     self.add(name, change);
                 }
             }
@@ -105,7 +105,7 @@ impl Leaders {
         Ok(())
     }
 
-    /// Takes note of a change of an election's record.
+    /// Records a change of an election's record, if it is a new failure.
     fn add(&mut self, name: String, change: &KeyChange) {
         // A leader may repeat its put, and its lease may expire afterwards. That is the same failure.
         if ending::failure_of_leader(change.previous.as_deref()).is_some() {
@@ -125,6 +125,7 @@ impl Leaders {
         failures.push_back(Failure { revision: change.revision, time_ms: change.stamp.time_ms, reason });
     }
 
+    /// Returns the elections whose last [`FAILURES_MIN`] failures all lie within their threshold.
     fn judge(&self, notes: &Notes, now_ms: i64) -> Vec<Problem> {
         let mut found = Vec::new();
         for (name, failures) in &self.failures {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use folkmoot_client::recipes::state::{Admission, LockState};
 use folkmoot_client::{RecipeKind, Result};
 
-use super::tracked::{Entry, Stopwatch, Tracked, counted, has_lasted, recorded, run_lookups};
+use super::tracked::{Entry, Stopwatch, Tracked, counted, has_elapsed, recorded, run_lookups};
 use super::{Problem, ProblemKind, Round};
 use crate::subject::{Subject, SubjectKind};
 
@@ -16,6 +16,7 @@ use crate::subject::{Subject, SubjectKind};
 pub(super) struct Locks(Tracked<LockState, Option<Admission>>);
 
 impl Locks {
+    /// Updates the cached state, and adds the problems of locks to `found`.
     pub(super) async fn survey(&mut self, round: &Round<'_>, found: &mut Vec<Problem>) -> Result<()> {
         self.0.refresh(round, SubjectKind::Lock, recorded(round, RecipeKind::Lock), found).await?;
 
@@ -32,7 +33,7 @@ impl Locks {
         for Entry { subject, state, history, stopwatch, .. } in self.0.readable() {
             let Some(Some(admission)) = history else { continue };
             let threshold = round.notes.threshold(subject, ProblemKind::LockHeldLong);
-            let is_compacted = admission.revision < round.compact_revision;
+            let is_compacted = !round.has_history_of(admission.revision);
             found.extend(judge(subject, state, admission, is_compacted, stopwatch, threshold, round.now_ms));
         }
         self.0.report_faults(found);
@@ -49,7 +50,7 @@ async fn look_up(round: &Round<'_>, entry: &mut Entry<LockState, Option<Admissio
     let mut outcome = round.client.admission(&entry.subject.name, holder).await;
     // After a compaction, the history has only the time at which the holder began to wait.
     if let Ok(Some(admission)) = &mut outcome
-        && admission.revision < round.compact_revision
+        && !round.has_history_of(admission.revision)
     {
         admission.time_ms = None;
     }
@@ -67,12 +68,13 @@ fn judge(
     now_ms: i64,
 ) -> Option<Problem> {
     let since_ms = match admission.time_ms {
+        // The holder was not admitted before the last round that has seen another one.
         Some(time_ms) => Some(time_ms.max(stopwatch.absent_ms.unwrap_or(time_ms))),
         None => stopwatch.start_ms(),
     };
     // The horizon applies the threshold to a start that is compacted.
     let is_start_lost = is_compacted && since_ms.is_none();
-    let is_due = is_start_lost || has_lasted(since_ms.unwrap_or(stopwatch.first_seen_ms), now_ms, threshold);
+    let is_due = is_start_lost || has_elapsed(since_ms.unwrap_or(stopwatch.first_seen_ms), now_ms, threshold);
     if lock.waiters == 0 || !is_due {
         return None;
     }

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use folkmoot_client::{Client, Error, ErrorKind, Get, RecipeKind, Result};
+use folkmoot_client::{Client, Error, ErrorKind, Get, Keys, RecipeKind, Result};
 use jiff::Timestamp;
 use tokio::time::Instant;
 
@@ -68,6 +68,12 @@ impl Round<'_> {
     /// would count a problem that no user can list or dismiss.
     fn has_history_of(&self, revision: i64) -> bool {
         revision >= self.compact_revision
+    }
+
+    /// Returns the name of the election that a key of the index records, if the caller may read its keys.
+    fn election_of(&self, key: &[u8]) -> Option<String> {
+        let (name, kind) = index::recipe_of(key)?;
+        (kind == RecipeKind::Election && self.scope.covers(&format!("{name}/"))).then_some(name)
     }
 
     /// Returns the longest time for reading the recent history, whose cost grows with all writes of the store. The rest
@@ -128,9 +134,10 @@ impl Survey {
 
     /// Estimates the memory that the survey holds between rounds.
     pub fn bytes_held(&self) -> usize {
-        let Cache { index, services, elections, jobs, releases, locks, shards, queues, .. } = &self.cache;
+        let Cache { horizon, index, services, elections, jobs, releases, locks, shards, queues, .. } =
+            &self.cache;
         let parts = [
-            self.cache.horizon.bytes_held(),
+            horizon.bytes_held(),
             index.bytes_held(),
             services.bytes_held(),
             elections.bytes_held(),
@@ -146,20 +153,13 @@ impl Survey {
     async fn run_round(&mut self, deadline: Instant) -> Result<Vec<Problem>> {
         let Self { client, scope, cache } = self;
         let Some(key) = scope.any_key() else { return Ok(Vec::new()) };
-        let probe = Get::new(key.clone()).count_only();
-        let revision = match tokio::time::timeout_at(deadline, client.get(probe)).await {
-            Ok(Ok(response)) => response.header.revision,
+        let revision = match current_revision(client, &key, deadline).await {
             // The scope of a certificate or a token is a guess.
-            Ok(Err(error)) if error.kind() == ErrorKind::PermissionDenied => {
-                return Ok(vec![Problem::unchecked(format!(
-                    "Applications were not checked: {}",
-                    error.message()
-                ))]);
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                let cause = format!("Applications were not checked: {}", error.message());
+                return Ok(vec![Problem::unchecked(cause)]);
             }
-            Ok(Err(error)) => return Err(error),
-            Err(_) => {
-                return Err(Error::new(ErrorKind::DeadlineExceeded, "no response from the store in time"));
-            }
+            revision => revision?,
         };
 
         // A restore has taken the store back.
@@ -168,9 +168,10 @@ impl Survey {
         }
         let is_unchanged = cache.is_complete && cache.revision == revision;
         cache.revision = revision;
+        // It stays false if this round is cancelled.
         cache.is_complete = false;
 
-        // A compaction leaves the revision unchanged.
+        // A compaction leaves the revision unchanged, so each round reads the horizon.
         let mut failures = Vec::new();
         failures.extend(attempt("the history", deadline, cache.horizon.refresh(client, &key)).await?);
         if !is_unchanged {
@@ -216,6 +217,15 @@ impl Survey {
     }
 }
 
+/// Requests the revision of the store, with a read of `key`.
+async fn current_revision(client: &Client, key: &Keys, deadline: Instant) -> Result<i64> {
+    let read = client.get(Get::new(key.clone()).count_only());
+    match tokio::time::timeout_at(deadline, read).await {
+        Ok(response) => Ok(response?.header.revision),
+        Err(_) => Err(Error::new(ErrorKind::DeadlineExceeded, "no response from the store in time")),
+    }
+}
+
 /// Runs the work of one source until `deadline`. Returns a problem if it has not finished.
 ///
 /// # Errors
@@ -253,6 +263,7 @@ fn arrange(mut found: Vec<Problem>, notes: &Notes, now_ms: i64) -> Vec<Problem> 
     for problem in &mut found {
         problem.is_dismissed = notes.is_dismissed(problem, now_ms);
     }
+    // The limit of a kind then cuts its dismissed problems first.
     found.sort_by(|one, other| (one.is_dismissed, &one.subject).cmp(&(other.is_dismissed, &other.subject)));
 
     let mut list = Vec::new();
@@ -268,6 +279,8 @@ fn arrange(mut found: Vec<Problem>, notes: &Notes, now_ms: i64) -> Vec<Problem> 
             )));
         }
     }
+
+    // The sort is stable, so the subjects of one kind stay in order.
     list.sort_by_key(|problem| (problem.is_dismissed, problem.kind));
     list
 }

@@ -7,7 +7,7 @@ use folkmoot_client::recipes::state::{KeyAt, QueueState};
 use folkmoot_client::{Client, ErrorKind, MessageStatus, RecipeKind, Result};
 use serde_json::Value;
 
-use super::tracked::{Entry, Stopwatch, Tracked, counted, has_lasted, recorded, run_lookups, time_of};
+use super::tracked::{Entry, Stopwatch, Tracked, counted, has_elapsed, recorded, run_lookups, time_of};
 use super::{Problem, ProblemKind, Round};
 use crate::subject::{Subject, SubjectKind};
 
@@ -37,6 +37,7 @@ struct Deliveries {
 }
 
 impl Queues {
+    /// Updates the cached state, and adds the problems of queues to `found`.
     pub(super) async fn survey(&mut self, round: &Round<'_>, found: &mut Vec<Problem>) -> Result<()> {
         self.0.refresh(round, SubjectKind::Queue, recorded(round, RecipeKind::Queue), found).await?;
 
@@ -107,7 +108,11 @@ async fn read_deliveries(
 
 /// Returns the last error of a consumer, which may quote the message, without the parts that it quotes.
 fn error_without_content(message: &MessageStatus) -> Option<String> {
-    let error = message.error.as_ref().filter(|_| message.value.len() <= SEARCHED_BYTES_MAX)?;
+    let error = message.error.as_ref()?;
+    if message.value.len() > SEARCHED_BYTES_MAX {
+        return None;
+    }
+
     let text = Value::from(String::from_utf8_lossy(&message.value));
     // A consumer of JSON quotes single fields.
     let fields = serde_json::from_slice(&message.value).unwrap_or(Value::Null);
@@ -126,6 +131,7 @@ impl Deliveries {
     }
 }
 
+/// Returns the problem of an old message. Without a stored time, its age counts from the first round that has seen it.
 fn judge_oldest(
     subject: &Subject,
     queue: &QueueState,
@@ -135,7 +141,7 @@ fn judge_oldest(
     now_ms: i64,
 ) -> Option<Problem> {
     let revision = queue.oldest.as_ref()?.revision;
-    if !has_lasted(oldest.since_ms.unwrap_or(stopwatch.first_seen_ms), now_ms, threshold) {
+    if !has_elapsed(oldest.since_ms.unwrap_or(stopwatch.first_seen_ms), now_ms, threshold) {
         return None;
     }
 
@@ -145,6 +151,7 @@ fn judge_oldest(
     Some(Problem::new(ProblemKind::QueueOldMessage, subject.clone(), revision, oldest.since_ms, cause))
 }
 
+/// Returns the problem of dead letters. Without a stored time, they are reported at once.
 fn judge_dead(
     subject: &Subject,
     queue: &QueueState,
@@ -154,7 +161,7 @@ fn judge_dead(
 ) -> Option<Problem> {
     // Each further dead letter ends a dismissal.
     let revision = queue.newest_dead.as_ref()?.revision;
-    if dead.since_ms.is_some_and(|since_ms| !has_lasted(since_ms, now_ms, threshold)) {
+    if dead.since_ms.is_some_and(|since_ms| !has_elapsed(since_ms, now_ms, threshold)) {
         return None;
     }
 

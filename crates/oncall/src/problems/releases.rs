@@ -9,7 +9,7 @@ use folkmoot_client::recipes::state::{ConfigState, ReleaseFailure};
 use folkmoot_client::{Client, Get, KeyChange, Keys, Result};
 
 use super::tracked::{
-    Entry, SUBJECTS_MAX, Stopwatch, Tracked, changed_keys, counted, has_lasted, run_lookups, time_of,
+    Entry, SUBJECTS_MAX, Stopwatch, Tracked, changed_keys, counted, has_elapsed, run_lookups, time_of,
     visit_deletions,
 };
 use super::{Problem, ProblemKind, Round};
@@ -49,6 +49,7 @@ struct Thresholds {
 }
 
 impl Releases {
+    /// Updates the cached state, and adds the problems of configurations to `found`.
     pub(super) async fn survey(&mut self, round: &Round<'_>, found: &mut Vec<Problem>) -> Result<()> {
         self.list(round).await?;
         self.namespaces.refresh(round, SubjectKind::Config, self.names.clone(), found).await?;
@@ -56,7 +57,8 @@ impl Releases {
         let mut lookups = Vec::new();
         for entry in self.namespaces.readable() {
             entry.stopwatch.observe(entry.state.lag_start.as_ref().map(|start| start.revision), round.now_ms);
-            // Without a live reader that rejects, a failure is known only from the history.
+            // Without a live reader that rejects, a failure is known only from the history. Drop it once that is
+            // compacted, or the metric would count a problem that no user can list or dismiss.
             if entry.state.rejection.is_none()
                 && let Some(history) = &mut entry.history
             {
@@ -131,9 +133,13 @@ async fn add_namespaces(round: &Round<'_>, keys: Keys, names: &mut BTreeSet<Stri
         }
 
         // One name beyond the limit makes the cache report that limit.
-        let Some(last) = page.kvs.last().filter(|_| page.more && names.len() <= SUBJECTS_MAX) else { break };
+        if !page.more || names.len() > SUBJECTS_MAX {
+            break;
+        }
+
+        let Some(last) = page.kvs.last() else { break };
         let next = match folder_of(&last.key) {
-            // `0` follows `/`.
+            // `0` is the byte after `/`, so this key lies behind the whole folder.
             Some(folder) => [CONFIG_PREFIX.as_bytes(), folder, b"0"].concat(),
             None => [&last.key[..], b"\0"].concat(),
         };
@@ -162,6 +168,7 @@ async fn read_history(client: &Client, name: &str, config: &ConfigState) -> Resu
     if let Some((release, _)) = config.rollout() {
         history.rollout_changed_ms = match time_of(client, config.rollout_changed.as_ref()).await? {
             Some(time_ms) => Some(time_ms),
+            // etcd records no times, so the time that the publisher has stated takes its place.
             None => client.config(name).stated_time_ms(release).await?,
         };
     }
@@ -193,6 +200,7 @@ async fn failure_of_ended(
     Ok(failure)
 }
 
+/// Returns the text of the problem for a release that a reader could not use.
 fn describe(config: &ConfigState, ReleaseFailure { reader, release, reason, .. }: &ReleaseFailure) -> String {
     let release = match release {
         0 => "the newest configuration".to_owned(),
@@ -226,14 +234,14 @@ fn judge(
     };
 
     if let Some(failure) = &history.failure
-        && history.failed_ms.is_none_or(|failed_ms| has_lasted(failed_ms, now_ms, thresholds.rejected))
+        && history.failed_ms.is_none_or(|failed_ms| has_elapsed(failed_ms, now_ms, thresholds.rejected))
     {
         // A dismissal holds for this release, however often its readers restart.
         report(ProblemKind::ReleaseRejected, config.revision(), history.failed_ms, describe(config, failure));
     }
 
     if let Some(start) = &config.lag_start
-        && has_lasted(history.lag_start_ms.unwrap_or(stopwatch.first_seen_ms), now_ms, thresholds.lag)
+        && has_elapsed(history.lag_start_ms.unwrap_or(stopwatch.first_seen_ms), now_ms, thresholds.lag)
     {
         let cause = format!(
             "No response to the newest configuration from {} of {}, for the longest time from {}.",
@@ -245,7 +253,7 @@ fn judge(
     }
 
     if let (Some((release, readers)), Some(changed)) = (config.rollout(), &config.rollout_changed)
-        && history.rollout_changed_ms.is_some_and(|time_ms| has_lasted(time_ms, now_ms, thresholds.rollout))
+        && history.rollout_changed_ms.is_some_and(|time_ms| has_elapsed(time_ms, now_ms, thresholds.rollout))
     {
         let cause = format!("Release {release} still reaches only some readers: {readers}.");
         report(ProblemKind::RolloutForgotten, changed.revision, history.rollout_changed_ms, cause);

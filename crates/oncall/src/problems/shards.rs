@@ -6,7 +6,7 @@ use folkmoot_client::recipes::state::ShardsState;
 use folkmoot_client::{KeyChange, Keys, RecipeKind, Result};
 
 use super::tracked::{
-    Departure, Entry, Stopwatch, Tracked, changed_keys, counted, has_lasted, recorded, run_lookups, time_of,
+    Departure, Entry, Stopwatch, Tracked, changed_keys, counted, has_elapsed, recorded, run_lookups, time_of,
     visit_deletions,
 };
 use super::{Problem, ProblemKind, Round};
@@ -30,6 +30,7 @@ enum Vacancy {
 }
 
 impl Shards {
+    /// Updates the cached state, and adds the problems of shards to `found`.
     pub(super) async fn survey(&mut self, round: &Round<'_>, found: &mut Vec<Problem>) -> Result<()> {
         self.0.refresh(round, SubjectKind::Shards, recorded(round, RecipeKind::Shards), found).await?;
 
@@ -82,10 +83,11 @@ async fn find_vacancy(
 ) -> Result<Vacancy> {
     let client = round.client;
     let Some(oldest_member) = &group.oldest_member else {
-        let departure = Departure::newest(client, Keys::prefix(ShardsState::members_prefix(name)), 0).await?;
-        return Ok(departure
-            .filter(|departure| departure.is_expiry)
-            .map_or(Vacancy::Retired, Vacancy::Crashed));
+        let members = Keys::prefix(ShardsState::members_prefix(name));
+        let from_revision = 0;
+        let last_member = Departure::newest(client, members, from_revision).await?;
+        let crash = last_member.filter(|departure| departure.is_expiry);
+        return Ok(crash.map_or(Vacancy::Retired, Vacancy::Crashed));
     };
 
     let partitions = [Keys::prefix(ShardsState::partitions_prefix(name))];
@@ -94,6 +96,7 @@ async fn find_vacancy(
     let only_newest = false;
     visit_deletions(client, partitions[0].clone(), oldest_member.revision, only_newest, visit).await?;
 
+    // If a release explains each unowned partition, the vacancy has begun with the oldest one.
     if releases.len() as u64 >= unowned(group)
         && let Some(oldest) = releases.iter().min()
     {
@@ -106,9 +109,9 @@ async fn find_vacancy(
         return Ok(Vacancy::Moving);
     }
 
-    // A compaction may have removed the release.
-    let is_complete = oldest_member.revision >= round.compact_revision;
-    let time_ms = time_of(client, is_complete.then_some(oldest_member)).await?;
+    // A compaction may have removed the release, and the start is then unknown.
+    let is_complete = round.has_history_of(oldest_member.revision);
+    let time_ms = if is_complete { time_of(client, Some(oldest_member)).await? } else { None };
     Ok(Vacancy::Unclaimed { revision: oldest_member.revision, time_ms })
 }
 
@@ -137,7 +140,7 @@ fn judge(
         }
     };
 
-    let is_rebalancing = since_ms.is_some_and(|since_ms| !has_lasted(since_ms, now_ms, threshold));
+    let is_rebalancing = since_ms.is_some_and(|since_ms| !has_elapsed(since_ms, now_ms, threshold));
     (!is_rebalancing)
         .then(|| Problem::new(ProblemKind::PartitionsUnowned, subject.clone(), revision, since_ms, cause))
 }

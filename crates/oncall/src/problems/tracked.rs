@@ -124,6 +124,7 @@ impl<S: RecipeState + Default, H> Tracked<S, H> {
     async fn read(&mut self, client: &Client, kind: SubjectKind, names: &[String]) -> Result<()> {
         let mut bytes: usize = self.entries.values().map(|entry| entry.state.heap_bytes()).sum();
         let mut batch_max = BATCH_SUBJECTS;
+        // A stack, so the first part of a split batch is pushed last.
         let mut pending = vec![names];
 
         while let Some(batch) = pending.pop() {
@@ -145,6 +146,7 @@ impl<S: RecipeState + Default, H> Tracked<S, H> {
                 Err(error) if is_outage(&error) => return Err(error),
                 Err(error) => {
                     let (first, rest) = batch.split_at(batch.len() / 2);
+                    // The store's limit also applies to all later batches.
                     if error.kind() == ErrorKind::TooManyOps {
                         batch_max = first.len();
                     }
@@ -274,11 +276,14 @@ pub(super) async fn changed_keys(
     if ranges.is_empty() || current == after {
         return Ok(Some(keys));
     }
-    // A restore lowers the revision.
-    if after == 0 || !(0..=SEARCHED_REVISIONS_MAX).contains(&(current - after)) {
+
+    let is_first_round = after == 0;
+    let is_restored = current < after;
+    if is_first_round || is_restored || current - after > SEARCHED_REVISIONS_MAX {
         return Ok(None);
     }
 
+    // Only the keys are needed.
     let value_bytes_max = 1;
     let mut key_bytes = 0;
     let mut from = ChangeCursor::from(after + 1);
@@ -304,7 +309,7 @@ pub(super) async fn changed_keys(
 }
 
 /// Passes `visit` the last deletion of each key in `keys` that no longer exists, from a revision on. Passes none on
-/// etcd. With `only_newest`, it may omit all but the newest one.
+/// etcd. With `only_newest`, it may omit all but the newest one. It stops after [`PAGES_MAX`] pages.
 pub(super) async fn visit_deletions(
     client: &Client,
     keys: Keys,
@@ -364,7 +369,7 @@ pub(super) async fn time_of(client: &Client, change: Option<&KeyAt>) -> Result<O
 /// Measures for how long a survey has seen the same condition. It stands in for times that the store does not have.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Stopwatch {
-    /// Identifies the condition, by a revision.
+    /// Identifies the condition, usually by a revision. Another number restarts the measurement.
     condition: Option<i64>,
     /// Time of the first round with it.
     pub first_seen_ms: i64,
@@ -390,10 +395,11 @@ impl Stopwatch {
     }
 }
 
-/// Returns whether `threshold` has passed since a time.
-pub(super) fn has_lasted(since_ms: i64, now_ms: i64, threshold: Duration) -> bool {
-    threshold.is_zero()
-        || u128::try_from(now_ms.saturating_sub(since_ms)).is_ok_and(|age| age >= threshold.as_millis())
+/// Returns whether `threshold` has passed since a time. Unlike [`super::has_lasted`], it takes a time in the future as
+/// it is.
+pub(super) fn has_elapsed(since_ms: i64, now_ms: i64, threshold: Duration) -> bool {
+    let age_ms = u128::try_from(now_ms.saturating_sub(since_ms));
+    threshold.is_zero() || age_ms.is_ok_and(|age_ms| age_ms >= threshold.as_millis())
 }
 
 /// Returns a number with its noun, such as `2 readers`.
@@ -425,8 +431,8 @@ mod tests {
 
     #[test]
     fn no_stored_time_overflows_an_age() {
-        assert!(has_lasted(i64::MIN, 1, Duration::from_secs(1)));
-        assert!(!has_lasted(i64::MAX, 1, Duration::from_secs(1)));
-        assert!(!has_lasted(i64::MIN, i64::MAX, Duration::MAX));
+        assert!(has_elapsed(i64::MIN, 1, Duration::from_secs(1)));
+        assert!(!has_elapsed(i64::MAX, 1, Duration::from_secs(1)));
+        assert!(!has_elapsed(i64::MIN, i64::MAX, Duration::MAX));
     }
 }

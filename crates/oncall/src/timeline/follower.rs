@@ -64,6 +64,7 @@ impl Follower {
     /// Fails if the store is unreachable, and on etcd for any start but [`Start::Now`].
     pub async fn new(client: &Client, scope: &Scope, selector: Option<&str>, start: Start) -> Result<Self> {
         let selection = Selection::new(scope, selector);
+        // This request only probes whether the store has a history with times.
         let purpose = match History::since(client, selection.clone(), now_ms()).await {
             Ok(_) => Purpose::Wake,
             Err(error) if error.is_unsupported_by_store() && start == Start::Now => Purpose::Deliver,
@@ -113,16 +114,18 @@ impl Follower {
         };
         match step {
             Ok(step) => {
-                if std::mem::take(&mut self.is_in_outage) {
+                if self.is_in_outage {
                     tracing::warn!("store is reachable again, events continue");
                 }
+                self.is_in_outage = false;
                 self.is_caught_up = !step.more;
                 self.ready.extend(step.events);
             }
             Err(error) if is_transient(&error) => {
-                if !std::mem::replace(&mut self.is_in_outage, true) {
+                if !self.is_in_outage {
                     tracing::warn!(%error, "store is unavailable, events will continue when it returns");
                 }
+                self.is_in_outage = true;
                 // The events of members explain an outage, so they must not wait for its end.
                 self.is_caught_up = true;
                 sleep(RETRY_PAUSE).await;
@@ -137,6 +140,7 @@ impl Follower {
         let of_member = match self.ready.front() {
             Some((next, _)) => self.members.pop_before(next),
             None if self.is_caught_up => self.members.pop(),
+            // The unread history may have older events than those of the members.
             None => None,
         };
         if let Some(event) = of_member {
@@ -150,6 +154,7 @@ impl Follower {
         next.map(|(event, _)| event)
     }
 
+    /// Reads the next page of the history. At its end, first waits for a change.
     async fn read_history(&mut self) -> Result<Step> {
         if self.is_caught_up && !self.is_in_outage {
             self.wait_for_change().await?;
@@ -163,7 +168,7 @@ impl Follower {
 
         self.next_read = Instant::now() + READ_INTERVAL;
         let step = self.history.advance().await?;
-        // The watches may belong to a store that has been restored since.
+        // The cursor has jumped, so the watches may belong to a store that has been restored since.
         if self.history.recipes.is_none() {
             self.watches.clear();
         }
@@ -182,6 +187,7 @@ impl Follower {
                     self.history.is_restored = true;
                     break;
                 }
+                // An overflow also shows that there are changes.
                 Err(error) if matches!(error.kind(), ErrorKind::Overflow { .. }) => break,
                 // The next wait starts a failed watch again. A lasting cause also fails the read of the history.
                 Ok(_) | Err(_) => {}
@@ -203,6 +209,7 @@ impl Follower {
         Ok(self.history.jump(cursor, &format!("Events may be missing, because a watch has ended: {error}")))
     }
 
+    /// Waits for the next batch of any watch, and translates it.
     async fn next_batch(&mut self) -> Result<Step> {
         let history = &mut self.history;
         if history.cursor.revision == 0 {
@@ -231,6 +238,7 @@ pub fn is_transient(error: &Error) -> bool {
 
 fn change_of(event: folkmoot_client::Event) -> KeyChange {
     let is_put = event.kind == folkmoot_client::EventKind::Put;
+    // A deletion carries neither the lease nor the create revision of its key.
     let stored = if is_put { &event.kv } else { event.prev.as_ref().unwrap_or(&event.kv) };
     let create_revision = stored.create_revision;
     let lease = stored.lease;

@@ -110,8 +110,8 @@ impl History {
                 Ok(Step { events: Vec::new(), more: true })
             }
             Err(error) if is_compacted(&error) => {
-                let empty_page = self.client.changes(&[], i64::MAX, 0).await?;
-                Ok(self.skip_compacted(empty_page.compact_revision))
+                let compact_revision = self.client.compact_revision().await?;
+                Ok(self.skip_compacted(compact_revision))
             }
             step => step,
         }
@@ -119,8 +119,9 @@ impl History {
 
     async fn read_step(&mut self) -> Result<Step> {
         let Some(header) = self.header().await? else { return Ok(Step::default()) };
-        let is_other_store =
-            header.cluster_id != self.cursor.cluster_id || header.revision + 1 < self.cursor.revision;
+        // The cursor is at most one revision ahead of the store that it has read.
+        let has_gone_back = header.revision + 1 < self.cursor.revision;
+        let is_other_store = header.cluster_id != self.cursor.cluster_id || has_gone_back;
         if self.is_restored || is_other_store {
             return self.enter_restored(header).await;
         }
@@ -129,6 +130,7 @@ impl History {
         if self.recipes.is_none() {
             self.recipes = Some(Recipes::read(&self.client, &self.selection, start - 1).await?);
         }
+        // There is no new change, but an overflow of the index may still have to be reported.
         if header.revision < start {
             return Ok(Step { events: self.translate(&[], start).await, more: false });
         }
@@ -140,6 +142,7 @@ impl History {
         if let Some(wider) = &wider {
             let first = page;
             page = read_page(&self.client, &wider.ranges(&self.selection), start).await?;
+            // Further recipes may begin behind the first page, and these ranges lack them too.
             if page.end > first.end {
                 page.changes.retain(|change| change.revision < first.end);
                 page.end = first.end;
@@ -170,6 +173,7 @@ impl History {
         for changes in changes.chunk_by(|one, other| one.revision == other.revision) {
             let revision = changes[0].revision;
             let before = self.cursor;
+            // A saved position may lie between two events of one revision.
             let delivered = if before.revision == revision { before.delivered } else { 0 };
             let time_ms = changes[0].stamp.time_ms.unwrap_or_default().max(before.time_ms);
             self.cursor = Cursor { revision: revision + 1, delivered: 0, time_ms, ..before };
@@ -177,8 +181,10 @@ impl History {
             let all = translate::revision(&self.selection, recipes, &lookups, changes);
             let count = all.len();
             for (index, event) in all.into_iter().enumerate().skip(delivered) {
-                let within = Cursor { revision, delivered: index + 1, ..before };
-                events.push((event, if within.delivered == count { self.cursor } else { within }));
+                let is_last = index + 1 == count;
+                let after =
+                    if is_last { self.cursor } else { Cursor { revision, delivered: index + 1, ..before } };
+                events.push((event, after));
             }
         }
         if self.cursor.revision != end {
@@ -247,6 +253,7 @@ async fn read_page(client: &Client, ranges: &[Keys], start: i64) -> Result<Page>
             continue;
         }
 
+        // The next page reads an unfinished revision again, unless that one is too large and was cut.
         let end = if is_cut { start + 1 } else { from.revision };
         changes.retain(|change| change.revision < end);
         return Ok(Page { changes, end, more: part.more, compact_revision: part.compact_revision, is_cut });

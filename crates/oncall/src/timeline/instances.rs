@@ -8,7 +8,7 @@ use crate::ending::{self, Ending};
 use crate::subject::Subject;
 
 /// Returns the service and the id, if `key` is that of an instance.
-pub(super) fn names(key: &str) -> Option<(Subject, &str)> {
+pub(super) fn parse_key(key: &str) -> Option<(Subject, &str)> {
     let (namespace, rest) = key.strip_prefix("services/")?.split_once('/')?;
     let (service, id) = rest.split_once('/')?;
     let has_names = !namespace.is_empty() && !service.is_empty();
@@ -24,6 +24,7 @@ pub(super) fn event(service: &Subject, id: &str, change: &KeyChange) -> Option<E
 
     let old = ending::instance_before(change);
     let Some(new) = ending::instance_after(change) else {
+        // Only the first of several damaged values is an event.
         let was_damaged = change.previous.is_some() && old.is_none();
         return (!was_damaged).then(|| Event::damaged(change, service).about(id));
     };

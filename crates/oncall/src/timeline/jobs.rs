@@ -13,40 +13,44 @@ const SECOND_MS: i64 = 1000;
 const MINUTE_MS: i64 = 60 * SECOND_MS;
 
 /// Returns the names of the jobs whose [`JobKey::Last`] is among the changes of one revision.
-pub(super) fn with_record(changes: &[KeyChange]) -> HashSet<&str> {
+pub(super) fn with_changed_record(changes: &[KeyChange]) -> HashSet<&str> {
     let keys = changes.iter().filter_map(|change| JobKey::parse(str::from_utf8(&change.key).ok()?));
     keys.filter(|(_, key)| *key == JobKey::Last).map(|(name, _)| name).collect()
 }
 
-/// Returns the event of a change of a job's key. `with_record` says whether its revision also changes [`JobKey::Last`].
+/// Returns the event of a change of a job's key. With `changes_record`, its revision also changes [`JobKey::Last`].
 pub(super) fn event(
     job: &Subject,
     key: JobKey,
     change: &KeyChange,
-    with_record: bool,
+    changes_record: bool,
     lookups: &Lookups,
 ) -> Option<Event> {
     let name = &job.name;
     let is_creation = change.create_revision == change.revision;
     let (kind, text) = match (key, &change.value) {
         (JobKey::Last, Some(value)) => match JobKey::run(value) {
-            Ok(Some(run)) if change.previous != change.value => return result(job, &run, change),
+            Ok(Some(run)) if change.previous != change.value => return end_of_run(job, &run, change),
             Ok(None) if is_creation => (EventKind::JobCreated, format!("Job {name} was created")),
             Ok(_) => return None,
             Err(_) => return Some(Event::damaged(change, job)),
         },
         (JobKey::Last, None) => (EventKind::JobDeleted, format!("Job {name} was deleted")),
         (JobKey::Paused, Some(_)) if is_creation => (EventKind::JobPaused, format!("Job {name} was paused")),
-        (JobKey::Paused, None) if !with_record => (EventKind::JobResumed, format!("Job {name} was resumed")),
+        // The deletion of a job also deletes its pause.
+        (JobKey::Paused, None) if !changes_record => {
+            (EventKind::JobResumed, format!("Job {name} was resumed"))
+        }
         (JobKey::Requested, Some(_)) => (EventKind::RunRequested, format!("A run of {job} was requested")),
-        (JobKey::Runner, None) if !with_record => return Some(interrupted(job, change, lookups)),
+        // A run that ends with a result writes the record in the revision that deletes its claim.
+        (JobKey::Runner, None) if !changes_record => return Some(interrupted(job, change, lookups)),
         _ => return None,
     };
     Some(Event::of(change, kind, job, &text))
 }
 
 /// Returns the end of a run; `None` for its start.
-fn result(job: &Subject, run: &JobRun, change: &KeyChange) -> Option<Event> {
+fn end_of_run(job: &Subject, run: &JobRun, change: &KeyChange) -> Option<Event> {
     let (kind, verb) = match run.state {
         RunState::Succeeded => (EventKind::RunSucceeded, "succeeded"),
         RunState::Failed => (EventKind::RunFailed, "failed"),

@@ -32,31 +32,30 @@ impl Lookups {
         let mut candidates = Vec::new();
         let mut records = Vec::new();
         for changes in changes.chunk_by(|one, other| one.revision == other.revision) {
-            let with_record = jobs::with_record(changes);
+            let changed_jobs = jobs::with_changed_record(changes);
             for change in changes {
                 let job_key = str::from_utf8(&change.key).ok().and_then(JobKey::parse);
                 if change.value.is_some() {
+                    // The record of an election has only the leader's lease. Its name is in the candidate's key.
                     let election =
-                        selection.recipe(&change.key).filter(|it| it.kind == SubjectKind::Election);
+                        selection.recipe(&change.key).filter(|recipe| recipe.kind == SubjectKind::Election);
                     let key = election.map(|election| candidate_key(&election.name, change.lease));
                     candidates.extend(key.map(|key| (key, change.revision)));
                 } else if let Some((job, JobKey::Runner)) = job_key
-                    && !with_record.contains(job)
+                    && !changed_jobs.contains(job)
                     && selection.scope.covers(&JobKey::last(job))
                 {
+                    // The claim has ended without a result. Only the record distinguishes a stop from a crash.
                     records.push((JobKey::last(job).into(), change.revision));
                 }
             }
         }
 
         let records = read_all(client, records, |kv| JobKey::is_stopped(&kv.value)).await.unwrap_or_default();
-        Self {
-            candidates: read_candidates(client, candidates).await.unwrap_or_default(),
-            stopped_runs: records
-                .into_iter()
-                .filter_map(|(key, is_stopped)| is_stopped.then_some(key))
-                .collect(),
-        }
+        let stopped_runs =
+            records.into_iter().filter_map(|(key, is_stopped)| is_stopped.then_some(key)).collect();
+        let candidates = read_candidates(client, candidates).await.unwrap_or_default();
+        Self { candidates, stopped_runs }
     }
 }
 

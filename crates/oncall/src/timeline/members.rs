@@ -30,8 +30,9 @@ pub(super) struct Merger {
 }
 
 impl Merger {
-    /// Returns whether no other endpoint has reported this event.
+    /// Records a report, and returns whether no other endpoint has reported this event.
     pub fn is_new(&mut self, endpoint: &str, event: &MemberEvent) -> bool {
+        // A second report of the same endpoint is a second event.
         let is_same = |earlier: &&mut Reported| {
             earlier.event.time_ms.abs_diff(event.time_ms) <= SAME_EVENT_MS.unsigned_abs()
                 && earlier.event.kind == event.kind
@@ -111,18 +112,17 @@ impl Members {
         silent
     }
 
-    async fn request(&self, endpoint: &str, is_only: bool) -> Option<Vec<MemberEvent>> {
+    /// Returns the events that one member has not reported yet; `None` if it does not respond.
+    async fn request(&self, endpoint: &str, is_only_endpoint: bool) -> Option<Vec<MemberEvent>> {
         // An event just before the start must be known, or another member's report of it would count as new.
         let first_ms = self.since_ms.saturating_sub(SAME_EVENT_MS);
         let since_ms = self.next_ms.get(endpoint).copied().unwrap_or(first_ms);
 
-        let response = match is_only {
-            true => self.client.member_events(since_ms).await,
-            false => {
-                let request = self.client.member_events_at(endpoint, since_ms);
-                tokio::time::timeout(RESPONSE_TIME_MAX, request).await.ok()?
-            }
-        };
+        if is_only_endpoint {
+            return self.client.member_events(since_ms).await.ok();
+        }
+        let request = self.client.member_events_at(endpoint, since_ms);
+        let response = tokio::time::timeout(RESPONSE_TIME_MAX, request).await.ok()?;
         response.ok()
     }
 

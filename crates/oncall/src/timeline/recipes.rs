@@ -7,7 +7,7 @@ use folkmoot_client::recipes::decode::{DeadLetter, JobKey, candidate_key};
 use folkmoot_client::{Client, Get, KeyChange, Keys, Result};
 
 use super::event::{Event, EventKind};
-use super::lookups::{Lookups, read_candidates, read_leases};
+use super::lookups::{KeyAt, Lookups, read_candidates, read_leases};
 use super::selection::Selection;
 use crate::ending;
 use crate::subject::{Subject, SubjectKind};
@@ -54,14 +54,27 @@ impl Recipes {
                     }
                 }
 
-                let Some(last) = page.kvs.last().filter(|_| page.more && !recipes.has_overflowed) else {
+                if !page.more || recipes.has_overflowed {
                     break;
-                };
+                }
+                let Some(last) = page.kvs.last() else { break };
                 let after_last = Bytes::from([&last.key[..], b"\0"].concat());
                 rest = Keys::range(after_last..end.clone());
             }
         }
 
+        recipes.read_leaders(client, selection, records, revision).await?;
+        Ok(recipes)
+    }
+
+    /// Adds the leaders at `revision` to the elections that have these `records` in the index.
+    async fn read_leaders(
+        &mut self,
+        client: &Client,
+        selection: &Selection,
+        records: Vec<KeyAt>,
+        revision: i64,
+    ) -> Result<()> {
         // A list of keys omits their leases.
         let leases = read_leases(client, records).await?;
         let elections =
@@ -75,10 +88,10 @@ impl Recipes {
         let candidates = read_candidates(client, keys).await?;
         for (election, lease) in elections {
             if let Some(value) = candidates.get(&(candidate_key(&election.name, lease), revision)) {
-                recipes.known.insert(election, Some(Leader { lease, name: value.clone(), failure: None }));
+                self.known.insert(election, Some(Leader { lease, name: value.clone(), failure: None }));
             }
         }
-        Ok(recipes)
+        Ok(())
     }
 
     /// Adds a recipe, unless a limit is reached. Returns whether it is known now.

@@ -17,8 +17,10 @@ const PATHS_MAX: usize = 3;
 /// The changes of one namespace in one revision.
 #[derive(Default)]
 struct Touched<'a> {
+    /// Whether the head has changed too, as with a release or the deletion of the namespace.
     has_head: bool,
     paths: Vec<&'a str>,
+    /// The change of any one item. All have the same time and author.
     item: Option<&'a KeyChange>,
 }
 
@@ -40,6 +42,7 @@ pub(super) fn events(scope: &Scope, changes: &[KeyChange]) -> Vec<Event> {
                     events.push(Event::of(change, EventKind::ConfigDeleted, &config, &text));
                 }
             }
+            // Two values that were cut may differ behind the cut.
             ConfigKey::Item(path) if change.value != change.previous || change.is_truncated => {
                 touched.paths.push(path);
                 touched.item = Some(change);
@@ -51,7 +54,11 @@ pub(super) fn events(scope: &Scope, changes: &[KeyChange]) -> Vec<Event> {
     }
 
     for (namespace, touched) in namespaces {
-        let Some(change) = touched.item.filter(|_| !touched.has_head) else { continue };
+        // The release or the deletion has its own event.
+        if touched.has_head {
+            continue;
+        }
+        let Some(change) = touched.item else { continue };
         let config = Subject::new(SubjectKind::Config, namespace);
         // A user who may read only the items cannot see whether a release has changed them.
         let how = if scope.covers(&ConfigKey::head(namespace)) { " outside a release" } else { "" };
@@ -61,6 +68,7 @@ pub(super) fn events(scope: &Scope, changes: &[KeyChange]) -> Vec<Event> {
     events
 }
 
+/// Wraps a value for the decoders, which take a whole key.
 fn stored(value: &Bytes) -> KeyValue {
     KeyValue { value: value.clone(), ..KeyValue::default() }
 }

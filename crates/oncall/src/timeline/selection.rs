@@ -92,6 +92,7 @@ fn prefix_of(kind: SubjectKind, name: &str) -> Option<String> {
             None => Some(SERVICES.to_owned()),
         },
         (SubjectKind::Config, "") => Some(CONFIGS.to_owned()),
+        // Recipes have no common prefix.
         (_, "") => Some(String::new()),
         _ => Subject::new(kind, name).prefix(),
     }
@@ -99,6 +100,7 @@ fn prefix_of(kind: SubjectKind, name: &str) -> Option<String> {
 
 /// Returns the readable parts of `prefixes`, without overlaps.
 fn ranges(scope: &Scope, mut prefixes: Vec<String>) -> Vec<Keys> {
+    // In this order, a prefix directly precedes the longer ones that it covers.
     prefixes.sort();
     prefixes.dedup_by(|later, earlier| later.starts_with(earlier.as_str()));
     prefixes.iter().flat_map(|prefix| scope.within(prefix)).collect()

@@ -20,21 +20,21 @@ pub(super) fn revision(
 ) -> Vec<Event> {
     // No recipe writes a key that is not text.
     let with_keys = changes.iter().filter_map(|change| Some((str::from_utf8(&change.key).ok()?, change)));
-    let with_record = jobs::with_record(changes);
+    let changed_jobs = jobs::with_changed_record(changes);
 
     let mut events = releases::events(&selection.scope, changes);
     for (key, change) in with_keys {
         if let Some((name, job_key)) = JobKey::parse(key)
             && let Some(job) = recipes.find(SubjectKind::Job, name)
         {
-            events.extend(jobs::event(&job, job_key, change, with_record.contains(name), lookups));
+            events.extend(jobs::event(&job, job_key, change, changed_jobs.contains(name), lookups));
         } else if let Some((name, id)) = DeadLetter::names(key)
             && let Some(queue) = recipes.find(SubjectKind::Queue, name)
         {
             events.push(jobs::dead_letter(&queue, id, change));
         } else if let Some(event) = recipes.end_leader(key, change) {
             events.push(event);
-        } else if let Some((service, id)) = instances::names(key)
+        } else if let Some((service, id)) = instances::parse_key(key)
             && selection.selects(&service)
         {
             events.extend(instances::event(&service, id, change));

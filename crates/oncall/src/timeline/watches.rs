@@ -79,7 +79,9 @@ impl Watches {
         Ok(batch)
     }
 
+    /// Returns the range that begins last among those that contain `key`.
     fn innermost(&self, key: &Bytes) -> Option<&Bounds> {
+        // The range of a single key has an empty end.
         let contains = |(start, end): &&Bounds| key == start || (start < key && key < end);
         self.open.keys().rev().find(contains)
     }

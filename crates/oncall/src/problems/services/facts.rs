@@ -108,6 +108,7 @@ impl Service {
 
         let state = State::of(&instance);
         let since = match former {
+            // A new reason or weight rewrites the record, but does not restart its state.
             Some(former) if former.state == state => former.since,
             _ => Moment { revision, time_ms: Some(instance.since_ms).filter(|time_ms| *time_ms > 0) },
         };
@@ -132,7 +133,8 @@ impl Service {
             self.add_departure(id, change);
         }
         // The record before this change is compacted, so the step is unknown.
-        if change.previous.is_none() && change.create_revision != change.revision {
+        let is_creation = change.create_revision == change.revision;
+        if change.previous.is_none() && !is_creation {
             return;
         }
 
@@ -140,7 +142,10 @@ impl Service {
         let current = ending::instance_after(change);
         let before = former.as_ref().map(State::of);
         let after = current.as_ref().map(State::of);
-        let Some(instance) = current.or(former).filter(|_| before != after) else { return };
+        if before == after {
+            return;
+        }
+        let Some(instance) = current.or(former) else { return };
 
         let failure = match (before, after) {
             _ if is_deletion => describe(id, &ending::of_instance(change)),

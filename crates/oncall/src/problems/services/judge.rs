@@ -57,10 +57,12 @@ struct Flaps<'a> {
 
 impl<'a> Flaps<'a> {
     fn add(&mut self, step: &'a Step) {
+        // A new registration counts too, because an instance in a crash loop may never become healthy.
+        let is_recovery = step.before.is_none() || step.after == Some(State::Healthy);
         if step.failure.is_some() && !self.awaits_recovery {
             self.failures.push(step);
             self.awaits_recovery = true;
-        } else if step.before.is_none() || step.after == Some(State::Healthy) {
+        } else if is_recovery {
             self.awaits_recovery = false;
         }
     }
@@ -99,15 +101,19 @@ impl Case<'_> {
         };
 
         let crash = describe(&departure.id, &departure.ending)?;
+        // Only paused instances are left. One that was paused after the crash has survived it.
         let is_last_event = instances.values().all(|paused| paused.since.revision < departure.at.revision);
         let is_current = is_declared || is_remembered(departure.at.time_ms, self.now_ms);
         (is_last_event && is_current).then(|| (departure.at, format!("The last instance is gone: {crash}.")))
     }
 
+    /// Returns the problem of a service that has starting or failing instances, and no healthy one.
     fn down(&self, census: Census) -> Option<Problem> {
         // An orderly absence is no part of the outage, but the time after a crash is.
         let start = self.start(census, |before, previous| {
-            before.healthy > 0 || (before.unready == 0 && previous.is_none_or(|step| step.failure.is_none()))
+            let was_absent_in_order =
+                before.unready == 0 && previous.is_none_or(|step| step.failure.is_none());
+            before.healthy > 0 || was_absent_in_order
         });
 
         let kind = ProblemKind::ServiceDown;
@@ -116,9 +122,12 @@ impl Case<'_> {
             || self.service.steps.iter().filter(is_since_start).any(|step| step.failure.is_some());
         let factor = if has_failed { 1 } else { REPLACEMENT_FACTOR };
 
-        let cause = || format!("No instance is healthy: {}.", self.unready_instances().join(", "));
-        self.has_lasted(start, self.threshold(kind).saturating_mul(factor))
-            .then(|| self.problem(kind, start, cause()))
+        if !self.has_lasted(start, self.threshold(kind).saturating_mul(factor)) {
+            return None;
+        }
+
+        let cause = format!("No instance is healthy: {}.", self.describe_unhealthy().join(", "));
+        Some(self.problem(kind, start, cause))
     }
 
     fn below_minimum(&self, census: Census) -> Option<Problem> {
@@ -142,7 +151,7 @@ impl Case<'_> {
             return None;
         }
 
-        let mut details = self.unready_instances();
+        let mut details = self.describe_unhealthy();
         details.extend(departure.map(|departure| {
             describe(&departure.id, &departure.ending)
                 .unwrap_or_else(|| format!("{} has stopped", departure.id))
@@ -163,23 +172,29 @@ impl Case<'_> {
                 return step.at;
             }
         }
+        self.start_before_steps()
+    }
 
-        // The trouble is older than the steps. It has lasted at least since the last bad news before them.
+    /// Returns the start of trouble that is older than all steps. It has lasted at least since an instance last left or
+    /// became unhealthy before them.
+    fn start_before_steps(&self) -> Moment {
         let first = self.service.steps.front().map(|step| step.at);
+        // A rewritten record has a new revision, but still states the time at which its state began.
         let is_older = |moment: &Moment| {
             first.is_none_or(|first| {
                 moment.revision < first.revision
                     || (moment.time_ms.is_some() && moment.time_ms < first.time_ms)
             })
         };
+
         let unhealthy = self.service.instances.values().filter(|record| record.state != State::Healthy);
-        let news =
-            unhealthy.map(|record| record.since).chain(self.service.departure.as_ref().map(|last| last.at));
-        news.filter(is_older).max_by_key(|moment| (moment.time_ms, moment.revision)).unwrap_or_default()
+        let departure = self.service.departure.as_ref().map(|last| last.at);
+        let losses = unhealthy.map(|record| record.since).chain(departure);
+        losses.filter(is_older).max_by_key(|moment| (moment.time_ms, moment.revision)).unwrap_or_default()
     }
 
     /// Describes the unhealthy instances, such as `2 down (status 503)`, with the newest reason of each state.
-    fn unready_instances(&self) -> Vec<String> {
+    fn describe_unhealthy(&self) -> Vec<String> {
         let states = [
             (State::Down, "down"),
             (State::Starting, "starting"),
@@ -194,6 +209,7 @@ impl Case<'_> {
         states.into_iter().filter_map(account).collect()
     }
 
+    /// Returns the problem of repeated failures within the threshold, on one host or across the service.
     fn flapping(&self) -> Option<Problem> {
         let kind = ProblemKind::ServiceFlapping;
         let begins_ms = self.now_ms.saturating_sub(millis(self.threshold(kind)));

@@ -27,7 +27,7 @@ use judge::Case;
 const ROOT: &str = "services/";
 /// Most memory of all facts.
 const BYTES_MAX: usize = 48 << 20;
-/// The registry reads no longer key, and no larger record.
+/// The longest key and the largest record that the registry reads.
 const KEY_BYTES_MAX: usize = 1 << 10;
 const RECORD_BYTES_MAX: u32 = 64 << 10;
 
@@ -61,6 +61,7 @@ enum Update {
 }
 
 impl Services {
+    /// Updates the cached state, and adds the problems of services to `found`.
     pub(super) async fn survey(&mut self, round: &Round<'_>, found: &mut Vec<Problem>) -> Result<()> {
         let expected = round.notes.expected();
         // A cancelled update must leave no half of its changes behind.
@@ -70,29 +71,23 @@ impl Services {
         };
 
         let window_begins_ms = round.now_ms.saturating_sub(millis(registry.window));
-        registry.services.retain(|subject, service| {
-            service.forget_steps_before(window_begins_ms);
-            if !expected.contains_key(subject) {
-                service.departure.take_if(|departure| !round.has_history_of(departure.at.revision));
-            }
-            !service.is_vacant()
-                || is_remembered(service.departure_ms(), round.now_ms)
-                || expected.contains_key(subject)
-        });
+        registry.forget_old_facts(round, &expected, window_begins_ms);
+        // A declared service is judged even if it has no key.
         for subject in expected.keys().filter(|subject| is_readable(subject, round)) {
             registry.services.entry(subject.clone()).or_default();
         }
 
         for (subject, service) in &registry.services {
             let minimum = expected.get(subject).copied().unwrap_or(0);
-            found
-                .extend(Case { subject, service, minimum, notes: round.notes, now_ms: round.now_ms }.judge());
+            let case = Case { subject, service, minimum, notes: round.notes, now_ms: round.now_ms };
+            found.extend(case.judge());
         }
+
         for problem in &mut *found {
             // The record of an unhealthy instance does not show for how long the healthy ones have been gone.
             let is_shortage =
                 matches!(problem.kind, ProblemKind::ServiceDown | ProblemKind::ServiceBelowMinimum);
-            if is_shortage && problem.revision < round.compact_revision {
+            if is_shortage && !round.has_history_of(problem.revision) {
                 problem.since_ms = None;
             }
         }
@@ -114,7 +109,7 @@ impl Services {
             if matches!(problem.kind, ProblemKind::ServiceLost | ProblemKind::ServiceBelowMinimum)
                 && problem.since_ms.is_none()
                 && let Some(declaration) = round.notes.declaration(&problem.subject)
-                && declaration.revision >= round.compact_revision
+                && round.has_history_of(declaration.revision)
                 && let Some(service) = registry.services.get(&problem.subject)
                 && service.is_at_its_best_since(declaration.revision)
             {
@@ -140,7 +135,7 @@ fn is_readable(subject: &Subject, round: &Round<'_>) -> bool {
 }
 
 /// Returns the service and the id of an instance's key. Other programs keep other keys below [`ROOT`], too.
-fn names(key: &[u8]) -> Option<(Subject, &str)> {
+fn parse_key(key: &[u8]) -> Option<(Subject, &str)> {
     let path = std::str::from_utf8(key).ok()?.strip_prefix(ROOT)?;
     let (namespace, rest) = path.split_once('/')?;
     let (service, id) = rest.split_once('/')?;
@@ -173,6 +168,7 @@ impl Registry {
             }
             outcome => outcome?,
         };
+        // The store has no trace of an instance, so the update stays `Update::Reload`.
         if !has_deletions && fingerprints.iter().all(|range| range.count == 0) {
             return Ok(registry);
         }
@@ -180,6 +176,7 @@ impl Registry {
         match tokio::time::timeout(round.time_for_history(), registry.read_window(round, &ranges)).await {
             Ok(outcome) => outcome?,
             Err(_) => {
+                // The steps of a service must reach the present without a gap, so a part of them is useless.
                 registry.services.values_mut().for_each(|service| service.forget_steps_before(i64::MAX));
                 registry.history_begins_ms = Some(round.now_ms);
             }
@@ -188,9 +185,28 @@ impl Registry {
         Ok(registry)
     }
 
+    /// Drops the steps before the window, and the services that can no longer have a problem.
+    fn forget_old_facts(
+        &mut self,
+        round: &Round<'_>,
+        expected: &BTreeMap<Subject, usize>,
+        window_begins_ms: i64,
+    ) {
+        self.services.retain(|subject, service| {
+            service.forget_steps_before(window_begins_ms);
+            // The absence of a declared service stays a problem, however old it is.
+            if expected.contains_key(subject) {
+                return true;
+            }
+
+            service.departure.take_if(|departure| !round.has_history_of(departure.at.revision));
+            !service.is_vacant() || is_remembered(service.departure_ms(), round.now_ms)
+        });
+    }
+
     /// Returns the facts of the service that a key belongs to, and the id of the instance.
     fn service_of<'a>(&mut self, key: &'a [u8], round: &Round<'_>) -> Option<(&mut Service, &'a str)> {
-        let (subject, id) = names(key)?;
+        let (subject, id) = parse_key(key)?;
         let is_wanted = self.services.contains_key(&subject) || is_readable(&subject, round);
         is_wanted.then(|| (self.services.entry(subject).or_default(), id))
     }
@@ -225,7 +241,7 @@ impl Registry {
     ) -> Result<bool> {
         let is_wanted = |deletion: &KeyChange| {
             is_remembered(deletion.stamp.time_ms, round.now_ms)
-                || names(&deletion.key).is_some_and(|(subject, _)| expected.contains_key(&subject))
+                || parse_key(&deletion.key).is_some_and(|(subject, _)| expected.contains_key(&subject))
         };
         let first_revision = 1;
         let newest_per_folder = true;
@@ -287,6 +303,7 @@ impl Registry {
 
         while cursor.revision <= round.revision {
             let page = round.client.changes(ranges, cursor, RECORD_BYTES_MAX).await?;
+            // A compaction has removed unread changes, or the records that they replaced.
             if page.compact_revision >= cursor.revision {
                 return Ok(false);
             }

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::facts::Service;
 use super::judge::Case;
-use super::names;
+use super::parse_key;
 use crate::ending;
 use crate::notes::Notes;
 use crate::problems::ProblemKind::{self, *};
@@ -132,7 +132,7 @@ impl Story {
     fn fresh(&self) -> Service {
         let mut service = self.instances_alone();
         for change in &self.history {
-            let (_, id) = names(&change.key).expect("is the key of an instance");
+            let (_, id) = parse_key(&change.key).expect("is the key of an instance");
             if change.stamp.time_ms >= Some(self.window_begins_ms()) {
                 service.remember(id, change);
             } else if change.value.is_none() {
