@@ -124,3 +124,19 @@ impl Index {
         recipes + self.notes.bytes_held()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recipe_whose_key_exceeds_the_limit_is_not_kept() {
+        let key_of = |name: &str| format!("{CATALOG_PREFIX}{name}/job").into_bytes();
+        let longest = "n".repeat(KEY_BYTES_MAX - key_of("").len());
+        let too_long = key_of(&format!("{longest}n"));
+
+        assert_eq!(recipe_of(&key_of(&longest)), Some((longest, RecipeKind::Job)));
+        assert!(recorded_recipe(&too_long).is_some());
+        assert_eq!(recipe_of(&too_long), None);
+    }
+}

@@ -280,10 +280,13 @@ fn judge(
 mod tests {
     use folkmoot_client::recipes::state::KeyAt;
     use folkmoot_client::{JobRun, RunState};
+    use futures_util::FutureExt as _;
     use proptest::prelude::*;
 
     use super::ProblemKind::{JobFailed, JobOverdue, JobRunsLong, JobWithoutReplica, Unchecked};
     use super::*;
+    use crate::notes::Notes;
+    use crate::scope::Scope;
 
     const MINUTE: i64 = 60_000;
     const HOUR: i64 = 60 * MINUTE;
@@ -371,6 +374,37 @@ mod tests {
         assert_eq!(problems(&job, departure, HOUR + MINUTE), [(JobWithoutReplica, Some(HOUR))]);
         assert_eq!(problems(&job, None, HOUR), [(JobWithoutReplica, None)]);
         assert_eq!(problems(&JobState::default(), None, HOUR), []);
+    }
+
+    #[test]
+    fn only_the_start_of_the_error_of_a_long_schedule_is_kept() {
+        let job = healthy(&"é".repeat(2 * SCHEDULE_ERROR_CHARS_MAX));
+        let error = History::calculate(&job, 0).ticks.unwrap().unwrap_err();
+        assert_eq!(error.chars().count(), SCHEDULE_ERROR_CHARS_MAX);
+    }
+
+    #[tokio::test]
+    async fn a_round_can_be_cancelled_before_it_evaluates_a_schedule() {
+        let builder = Client::builder().ignore_environment().on_current_runtime();
+        let client = builder.endpoints(["127.0.0.1:1"]).connect_lazy().unwrap();
+        let round = Round {
+            client: &client,
+            scope: &Scope::all(),
+            notes: &Notes::default(),
+            now_ms: 0,
+            deadline: tokio::time::Instant::now(),
+            revision: 0,
+            compact_revision: 0,
+            is_unchanged: true,
+            recipes: &[("j".to_owned(), RecipeKind::Job)],
+        };
+        // A healthy job needs no request, so only the evaluation can suspend the round.
+        let mut jobs = Jobs(Tracked::with(SubjectKind::Job, "j", healthy("60s")));
+        let mut found = Vec::new();
+        assert!(jobs.survey(&round, &mut found).now_or_never().is_none());
+
+        jobs.survey(&round, &mut found).await.unwrap();
+        assert!(jobs.survey(&round, &mut found).now_or_never().is_some(), "the evaluation is kept");
     }
 
     proptest! {

@@ -207,6 +207,23 @@ mod tests {
         assert!(judge(&QueueState::default()).is_none());
     }
 
+    #[test]
+    fn the_error_of_a_large_message_is_omitted_and_a_long_error_is_cut() {
+        for (bytes, shown_chars) in
+            [(SEARCHED_BYTES_MAX, Some(ERROR_CHARS_MAX)), (SEARCHED_BYTES_MAX + 1, None)]
+        {
+            let message = MessageStatus {
+                value: "x".repeat(bytes).into(),
+                state: MessageState::Dead,
+                attempts: 1,
+                since_ms: None,
+                due_ms: None,
+                error: Some("declined ".repeat(ERROR_CHARS_MAX)),
+            };
+            assert_eq!(error_without_content(&message).map(|error| error.chars().count()), shown_chars);
+        }
+    }
+
     proptest! {
         #[test]
         fn an_error_keeps_its_words_and_loses_the_message_that_it_quotes(

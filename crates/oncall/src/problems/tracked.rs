@@ -409,6 +409,17 @@ pub(super) fn counted(count: u64, noun: &str) -> String {
 }
 
 #[cfg(test)]
+impl<S: RecipeState + Default, H> Tracked<S, H> {
+    /// Creates a cache with one subject. A round at revision 0 does not read it again.
+    pub fn with(kind: SubjectKind, name: &str, state: S) -> Self {
+        let mut tracked = Self::default();
+        let mut bytes = 0;
+        tracked.store(kind, name, Ok(state), tracked.revision, &mut bytes);
+        tracked
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
