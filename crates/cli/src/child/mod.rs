@@ -105,23 +105,11 @@ impl Running {
         Self::spawn(command, variables, &credentials.withheld(), Stdio::inherit(), None)
     }
 
-    /// Starts the command like [`Running::start`], with `input` on its standard input.
+    /// Starts the command like [`Running::start_withholding`], with `input` on its standard input.
     ///
     /// # Errors
     /// As [`Running::start`].
     pub fn start_with_input<'a>(
-        command: &[OsString],
-        variables: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
-        input: Bytes,
-    ) -> Result<Self> {
-        Self::start_withholding_with_input(command, variables, CredentialArgs::PASSED, input)
-    }
-
-    /// Starts the command like [`Running::start_with_input`], without the variables that `credentials` withholds.
-    ///
-    /// # Errors
-    /// As [`Running::start`].
-    pub fn start_withholding_with_input<'a>(
         command: &[OsString],
         variables: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
         credentials: CredentialArgs,

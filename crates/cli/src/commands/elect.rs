@@ -213,12 +213,12 @@ fn crash_of(failure: &Failure) -> Option<String> {
     if child::is_signalled(failure) {
         return None;
     }
-    // A message may quote the command line.
-    Some(if failure.message().is_empty() {
-        failure.describe()
-    } else {
-        "its command could not run".to_owned()
-    })
+
+    // A message may quote the command line, so only a bare exit code is shown.
+    if failure.message().is_empty() {
+        return Some(failure.describe());
+    }
+    Some("its command could not run".to_owned())
 }
 
 async fn resign(leadership: Leadership, crash: Option<String>) -> folkmoot_client::Result<bool> {

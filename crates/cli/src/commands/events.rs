@@ -189,6 +189,7 @@ impl EventsArgs {
         }
     }
 
+    /// Makes one attempt to create a follower. `started_ms` is the time of the first attempt.
     async fn follower(
         &self,
         store: &Client,
@@ -211,6 +212,7 @@ impl EventsArgs {
     async fn follow_events(&self, context: &Context, store: &Client) -> Result<()> {
         log_warnings()?;
         let mut state = StateFile::open(self.state_file.as_deref())?;
+        // A restart repeats the flags, so the saved position takes precedence over --since.
         let start = state.saved.map(Start::At).or(self.since.map(Start::Since)).unwrap_or(Start::Now);
         let mut stop_requests = StopRequests::listen_to_all()?;
         let mut follower = tokio::select! {
@@ -264,8 +266,10 @@ impl EventsArgs {
         let mut pause = FIRST_PAUSE;
         let mut attempt = 1;
         loop {
+            // Attempts count from 1, so `--attempts 0` has no last one.
+            let is_last = attempt == self.attempts;
             let reason = match self.attempt(event, stop_requests).await? {
-                Delivery::Failed(reason) if attempt != self.attempts => reason,
+                Delivery::Failed(reason) if !is_last => reason,
                 delivery => return Ok(delivery),
             };
 
@@ -279,37 +283,37 @@ impl EventsArgs {
         }
     }
 
+    /// Runs the command once for an event.
     async fn attempt(&self, event: &Event, stop_requests: &mut StopRequests) -> Result<Delivery> {
         let variables = variables(event);
         let variables = variables.iter().map(|(name, value)| (*name, OsStr::new(value)));
         let input = format!("{}\n", json!(event)).into();
-        let mut running =
-            Running::start_withholding_with_input(&self.command, variables, self.credentials, input)?;
+        let mut running = Running::start_with_input(&self.command, variables, self.credentials, input)?;
 
-        let kill_after = self.child.kill_after;
-        let status = tokio::select! {
-            status = timeout(self.timeout, running.wait()) => Some(status),
-            () = stop_requests.next() => None,
+        let ended = tokio::select! {
+            ended = timeout(self.timeout, running.wait()) => ended,
+            () = stop_requests.next() => return self.finish_before_stop(&mut running).await,
         };
-        match status {
-            Some(Ok(status)) => {
-                let status = status?;
-                Ok(if status.success() {
-                    Delivery::Done
-                } else {
-                    Delivery::Failed(format!("command failed with {status}"))
-                })
-            }
-            Some(Err(_)) => {
-                running.stop(kill_after).await?;
-                Ok(Delivery::Failed(format!("command exceeded --timeout={:?}", self.timeout)))
-            }
-            // The command may finish first, so that a restart need not repeat its event.
-            None => match timeout(kill_after, running.wait()).await {
-                Ok(status) => Ok(Delivery::Stopped { is_done: status?.success() }),
-                Err(_) => running.stop(kill_after).await.map(|_| Delivery::Stopped { is_done: false }),
-            },
+        let Ok(status) = ended else {
+            running.stop(self.child.kill_after).await?;
+            return Ok(Delivery::Failed(format!("command exceeded --timeout={:?}", self.timeout)));
+        };
+
+        let status = status?;
+        if status.success() {
+            return Ok(Delivery::Done);
         }
+        Ok(Delivery::Failed(format!("command failed with {status}")))
+    }
+
+    /// Gives the command time to finish after a stop request, so that a restart need not repeat its event.
+    async fn finish_before_stop(&self, running: &mut Running) -> Result<Delivery> {
+        let kill_after = self.child.kill_after;
+        if let Ok(status) = timeout(kill_after, running.wait()).await {
+            return Ok(Delivery::Stopped { is_done: status?.success() });
+        }
+        running.stop(kill_after).await?;
+        Ok(Delivery::Stopped { is_done: false })
     }
 }
 
@@ -365,9 +369,9 @@ impl<'a> StateFile<'a> {
         let failed = |why: String| Failure::new(format!("{why}; file={}", path.display()));
         match std::fs::read(path) {
             Ok(content) => {
-                let is_damaged =
+                let damaged =
                     |_| failed("state file holds no position, delete it or choose another".to_owned());
-                state.saved = Some(serde_json::from_slice(&content).map_err(is_damaged)?);
+                state.saved = Some(serde_json::from_slice(&content).map_err(damaged)?);
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(failed(format!("cannot read the state file: {error}"))),

@@ -95,6 +95,7 @@ impl PermitArgs {
             (&self.publish, "config/", Type::Readwrite),
         ];
 
+        // Each role reads the thresholds that apply to all subjects.
         let mut grants = vec![(format!("{CATALOG_PREFIX}{SHARED_PREFIX}"), Type::Read)];
         for (names, folder, access) in subjects {
             for name in names {

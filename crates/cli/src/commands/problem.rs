@@ -118,6 +118,7 @@ pub(super) fn selector(text: &str) -> std::result::Result<String, String> {
         return Ok(text.to_owned());
     };
 
+    // A name may contain a colon, so the word is refused only if it resembles a kind, or if no name follows.
     let word = word.to_lowercase();
     let same_stem = kinds.into_iter().find(|kind| kind.trim_end_matches('s') == word.trim_end_matches('s'));
     let misspelled = kinds.into_iter().find(|kind| {

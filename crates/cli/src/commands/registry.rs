@@ -465,7 +465,7 @@ fn line(instance: &Instance) -> String {
 }
 
 fn instance_row(instance: &Instance) -> [String; 9] {
-    let has_bad_start = instance.health != Health::Up && instance.since_ms != 0;
+    let shows_since = instance.health != Health::Up && instance.since_ms != 0;
     let health = document(instance)["health"].as_str().unwrap_or_default().to_owned();
     let attributes = instance.attrs.iter().map(|(name, value)| format!("{name}={value}"));
     let attributes: Vec<_> = attributes.chain(instance.tags.iter().cloned()).collect();
@@ -478,7 +478,7 @@ fn instance_row(instance: &Instance) -> [String; 9] {
         instance.zone.clone(),
         instance.version.clone(),
         attributes.join(" "),
-        list::time(has_bad_start.then_some(instance.since_ms)),
+        list::time(shows_since.then_some(instance.since_ms)),
         instance.reason.clone(),
     ]
 }

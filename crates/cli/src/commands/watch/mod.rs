@@ -8,7 +8,7 @@ use folkmoot_client::{Client, ErrorKind, Event, EventKind, Header, WatchBatch, W
 use futures_util::StreamExt as _;
 
 use super::kv::IntervalArgs;
-use crate::child::{ChildArgs, Running, outcome};
+use crate::child::{ChildArgs, CredentialArgs, Running, outcome};
 use crate::command_line::vocabulary::resembles_subcommand;
 use crate::context::Context;
 use crate::conventions::conventions;
@@ -173,7 +173,7 @@ impl WatchArgs {
         let mut variables: Vec<_> = texts.iter().map(|(name, text)| (*name, OsStr::new(text))).collect();
         variables.push(("FOLKMOOT_WATCH_KEY", OsStr::from_bytes(&kv.key)));
         variables.retain(|(_, text)| fits_in_variable(text));
-        Running::start_with_input(&self.command, variables, kv.value)
+        Running::start_with_input(&self.command, variables, CredentialArgs::PASSED, kv.value)
     }
 }
 
