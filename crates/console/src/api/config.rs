@@ -40,6 +40,7 @@ pub async fn list(caller: &Caller, List { readable }: List) -> Result<Value> {
     Ok(json!({ "names": names, "is_partial": is_partial }))
 }
 
+/// Returns the readable namespaces, and whether the list was cut at [`NAMESPACES_MAX`].
 async fn names(store: &Client, readable: &Readable) -> Result<(Vec<String>, bool)> {
     let scan = Scan::new(store, readable.within(PREFIX.as_bytes()), Content::Keys);
     let (children, next) = scan.children(PREFIX.len(), NAMESPACES_MAX).await?;

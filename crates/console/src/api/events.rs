@@ -9,6 +9,7 @@ use crate::error::Result;
 use crate::scan::Readable;
 
 const EVENTS_MAX: usize = 1000;
+const MS_PER_SECOND: i64 = 1000;
 
 #[derive(Deserialize)]
 pub struct List {
@@ -23,7 +24,7 @@ pub struct List {
 
 /// Returns the newest events of a period, the oldest of them first.
 pub async fn list(caller: &Caller, List { seconds, selector, instance, readable }: List) -> Result<Events> {
-    let since_ms = now_ms() - i64::from(seconds) * 1000;
+    let since_ms = now_ms() - i64::from(seconds) * MS_PER_SECOND;
     let query = Query { since_ms, selector, limit: EVENTS_MAX };
     let is_wanted = |event: &Event| instance.is_none() || event.instance == instance;
     Ok(timeline::read_matching(&caller.store()?, &readable.scope(), &query, is_wanted).await?)

@@ -35,9 +35,13 @@ pub struct List {
 pub async fn list(caller: &Caller, List { prefix, each_partition, readable }: List) -> Result<Value> {
     let store = caller.store()?;
     let ranges = readable.within(prefix.as_bytes()).iter().map(Range::keys).collect();
-    let mut locks = match each_partition {
-        true => store.locks_in(ranges, LOCKS_MAX + 1).await?,
-        false => store.merged_locks_in(ranges, LOCKS_MAX + 1, merge_partitions).await?,
+
+    // One row beyond the limit shows that the list is cut.
+    let limit = LOCKS_MAX + 1;
+    let mut locks = if each_partition {
+        store.locks_in(ranges, limit).await?
+    } else {
+        store.merged_locks_in(ranges, limit, merge_partitions).await?
     };
     let is_partial = locks.len() > LOCKS_MAX;
     locks.truncate(LOCKS_MAX);
@@ -90,9 +94,10 @@ async fn describe(store: &Client, LockStatus { name, holder, since_ms, waiters, 
     let lease = store.lease_ttl(holder.lease, with_keys).await.ok().flatten();
     let lease =
         lease.map(|lease| json!({ "left_s": lease.remaining.as_secs(), "ttl_s": lease.granted.as_secs() }));
-    let first_waiters = match kind == SHARDS {
-        true => shares(&waiters),
-        false => Value::from_iter(waiters.iter().take(WAITERS_MAX).map(owner)),
+    let first_waiters = if kind == SHARDS {
+        shares(&waiters)
+    } else {
+        Value::from_iter(waiters.iter().take(WAITERS_MAX).map(owner))
     };
 
     json!({

@@ -64,6 +64,7 @@ enum Action {
 pub async fn change(caller: &Caller, Change { action, kind, subject, revision }: Change) -> Result<()> {
     let kind = ProblemKind::from_name(&kind);
     let kind = kind.ok_or_else(|| Error::invalid("unknown kind of problem, reload the page"))?;
+    // The key of the note depends only on the kind and the subject, so the start and the cause stay empty.
     let problem = Problem::new(kind, subject, revision, None, "");
 
     let store = caller.store()?;

@@ -46,28 +46,33 @@ impl Table {
         };
 
         for (tree, document) in documents.iter().zip(1..) {
-            let mut pending = vec![(String::new(), tree)];
-            while let Some((name, value)) = pending.pop().filter(|_| !self.is_partial) {
-                // The stack is taken from its end, so the children go onto it in reverse.
-                let text = match value {
-                    Value::Object(map) if !map.is_empty() => {
-                        let dot = if name.is_empty() { "" } else { "." };
-                        pending.extend(
-                            map.iter().rev().map(|(key, inner)| (format!("{name}{dot}{key}"), inner)),
-                        );
-                        continue;
-                    }
-                    Value::Array(list) if !list.is_empty() => {
-                        let children = list.iter().enumerate().rev();
-                        pending.extend(children.map(|(index, inner)| (format!("{name}[{index}]"), inner)));
-                        continue;
-                    }
-                    Value::String(text) => short(text.as_bytes()),
-                    other => other.to_string(),
-                };
-                let name = short(name.as_bytes());
-                self.push(Row { name, text, item: short(path.as_bytes()), document, is_staged });
-            }
+            self.add_document(path, document, tree, is_staged);
+        }
+    }
+
+    /// Adds a row for each leaf of `tree`, until the table is full. An empty map or list is a leaf.
+    fn add_document(&mut self, path: &str, document: usize, tree: &Value, is_staged: bool) {
+        let mut pending = vec![(String::new(), tree)];
+        while !self.is_partial
+            && let Some((name, value)) = pending.pop()
+        {
+            // The stack is taken from its end, so the children go onto it in reverse.
+            let text = match value {
+                Value::Object(map) if !map.is_empty() => {
+                    let dot = if name.is_empty() { "" } else { "." };
+                    pending.extend(map.iter().rev().map(|(key, inner)| (format!("{name}{dot}{key}"), inner)));
+                    continue;
+                }
+                Value::Array(list) if !list.is_empty() => {
+                    let children = list.iter().enumerate().rev();
+                    pending.extend(children.map(|(index, inner)| (format!("{name}[{index}]"), inner)));
+                    continue;
+                }
+                Value::String(text) => short(text.as_bytes()),
+                other => other.to_string(),
+            };
+            let name = short(name.as_bytes());
+            self.push(Row { name, text, item: short(path.as_bytes()), document, is_staged });
         }
     }
 
