@@ -2,13 +2,11 @@
 //! plus a list of futures that are ready to be completed.
 //!
 //! Tokio threads only write one byte to the socket, and never take the GIL. A busy event loop, or a call
-//! that holds the GIL for seconds, therefore does not block them. The event loop owns its queue through `add_reader`,
+//! that holds the GIL for seconds, therefore does not block them. The event loop owns its queue through a callback,
 //! and drops the queue when the loop is closed.
 
 use std::collections::HashMap;
 use std::io::{Read as _, Write as _};
-use std::os::fd::AsRawFd as _;
-use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -17,12 +15,14 @@ use pyo3::prelude::*;
 use pyo3::types::PyList;
 use pyo3::{PyTraverseError, PyVisit};
 
+use crate::os;
+
 /// The part of a queue that the runtime's threads use.
 #[derive(Debug)]
 pub(crate) struct Inner {
     pid: u32,
-    wake: UnixStream,
-    woken: UnixStream,
+    wake: os::Socket,
+    woken: os::Socket,
     ready: Mutex<Vec<Py<PyAny>>>,
     /// Whether the event loop still reads from the socket.
     open: AtomicBool,
@@ -98,10 +98,10 @@ pub(crate) fn of(running: &Bound<'_, PyAny>) -> PyResult<Arc<Inner>> {
     if let Some(inner) = known(address) {
         return Ok(inner);
     }
-    let (wake, woken) = UnixStream::pair()?;
+    let (wake, woken) = os::socket_pair(py)?;
     wake.set_nonblocking(true)?;
     woken.set_nonblocking(true)?;
-    let fd = woken.as_raw_fd();
+    let descriptor = os::descriptor(&woken);
     let inner = Arc::new(Inner {
         pid: std::process::id(),
         wake,
@@ -111,8 +111,7 @@ pub(crate) fn of(running: &Bound<'_, PyAny>) -> PyResult<Arc<Inner>> {
     });
     let queue = Bound::new(py, CompletionQueue(inner.clone()))?;
     // Completing asyncio futures is faster from Python code than through calls from Rust.
-    let complete = py.import("folkmoot._call")?.getattr("complete")?;
-    running.call_method1("add_reader", (fd, complete, queue))?;
+    py.import("folkmoot._call")?.call_method1("attach", (running, descriptor, queue))?;
     let mut queues = QUEUES.lock();
     let queues = queues.get_or_insert_default();
     queues.retain(|_, inner| inner.upgrade().is_some_and(|inner| inner.open.load(Ordering::SeqCst)));

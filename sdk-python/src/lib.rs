@@ -18,6 +18,7 @@ mod convert;
 mod error;
 mod exit;
 mod metrics;
+mod os;
 mod pending;
 mod recipes;
 mod registry;

@@ -5,7 +5,9 @@ from __future__ import annotations
 import atexit
 import logging
 import os
-from asyncio import Future, get_running_loop
+import socket
+import sys
+from asyncio import AbstractEventLoop, Future, get_running_loop
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
@@ -16,7 +18,8 @@ T = TypeVar("T")
 
 # Native threads must not be inside the interpreter when it exits.
 atexit.register(_native._at_exit)
-os.register_at_fork(after_in_child=_native._after_fork)
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_native._after_fork)
 _native._log_to(logging.getLogger("folkmoot").log)
 
 
@@ -36,6 +39,54 @@ class Call(Generic[T]):
 def same(value: A) -> A:
     """Return the value unchanged, for responses that need no conversion."""
     return value
+
+
+def attach(loop: AbstractEventLoop, descriptor: int, queue: _native.CompletionQueue) -> None:
+    """Make a loop complete the calls of a queue whenever its socket has data. Called by the native part."""
+    try:
+        loop.add_reader(descriptor, complete, queue)
+    except NotImplementedError:
+        _Receiver(loop, descriptor, queue).receive()
+
+
+class _BorrowedSocket(socket.socket):
+    """A socket that the native part owns and closes."""
+
+    def __del__(self) -> None:
+        self.detach()
+
+
+class _Receiver:
+    """Replaces ``add_reader``, which the default event loop of Windows lacks, by a chain of receives.
+
+    The chain is not a task: ``asyncio.run`` cancels all tasks at its end, and the others still need wake-ups
+    to release their locks.
+    """
+
+    def __init__(self, loop: AbstractEventLoop, descriptor: int, queue: _native.CompletionQueue) -> None:
+        self._loop = loop
+        self._queue = queue
+        self._socket = _BorrowedSocket(fileno=descriptor)
+        self._socket.setblocking(False)
+
+    def receive(self) -> None:
+        """Start to receive the next wake-up."""
+        receiving: Future[bytes]
+        try:
+            # The first step of the coroutine yields the future that it awaits, unless a byte is there.
+            receiving = self._loop.sock_recv(self._socket, 1).send(None)
+        except StopIteration as returned:
+            receiving = self._loop.create_future()
+            receiving.set_result(returned.value)
+        receiving.add_done_callback(self._received)
+
+    def _received(self, receiving: Future[bytes]) -> None:
+        if not receiving.result():
+            raise ConnectionError("wake-up socket was closed, pending calls of this loop will not return")
+        try:
+            complete(self._queue)
+        finally:
+            self.receive()
 
 
 def complete(queue: _native.CompletionQueue) -> None:

@@ -10,6 +10,7 @@ import inspect
 import json
 import logging
 import os
+import sys
 import types
 import typing
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
@@ -75,7 +76,8 @@ def _follow_in_child() -> None:
             reader._native.current()
 
 
-os.register_at_fork(after_in_child=_follow_in_child)
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_follow_in_child)
 
 
 def checker(
