@@ -23,7 +23,7 @@ $(TESTKIT)/classes: $(shell find testkit/jvm/src -name '*.java') $(JVM)/argument
 
 testkit-lint: python-dev node-dev
 	cd testkit/python && export $(IN_PYTHON_ENV) && ruff format --check --quiet . && ruff check --quiet . && mypy --strict .
-	cd sdk-node && $(IN_NODE) node_modules/.bin/biome ci --config-path=. ../testkit/node
+	cd sdk-node && $(IN_NODE) node_modules/.bin/biome ci --config-path=. ../testkit/node ../deploy/cli
 
 # These packages have no server, because its compression takes longer than the tests.
 testkit: tools testkit-lint jvm-dev $(TESTKIT)/classes ## test the fixtures for pytest, Node and JUnit
@@ -33,5 +33,5 @@ testkit: tools testkit-lint jvm-dev $(TESTKIT)/classes ## test the fixtures for 
 
 # With an empty BINARY, the folder must already have a server for this machine.
 testkit-packages: python-dev node-dev jvm-dev $(TESTKIT)/classes ## package the fixtures with the binary that was built last
-	$(IN_NODE) scripts/packages --out $(TESTKIT_PACKAGES) $(if $(BINARY),--binary '$(BINARY)' server) testkit
+	$(IN_NODE) scripts/packages --out $(TESTKIT_PACKAGES) $(if $(BINARY),--binary '$(BINARY)' server) cli testkit
 	$(CHECK_TESTKIT) $(TESTKIT_PACKAGES)
