@@ -154,6 +154,23 @@ def test_a_new_cluster_starts_finalized(site):
     until(lambda: upgrade_state(members[0]) == "finalized")
 
 
+def test_a_cluster_that_was_founded_with_two_releases_waits_for_the_operator(site):
+    first, _, older = members = site.cluster(program=NEXT_RELEASE)
+    older.program = FOLKMOOT
+    start_all(members)
+    until(lambda: first.run("inspect"))
+    restart_as(older, NEXT_RELEASE).ready()
+
+    # Members report their formats at the start of a term, so a founder that then leads would switch at once.
+    endpoints = ",".join(member.endpoint for member in members)
+    for leader in older, first:
+        leader_id = int(leader.call("maintenance/status")["header"]["member_id"])
+        site.run("--endpoints", endpoints, "move-leader", f"{leader_id:x}")
+    for member in members:
+        member.put("after", "election")
+    assert upgrade_state(first) == "ready"
+
+
 def test_the_previous_release_restores_only_backups_from_before_the_finalization(site):
     url = f"file://{site.folder}/backups"
     member = site.member(flags=["--backup-to", url, "--backup-changes-interval=1s"]).start()

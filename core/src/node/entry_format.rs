@@ -57,6 +57,11 @@ impl Node {
         self.entry_formats.permitted_until = Some(self.now.after(FOUNDING_WITHIN));
     }
 
+    /// Withdraws the permission to switch.
+    pub(super) fn cancel_finalize(&mut self) {
+        self.entry_formats.permitted_until = None;
+    }
+
     /// Stops a member that was rolled back before it had applied the switch to a newer format.
     pub(super) fn check_entry_format(&self) -> Result<(), Fatal> {
         let format = self.machine.entry_format();

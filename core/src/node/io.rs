@@ -135,6 +135,9 @@ pub enum Input {
     /// An operator finalizes an upgrade. If this member leads, and all members report its newest entry format within
     /// [`super::FINALIZE_WITHIN`], the cluster switches to it. The status shows the result.
     Finalize,
+    /// A member has disconnected, and may return with another release. This ends a request to finalize, and the
+    /// permission of a founder.
+    CancelFinalize,
     /// The engine copy (snapshot) requested by [`Output::MakeSnapshot`] is ready.
     SnapshotMade {
         /// Number from the request.

@@ -322,6 +322,7 @@ impl Node {
             Input::StoredKeysDiffer => self.integrity.mark_corrupt(self.other_members()),
             Input::CompareStates => self.corruption.comparison_requested = true,
             Input::Finalize => self.finalize(),
+            Input::CancelFinalize => self.cancel_finalize(),
             Input::WalDone { number } => {
                 self.leadership.disk.done(number);
                 self.raft.wal_done(number, &mut self.ready);
