@@ -228,6 +228,24 @@ groups:
         annotations:
           summary: 'Files in the data directory of {{ $labels.instance }} are missing'
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootdatamissing
+      - alert: FolkmootDataDamaged
+        expr: >-
+          folkmoot_scrub_damaged{job="folkmoot"} > 0
+        for: 0m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The scrub has found damage in the database of {{ $labels.instance }}'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootdatadamaged
+      - alert: FolkmootScrubOverdue
+        expr: >-
+          folkmoot_scrub_overdue{job="folkmoot"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The scrub of {{ $labels.instance }} has run for more than two days'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootscruboverdue
       - alert: FolkmootUpgradeNotFinalized
         expr: >-
           min(folkmoot_upgrade_unfinalized{job="folkmoot"}) > 0

@@ -24,6 +24,7 @@ pub mod mutant;
 pub mod mvcc;
 pub mod node;
 pub mod raft;
+pub mod scrub;
 pub mod stamp;
 pub mod types;
 pub mod wal;

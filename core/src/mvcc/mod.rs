@@ -38,6 +38,7 @@ mod reader;
 pub mod request;
 mod response;
 mod rows;
+pub(crate) mod scrub;
 mod space;
 mod store;
 mod txn;

@@ -58,7 +58,8 @@ impl Reader {
         Ok(state)
     }
 
-    pub(super) fn epoch(&self) -> u64 {
+    /// Returns a number that grows before and after a snapshot replaces the rows.
+    pub fn epoch(&self) -> u64 {
         self.shared.state.read().epoch
     }
 

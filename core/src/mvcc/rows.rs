@@ -154,7 +154,8 @@ pub(super) fn revision_of_idx_key(row_key: &[u8]) -> Option<Revision> {
     decode_idx_revision(row_key.last_chunk::<REVISION_BYTES>()?).ok()
 }
 
-fn push_idx_revision(buf: &mut Vec<u8>, revision: Revision) {
+/// Appends a revision to an escaped key.
+pub(super) fn push_idx_revision(buf: &mut Vec<u8>, revision: Revision) {
     buf.extend(rev_key(revision).map(|byte| !byte));
 }
 

@@ -82,7 +82,7 @@ pub(super) struct State {
     pub broken: bool,
     /// Whether a snapshot install is replacing the engine's rows. Reads fail with `Timeout` until it finishes.
     pub closed: bool,
-    /// Incremented each time a snapshot replaces the rows. A read is invalid if the epoch changed while it ran.
+    /// Incremented before and after a snapshot replaces the rows. A read is invalid if the epoch changed while it ran.
     pub epoch: u64,
     /// Bytes of all live keys.
     pub key_bytes: usize,
@@ -224,7 +224,7 @@ impl Store {
         let clock = Clock::load(self.engine(), revision)?;
         self.compaction_unrecorded = false;
         let mut state = self.shared.state.write();
-        let epoch = state.epoch;
+        let epoch = state.epoch + 1;
         let operations = state.operations;
         *state = State {
             quotas: state.quotas.get_mut().recounted(&tree),

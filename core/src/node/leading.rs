@@ -14,8 +14,8 @@ use crate::types::{Instant64, MemberId, Term};
 /// Number of election timeouts without a leader after which a corrupt member may campaign. The healthy members would
 /// have elected a leader by then, if they could.
 const LEADERLESS_FOR: u32 = 4;
-/// Cause of the transfer by a leader that shuts down.
-const STOPPING: &str = "leadership transfer before shutdown";
+/// Cause of the transfer by a leader that shuts down, or whose scrub has found damage.
+const STOPPING: &str = "leadership transfer before shutdown or repair";
 
 /// Leadership transfer with a caller that waits for the result.
 struct Transfer {

@@ -1303,6 +1303,9 @@ pub struct ScrubStatus {
     /// Time at which the damage was first found; 0 for none.
     #[prost(int64, tag = "4")]
     pub damage_time_ms: i64,
+    /// Slices of leases or users that changed too often for the last pass to compare them.
+    #[prost(uint64, tag = "5")]
+    pub skipped_slices: u64,
 }
 /// The used part of a limit. Only in Folkmoot.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

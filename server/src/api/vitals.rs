@@ -37,7 +37,7 @@ pub fn vitals(node: &NodeHandle) -> Vitals {
         backup_setup: crate::backup::setup(node),
         format: node.status().entry_format(),
         newest_format: newest_entry_format(),
-        scrub: None,
+        scrub: node.counters().scrub.lock().clone(),
     }
 }
 

@@ -131,6 +131,8 @@ pub struct Config {
     pub feature_gates: FeatureGates,
     /// `--auto-repair`: if this member's store is found to be corrupt, replace it with the leader's state.
     pub auto_repair: bool,
+    /// `--scrub-interval`: pause between two passes of the scrub. Zero disables it.
+    pub scrub_interval: Duration,
     /// `--corrupt-check-time`: interval at which the leader compares the stored keys of all members. Zero disables it.
     pub corrupt_check_time: Duration,
     /// `--compact-hash-check-time`: minimum interval between the corruption checks that follow compactions.
@@ -270,6 +272,7 @@ impl Default for Config {
             snapshot_catchup_entries: 5_000,
             feature_gates: FeatureGates::default(),
             auto_repair: false,
+            scrub_interval: Duration::from_secs(6 * 3600),
             corrupt_check_time: Duration::ZERO,
             compact_hash_check_time: Duration::from_secs(60),
             quota_backend_bytes: 0,

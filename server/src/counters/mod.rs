@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use folkmoot_core::types::MemberId;
+use folkmoot_proto::etcdserverpb::ScrubStatus;
 use folkmoot_tls::{Acceptor, Connector};
 use parking_lot::Mutex;
 
@@ -56,6 +57,8 @@ pub struct Metrics {
     pub next_start: Arc<NextStart>,
     /// The problems of applications; `None` unless this member surveys them.
     pub problems: Mutex<Option<Surveyed>>,
+    /// Result of the scrub; `None` if it is disabled.
+    pub scrub: Mutex<Option<ScrubStatus>>,
     /// Scrapes in progress.
     pub scrapes_running: InProgress,
     /// Completed scrapes.
@@ -81,6 +84,7 @@ impl Metrics {
             tls: Vec::new(),
             next_start: Arc::default(),
             problems: Mutex::default(),
+            scrub: Mutex::default(),
             scrapes_running: InProgress::default(),
             scrapes: Counter::default(),
             renderer: Arc::default(),
@@ -88,6 +92,11 @@ impl Metrics {
             extensive,
             runtimes: Mutex::default(),
         }
+    }
+
+    /// Returns whether the scrub reports damage in this member's database.
+    pub fn reports_damage(&self) -> bool {
+        self.scrub.lock().as_ref().is_some_and(|status| !status.damage.is_empty())
     }
 
     /// Creates and registers the counters for one runtime.

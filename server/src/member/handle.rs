@@ -268,10 +268,13 @@ impl NodeHandle {
         self.shared.stopping.clone()
     }
 
-    /// Converts a failed read into an error for the client. A fatal failure also stops the server.
+    /// Converts a failed read into an error for the client. A fatal failure also stops the server, unless the scrub
+    /// already reports damage.
     pub fn failed(&self, failure: Failure) -> CallError {
         match failure {
             Failure::Request(error) => CallError::Request(error),
+            // The damage is reported, and a read changes nothing. The quorum and the repair need this member running.
+            Failure::Fatal(_) if self.counters().reports_damage() => CallError::Request(Error::Corrupt),
             Failure::Fatal(fatal) => {
                 self.shared.fatal_handler.fail("read", &fatal);
                 self.shared.inbox.close();

@@ -32,13 +32,15 @@ use crate::config::{ClientLimits, Gate, Settings};
 use crate::counters::{ApplyTimer, Metrics, Traces};
 use crate::limits::Budgets;
 use crate::member::peer::{
-    self, HashMessage, KnownDisks, PeerSocket, PeersSetup, PeersThread, SnapshotTable,
+    self, HashMessage, KnownDisks, PeerSocket, PeersSetup, PeersThread, ScrubMessage, SnapshotTable,
 };
 use crate::member::watch::{HubHandle, WakeQueue, hub_thread};
 
 /// Capacity of the queue for corruption-check messages. When it is full, messages are dropped and their senders are
 /// left out of the check.
 const HASH_MESSAGES_MAX: usize = 16;
+/// Capacity of the queue for the scrub. When it is full, messages are dropped, and their slices are compared again.
+const SCRUB_MESSAGES_MAX: usize = 16;
 /// Lower bound of [`NodeConfig::disk_stall`].
 const DISK_STALL_MIN: Duration = Duration::from_secs(1);
 /// Default interval between the progress notifications of a watcher.
@@ -80,6 +82,8 @@ pub struct StartedMember {
     pub leaderless: watch::Sender<bool>,
     /// Messages of the periodic corruption check.
     pub hash_messages: mpsc::Receiver<(MemberId, HashMessage)>,
+    /// Messages of the scrub.
+    pub scrub_messages: mpsc::Receiver<(MemberId, ScrubMessage)>,
 }
 
 /// The member's threads, and the handles that stop them.
@@ -185,9 +189,11 @@ pub fn start_member(
     let snapshots = Arc::new(SnapshotTable::default());
 
     let (hash_sender, hash_messages) = mpsc::channel(HASH_MESSAGES_MAX);
+    let (scrub_sender, scrub_messages) = mpsc::channel(SCRUB_MESSAGES_MAX);
     let setup = PeersSetup {
         election_timeout: Duration::from_millis(config.election_ms),
         hash_messages: hash_sender,
+        scrub_messages: scrub_sender,
         identity: folkmoot_peer::Identity {
             cluster: identity.cluster_id,
             member: identity.member_id,
@@ -322,10 +328,20 @@ pub fn start_member(
         .zip(&shared.wake_queues)
         .map(|(replies, wakes)| NodeHandle::new(Arc::clone(&shared), replies, Arc::clone(wakes)))
         .collect();
-    Ok(StartedMember { threads, nodes, stopping, leaderless: leaderless_sender, hash_messages })
+    Ok(StartedMember {
+        threads,
+        nodes,
+        stopping,
+        leaderless: leaderless_sender,
+        hash_messages,
+        scrub_messages,
+    })
 }
 
-/// Derives the configuration of the core. `step_bytes` is the smaller [`DiskSpace::step_bytes`] of the two disks.
+/// Derives the configuration of the core, with its sizes reduced to fit the memory limit and the disks.
+///
+/// `step_bytes` is the most that one log segment or flush should write: the smaller [`DiskSpace::step_bytes`] of the
+/// data directory and the log directory.
 fn node_config(
     settings: &Settings,
     client_limits: &ClientLimits,
@@ -336,7 +352,8 @@ fn node_config(
     let config = &settings.config;
     let election_timeout = Duration::from_millis(config.election_ms);
     let backlog_bytes = client_limits.backlog_bytes();
-    // A start holds the log since the last flush in memory.
+    // The log since the last flush stays on disk, and a restart holds it in memory. It is thus limited to two segments
+    // and to twice the backlog.
     let unflushed_bytes_max = 2 * step_bytes.min(backlog_bytes as u64);
     // During a snapshot, the log in memory grows to 16 times this: an eighth of the memory limit.
     let kept_bytes_max = step_bytes.min(client_limits.memory_bytes / 128) as usize;

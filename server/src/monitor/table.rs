@@ -343,6 +343,18 @@ metrics! {
         };
     "folkmoot_quota_compactions_total" Counter [] "Compactions that this member has caused because its database was near the quota." =>
         |view, out| out.value(view.metrics.engine.quota_compactions.get());
+    "folkmoot_scrub_damaged" Gauge [] "Whether the scrub has found damage in this member's database." =>
+        |view, out| if let Some(scrub) = &view.vitals.scrub {
+            out.value(!scrub.damage.is_empty());
+        };
+    "folkmoot_scrub_last_success_timestamp_seconds" Gauge [] "End of the last pass of the scrub without damage; 0 for none." =>
+        |view, out| if let Some(scrub) = &view.vitals.scrub {
+            out.value(scrub.passed_time_ms as f64 / 1e3);
+        };
+    "folkmoot_scrub_overdue" Gauge [] "Whether a pass of the scrub has been running for more than two days." =>
+        |view, out| if let Some(scrub) = &view.vitals.scrub {
+            out.value(scrub.overdue);
+        };
     "folkmoot_settings_unusable" Gauge [] "Settings whose file or address would fail the next start." =>
         |view, out| out.value(view.metrics.next_start.unusable().len());
     "folkmoot_state_corrupt" Gauge [] "Whether this member's state differs from that of the other members." =>

@@ -129,7 +129,7 @@ impl Server {
 
     /// Starts the runtimes and the periodic tasks of a member. No clients are accepted yet.
     fn around(member: StartedMember) -> Result<Self, StartError> {
-        let StartedMember { threads, nodes, stopping, leaderless, hash_messages } = member;
+        let StartedMember { threads, nodes, stopping, leaderless, hash_messages, scrub_messages } = member;
         let node = nodes[0].clone();
         let monitor = Arc::downgrade(&node.budgets().memory);
         spawn_thread("memory", node.fatal_handler(), move || MemoryMonitor::run(&monitor), || {})
@@ -142,6 +142,7 @@ impl Server {
         runtimes.spawn(upkeep::compact_near_quota(node.clone()));
         runtimes.spawn(upkeep::watch_the_disk(node.clone()));
         runtimes.spawn(upkeep::check_for_corruption(node.clone(), hash_messages));
+        runtimes.spawn(upkeep::scrub(node.clone(), scrub_messages));
 
         Ok(Self {
             addresses: Vec::new(),

@@ -3,13 +3,15 @@
 //!
 //! The core compares hashes of applied entries every second, but that cannot detect rows that are lost after being
 //! applied. The periodic check does detect them. Because it reads the whole store, it runs only with
-//! `--corrupt-check-time` or the feature gate `CompactHashCheck`.
+//! `--corrupt-check-time` or the feature gate `CompactHashCheck`, as in etcd. The paced check that runs by default is in
+//! `scrub`.
 
 use std::collections::BTreeMap;
 
 use folkmoot_core::auth::Caller;
 use folkmoot_core::cluster::{Alarm, AlarmKind, Member};
 use folkmoot_core::codec;
+use folkmoot_core::error::{Error, Failure};
 use folkmoot_core::mvcc::{HashKv, Reader};
 use folkmoot_core::node::Input;
 use folkmoot_core::types::MemberId;
@@ -171,7 +173,7 @@ pub async fn hash_all(node: &NodeHandle) -> Result<(u32, i64), CallError> {
     let start = Instant::now();
     let hash = read_whole_store(node, Reader::hash_all).await;
     node.counters().engine.hashes.observe(start.elapsed());
-    Ok((hash.map_err(|failure| node.failed(failure))?, revision))
+    Ok((hash.map_err(hash_failed)?, revision))
 }
 
 /// Returns the checksum of the history up to a revision. It covers this member's local state, which may lag behind the
@@ -180,7 +182,18 @@ pub async fn hash_kv(node: &NodeHandle, revision: i64) -> Result<HashKv, CallErr
     let start = Instant::now();
     let hash = read_whole_store(node, move |reader| reader.hash_kv(revision)).await;
     node.counters().engine.revision_hashes.observe(start.elapsed());
-    hash.map_err(|failure| node.failed(failure))
+    hash.map_err(hash_failed)
+}
+
+/// Converts the failure of a hash. A check reads all members at once, so it would end the quorum if it stopped them.
+fn hash_failed(failure: Failure) -> CallError {
+    match failure {
+        Failure::Request(error) => error.into(),
+        Failure::Fatal(fatal) => {
+            tracing::error!(error = %fatal, "cannot hash the database, it may be damaged");
+            Error::Corrupt.into()
+        }
+    }
 }
 
 /// Reads the whole store. Only one such call runs at a time: on a large store it takes minutes, and several would

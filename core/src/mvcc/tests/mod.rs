@@ -9,6 +9,7 @@ mod model_tests;
 mod quota;
 mod range;
 mod response;
+mod scrub;
 mod space;
 mod threads;
 mod txn;

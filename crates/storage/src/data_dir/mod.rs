@@ -6,6 +6,7 @@
 //! member/boot        generation: number of the last start
 //! member/forced      exists if the last start had `--force-new-cluster`
 //! member/disk-alarm  exists while a `NOSPACE` alarm is raised that the member clears itself
+//! member/scrub       position and result of the scrub; a new pass starts without it
 //! member/wal/        the write-ahead log, or a link to its directory
 //! member/log-mark    a position that the log has reached
 //! member/db/         the engine, until `engine` names another directory
@@ -23,6 +24,7 @@ mod links;
 mod lock;
 mod markers;
 mod meta;
+mod scrub;
 mod set_aside;
 #[cfg(test)]
 pub(crate) mod tests;

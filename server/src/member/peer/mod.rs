@@ -9,6 +9,7 @@ mod heartbeats;
 mod join;
 mod member_lookup;
 mod newcomer;
+mod scrub_message;
 mod snapshots;
 mod turns;
 
@@ -43,6 +44,7 @@ pub use join::{Admission, JoinError, admission, block_on, check_blank, find_clus
 pub use member_lookup::peer_members;
 use member_lookup::{AddressBook, URL_EVENTS_MAX, UrlEvent};
 pub use newcomer::{Response, query_others, serve_as_newcomer, wait_for_contacts};
+pub use scrub_message::ScrubMessage;
 pub use snapshots::{SnapshotTable, stop_if_damaged};
 use turns::Turns;
 
@@ -95,6 +97,8 @@ pub struct PeersSetup {
     pub inbox: Arc<Inbox>,
     /// Receives the messages of the periodic corruption check.
     pub hash_messages: mpsc::Sender<(MemberId, HashMessage)>,
+    /// Receives the messages of the scrub.
+    pub scrub_messages: mpsc::Sender<(MemberId, ScrubMessage)>,
     /// Status of this member.
     pub published: Arc<Published>,
     /// The engine, which holds the cluster token.
@@ -156,6 +160,7 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
         url_events,
         unknown_members,
         hash_messages: setup.hash_messages,
+        scrub_messages: setup.scrub_messages,
         cluster_id: identity.cluster,
         engine: engine.current().kind(),
         inbox,
@@ -273,6 +278,7 @@ struct Events {
     turns: Arc<Turns>,
     url_events: mpsc::Sender<UrlEvent>,
     hash_messages: mpsc::Sender<(MemberId, HashMessage)>,
+    scrub_messages: mpsc::Sender<(MemberId, ScrubMessage)>,
     unknown_members: watch::Sender<Option<MemberId>>,
     cluster_id: ClusterId,
     engine: EngineKind,
@@ -304,6 +310,7 @@ impl Events {
                 tracing::warn!("remote-peer-id" = %peer, "lost TCP streaming connection with remote peer");
                 self.metrics.peers.of(peer).disconnects.increment();
                 self.published.record(MemberChange::Unreachable, peer);
+                self.inbox.complete(Input::CancelFinalize);
                 self.inbox.complete(Input::PeerLost { peer });
             }
             Event::Down { peer } => self.inbox.complete(Input::PeerDown { peer }),
@@ -352,6 +359,10 @@ impl Events {
         if let Some(message) = HashMessage::decode(&bytes) {
             // Dropping the message when the queue is full is safe: any peer message may be lost.
             let _ = self.hash_messages.try_send((from, message));
+            return Flow::Continue;
+        }
+        if let Some(message) = ScrubMessage::decode(&bytes) {
+            let _ = self.scrub_messages.try_send((from, message));
             return Flow::Continue;
         }
         let was_turn_message = self.turns.receive(from, &bytes);

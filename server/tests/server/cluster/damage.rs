@@ -60,7 +60,7 @@ async fn a_leader_with_a_corrupt_sst_stops_and_the_next_leader_sends_the_snapsho
 }
 
 /// Stops a member and opens its engine.
-async fn stopped_engine(cluster: &mut Cluster, at: usize) -> std::sync::Arc<dyn Database> {
+pub async fn stopped_engine(cluster: &mut Cluster, at: usize) -> std::sync::Arc<dyn Database> {
     cluster.stop(at).await;
     let dir = DataDir::open(&cluster.nodes[at].config.data_dir, None);
     engine::open(&dir.unwrap().db_dir(), None, EngineOptions::default()).unwrap()

@@ -15,6 +15,7 @@ mod missing;
 mod observers;
 mod quorum;
 mod removal;
+mod scrub;
 mod security;
 mod start_errors;
 pub mod support;

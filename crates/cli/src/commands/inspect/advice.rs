@@ -41,6 +41,7 @@ pub enum Check {
     DataDiffers,
     MemoryFull,
     OtherCluster,
+    Damaged,
     MemberDown,
     MemberStalled,
     PeersDisconnected,
@@ -59,6 +60,7 @@ pub enum Check {
     Learner,
     TwoVoters,
     Versions,
+    ScrubOverdue,
     Unchecked,
     Unfinalized,
     Fragmentation,
@@ -69,9 +71,12 @@ impl Check {
     /// Returns the verdict on a cluster in this state.
     pub fn verdict(self) -> Verdict {
         match self {
-            Self::NoQuorum | Self::Alarm | Self::DataDiffers | Self::MemoryFull | Self::OtherCluster => {
-                Verdict::Failed
-            }
+            Self::NoQuorum
+            | Self::Alarm
+            | Self::DataDiffers
+            | Self::MemoryFull
+            | Self::OtherCluster
+            | Self::Damaged => Verdict::Failed,
             // These only take space, which other checks cover.
             Self::Fragmentation | Self::History => Verdict::Sound,
             // An operator may keep the way back open for days.

@@ -37,6 +37,9 @@ impl Report {
         if let Some(backup) = self.backup() {
             out.extend(plain::lines(["", &backup_line(backup)]));
         }
+        if let Some(line) = scrub_line(&self.cluster.members) {
+            out.extend(plain::lines(["", &line]));
+        }
 
         let clients: Vec<_> = self.busiest_clients(top).iter().map(client_row).collect();
         if !clients.is_empty() {
@@ -209,6 +212,25 @@ fn backup_line(backup: BackupStatus) -> String {
     format!("Backups: all writes up to {current}; last full backup at {full}")
 }
 
+/// Returns the state of each member's scrub; `None` if no member runs Folkmoot.
+fn scrub_line(members: &[MemberReport]) -> Option<String> {
+    let describe = |member: &MemberReport| {
+        let state = match &member.vitals()?.scrub {
+            None => "is not scrubbed".to_owned(),
+            Some(scrub) if !scrub.damage.is_empty() => "reports damage".to_owned(),
+            Some(scrub) if scrub.passed_time_ms == 0 => "has no result yet".to_owned(),
+            Some(scrub) if scrub.skipped_slices > 0 => {
+                let time = list::time(Some(scrub.passed_time_ms));
+                format!("passed at {time}, without some leases or users that kept changing")
+            }
+            Some(scrub) => format!("passed at {}", list::time(Some(scrub.passed_time_ms))),
+        };
+        Some(format!("{} {state}", list::printable(&member.label())))
+    };
+    let states: Vec<_> = members.iter().filter_map(describe).collect();
+    (!states.is_empty()).then(|| format!("Scrub: {}", states.join("; ")))
+}
+
 fn error_document(reason: impl AsRef<str>) -> Value {
     value!({ "error": reason.as_ref() })
 }
@@ -274,6 +296,14 @@ fn member_document(member: &MemberReport, last_index: u64) -> Value {
     document["keys"] = member.keys.as_ref().map_or_else(error_document, |keys| (*keys).into());
     if let Some(hash) = &member.hash {
         document["hash"] = hash.as_ref().map_or_else(error_document, json::hash_kv_fields);
+    }
+    if let Some(scrub) = member.vitals().and_then(|vitals| vitals.scrub.as_ref()) {
+        document["scrub"] = value!({
+            "passed_time_ms": scrub.passed_time_ms,
+            "skipped_slices": scrub.skipped_slices,
+            "damage": scrub.damage,
+            "damage_time_ms": scrub.damage_time_ms,
+        });
     }
     document
 }

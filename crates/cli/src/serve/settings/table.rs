@@ -406,6 +406,8 @@ settings! {
             |config, text| config.feature_gates.set_from(text);
         "auto-repair" SWITCH "false" "Replace a corrupt state with the leader's automatically, without an alarm" differs "not in etcd" =>
             |config, text| switch_into(&mut config.auto_repair, text);
+        "scrub-interval" DURATION "6h" "Pause between two passes of the scrub, which slowly checks the stored data; 0 disables it" differs "not in etcd" =>
+            |config, text| duration_into(&mut config.scrub_interval, text);
         "corrupt-check-time" DURATION "0" "Interval at which the leader compares the stored keys of all members; 0 disables it" =>
             |config, text| duration_into(&mut config.corrupt_check_time, text);
         "compact-hash-check-time" DURATION "1m" "Shortest interval of the same check after compactions, with the feature gate CompactHashCheck" =>

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use folkmoot_proto::etcdserverpb::{AlarmMember, AlarmType, HashKvResponse};
+use folkmoot_proto::etcdserverpb::{AlarmMember, AlarmType, HashKvResponse, Vitals};
 
 use super::space::{COMPACTION_CONDITION, free_space};
 use super::{Advice, Check, Cluster, FirstStep, MemberReport};
+use crate::output::list;
 
 const DISARM: &str = "folkmoot alarm disarm";
 
@@ -13,6 +14,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
     let mut all: Vec<_> = cluster.alarms().iter().map(|alarm| alarmed(cluster, alarm)).collect();
     all.extend(different(cluster));
     all.extend(cluster.members.iter().filter_map(without_hash));
+    all.extend(cluster.members.iter().filter_map(|member| scrubbed(cluster, member)));
 
     for (member, vitals) in cluster.vitals() {
         let label = member.label();
@@ -32,6 +34,49 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
         }
     }
     all
+}
+
+/// Reports a member whose scrub has found damage, or does not end.
+fn scrubbed(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
+    let scrub = member.vitals()?.scrub.as_ref()?;
+    let label = member.label();
+    if scrub.damage.is_empty() {
+        let problem = format!(
+            "the scrub of {label} has run for more than two days, so damage may go unnoticed: check its disk, and \
+             that a majority is intact"
+        );
+        return scrub.overdue.then(|| Advice::new(Check::ScrubOverdue, problem, cluster.status_of_all()));
+    }
+
+    let (action, first_step) = way_to_repair(cluster);
+    let since = list::time(Some(scrub.damage_time_ms));
+    let problem =
+        format!("the scrub has reported damage on {label} since {since} ({}): {action}", scrub.damage);
+    Some(Advice::new(Check::Damaged, problem, first_step))
+}
+
+/// Returns what to do about a damaged member, which depends on the voters that are still intact.
+fn way_to_repair(cluster: &Cluster) -> (&'static str, FirstStep) {
+    let is_intact =
+        |vitals: &Vitals| !vitals.corrupt && vitals.scrub.iter().all(|scrub| scrub.damage.is_empty());
+    let voters = || cluster.members.iter().filter(|member| member.is_voter());
+    let intact: Vec<_> = voters().filter(|member| member.vitals().is_some_and(is_intact)).collect();
+
+    let action = if intact.len() > voters().count() / 2 {
+        "save a snapshot of an intact member, check the disk, and restart this one with --auto-repair; replace it if \
+         it does not start"
+    } else if voters().any(|member| member.status().is_err()) {
+        "keep it running, and start the other members first"
+    } else if intact.is_empty() {
+        "no voter has an intact copy, so keep it running, and restore a backup from before the damage"
+    } else {
+        "no majority is intact, so keep it running, save a snapshot of an intact member, and restore that"
+    };
+    let first_step = match intact.first() {
+        Some(source) => FirstStep::Snapshot(source.endpoint()),
+        None => cluster.status_of_all(),
+    };
+    (action, first_step)
 }
 
 /// Returns the advice for an active alarm. The fence of a move is a CORRUPT alarm with a reserved member id.

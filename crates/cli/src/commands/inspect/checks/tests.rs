@@ -120,6 +120,7 @@ const HARMS: &[(Check, Harm)] = &[
     (Check::DataDiffers, |all| all.vitals_at(FOLLOWER).corrupt = true),
     (Check::MemoryFull, |all| all.vitals_at(FOLLOWER).memory_full = true),
     (Check::OtherCluster, |all| all.strays.push(Stray::Foreign { endpoint: "x:1".into() })),
+    (Check::Damaged, |all| all.vitals_at(FOLLOWER).scrub.get_or_insert_default().damage = "lost".into()),
     (Check::MemberDown, |all| all.stop(FOLLOWER)),
     (Check::MemberDown, |all| {
         all.stop(FOLLOWER);
@@ -161,6 +162,7 @@ const HARMS: &[(Check, Harm)] = &[
     (Check::Learner, |all| all.members[FOLLOWER].member.is_learner = true),
     (Check::TwoVoters, |all| all.members.truncate(2)),
     (Check::Versions, |all| all.status_at(FOLLOWER).version = "9.0.0".into()),
+    (Check::ScrubOverdue, |all| all.vitals_at(FOLLOWER).scrub.get_or_insert_default().overdue = true),
     (Check::Unchecked, |all| all.status_at(FOLLOWER).vitals = None),
     (Check::Unchecked, |all| all.status_at(LEADER).backup = None),
     (Check::Unchecked, |all| all.members[FOLLOWER].hash = Some(Err("late".into()))),
