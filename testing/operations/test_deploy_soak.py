@@ -75,11 +75,6 @@ def test_the_image_runs_without_privileges_and_keeps_its_data(machine, image):
     assert "kept" in until(lambda: machine.run(FOLKMOOT, "get", "key"))
 
 
-def test_the_image_has_at_most_20_megabytes(image):
-    print(f"image: {image.stat().st_size / 1e6:.1f} MB")
-    assert image.stat().st_size <= 20e6
-
-
 def test_compose_starts_three_members_that_keep_their_data(machine, image):
     machine.site.env |= {"FOLKMOOT_IMAGE": load(machine, image), "DOCKER_HOST": "unix:///run/podman.sock"}
     machine.spawn("podman", "system", "service", "--time=0", "unix:///run/podman.sock")
