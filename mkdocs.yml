@@ -58,6 +58,7 @@ nav:
           - Start a cluster: cluster.md
           - Move from etcd, and back: migration.md
           - Check a cluster: inspect.md
+          - Find silent damage: scrub.md
           - Be on call: on-call.md
           - Operate a cluster: operations.md
           - Back up a cluster: backups.md
@@ -121,6 +122,7 @@ nav:
   - Internals:
       - Architecture: ../ARCHITECTURE.md
       - Contributing: ../CONTRIBUTING.md
+      - Releasing: releasing.md
       - Backlog: backlog.md
       - Verifier of certificates: ../crates/trust/README.md
       - Testing:

@@ -1,7 +1,7 @@
 # Rules for the binary and the packages that users install. The Makefile at the root includes this file.
 
 .PHONY: dist install image deb release quick-starts packages packages-aarch64 setup-etcd setup-dist setup-packages \
-	dist-binary reproducible workflows-lint release-test release-rehearsal
+	dist-binary reproducible workflows-lint release-test release-rehearsal ci-rehearsal
 .PHONY: cli-packages installs setup-zig check-macos check-windows
 
 ##@ Packages
@@ -88,6 +88,9 @@ release-test: $(REHEARSAL)/ready ## package the binary that was built last, publ
 
 release-rehearsal: $(REHEARSAL)/ready ## run the release workflow in fresh Debian roots, as root (ARGS=--help)
 	$(IN_REHEARSAL) python testing/release/rehearse.py --folder $(REHEARSAL)/run $(ARGS)
+
+ci-rehearsal:
+	$(MAKE) release-rehearsal ARGS='--workflow ci --setup-only test'
 
 CLI_PACKAGES := $(abspath $(TARGET))/cli-packages
 cli-packages: ## package the binary that was built last as the command for pip and npm
