@@ -26,7 +26,7 @@ ARGS ?=
 ENDPOINT ?= 127.0.0.1:2379
 MEMBERS ?= 3
 
-.PHONY: run cluster check check-macos minimal-build test soak verify fix clean help help-all setup setup-test build lint generators
+.PHONY: run cluster check minimal-build test soak verify fix clean help help-all setup setup-test build lint generators
 
 ##@ Folkmoot
 
@@ -38,9 +38,6 @@ cluster: build ### start three members on this machine (MEMBERS=5 for five)
 
 check: setup-test ### test your change within minutes
 	scripts/check
-
-check-macos: setup ## type-check the binary for macOS (requires rustup)
-	scripts/check-macos
 
 OLDEST_RUST := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 minimal-build: ## build with the oldest supported Rust and without RocksDB, and run the tour (requires rustup)
