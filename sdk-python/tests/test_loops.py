@@ -6,7 +6,6 @@ import asyncio
 import gc
 import sys
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
 
@@ -17,7 +16,7 @@ from .testd import Store
 
 
 class LoopWithoutReaders(asyncio.SelectorEventLoop):
-    def add_reader(self, *args: Any, **kwargs: Any) -> None:
+    def add_reader(self, *_: object) -> None:
         raise NotImplementedError
 
 

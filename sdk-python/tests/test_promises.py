@@ -18,7 +18,6 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import Any
 
 import pytest
-import uvloop
 
 import folkmoot
 from folkmoot import Client, Keys, KeyValue
@@ -105,7 +104,7 @@ def busy_interpreter() -> None:
     ctypes.PyDLL(None).usleep(int(STALL * 1e6))
 
 
-@pytest.mark.parametrize("stall", [busy_loop, busy_interpreter])
+@pytest.mark.parametrize("stall", [busy_loop, pytest.param(busy_interpreter, marks=pytest.mark.unix)])
 async def test_stall_keeps_lease(store: Store, name: str, stall: Callable[[], None]) -> None:
     async with Client(store.endpoint, namespace=f"{name}/") as client:
         async with client.session(ttl=TTL) as session:
@@ -470,7 +469,11 @@ def test_ctrl_c_interrupts_a_synchronous_call(store: Store, name: str) -> None:
 
             def interrupt() -> None:
                 eventually_sync("the second waiter", lambda: len(client.get_prefix("m/").kvs) == 2)
-                os.kill(os.getpid(), signal.SIGINT)
+                if sys.platform == "win32":
+                    # There, `os.kill` ends the process. A console also runs the handler in another thread.
+                    signal.raise_signal(signal.SIGINT)
+                else:
+                    os.kill(os.getpid(), signal.SIGINT)
 
             thread = threading.Thread(target=interrupt)
             thread.start()
@@ -490,6 +493,9 @@ async def test_a_client_works_after_timeouts_of_its_calls(client: Client) -> Non
 
 
 def uvloop_run(main: Callable[[], Awaitable[None]]) -> None:
+    # It does not exist for Windows.
+    import uvloop
+
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)
         loop = uvloop.new_event_loop()
@@ -499,6 +505,7 @@ def uvloop_run(main: Callable[[], Awaitable[None]]) -> None:
         loop.close()
 
 
+@pytest.mark.unix
 def test_uvloop_is_supported(store: Store, name: str) -> None:
     async def main() -> None:
         async with Client(store.endpoint, namespace=f"{name}/") as client:

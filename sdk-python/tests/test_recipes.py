@@ -84,6 +84,7 @@ def test_a_job_in_a_thread_survives_exceptions_but_not_ctrl_c(sync_client: sync.
     assert run.state == "interrupted"
 
 
+@pytest.mark.unix
 def test_ctrl_c_stops_the_threads_of_shards_before_the_release(store: Store, name: str) -> None:
     script = """
         import os, signal, sys, threading
@@ -182,6 +183,7 @@ async def test_work_that_awaits_a_cancelled_task_has_failed(client: Client) -> N
     await asyncio.wait([loop], timeout=PATIENCE)
 
 
+@pytest.mark.unix
 def test_j_11_ctrl_c_lets_a_tick_finish_within_its_grace(store: Store, name: str) -> None:
     script = """
         import os, signal, sys

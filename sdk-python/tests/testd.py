@@ -18,6 +18,10 @@ BINARY = Path(os.environ.get("FOLKMOOT_BINARY") or Path(__file__).parents[2] / "
 @cache
 def _control() -> str:
     """Start ``folkmoot-testd``, which exits with this process, and return its address."""
+    # Under Wine, the tests use one that already runs on Linux.
+    if address := os.environ.get("FOLKMOOT_TESTD"):
+        return address
+
     program = subprocess.Popen(
         [BINARY.with_name("folkmoot-testd")], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )
@@ -41,7 +45,7 @@ class Store:
 
     def __init__(self, kind: str, flags: tuple[str, ...] = (), tls: bool = False, members: int = 1) -> None:
         """Start a store of this kind, ``folkmoot`` or ``etcd``, and wait until it has a leader."""
-        program = f"folkmoot={BINARY}" if kind == "folkmoot" else kind
+        program = f"folkmoot={BINARY.as_posix()}" if kind == "folkmoot" else kind
         created = _request("POST", "worlds", store=program, flags=flags, tls=tls, members=members)
         self._path = f"worlds/{created['world']}"
         self.endpoint: str = ",".join(created["addresses"])
