@@ -6,6 +6,7 @@
 mod options;
 mod page_cache;
 mod row_cache;
+mod small_tables;
 #[cfg(test)]
 mod tests;
 
@@ -60,6 +61,8 @@ pub struct RocksEngine {
     /// Hot rows of the `rev` family.
     row_cache: RowCache,
     evicted: Mutex<Evicted>,
+    /// Held during a write, so that [`Self::rewrite_row`] cannot undo it.
+    writing: Mutex<()>,
 }
 
 impl RocksEngine {
@@ -115,6 +118,7 @@ impl RocksEngine {
             get_options: ReadOptions::default(),
             row_cache: RowCache::new(options::row_cache_bytes(&options)),
             evicted: Mutex::default(),
+            writing: Mutex::default(),
         })
     }
 
@@ -161,6 +165,32 @@ impl RocksEngine {
         // If this fails, the next flush tries again.
         if self.db.set_options_cf(self.family(Family::Rev), &[("write_buffer_size", &rev_bytes)]).is_ok() {
             self.write_buffers.set_buffer_size(large);
+        }
+    }
+
+    /// Makes the next SST file of each family overlap its newest small ones, so that RocksDB merges them in the
+    /// background. A manual compaction would block the writer until all running ones have ended.
+    fn overlap_small_tables(&self) -> Result<(), rocksdb::Error> {
+        let files = self.db.live_files()?;
+        for family in Family::ALL {
+            if let Some([first, last]) = small_tables::range_to_merge(&files, family) {
+                self.rewrite_row(family, first)?;
+                self.rewrite_row(family, last)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes a row again as it is, or a tombstone if it does not exist.
+    fn rewrite_row(&self, family: Family, key: &[u8]) -> Result<(), rocksdb::Error> {
+        let family = self.family(family);
+        let mut options = WriteOptions::default();
+        options.disable_wal(true);
+
+        let _writing = self.writing.lock();
+        match self.db.get_cf(family, key)? {
+            Some(value) => self.db.put_cf_opt(family, key, value, &options),
+            None => self.db.delete_cf_opt(family, key, &options),
         }
     }
 
@@ -250,6 +280,7 @@ impl Engine for RocksEngine {
 
         let mut options = WriteOptions::default();
         options.disable_wal(true);
+        let _writing = self.writing.lock();
         let written = self.db.write_opt(rows, &options);
 
         // The cache is invalidated after the write. Otherwise a concurrent lookup could add the old row again.
@@ -264,6 +295,10 @@ impl Engine for RocksEngine {
     fn flush(&self) -> Result<(), EngineError> {
         self.flush_all().map_err(|error| EngineError(error.into_string()))?;
         self.enlarge_tables();
+        // The rows are durable in any case, and the next flush tries again.
+        if let Err(error) = self.overlap_small_tables() {
+            tracing::warn!(%error, "cannot merge the small files of the database");
+        }
         Ok(())
     }
 

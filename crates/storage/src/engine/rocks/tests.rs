@@ -56,6 +56,35 @@ fn the_memory_does_not_grow_with_the_history_of_long_keys() {
 }
 
 #[test]
+fn the_files_of_a_quiet_store_do_not_grow_with_its_flushes() {
+    const FLUSHES: u64 = 40;
+    let dir = tempfile::tempdir().expect("temp dir");
+    let engine = open(dir.path());
+
+    let mut expected = std::collections::BTreeMap::new();
+    for number in 0..FLUSHES {
+        let key = number.to_be_bytes();
+        let mut batch = WriteBatch::new();
+        batch.put(Family::Rev, &key, &key);
+        // A short lease leaves only a tombstone.
+        batch.put(Family::Lease, &key, &key);
+        batch.delete(Family::Lease, &key);
+        engine.write(&batch).expect("write");
+        expected.insert((Family::Rev, key.to_vec()), key.to_vec());
+
+        engine.flush().expect("flush");
+        engine.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).expect("wait");
+    }
+
+    let files = engine.db.live_files().expect("list");
+    for family in [Family::Rev, Family::Lease] {
+        let count = files.iter().filter(|file| file.column_family_name == family.name()).count();
+        assert!(count < 2 * small_tables::MERGED_FILES_MIN, "{count} files of {}", family.name());
+    }
+    assert_eq!(all_rows(&engine), expected);
+}
+
+#[test]
 fn a_second_engine_on_the_same_directory_is_refused() {
     let dir = tempfile::tempdir().expect("temp dir");
     let _engine = open(dir.path());
