@@ -134,6 +134,7 @@ nav:
           - Stories of releases: ../testing/stories/README.md
           - Third-party software: ../testing/compat/README.md
           - Mutants: mutants.md
+          - Ageing: ageing.md
       # A folder stands for a list of its pages, followed by these pages.
       - Decisions: decisions/
 

@@ -207,7 +207,7 @@ operations-founding operations-backups operations-moves: operations-%:
 operations-rest:
 	$(MAKE) operations ARGS='$(patsubst %,--ignore=testing/operations/test_%.py,$(FILES_APART))'
 
-operations-soak: setup-test tools $(DISCOVERY)/ready ## also with large stores, S3, an upgrade, the image and a kubelet
+operations-soak: setup-test programs $(DISCOVERY)/ready ## also with large stores, S3, an upgrade, the image and a kubelet
 	$(IN_OPERATIONS) -v -s -m soak $(ARGS)
 
 STABILITY := $(abspath $(TARGET))/stability
@@ -259,6 +259,22 @@ stories-control: ## check that the stories find the outages of readers without t
 # Choose them again after a change of the generator.
 stories-dose:
 	$(PLAY_STORIES) 39 73 133 693 1486 1898 2744 19181
+
+.PHONY: ageing ageing-control
+AGEING := $(abspath $(TARGET))/ageing
+RUN_AGEING = $(IN_NODE) PYTHONPATH=$(AGEING)/packages $(PYTHON_ENV)/bin/python testing/ageing/run.py --folkmoot $(FOLKMOOT)
+$(AGEING)/packages/ready: testing/ageing/requirements.txt $(PYTHON_ENV)/ready
+	rm -rf $(@D)
+	$(PYTHON_ENV)/bin/pip install --quiet --disable-pip-version-check --target $(@D) -r $<
+	touch $@
+
+ageing ageing-control: tools python-dev node-dev $(AGEING)/packages/ready
+
+ageing: ## run the operations of a busy year in two hours, and fail if a resource climbs (ARGS=--help)
+	$(RUN_AGEING) $(AGEING)/year $(ARGS)
+
+ageing-control: ## check that the ageing run finds planted leaks
+	$(RUN_AGEING) $(AGEING)/control --control --minutes 1.5 --pace 0.1
 
 tour: tools
 	python3 testing/tour.py $(FOLKMOOT)
