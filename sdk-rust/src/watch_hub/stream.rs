@@ -59,6 +59,7 @@ struct Stream {
     connections: Arc<Connections>,
     id: u64,
     commands: mpsc::UnboundedReceiver<Command>,
+    /// Changes when the store was replaced or restored, which ends all watches.
     epochs: watch::Receiver<u64>,
     closing: watch::Receiver<bool>,
     watches: HashMap<u64, Watch>,
@@ -72,6 +73,7 @@ struct Stream {
     /// Token that the stream was opened with.
     token: UsedToken,
     backoff: Backoff,
+    /// Index of the member whose stream has just failed. The next connection prefers another one.
     avoid: Option<usize>,
     /// Index of the member that the stream is connected to.
     member: usize,
@@ -167,6 +169,7 @@ impl Stream {
         let (index, link) = connections.pick(self.avoid);
         self.avoid = None;
         self.member = index;
+        // Responses are checked against the client's state before the call, to detect a replaced store.
         let mark = connections.seen.mark();
 
         let requests = futures_util::stream::unfold(requests, |mut requests| async {
@@ -187,6 +190,7 @@ impl Stream {
                     Err(status) => return self.broken(index, status).await,
                 },
                 () = &mut deadline => {
+                    // The failure counts against the member for the whole client, not only for this stream.
                     connections.silent_for(index, PROGRESS_TIMEOUT);
                     self.avoid = Some(index);
                     return "no response from the member";

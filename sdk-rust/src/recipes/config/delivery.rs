@@ -285,7 +285,11 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     fn deliver(&mut self, candidate: Candidate<T>) {
         self.delivered = candidate;
         self.is_routine_start = false;
+        // Invalidates a grant for the previous request.
         self.turn += 1;
+
+        // A return to the accepted configuration is counted, because a program that has skipped the change before it
+        // sees no difference, but must still confirm. Check this before `accept`, which makes it always true.
         let returns_to_accepted = self.is_delivered_accepted();
         if self.task.confirms_manually {
             let was_failing = matches!(self.condition, Condition::Failing(_));
