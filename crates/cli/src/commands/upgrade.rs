@@ -25,7 +25,7 @@ enum UpgradeCommand {
     #[command(after_help = "\
 Examples:
   folkmoot upgrade status
-  folkmoot upgrade status -w json | jq -r .state    finalized, ready, mixed or unknown")]
+  folkmoot upgrade status -w json | jq -r .state")]
     Status,
     /// Switch to the format of the new release; older releases then refuse the data
     ///
