@@ -42,6 +42,16 @@ impl Maintenance {
         result.map(drop).map_err(status)
     }
 
+    /// Refuses to copy or rewrite a damaged database. The result would pass for an intact one.
+    fn check_intact(&self) -> Result<(), Status> {
+        if self.node.counters().reports_damage() {
+            return Err(Status::data_loss(
+                "the scrub reports damage on this member: use another one, and run 'folkmoot inspect'",
+            ));
+        }
+        Ok(())
+    }
+
     /// Returns the fields of the status that every client receives.
     fn status_now(&self) -> pb::StatusResponse {
         let published = self.node.status();
@@ -143,6 +153,7 @@ impl maintenance_server::Maintenance for Maintenance {
 
     async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> Answer<pb::DefragmentResponse> {
         self.check_root("Defragment", &request)?;
+        self.check_intact()?;
         tracing::info!("starting defragment");
         defragment(&self.node).await?;
         tracing::info!("finished defragment");
@@ -170,6 +181,7 @@ impl maintenance_server::Maintenance for Maintenance {
 
     async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Answer<Self::SnapshotStream> {
         self.check_root("Snapshot", &request)?;
+        self.check_intact()?;
         let format = match request.metadata().get(SNAPSHOT_FORMAT_HEADER) {
             Some(name) if name == "archive" => snapshot::Format::Archive,
             _ => snapshot::Format::Etcd,

@@ -102,11 +102,14 @@ async fn a_lone_member_keeps_its_report_across_a_restart_and_serves_on() {
 }
 
 #[tokio::test]
-async fn a_read_of_reported_damage_fails_and_does_not_stop_the_member() {
+async fn reads_and_copies_of_reported_damage_fail_and_do_not_stop_the_member() {
     let mut cluster = scrubbed_cluster(1).await;
     lose_rows(&mut cluster, &[Family::Rev], "a value of revision 2 is missing").await;
 
     assert_status(cluster.read(0, VICTIM, true).await, Code::DataLoss, "etcdserver: corrupt cluster");
+    let mut maintenance = cluster.maintenance(0).await;
+    assert_eq!(maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap_err().code(), Code::DataLoss);
+    assert_eq!(maintenance.defragment(pb::DefragmentRequest {}).await.unwrap_err().code(), Code::DataLoss);
     cluster.put(0, "writes", "continue").await;
 }
 

@@ -67,8 +67,11 @@ fn way_to_repair(cluster: &Cluster) -> (&'static str, FirstStep) {
          it does not start"
     } else if voters().any(|member| member.status().is_err()) {
         "keep it running, and start the other members first"
+    } else if voters().count() == 1 {
+        "the only voter is damaged, so keep it running, and restore a backup from before the damage"
     } else if intact.is_empty() {
-        "no voter has an intact copy, so keep it running, and restore a backup from before the damage"
+        "every voter reports damage, but one that only differs may be intact: keep them running, and compare their \
+         keys before you restore anything"
     } else {
         "no majority is intact, so keep it running, save a snapshot of an intact member, and restore that"
     };
@@ -144,6 +147,12 @@ fn different(cluster: &Cluster) -> Option<Advice> {
 /// Reports a member whose hash was requested, but has not arrived.
 fn without_hash(member: &MemberReport) -> Option<Advice> {
     let reason = member.hash.as_ref()?.as_ref().err()?;
+    // The report of the damage already explains the failure.
+    let scrub = member.vitals().and_then(|vitals| vitals.scrub.as_ref());
+    if scrub.is_some_and(|scrub| !scrub.damage.is_empty()) {
+        return None;
+    }
+
     let problem = format!(
         "the hash of {} was not checked ({reason}): it needs time and the role root; --no-hash leaves it out",
         member.label()
