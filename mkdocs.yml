@@ -119,6 +119,7 @@ nav:
       - Java: api/java/io/folkmoot/package-summary.html
       - Kotlin: api/kotlin/index.html
       - Protocol messages: ../proto/README.md
+      - The command for pip and npm: ../deploy/cli/README.md
   - Internals:
       - Architecture: ../ARCHITECTURE.md
       - Contributing: ../CONTRIBUTING.md
