@@ -46,7 +46,7 @@ impl Maintenance {
     fn check_intact(&self) -> Result<(), Status> {
         if self.node.counters().reports_damage() {
             return Err(Status::data_loss(
-                "the scrub reports damage on this member: use another one, and run 'folkmoot inspect'",
+                "the scrub reports damage on this member: run 'folkmoot inspect' for the next step",
             ));
         }
         Ok(())

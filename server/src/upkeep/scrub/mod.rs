@@ -1,7 +1,7 @@
 //! The scrub: each member slowly reads its stored rows, checks them, and compares them with those of a quorum.
 //!
 //! It reports damage in the vitals, and raises no alarm, because that would stop the writes of the intact members too.
-//! See `docs/decisions/0063-scrub.md`.
+//! Only damaged users and roles are worth that. See `docs/decisions/0063-scrub.md`.
 //!
 //! Invariants:
 //! - A pass stays at a damaged slice, and a restart continues there.
@@ -216,7 +216,7 @@ impl Scrubber {
                     suspicion.add(part, &comparison);
                     if suspicion.count >= BAD_RESULTS_MIN {
                         self.report(part, &comparison).await;
-                        self.contain(&comparison).await;
+                        self.contain(part, &comparison).await;
                     } else if part.changes_in_place() && comparison.own.is_ok() {
                         // These rows must stay unchanged during all attempts, so the attempts follow each other closely.
                         continue;
@@ -258,18 +258,20 @@ impl Scrubber {
 
     /// Acts on damage of which a quorum has an intact copy. A leader steps down, because snapshots and backups would
     /// spread it. A follower starts its repair, if the operator has approved that.
-    async fn contain(&mut self, comparison: &Comparison) {
+    async fn contain(&mut self, part: Part, comparison: &Comparison) {
         let Some(leader) = self.node.status().leader() else { return };
         if comparison.verdict() != Verdict::Outvoted || self.epoch != self.node.reader().epoch() {
             return;
         }
 
+        // Wrong users and roles may let anyone in, so that member stops serving even without a repair.
+        let must_stop = self.node.settings().config.auto_repair || part == Part::Access;
         if leader == self.node.member_id() {
             let may_step_down = self.stepped_down_at.is_none_or(|at| at.elapsed() >= STEP_DOWN_INTERVAL);
             if may_step_down && self.node.step_down().await.is_ok() {
                 self.stepped_down_at = Some(Instant::now());
             }
-        } else if self.node.settings().config.auto_repair && comparison.vouches_for(leader) {
+        } else if must_stop && comparison.vouches_for(leader) {
             self.node.notify_core(Input::StoredKeysDiffer);
         }
     }

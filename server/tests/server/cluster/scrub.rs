@@ -65,11 +65,10 @@ async fn lose_rows(cluster: &mut Cluster, families: &[Family], damage: &str) -> 
 
 #[tokio::test]
 async fn a_member_reports_each_lost_row_until_it_is_repaired() {
-    let losses: [(&[Family], &str); 4] = [
+    let losses: [(&[Family], &str); 3] = [
         (&[Family::Rev], "a value of revision 2 is missing"),
         (&[Family::Rev, Family::Idx], "its keys differ from those of a majority"),
         (&[Family::Lease], "its leases differ from those of a majority"),
-        (&[Family::Sys], "its users and roles differ from those of a majority"),
     ];
     let mut cluster = scrubbed_cluster(3).await;
     for (families, damage) in losses {
@@ -86,6 +85,25 @@ async fn a_member_reports_each_lost_row_until_it_is_repaired() {
         wait_for_a_pass(&cluster, 0).await;
         cluster.wait_for_value(0, VICTIM, "value").await;
     }
+}
+
+#[tokio::test]
+async fn a_member_with_damaged_users_and_roles_stops_serving_until_it_is_repaired() {
+    let mut cluster = scrubbed_cluster(3).await;
+    lose_rows(&mut cluster, &[Family::Sys], "its users and roles differ from those of a majority").await;
+
+    let member_id = cluster.id(0);
+    let raised = format!("memberID:{member_id} alarm:CORRUPT ");
+    for at in [0, 1] {
+        eventually("the alarm", async || cluster.status(at).await.errors.contains(&raised).then_some(()))
+            .await;
+    }
+    assert_status(cluster.read(0, VICTIM, true).await, Code::DataLoss, "etcdserver: corrupt cluster");
+
+    let action = pb::alarm_request::AlarmAction::Deactivate.into();
+    let disarm = pb::AlarmRequest { action, member_id, alarm: pb::AlarmType::Corrupt.into() };
+    cluster.maintenance(1).await.alarm(disarm).await.unwrap();
+    wait_for_a_pass(&cluster, 0).await;
 }
 
 #[tokio::test]
