@@ -275,6 +275,11 @@ class Store:
         if "{learner}" in line:
             added = self.call("cluster/member/add", peerURLs=[next(UNUSED_URLS)], isLearner=True)
             self.names["learner"] = f"{int(added['member']['ID']):x}"
+        if "status" in line or "lease" in line:
+            # Earlier lines leave leases behind. An expiry between the two runs would change the Raft index or the list.
+            for lease in self.call("lease/leases").get("leases", []):
+                if int(lease["ID"]) != 0x1F:
+                    self.call("lease/revoke", ID=lease["ID"])
         if self.is_changed:
             self.call("kv/deleterange", key="AA==", range_end="AA==")
             self.call("lease/grant", ID=0x1F, TTL=9999)
