@@ -27,8 +27,10 @@ setup-etcd:
 setup-dist: setup setup-etcd console/node_modules/.ready
 	@scripts/setup buildah
 
+# The quick starts also run against etcd.
 setup-packages: setup setup-zig setup-ruby console/node_modules/.ready sdk-node/node_modules/.ready
 	@scripts/setup jvm
+	@scripts/setup packaged-etcd
 
 # The compiler and linker for other platforms.
 setup-zig:
