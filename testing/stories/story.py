@@ -282,7 +282,7 @@ class Story:
             if has_exited:
                 self.journal.read()
             may_linger = instance.reader.kind in ("render", *CHECKED_KINDS)
-            if (has_exited or may_linger) and self.is_hopeless(instance):
+            if (has_exited or may_linger) and self.is_hopeless(instance, has_exited):
                 self.counts["starts without any good release to return to"] += 1
                 self.journal.record(instance.life_name, "hopeless")
                 instance.process.terminate()
@@ -291,22 +291,26 @@ class Story:
                 self.journal.record(instance.life_name, "lost", f"status={instance.process.returncode}")
                 instance.process = None
 
-    def is_hopeless(self, instance: Instance) -> bool:
+    def is_hopeless(self, instance: Instance, has_exited: bool) -> bool:
         """Returns whether CF-4 leaves a new instance without a release that it can run."""
         life = instance.life
         if life.is_established or instance.is_cached or not life.harmful:
             return False
 
         peers_values = set()
-        newest_values = set()
         for name in instance.peers:
-            accepted = [value for value in self.journal.lives[name].served if not harms(value, name[0])]
-            peers_values.update(accepted)
-            newest_values.add(accepted[-1])
+            peers_values.update(value for value in self.journal.lives[name].served if not harms(value, name[0]))
+
+        def lacks_fallback(accepted: dict[str, str]) -> bool:
+            return all(name in accepted and harms(accepted[name], instance.name) for name in instance.peers)
+
+        # Its rejection can cause a rollback, which reaches the peers after its search, but before this poll.
+        if has_exited and lacks_fallback(life.accepted_at_failure):
+            return True
 
         # It tries only one release of its peers, which may harm it too.
         has_used_its_try = len(life.harmful) > 1 and bool(life.harmful & peers_values)
-        return has_used_its_try or all(harms(value, instance.name) for value in newest_values)
+        return has_used_its_try or lacks_fallback(self.journal.accepted())
 
     def give_up(self, reason: str) -> None:
         self.note(f"reports={self.reports()}")
