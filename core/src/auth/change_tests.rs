@@ -208,6 +208,22 @@ fn any_change() -> impl Strategy<Value = Change> {
 
 proptest! {
     #[test]
+    fn users_without_their_auth_row_are_restored_only_by_dropping_them(
+        changes in prop::collection::vec(any_change(), 0..60),
+    ) {
+        let auth = changes.iter().fold(Auth::default(), |auth, change| auth.after(change).unwrap_or(auth));
+        let engine = MemoryEngine::new();
+        let mut rows = WriteBatch::new();
+        rows::put_changes(&Auth::default(), &auth, &mut rows);
+        rows.delete(crate::env::Family::Sys, b"auth");
+        engine.write(&rows).unwrap();
+
+        let has_users_or_roles = auth.users().count() + auth.roles().count() > 0;
+        prop_assert_eq!(rows::end_logins(&engine, &mut WriteBatch::new()).is_err(), has_users_or_roles);
+        prop_assert!(rows::remove_all(&engine, &mut WriteBatch::new()).is_ok());
+    }
+
+    #[test]
     fn the_auth_state_reloads_from_its_rows(changes in prop::collection::vec(any_change(), 0..60)) {
         let engine = MemoryEngine::new();
         let mut auth = Auth::default();
@@ -220,6 +236,7 @@ proptest! {
             auth = next;
             // Loading recomputes every user's permitted key ranges from scratch.
             prop_assert_eq!(&rows::load(&engine).unwrap(), &auth, "{:?}", change);
+            prop_assert!(rows::check_complete(&engine).is_ok());
         }
         let mut rows = WriteBatch::new();
         rows::remove_all(&engine, &mut rows).unwrap();

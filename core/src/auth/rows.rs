@@ -48,9 +48,39 @@ pub fn put_changes(before: &Auth, after: &Auth, rows: &mut WriteBatch) {
         rows.delete(Family::Sys, &row_key(ROLE, name));
     }
     let head = encode_head(after);
-    if head != encode_head(before) {
+    // An import can add users without changing the auth revision.
+    if head != encode_head(before) || needs_head(after) != needs_head(before) {
         rows.put(Family::Sys, AUTH, &head);
     }
+}
+
+/// Returns whether the row `auth` must exist. It is written with the first user or role.
+fn needs_head(auth: &Auth) -> bool {
+    !auth.accounts.is_empty() || !auth.roles.is_empty()
+}
+
+/// Returns whether `engine` has the row that says whether authentication is enabled. No change deletes that row.
+///
+/// # Errors
+/// The engine fails.
+pub fn has_head(engine: &dyn Engine) -> Result<bool, Fatal> {
+    Ok(engine.get(Family::Sys, AUTH)?.is_some())
+}
+
+/// Checks that `engine` has not lost the row that enables authentication. Without it, the store would be open to
+/// every client. [`load`] accepts that loss, so that the keys can still be saved.
+///
+/// # Errors
+/// The engine fails, or the row is lost.
+pub fn check_complete(engine: &dyn Engine) -> Result<(), Fatal> {
+    if has_head(engine)? || !needs_head(&load(engine)?) {
+        return Ok(());
+    }
+    Err(Fatal::Damaged(
+        "users or roles exist, but the row that enables authentication is lost: replace the member or restore an \
+         earlier backup; to keep the keys without the users, restore a snapshot of this data with --drop-auth"
+            .into(),
+    ))
 }
 
 /// Adds writes to `rows` that delete all users and roles in `engine` and disable authentication. Also increments the
@@ -72,6 +102,7 @@ pub fn remove_all(engine: &dyn Engine, rows: &mut WriteBatch) -> Result<(), Fata
 /// The engine fails, or a row is damaged.
 pub fn end_logins(engine: &dyn Engine, rows: &mut WriteBatch) -> Result<(), Fatal> {
     const JUMP: u64 = 1_000_000_000;
+    check_complete(engine)?;
     let found = load(engine)?;
     if !found.accounts.is_empty() {
         let revision = found.revision.saturating_add(JUMP);

@@ -154,6 +154,7 @@ impl Node {
     /// # Errors
     /// `Damaged` if the engine and the log do not match. Neither is modified in that case.
     pub fn new(config: NodeConfig, engine: Arc<dyn Engine>, recovered: Recovered) -> Result<Self, Fatal> {
+        crate::auth::rows::check_complete(engine.as_ref())?;
         let installed = load_installed(engine.as_ref())?;
         let mut machine =
             Machine::load(engine, mvcc::Options { value_cache_bytes: config.value_cache_bytes })?;

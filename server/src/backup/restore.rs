@@ -5,6 +5,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use folkmoot_core::apply::meta::Applied;
+use folkmoot_core::auth::rows::has_head;
 use folkmoot_core::env::{Engine, Family, MemoryEngine, ScanStep, WriteBatch};
 use folkmoot_core::lease;
 use folkmoot_core::mvcc::copy::{Change, describes_history};
@@ -396,7 +397,18 @@ impl Loader<'_> {
             }
             self.later.write(&granted)?;
         }
-        Ok(self.engine.write(&batch)?)
+
+        // A member can save its tables before the scrub has found their damage. The store would then be open to all.
+        let had_users = has_head(self.engine)?;
+        self.engine.write(&batch)?;
+        if had_users && !has_head(self.engine)? {
+            let advice = "restore a time or a revision before it";
+            return Err(format!(
+                "change file is from a member that had lost its users: {advice}; name={object}"
+            )
+            .into());
+        }
+        Ok(())
     }
 
     /// Adds the deletion of all leases, users and roles, and of the format, to `batch`.

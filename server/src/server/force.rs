@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use folkmoot_core::auth::rows::end_logins;
+use folkmoot_core::auth::rows::{check_complete, end_logins};
 use folkmoot_core::cluster::Member;
 use folkmoot_core::env::{Engine, WriteBatch};
 use folkmoot_core::error::Fatal;
@@ -54,6 +54,7 @@ pub fn plan(
         return Ok(None);
     }
 
+    check_complete(store.engine()).map_err(|error| StartError::Force(error.to_string()))?;
     let me = store.dir().identity();
     let mut state = store.replay()?;
     check_majority_is_lost(config, tls, me, &state.members)?;

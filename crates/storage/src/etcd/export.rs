@@ -98,6 +98,7 @@ fn read_auth(rows: &dyn RowSource) -> io::Result<EtcdAuth> {
     engine.write(&batch).map_err(io::Error::other)?;
 
     let auth = auth::rows::load(&engine).map_err(io::Error::other)?;
+    auth::rows::check_complete(&engine).map_err(io::Error::other)?;
     Ok(EtcdAuth::from(&auth))
 }
 

@@ -14,6 +14,7 @@ use std::io::{BufReader, BufWriter, Write};
 use std::path::Path;
 
 use folkmoot_core::apply::meta::Applied;
+use folkmoot_core::auth;
 use folkmoot_core::cluster::rows::check_entry_format;
 use folkmoot_core::env::{Family, ScanStep, WriteBatch};
 use folkmoot_core::types::{ClusterId, LogIndex};
@@ -99,10 +100,10 @@ pub fn receive(dir: &Path, cluster: ClusterId, kind: EngineKind) -> Result<Appli
         archive::load_file(&archive, &*engine).map_err(|error| as_damage(dir, error))?;
         files::remove(&archive)?;
         engine.flush().map_err(|error| write_error(dir, error))?;
-        check_formats(&*engine, dir)?
+        check_usable(&*engine, dir)?
     } else if kind == EngineKind::RocksDb {
         verify(dir)?;
-        check_formats(&*open_checkpoint(dir)?, dir)?
+        check_usable(&*open_checkpoint(dir)?, dir)?
     } else {
         return Err(StorageError::ArchiveNeeded);
     };
@@ -154,9 +155,10 @@ pub(crate) fn check_has_database(dir: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// Checks that this version reads the rows and the entries of a received snapshot. Returns its applied log position.
-fn check_formats(engine: &dyn Database, dir: &Path) -> Result<Applied, StorageError> {
+/// Checks that this version can serve the rows and the entries of a received snapshot. Returns its applied log position.
+fn check_usable(engine: &dyn Database, dir: &Path) -> Result<Applied, StorageError> {
     check_entry_format(engine).map_err(|error| damaged(dir, error.to_string()))?;
+    auth::rows::check_complete(engine).map_err(|error| damaged(dir, error.to_string()))?;
     applied(&*engine.view(), dir)
 }
 
