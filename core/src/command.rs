@@ -8,7 +8,7 @@
 //!
 //! The highest bit of `kind` is set if the `caller` field is present. That field is
 //! `auth revision uv | length uv | user name`, or a single 0 for [`Caller::Member`]. Commands carry a caller only while
-//! authentication is enabled.
+//! authentication is enabled, or if their origin is corrupt.
 //!
 //! The second highest bit is set if the client's `address` is present, encoded as in [`crate::stamp`]. The leader
 //! appends its time (be48, milliseconds since 1970) to the payload, and marks that with version 2.

@@ -129,7 +129,8 @@ impl Node {
             return Err(Error::NotFinalized);
         }
 
-        if !self.machine.auth().is_enabled() {
+        // A corrupt member may be wrong about authentication, and the others would then deny its alarm.
+        if !self.machine.auth().is_enabled() && !self.corruption.detected {
             return Ok(command.by(Caller::Anonymous));
         }
         match &command.caller {
