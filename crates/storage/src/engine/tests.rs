@@ -191,6 +191,23 @@ fn a_damaged_row_is_never_returned() {
     }
 }
 
+#[test]
+fn a_defragmentation_fails_on_a_damaged_row() {
+    for kind in EngineKind::ALL.into_iter().filter(|kind| *kind != EngineKind::Memory) {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let options = EngineOptions { block_cache_bytes: 0, ..small() };
+        let engine = super::open(dir.path(), Some(kind), options).expect("open");
+        for row in 0u32..1000 {
+            put(&*engine, Family::Rev, &row.to_be_bytes(), format!("value {row}").as_bytes());
+        }
+        engine.flush().expect("flush");
+        damage(dir.path());
+
+        let error = engine.compact_all().expect_err("damage");
+        assert!(error.to_string().contains("Corruption"), "{kind}: {error}");
+    }
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     Write(Vec<(u8, Vec<u8>, Option<u8>)>),

@@ -370,6 +370,9 @@ impl Database for RocksEngine {
     fn compact_all(&self) -> Result<(), StorageError> {
         self.flush_all().map_err(|error| engine_error(&self.path, &error))?;
 
+        let failed_jobs = || self.db.property_int_value("rocksdb.background-errors").ok().flatten();
+        let failed_before = failed_jobs();
+
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
         options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
@@ -377,7 +380,14 @@ impl Database for RocksEngine {
             let everything = None::<&[u8]>;
             self.db.compact_range_cf_opt(self.family(family), everything, everything, &options);
         }
-        Ok(())
+
+        // A manual compaction returns no status.
+        if failed_jobs() == failed_before {
+            return Ok(());
+        }
+        // The next flush returns its error, except for a lack of space, from which RocksDB recovers.
+        self.flush_all().map_err(|error| engine_error(&self.path, &error))?;
+        Err(write_error(&self.path, super::no_space()))
     }
 
     fn cancel_compaction(&self) {
