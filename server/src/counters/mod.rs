@@ -18,6 +18,7 @@ mod traces;
 use std::sync::Arc;
 use std::time::Duration;
 
+use folkmoot_core::scrub;
 use folkmoot_core::types::MemberId;
 use folkmoot_proto::etcdserverpb::ScrubStatus;
 use folkmoot_tls::{Acceptor, Connector};
@@ -59,6 +60,8 @@ pub struct Metrics {
     pub problems: Mutex<Option<Surveyed>>,
     /// Result of the scrub; `None` if it is disabled.
     pub scrub: Mutex<Option<ScrubStatus>>,
+    /// The rows in which the scrub reports damage.
+    pub damaged_part: Mutex<Option<scrub::Part>>,
     /// Scrapes in progress.
     pub scrapes_running: InProgress,
     /// Completed scrapes.
@@ -85,6 +88,7 @@ impl Metrics {
             next_start: Arc::default(),
             problems: Mutex::default(),
             scrub: Mutex::default(),
+            damaged_part: Mutex::default(),
             scrapes_running: InProgress::default(),
             scrapes: Counter::default(),
             renderer: Arc::default(),
@@ -96,7 +100,7 @@ impl Metrics {
 
     /// Returns whether the scrub reports damage in this member's database.
     pub fn reports_damage(&self) -> bool {
-        self.scrub.lock().as_ref().is_some_and(|status| !status.damage.is_empty())
+        self.damaged_part.lock().is_some()
     }
 
     /// Creates and registers the counters for one runtime.

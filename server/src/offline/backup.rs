@@ -12,7 +12,7 @@ use folkmoot_storage::{DataDir, Database, StorageError, store};
 
 /// Writes an archive of a stopped member's database and of its whole log, without the digest at the end. The directory
 /// is only read, so the member can still return to its cluster. With `salvage`, the log may be incomplete, damaged or
-/// missing, and the archive may lack acknowledged writes.
+/// missing, and the scrub may have found damage. The archive may then lack acknowledged writes.
 ///
 /// # Errors
 /// The directory is in use, has no data or is damaged, or `out` fails.
@@ -23,7 +23,7 @@ pub fn back_up(data_dir: &Path, salvage: bool, out: &mut impl Write) -> Result<A
         return write(&dir, &*engine, state, out);
     }
 
-    let store = crate::offline::read(data_dir)?;
+    let store = super::read_intact(data_dir)?;
     write(store.dir(), store.engine(), store.replay()?, out)
 }
 

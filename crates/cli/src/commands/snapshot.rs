@@ -55,7 +55,7 @@ Examples:
         /// Read the data directory of a stopped member, with its whole log, instead of connecting to a member
         #[arg(long, value_name = "DIR")]
         data_dir: Option<PathBuf>,
-        /// With --data-dir: accept a log that is incomplete, damaged or missing; the newest writes may be lost
+        /// With --data-dir: accept a damaged or missing log, and damage that the scrub reports; data may be lost
         #[arg(long, requires = "data_dir")]
         salvage: bool,
         /// etcd can restore the format etcd, which lacks times and authors [default: folkmoot; as etcdctl: etcd]

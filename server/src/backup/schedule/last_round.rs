@@ -11,7 +11,7 @@ use folkmoot_storage::Database;
 use folkmoot_storage::archive::RowSource;
 use parking_lot::Mutex;
 
-use super::{Captured, Round, Schedule, in_time};
+use super::{Captured, Round, Savable, Schedule, in_time};
 use crate::backup::{History, Repository, Result, Target, capture};
 use crate::config::Backups;
 use crate::member::NodeHandle;
@@ -55,8 +55,9 @@ impl LastRound {
         stop();
 
         // A member that is corrupt, has failed, has never served or was removed saves nothing.
-        let is_sound = !status.corrupt() && node.fatal_handler().failure().is_none();
-        if !is_sound || !status.accepts_clients() || status.is_removed() {
+        let Ok(savable) = Savable::of(node) else { return };
+        let has_failed = node.fatal_handler().failure().is_some();
+        if has_failed || !status.accepts_clients() || status.is_removed() {
             return;
         }
 
@@ -81,7 +82,7 @@ impl LastRound {
             member_id: node.member_id(),
             spool: node.data_dir().temp_path("last-backup"),
             cancel_token: Arc::downgrade(&cancel_on_drop),
-            full_after: (role != Role::Follower).then_some(full_after),
+            full_after: (role != Role::Follower && savable == Savable::All).then_some(full_after),
         };
 
         // A thread that hangs at the destination must not keep the engine open.
@@ -137,7 +138,11 @@ impl Round {
         let spooled = match (changes, full) {
             (Some(changes), _) => changes,
             (None, Some(full)) => self.spool(&*view, full)?,
-            (None, None) => return Err("a full backup is needed, and this member was not the leader".into()),
+            (None, None) => {
+                return Err(
+                    "a full backup is needed, and this member was not the leader, or is damaged".into()
+                );
+            }
         };
         // The upload may hang, and must not keep the engine open.
         drop(view);

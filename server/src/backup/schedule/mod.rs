@@ -16,6 +16,7 @@ use folkmoot_core::apply::meta::Applied;
 use folkmoot_core::cluster::Member;
 use folkmoot_core::env::WriteBatch;
 use folkmoot_core::mvcc::gc;
+use folkmoot_core::scrub::Part;
 use folkmoot_core::types::{LogIndex, MemberId};
 use folkmoot_core::wal::LogPoint;
 use folkmoot_proto::etcdserverpb::BackupStatus;
@@ -281,12 +282,14 @@ impl Schedule {
 
         // A member without a quorum would save old data. The view then also includes all that the listing has.
         node.read_index().await.map_err(|error| crate::wire::status(error).message().to_owned())?;
-        if node.status().corrupt() {
-            return Err("member is corrupt".into());
-        }
+        let savable = Savable::of(node)?;
         let engine = node.storage().run(Arc::clone).await?;
 
-        let full_after = if requests.is_empty() { self.scheduled_full_after() } else { Some(Duration::ZERO) };
+        let full_after = match savable {
+            Savable::OnlyChanges => None,
+            Savable::All if requests.is_empty() => self.scheduled_full_after(),
+            Savable::All => Some(Duration::ZERO),
+        };
         let round = Round {
             repository: Arc::clone(&self.repository),
             settings: self.settings.clone(),
@@ -341,6 +344,13 @@ impl Schedule {
             metrics.current_ms.set(time_ms.unsigned_abs());
         }
         self.cursor = Some(cursor);
+
+        if savable == Savable::OnlyChanges {
+            return Err(
+                "the scrub reports damage, so this member saves no full backup: run 'folkmoot inspect'"
+                    .into(),
+            );
+        }
         Ok(())
     }
 
@@ -381,6 +391,31 @@ impl Schedule {
                 let pause = self.settings.interval.min(RETRY_PAUSE_FACTOR * began.elapsed());
                 self.retry_at = Some(Instant::now() + pause);
                 fail(node, &error, requests);
+            }
+        }
+    }
+}
+
+/// The backups that a member can write without passing on known damage.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Savable {
+    All,
+    /// Stored keys are damaged. A full backup would displace the intact ones, but a change file has only new writes.
+    OnlyChanges,
+}
+
+impl Savable {
+    /// Fails if the member must save nothing.
+    fn of(node: &NodeHandle) -> Result<Self> {
+        if node.status().corrupt() {
+            return Err("member is corrupt".into());
+        }
+        match *node.counters().damaged_part.lock() {
+            None => Ok(Self::All),
+            Some(Part::Versions | Part::History) => Ok(Self::OnlyChanges),
+            // A change file can replace these tables as a whole.
+            Some(Part::Access | Part::Leases) => {
+                Err("the scrub reports damage in users or leases: run 'folkmoot inspect'".into())
             }
         }
     }

@@ -16,6 +16,7 @@ use folkmoot_core::node::Input;
 use folkmoot_core::scrub::{Damage, End, Part, Slice};
 use folkmoot_core::types::MemberId;
 use folkmoot_proto::etcdserverpb::ScrubStatus;
+use folkmoot_storage::DataDir;
 use prost::Message as _;
 use tokio::sync::mpsc::{self, Receiver};
 use tokio::time::{Instant, sleep};
@@ -73,6 +74,19 @@ struct Record {
     started_ms: Option<i64>,
 }
 
+impl Record {
+    fn read(dir: &DataDir) -> Self {
+        // Without a readable record, a new pass finds the same damage again.
+        let saved = dir.read_scrub_record().and_then(|bytes| Self::decode(&bytes[..]).ok());
+        saved.filter(|record| Part::from_number(record.part).is_some()).unwrap_or_default()
+    }
+}
+
+/// Returns the damage that the member of this directory reported when it stopped.
+pub fn recorded_damage(dir: &DataDir) -> Option<String> {
+    Some(Record::read(dir).status.damage).filter(|damage| !damage.is_empty())
+}
+
 /// The bad results of the current slice.
 #[derive(Default)]
 struct Suspicion {
@@ -118,9 +132,7 @@ struct Scrubber {
 
 impl Scrubber {
     fn new(node: NodeHandle, replies: Receiver<Reply>) -> Self {
-        // Without a readable record, a new pass finds the same damage again.
-        let saved = node.data_dir().read_scrub_record().and_then(|bytes| Record::decode(&bytes[..]).ok());
-        let record = saved.filter(|record| Part::from_number(record.part).is_some()).unwrap_or_default();
+        let record = Record::read(node.data_dir());
         let epoch = node.reader().epoch();
         Self { node, replies, record, stepped_down_at: None, epoch }
     }
@@ -283,6 +295,9 @@ impl Scrubber {
     }
 
     fn publish(&self) {
+        let is_damaged = !self.record.status.damage.is_empty();
+        *self.node.counters().damaged_part.lock() =
+            Part::from_number(self.record.part).filter(|_| is_damaged);
         *self.node.counters().scrub.lock() = Some(self.record.status.clone());
     }
 

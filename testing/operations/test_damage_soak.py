@@ -1,0 +1,88 @@
+"""Lost rows neither open a store to every client, nor enter a backup that passes for an intact one."""
+
+import pytest
+from harness import ErrorResponse, b64, start_all, until
+from test_backups import OFTEN, files, restored, saved
+from test_scrub_soak import LOSE_ROWS, SCRUB_ON, VICTIM
+
+pytestmark = pytest.mark.soak
+
+ROOT_LOGIN = "--user=root:secret"
+
+
+def enable_authentication(member):
+    member.run("user", "add", "root:secret")
+    member.run("user", "grant-role", "root", "root")
+    member.run("auth", "enable")
+
+
+def lose_rows(member, text, family):
+    member.stop()
+    member.site.run(member.data_dir, text, family, program=LOSE_ROWS)
+
+
+def test_a_member_without_its_authentication_row_does_not_start_and_its_keys_can_be_saved(site):
+    member = site.member().start()
+    member.put("key", "value")
+    enable_authentication(member)
+    lose_rows(member, "auth", "sys")
+
+    assert member.launch().wait() != 0
+    assert "--drop-auth" in member.latest_log()
+
+    snapshot = site.folder / "snapshot"
+    site.run("snapshot", "save", snapshot, "--data-dir", member.data_dir)
+    successor = site.member()
+    assert "--drop-auth" in site.run("snapshot", "restore", snapshot, *successor.identity(), fails=True)
+    site.run("snapshot", "restore", snapshot, *successor.identity(), "--drop-auth")
+    assert [kv["key"] for kv in successor.start().keys()] == [b64("key")]
+
+
+def test_a_member_that_has_also_lost_all_users_raises_the_alarm(site):
+    intact, damaged, _ = start_all(site.cluster())
+    enable_authentication(damaged)
+    lose_rows(damaged, "root", "sys")
+    lose_rows(damaged, "auth", "sys")
+
+    damaged.launch(SCRUB_ON)
+    until(lambda: "CORRUPT" in intact.run("alarm", "list", ROOT_LOGIN))
+    with pytest.raises(ErrorResponse, match="corrupt cluster"):
+        damaged.keys()
+    assert "is marked corrupt" in intact.run("inspect", ROOT_LOGIN, fails=True)
+
+
+def test_a_damaged_member_saves_only_its_changes_so_that_a_restore_loses_nothing(site):
+    url = f"file://{site.folder}/backups"
+    member = site.member(flags=[f"--backup-to={url}", OFTEN]).start()
+    member.put(VICTIM, "value")
+    member.run("backup", "now")
+    lose_rows(member, VICTIM, "idx")
+    member.start(SCRUB_ON)
+    until(lambda: "saves no full backup" in member.latest_log())
+    intact_backups = files(site, "full")
+
+    member.stop()
+    member.start("--backup-interval=1s", "--backup-keep=1")
+    assert "the scrub reports damage" in member.run("backup", "now", fails=True)
+    saved(site, url, member.put("later", "value"))
+    member.stop()
+    member.start("--backup-changes-interval=0").stop()
+    assert files(site, "full") == intact_backups
+    assert [kv["key"] for kv in restored(site, url).keys()] == [b64("later"), b64(VICTIM)]
+
+    save = ["snapshot", "save", site.folder / "snapshot", "--data-dir", member.data_dir]
+    assert "--salvage" in site.run(*save, fails=True)
+    site.run(*save, "--salvage")
+
+
+def test_a_restore_refuses_the_changes_of_a_member_that_has_lost_all_users(site):
+    url = f"file://{site.folder}/backups"
+    member = site.member(flags=[f"--backup-to={url}", OFTEN]).start()
+    enable_authentication(member)
+    member.run("backup", "now", ROOT_LOGIN)
+    lose_rows(member, "root", "sys")
+    lose_rows(member, "auth", "sys")
+
+    saved(site, url, member.start().put("later", "value"))
+    member.stop()
+    assert "had lost its users" in site.run("backup", "restore", url, *site.member().identity(), fails=True)
