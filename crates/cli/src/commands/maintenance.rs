@@ -107,21 +107,16 @@ impl DefragArgs {
         let mut failed = Vec::new();
         for endpoint in endpoints(context, Scope::from_flag(self.cluster)).await? {
             let begun = Instant::now();
-            let outcome = match context.member(&endpoint).await {
-                Ok(member) => member.defragment(&endpoint).await.map_err(|error| {
-                    format!("failed to defragment {endpoint}: {}", Failure::from(error).message())
-                }),
-                Err(failure) => Err(failure.message().to_owned()),
-            };
+            let outcome = defragment_member(context, &endpoint).await;
 
             let took = begun.elapsed();
             match outcome {
-                Ok(_) => {
+                Ok(()) => {
                     lines.push(format!("Finished defragmenting etcd member[{endpoint}]. took {took:?}"));
                     done.push(value!({ "endpoint": endpoint, "took": format!("{took:?}") }));
                 }
                 // Continue with the other members.
-                Err(why) => failed.push(why),
+                Err(failure) => failed.push(failure.message().to_owned()),
             }
         }
 
@@ -131,6 +126,19 @@ impl DefragArgs {
         }
         Ok(())
     }
+}
+
+async fn defragment_member(context: &Context, endpoint: &str) -> Result<()> {
+    let failed = |reason: &str| Failure::new(format!("failed to defragment {endpoint}: {reason}"));
+    let member = context.member(endpoint).await?;
+
+    // The client library would retry for a minute, in case the learner is promoted.
+    if member.status(endpoint).await.is_ok_and(|status| status.is_learner) {
+        return Err(failed(
+            "etcdserver: rpc not supported for learner: promote it, or stop it and use --data-dir",
+        ));
+    }
+    member.defragment(endpoint).await.map_err(|error| failed(Failure::from(error).message()))
 }
 
 fn defragment_offline(context: &Context, data_dir: &Path) -> Result<()> {
