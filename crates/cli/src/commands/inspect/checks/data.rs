@@ -55,10 +55,13 @@ fn scrubbed(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
     Some(Advice::new(Check::Damaged, problem, first_step))
 }
 
+/// Returns whether a member reports neither corruption nor damage.
+pub(super) fn is_intact(vitals: &Vitals) -> bool {
+    !vitals.corrupt && vitals.scrub.iter().all(|scrub| scrub.damage.is_empty())
+}
+
 /// Returns what to do about a damaged member, which depends on the voters that are still intact.
 fn way_to_repair(cluster: &Cluster) -> (&'static str, FirstStep) {
-    let is_intact =
-        |vitals: &Vitals| !vitals.corrupt && vitals.scrub.iter().all(|scrub| scrub.damage.is_empty());
     let voters = || cluster.members.iter().filter(|member| member.is_voter());
     let intact: Vec<_> = voters().filter(|member| member.vitals().is_some_and(is_intact)).collect();
 

@@ -130,9 +130,10 @@ fn disconnected(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
     Some(Advice::new(Check::PeersDisconnected, problem, FirstStep::MemberList))
 }
 
-/// Reports a responding learner as ready for promotion. The caller has checked that it is not stalled.
+/// Reports a responding, intact learner as ready for promotion. The caller has checked that it is not stalled.
 fn learner(member: &MemberReport) -> Option<Advice> {
-    if !member.member.is_learner || member.status().is_err() {
+    let is_intact = member.vitals().is_none_or(super::data::is_intact);
+    if !member.member.is_learner || member.status().is_err() || !is_intact {
         return None;
     }
     let problem = format!("{} is a learner and has caught up: promote it to a voter", member.label());

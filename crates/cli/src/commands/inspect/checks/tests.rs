@@ -241,6 +241,16 @@ fn no_change_of_members_is_advised_without_a_quorum() {
 }
 
 #[test]
+fn a_damaged_learner_is_not_proposed_as_a_voter() {
+    let mut cluster = Cluster::healthy(4);
+    cluster.members[FOLLOWER].member.is_learner = true;
+    assert!(format!("{:?}", cluster.advice()).contains("member promote"));
+
+    cluster.vitals_at(FOLLOWER).scrub.get_or_insert_default().damage = "lost".into();
+    assert!(!format!("{:?}", cluster.advice()).contains("member promote"));
+}
+
+#[test]
 fn a_url_of_a_member_cannot_add_a_command() {
     assert_eq!(shell_word("http://a:1,b:2"), "http://a:1,b:2");
     assert_eq!(shell_word("a'; reboot"), r"'a'\''; reboot'");
