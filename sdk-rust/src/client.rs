@@ -139,7 +139,7 @@ impl Client {
         &self.namespace
     }
 
-    /// Returns the connections of [`Self::process_state`].
+    /// Returns the connections of this process; a forked child gets new ones. Fails if the client was closed.
     pub(crate) fn connections(&self) -> Result<Arc<Connections>> {
         // Each request passes here, so it only borrows the state.
         let state = self.state.load();

@@ -63,9 +63,9 @@ enum Command {
 struct StreamHandle {
     id: u64,
     commands: mpsc::UnboundedSender<Command>,
-    count: usize,
+    current_leases: usize,
     /// Number of leases so far, including the removed ones.
-    total: usize,
+    lifetime_leases: usize,
     is_bound: bool,
 }
 
@@ -73,7 +73,7 @@ impl StreamHandle {
     /// Returns whether the stream can take another lease. A member binds only so many leases in the lifetime of a
     /// stream, so a bound stream also counts its removed ones.
     fn has_room(&self) -> bool {
-        self.count < LEASES_MAX && (!self.is_bound || self.total < BOUND_LEASES_MAX)
+        self.current_leases < LEASES_MAX && (!self.is_bound || self.lifetime_leases < BOUND_LEASES_MAX)
     }
 }
 
@@ -101,13 +101,13 @@ impl Keeper {
                 let id = self.ids.fetch_add(1, Ordering::Relaxed);
                 let (commands, receiver) = mpsc::unbounded_channel();
                 self.connections.handle.spawn(Stream::new(self.clone(), id, is_bound, receiver).run());
-                streams.push(StreamHandle { id, commands, count: 0, total: 0, is_bound });
+                streams.push(StreamHandle { id, commands, current_leases: 0, lifetime_leases: 0, is_bound });
                 streams.last_mut().expect("was just added")
             }
         };
 
-        handle.count += 1;
-        handle.total += 1;
+        handle.current_leases += 1;
+        handle.lifetime_leases += 1;
         // Send while holding the lock. A stream checks for commands under this lock before it exits, so it cannot miss this
         // command.
         let _ = handle.commands.send(Command::Add(deadline.clone()));
@@ -154,7 +154,7 @@ impl Drop for KeepAliveGuard {
         let _ = self.commands.send(Command::Remove(self.lease));
         let mut streams = self.keeper.streams.lock();
         if let Some(handle) = streams.iter_mut().find(|handle| handle.id == self.stream) {
-            handle.count -= 1;
+            handle.current_leases -= 1;
         }
     }
 }

@@ -170,6 +170,7 @@ fn check_own_urls(own_member: &InitialMember, advertise_peer: &[String]) -> Resu
             "--initial-advertise-peer-urls has {missing} but missing from --initial-cluster={as_advertised}"
         )
     } else {
+        // The lists differ only in how often they repeat a URL. The wording is etcd's; nothing is resolved.
         format!("failed to resolve {joined} to match --initial-cluster={as_advertised} ({difference})")
     };
     Err(ConfigError(message))

@@ -29,6 +29,7 @@ const ROUND_TIME_MAX: Duration = Duration::from_secs(60);
 pub async fn survey_while_leading(node: NodeHandle, surveyor: Arc<dyn Surveyor>) {
     let mut was_failing = false;
     loop {
+        // Returns at once unless this member leads. A successful round clears `was_failing`.
         let outcome = survey(&node, &*surveyor, &mut was_failing).await;
         if !leads(&node) {
             *node.counters().problems.lock() = None;

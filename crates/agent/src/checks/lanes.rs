@@ -146,7 +146,8 @@ impl Runner<'_> {
                 let (lookup, time) = self.look_up(&target.host, limit.saturating_sub(*spent)).await;
                 *spent += time;
                 ips = lookup.map_err(|error| Failure::explain("host name not resolved", error))?;
-                // After a redirect, the instance chose this host, even if the operator wrote the check.
+                // After a redirect, the instance chose this host, even if the operator wrote the check. It must not
+                // reach special addresses, such as the link-local ones at which clouds serve credentials.
                 if Some(target.host) != stated_host {
                     ips.retain(|ip| !is_special(*ip));
                 }

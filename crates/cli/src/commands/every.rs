@@ -167,14 +167,14 @@ impl EveryArgs {
         ];
         let variables = variables.iter().map(|(name, value)| (*name, value.as_ref()));
 
-        let lost = async { lost("claim", &claim.lost().await) };
+        let loss = async { lost("claim", &claim.lost().await) };
         let kill_after = self.child.kill_after;
         Running::run_while_held(
             &self.command,
             variables,
             claim.session(),
             &context.connect,
-            lost,
+            loss,
             stop,
             kill_after,
         )

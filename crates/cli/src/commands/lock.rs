@@ -147,6 +147,8 @@ impl LockArgs {
         outcome
     }
 
+    /// Runs the command with the lock's key and fencing token in its environment. Stops it when `stop` resolves, when
+    /// the lock is lost, and shortly before the session would expire. The caller unlocks.
     async fn run_command(
         &self,
         context: &Context,
@@ -159,9 +161,9 @@ impl LockArgs {
         let revision_variables = REVISION_VARIABLES.map(|name| (name, revision.as_os_str()));
         let variables = key_variables.into_iter().chain(revision_variables);
 
-        let lost = async { lost("lock", &guard.lost().await) };
+        let loss = async { lost("lock", &guard.lost().await) };
         let kill_after = self.child.kill_after;
-        Running::run_while_held(&self.command, variables, session, &context.connect, lost, stop, kill_after)
+        Running::run_while_held(&self.command, variables, session, &context.connect, loss, stop, kill_after)
             .await
     }
 

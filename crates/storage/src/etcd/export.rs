@@ -58,10 +58,12 @@ fn write_leases(writer: &mut Writer<impl Write>, rows: &dyn RowSource) -> io::Re
 
 /// Writes the bucket `meta`, with the compacted revision. `last_revision` is that of the last row of `key`.
 fn write_meta(writer: &mut Writer<impl Write>, applied: &Applied, last_revision: i64) -> io::Result<()> {
+    // No log comes with the file, so the index and the term are placeholders.
     writer.put(b"consistent_index", &1_u64.to_be_bytes())?;
     if applied.compact_revision > 0 {
         let compacted = revision_key(Revision::start_of(applied.compact_revision));
-        // After a bump, no row has the revision. etcd 3.4 then takes it only from a finished compaction.
+        // The compaction is normally only scheduled, so that etcd removes the compacted rows that remain. But after a
+        // restore has bumped the revision, no row has it, and etcd 3.4 then takes it only from a finished compaction.
         if last_revision < applied.compact_revision {
             writer.put(b"finishedCompactRev", &compacted)?;
         }

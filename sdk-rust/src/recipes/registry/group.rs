@@ -90,6 +90,7 @@ impl RegistrationGroup {
     ///
     /// The change is queued by this call. The future reports the first attempt to store it, and may be dropped. Failed
     /// attempts are repeated. The group sets `since_ms`, and keeps that of an earlier record with the same health.
+    /// It also sets `namespace`, `incarnation` and `ttl`.
     ///
     /// # Errors
     /// [`InvalidArgument`](ErrorKind::InvalidArgument) if the instance is invalid or too large; nothing is queued then.
@@ -99,9 +100,11 @@ impl RegistrationGroup {
         instance.incarnation.clone_from(&self.incarnation);
         instance.ttl = self.ttl.as_secs();
         let report = instance.report().set_by(HealthSetter::Process);
-        let unknown_start = 0;
-        instance.set_report(report.clone(), unknown_start);
+        // The task of the group sets the time when it writes the record.
+        let unknown_since_ms = 0;
+        instance.set_report(report.clone(), unknown_since_ms);
 
+        // The format of etcd's package `naming`, as in `Instance::encode`.
         let mut record = json!({"Op": 0, "Addr": instance.addr(), "Metadata": instance});
         // An operator changes only `health`, so this copy shows later whether the record was edited.
         record["Metadata"]["reported"] = json!(instance.health);
