@@ -7,6 +7,11 @@ import { setTimeout as sleep } from 'node:timers/promises'
 const SETTINGS = JSON.parse(process.argv[2])
 const SHORT_TTL_SECONDS = 5
 const WORKERS = 4
+const COLLECTION_INTERVAL_MS = 20_000
+
+// V8 collects its old generation when a process is idle, or at a limit that varies with the speed of the machine. This
+// process is never idle, and the limit would move its memory by more than a leak does.
+setInterval(() => globalThis.gc(), COLLECTION_INTERVAL_MS)
 
 const { Client } = await import(`${SETTINGS.node_sdk}/dist/index.mjs`)
 const client = await Client.connect()

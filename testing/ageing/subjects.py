@@ -267,7 +267,7 @@ class Service(Process):
         commands = {
             "python": [sys.executable, HERE / "service.py"],
             # V8 would otherwise enlarge its young generation in steps, at any time of the run.
-            "node": ["node", "--max-semi-space-size=2", HERE / "service.mjs"],
+            "node": ["node", "--max-semi-space-size=2", "--expose-gc", HERE / "service.mjs"],
         }
         process = site.spawn(*commands[name], json.dumps(settings), log=logs / f"{name}.log", stdout=subprocess.PIPE)
         super().__init__(name, process, folder, rates)
