@@ -330,7 +330,11 @@ pub async fn defragment(node: &NodeHandle) -> Result<(), Status> {
         drop((engine, permit));
         result
     });
-    rewrite.await.map_err(|error| Status::internal(format!("folkmoot: defragmentation failed: {error}")))?;
+    if let Err(error) = rewrite.await {
+        tracing::warn!(%error, "failed to defragment");
+        // Clients would retry the code `Internal` until their timeout, and hide the reason.
+        return Err(Status::aborted(format!("folkmoot: defragmentation failed: {error}")));
+    }
     metrics.defragmentations.observe(start.elapsed());
 
     settle_disk(node).await;
