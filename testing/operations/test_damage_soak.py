@@ -3,7 +3,7 @@
 import pytest
 from harness import ErrorResponse, b64, start_all, until
 from test_backups import OFTEN, files, restored, saved
-from test_scrub_soak import LOSE_ROWS, SCRUB_ON, VICTIM
+from test_scrub_soak import LOSE_ROWS, SCRUB_OFF, SCRUB_ON, VICTIM
 
 pytestmark = pytest.mark.soak
 
@@ -38,8 +38,8 @@ def test_a_member_without_its_authentication_row_does_not_start_and_its_keys_can
     assert [kv["key"] for kv in successor.start().keys()] == [b64("key")]
 
 
-def test_a_member_that_has_also_lost_all_users_raises_the_alarm(site):
-    intact, damaged, _ = start_all(site.cluster())
+def test_a_member_that_has_also_lost_all_users_raises_the_alarm_and_cannot_be_forced(site):
+    intact, damaged, third = start_all(site.cluster())
     enable_authentication(damaged)
     lose_rows(damaged, "root", "sys")
     lose_rows(damaged, "auth", "sys")
@@ -49,6 +49,11 @@ def test_a_member_that_has_also_lost_all_users_raises_the_alarm(site):
     with pytest.raises(ErrorResponse, match="corrupt cluster"):
         damaged.keys()
     assert "is marked corrupt" in intact.run("inspect", ROOT_LOGIN, fails=True)
+
+    for member in damaged, intact, third:
+        member.kill()
+    assert damaged.launch("--force-new-cluster").wait() != 0
+    assert "differ from those of a majority" in damaged.latest_log()
 
 
 def test_a_damaged_member_saves_only_its_changes_so_that_a_restore_loses_nothing(site):
@@ -62,7 +67,7 @@ def test_a_damaged_member_saves_only_its_changes_so_that_a_restore_loses_nothing
     intact_backups = files(site, "full")
 
     member.stop()
-    member.start("--backup-interval=1s", "--backup-keep=1")
+    member.start("--backup-interval=1s", "--backup-keep=1", SCRUB_OFF)
     assert "the scrub reports damage" in member.run("backup", "now", fails=True)
     saved(site, url, member.put("later", "value"))
     member.stop()
@@ -73,6 +78,26 @@ def test_a_damaged_member_saves_only_its_changes_so_that_a_restore_loses_nothing
     save = ["snapshot", "save", site.folder / "snapshot", "--data-dir", member.data_dir]
     assert "--salvage" in site.run(*save, fails=True)
     site.run(*save, "--salvage")
+
+
+def test_a_damaged_member_saves_no_change_that_was_unsaved_at_its_start(site):
+    backups = [f"--backup-to=file://{site.folder}/backups", OFTEN]
+    member = site.member().start(*backups)
+    member.run("backup", "now")
+    member.stop()
+    member.start().call("kv/txn", success=[{"request_put": {"key": b64(key)}} for key in ("first", VICTIM)])
+    member.put("later", "value")
+    lose_rows(member, VICTIM, "rev")
+    member.start(SCRUB_ON)
+    until(lambda: "scrub found damaged data" in member.latest_log())
+    member.stop()
+    intact_backups = files(site, "*")
+
+    member.start(*backups)
+    until(lambda: "unsaved writes may have" in member.latest_log())
+    assert "is damaged: repair that first" in member.run("inspect", fails=True)
+    member.stop()
+    assert files(site, "*") == intact_backups
 
 
 def test_a_restore_refuses_the_changes_of_a_member_that_has_lost_all_users(site):

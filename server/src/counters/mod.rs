@@ -38,6 +38,15 @@ use renderer::Renderer;
 pub use runtime::{MethodMetrics, RuntimeMetrics};
 pub use traces::{RequestSpan, Traces};
 
+/// The extent of the damage that the scrub reports.
+#[derive(Clone, Copy, Debug)]
+pub struct ReportedDamage {
+    /// The kind of the damaged rows.
+    pub part: scrub::Part,
+    /// Revision of the database when the member started. This process has written all later ones.
+    pub revision_at_start: i64,
+}
+
 /// Counters of one member.
 pub struct Metrics {
     /// Metrics for the WAL thread.
@@ -60,8 +69,8 @@ pub struct Metrics {
     pub problems: Mutex<Option<Surveyed>>,
     /// Result of the scrub; `None` if it is disabled.
     pub scrub: Mutex<Option<ScrubStatus>>,
-    /// The rows in which the scrub reports damage.
-    pub damaged_part: Mutex<Option<scrub::Part>>,
+    /// The damage that the scrub reports.
+    pub damage: Mutex<Option<ReportedDamage>>,
     /// Scrapes in progress.
     pub scrapes_running: InProgress,
     /// Completed scrapes.
@@ -88,7 +97,7 @@ impl Metrics {
             next_start: Arc::default(),
             problems: Mutex::default(),
             scrub: Mutex::default(),
-            damaged_part: Mutex::default(),
+            damage: Mutex::default(),
             scrapes_running: InProgress::default(),
             scrapes: Counter::default(),
             renderer: Arc::default(),
@@ -100,7 +109,7 @@ impl Metrics {
 
     /// Returns whether the scrub reports damage in this member's database.
     pub fn reports_damage(&self) -> bool {
-        self.damaged_part.lock().is_some()
+        self.damage.lock().is_some()
     }
 
     /// Creates and registers the counters for one runtime.

@@ -23,7 +23,7 @@ pub fn back_up(data_dir: &Path, salvage: bool, out: &mut impl Write) -> Result<A
         return write(&dir, &*engine, state, out);
     }
 
-    let store = super::read_intact(data_dir)?;
+    let store = super::read(data_dir)?;
     write(store.dir(), store.engine(), store.replay()?, out)
 }
 

@@ -8,7 +8,6 @@ pub mod source;
 
 use std::path::Path;
 
-use folkmoot_core::error::Fatal;
 use folkmoot_storage::{
     CheckedStore, DataDir, EngineKind, EngineOptions, StorageError, StoreOptions, engine,
 };
@@ -16,17 +15,9 @@ use folkmoot_storage::{
 /// Locks and checks the store of a stopped member.
 fn read(data_dir: &Path) -> Result<CheckedStore, StorageError> {
     let options = StoreOptions { engine: EngineOptions::for_machine(0), ..StoreOptions::default() };
-    CheckedStore::read(DataDir::open(data_dir, None)?, options)
-}
-
-/// As [`read`], and refuses damage that the scrub has reported. A copy of it would pass for intact data.
-fn read_intact(data_dir: &Path) -> Result<CheckedStore, StorageError> {
-    let store = read(data_dir)?;
-    let Some(damage) = crate::upkeep::recorded_damage(store.dir()) else { return Ok(store) };
-
-    let advice = "repair the member first, or save its data with the damage by 'snapshot save --salvage'";
-    let source = Fatal::Damaged(format!("{damage}: {advice}"));
-    Err(StorageError::Inconsistent { dir: data_dir.to_owned(), source })
+    let dir = DataDir::open(data_dir, None)?;
+    crate::upkeep::refuse_recorded_damage(&dir)?;
+    CheckedStore::read(dir, options)
 }
 
 /// Rewrites the database in a data directory, which frees the space of removed rows.
@@ -34,7 +25,7 @@ fn read_intact(data_dir: &Path) -> Result<CheckedStore, StorageError> {
 /// # Errors
 /// Fails if there is no data directory, or if a member uses it.
 pub fn defragment(data_dir: &Path) -> Result<(), StorageError> {
-    read_intact(data_dir)?.maintain(|_, engine| engine.compact_all())
+    read(data_dir)?.maintain(|_, engine| engine.compact_all())
 }
 
 /// Converts the database in a data directory to the engine `kind`, by copying it and then removing the original.
@@ -44,7 +35,7 @@ pub fn defragment(data_dir: &Path) -> Result<(), StorageError> {
 /// # Errors
 /// Fails if there is no database, if a member uses it, or if the disk has no space for the copy.
 pub fn convert(data_dir: &Path, kind: EngineKind) -> Result<EngineKind, StorageError> {
-    let store = read_intact(data_dir)?;
+    let store = read(data_dir)?;
     let former = store.engine().kind();
     if former != kind {
         store.maintain(|dir, source| {

@@ -54,7 +54,11 @@ pub fn plan(
         return Ok(None);
     }
 
+    // Alone, the member would have no copy to differ from, and its scrub would pass.
+    crate::upkeep::refuse_recorded_damage(store.dir())
+        .map_err(|error| StartError::Force(error.to_string()))?;
     check_complete(store.engine()).map_err(|error| StartError::Force(error.to_string()))?;
+
     let me = store.dir().identity();
     let mut state = store.replay()?;
     check_majority_is_lost(config, tls, me, &state.members)?;

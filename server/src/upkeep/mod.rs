@@ -15,5 +15,5 @@ pub use disk::watch_the_disk;
 pub use leader_monitor::watch_for_a_leader;
 pub use quota::{state_memory_percent, watch_the_quota};
 pub use reclaim::{compact_near_quota, defragment};
-pub use scrub::{recorded_damage, scrub};
+pub use scrub::{refuse_recorded_damage, scrub};
 pub use space_alarm::raise_space_alarm;

@@ -82,7 +82,8 @@ impl LastRound {
             member_id: node.member_id(),
             spool: node.data_dir().temp_path("last-backup"),
             cancel_token: Arc::downgrade(&cancel_on_drop),
-            full_after: (role != Role::Follower && savable == Savable::All).then_some(full_after),
+            full_after: (role != Role::Follower).then_some(full_after),
+            savable,
         };
 
         // A thread that hangs at the destination must not keep the engine open.

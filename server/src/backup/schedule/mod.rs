@@ -285,11 +285,7 @@ impl Schedule {
         let savable = Savable::of(node)?;
         let engine = node.storage().run(Arc::clone).await?;
 
-        let full_after = match savable {
-            Savable::OnlyChanges => None,
-            Savable::All if requests.is_empty() => self.scheduled_full_after(),
-            Savable::All => Some(Duration::ZERO),
-        };
+        let full_after = if requests.is_empty() { self.scheduled_full_after() } else { Some(Duration::ZERO) };
         let round = Round {
             repository: Arc::clone(&self.repository),
             settings: self.settings.clone(),
@@ -299,6 +295,7 @@ impl Schedule {
             spool: node.data_dir().temp_path("backup"),
             cancel_token: Arc::downgrade(&self.cancel_on_drop),
             full_after,
+            savable,
         };
 
         // The thread reports twice: the captured changes at once, and the outcome of a full backup later, which
@@ -345,7 +342,7 @@ impl Schedule {
         }
         self.cursor = Some(cursor);
 
-        if savable == Savable::OnlyChanges {
+        if savable != Savable::All {
             return Err(
                 "the scrub reports damage, so this member saves no full backup: run 'folkmoot inspect'"
                     .into(),
@@ -400,8 +397,9 @@ impl Schedule {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Savable {
     All,
-    /// Stored keys are damaged. A full backup would displace the intact ones, but a change file has only new writes.
-    OnlyChanges,
+    /// Stored keys are damaged. A full backup would displace the intact ones, and any revision up to this one may lack
+    /// a key.
+    ChangesAfter(i64),
 }
 
 impl Savable {
@@ -410,11 +408,11 @@ impl Savable {
         if node.status().corrupt() {
             return Err("member is corrupt".into());
         }
-        match *node.counters().damaged_part.lock() {
-            None => Ok(Self::All),
-            Some(Part::Versions | Part::History) => Ok(Self::OnlyChanges),
+        let Some(damage) = *node.counters().damage.lock() else { return Ok(Self::All) };
+        match damage.part {
+            Part::Versions | Part::History => Ok(Self::ChangesAfter(damage.revision_at_start)),
             // A change file can replace these tables as a whole.
-            Some(Part::Access | Part::Leases) => {
+            Part::Access | Part::Leases => {
                 Err("the scrub reports damage in users or leases: run 'folkmoot inspect'".into())
             }
         }
@@ -501,6 +499,7 @@ struct Round {
     cancel_token: Weak<()>,
     /// Age of the newest full backup at which another is due; `None` if none may begin.
     full_after: Option<Duration>,
+    savable: Savable,
 }
 
 /// The result of reading the engine.
@@ -588,6 +587,13 @@ impl Round {
         let mut changes = None;
         match cursor.last {
             Some(last) if last.point.index < point.index => {
+                if matches!(self.savable, Savable::ChangesAfter(revision) if last.revision < revision) {
+                    return Err(
+                        "the scrub reports damage, which unsaved writes may have: run 'folkmoot inspect'"
+                            .into(),
+                    );
+                }
+
                 let first = last.revision + 1;
                 let tables = capture::tables(view)?;
                 let rows = Changes::new(view, first, cursor.tables.as_ref(), &tables)?;
@@ -607,7 +613,8 @@ impl Round {
         let needs_base = writes_change_files && cursor.last.is_none();
         let is_due = self.full_after.is_some_and(|limit| age >= limit || needs_base);
         let cluster = Cluster::new(&applied, &self.members);
-        Ok(Captured { cursor, marks, cluster, changes, time_ms, full: is_due.then_some(current_state) })
+        let full = (is_due && self.savable == Savable::All).then_some(current_state);
+        Ok(Captured { cursor, marks, cluster, changes, time_ms, full })
     }
 
     /// Writes `rows` as a sealed archive into an unlinked file. Returns the object with its size, and the rewound file.

@@ -12,15 +12,17 @@ mod comparison;
 
 use std::time::Duration;
 
+use folkmoot_core::error::Fatal;
 use folkmoot_core::node::Input;
 use folkmoot_core::scrub::{Damage, End, Part, Slice};
 use folkmoot_core::types::MemberId;
 use folkmoot_proto::etcdserverpb::ScrubStatus;
-use folkmoot_storage::DataDir;
+use folkmoot_storage::{DataDir, StorageError};
 use prost::Message as _;
 use tokio::sync::mpsc::{self, Receiver};
 use tokio::time::{Instant, sleep};
 
+use crate::counters::ReportedDamage;
 use crate::limits::{WorkLength, in_background};
 use crate::member::NodeHandle;
 use crate::member::peer::ScrubMessage;
@@ -51,10 +53,9 @@ const REPLIES_MAX: usize = 16;
 /// Scrubs this member's rows, and answers the scrubs of the others. Ends when the member stops.
 pub async fn scrub(node: NodeHandle, messages: Receiver<(MemberId, ScrubMessage)>) {
     let (sender, replies) = mpsc::channel(REPLIES_MAX);
-    let is_enabled = !node.settings().config.scrub_interval.is_zero();
     tokio::select! {
         () = comparison::serve(&node, messages, sender) => {}
-        () = Scrubber::new(node.clone(), replies).run(), if is_enabled => {}
+        () = Scrubber::new(node.clone(), replies).run() => {}
     }
 }
 
@@ -82,9 +83,21 @@ impl Record {
     }
 }
 
-/// Returns the damage that the member of this directory reported when it stopped.
-pub fn recorded_damage(dir: &DataDir) -> Option<String> {
-    Some(Record::read(dir).status.damage).filter(|damage| !damage.is_empty())
+/// Guards each use of a stopped member's data after which its damage would pass for intact data.
+///
+/// # Errors
+/// The member reported damage when it stopped.
+pub fn refuse_recorded_damage(dir: &DataDir) -> Result<(), StorageError> {
+    let damage = Record::read(dir).status.damage;
+    if damage.is_empty() {
+        return Ok(());
+    }
+
+    let source = Fatal::Damaged(format!(
+        "{damage}: repair this member, or use another one or a backup; 'snapshot save --salvage' saves this data \
+         with its damage"
+    ));
+    Err(StorageError::Inconsistent { dir: dir.path().to_owned(), source })
 }
 
 /// The bad results of the current slice.
@@ -128,17 +141,21 @@ struct Scrubber {
     stepped_down_at: Option<Instant>,
     /// Identifies the rows that the record describes.
     epoch: u64,
+    /// See [`ReportedDamage::revision_at_start`].
+    revision_at_start: i64,
 }
 
 impl Scrubber {
     fn new(node: NodeHandle, replies: Receiver<Reply>) -> Self {
         let record = Record::read(node.data_dir());
         let epoch = node.reader().epoch();
-        Self { node, replies, record, stepped_down_at: None, epoch }
+        let revision_at_start = node.reader().stored_revision();
+        Self { node, replies, record, stepped_down_at: None, epoch, revision_at_start }
     }
 
     /// Runs a pass after each start, because files can change while a member is stopped, and then at the interval.
     async fn run(mut self) {
+        self.rest_if_disabled().await;
         self.publish();
         // Known damage is checked at once: the operator may have restarted the member for its repair.
         if self.record.status.damage.is_empty() {
@@ -157,6 +174,16 @@ impl Scrubber {
                     self.save().await;
                 }
             }
+            self.rest_if_disabled().await;
+        }
+    }
+
+    /// Never returns if the scrub is disabled and reports no damage. A report outlasts the setting, because it keeps
+    /// the damage out of the backups.
+    async fn rest_if_disabled(&self) {
+        if self.node.settings().config.scrub_interval.is_zero() && self.record.status.damage.is_empty() {
+            *self.node.counters().scrub.lock() = None;
+            std::future::pending().await
         }
     }
 
@@ -291,13 +318,17 @@ impl Scrubber {
     /// Waits for `duration`. A shorter interval of passes shortens the wait too.
     async fn pause(&self, duration: Duration) {
         let interval = self.node.settings().config.scrub_interval;
-        sleep(duration.min(interval).max(PAUSE_MIN)).await;
+        let shortened = if interval.is_zero() { duration } else { duration.min(interval) };
+        sleep(shortened.max(PAUSE_MIN)).await;
     }
 
     fn publish(&self) {
         let is_damaged = !self.record.status.damage.is_empty();
-        *self.node.counters().damaged_part.lock() =
-            Part::from_number(self.record.part).filter(|_| is_damaged);
+        let damaged_part = Part::from_number(self.record.part).filter(|_| is_damaged);
+        let damage =
+            damaged_part.map(|part| ReportedDamage { part, revision_at_start: self.revision_at_start });
+
+        *self.node.counters().damage.lock() = damage;
         *self.node.counters().scrub.lock() = Some(self.record.status.clone());
     }
 

@@ -87,6 +87,11 @@ fn not_saved(cluster: &Cluster) -> Option<Advice> {
             list::time(Some(backup.full_time_ms))
         ),
     };
+    if backup.failing && !super::data::is_intact(vitals) {
+        let problem =
+            format!("backups fail ({saved}), because {} is damaged: repair that first", leader.label());
+        return Some(Advice::new(Check::BackupFails, problem, cluster.status_of_all()));
+    }
     if backup.failing {
         let label = leader.label();
         let problem = format!(

@@ -71,7 +71,8 @@ fn way_to_repair(cluster: &Cluster) -> (&'static str, FirstStep) {
     } else if voters().any(|member| member.status().is_err()) {
         "keep it running, and start the other members first"
     } else if voters().count() == 1 {
-        "the only voter is damaged, so keep it running, and restore a backup from before the damage"
+        "the only voter is damaged, so restore a backup from before the damage into a new directory; without one, \
+         see docs/scrub.md"
     } else if intact.is_empty() {
         "every voter reports damage, but one that only differs may be intact: keep them running, and compare their \
          keys before you restore anything"
