@@ -130,6 +130,11 @@ pub enum Input {
     /// This member's stored keys differ from those of a quorum, so its state is corrupt. The code that drives the node
     /// runs this comparison, because it requires reading the whole store.
     StoredKeysDiffer,
+    /// The scrub has begun or ceased to report damage in this member's rows. A damaged member sends no snapshots.
+    Scrubbed {
+        /// Whether it reports damage now.
+        is_damaged: bool,
+    },
     /// Sends and compares the state hashes now, in addition to the comparison of every second.
     CompareStates,
     /// An operator finalizes an upgrade. If this member leads, and all members report its newest entry format within

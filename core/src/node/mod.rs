@@ -321,6 +321,7 @@ impl Node {
             Input::TransferLeader { slot, target } => self.transfer_leader(slot, target),
             Input::StepDown { slot } => self.step_down(slot),
             Input::StoredKeysDiffer => self.integrity.mark_corrupt(self.other_members()),
+            Input::Scrubbed { is_damaged } => self.snapshots.has_damaged_rows = is_damaged,
             Input::CompareStates => self.corruption.comparison_requested = true,
             Input::Finalize => self.finalize(),
             Input::CancelFinalize => self.cancel_finalize(),

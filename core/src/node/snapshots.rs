@@ -37,6 +37,8 @@ struct ReceivedSnapshot {
 /// Engine copies for followers, and the snapshot being received.
 #[derive(Default)]
 pub struct Snapshots {
+    /// Whether the scrub reports damage, which a snapshot would pass on.
+    pub has_damaged_rows: bool,
     last: u64,
     making: Option<SnapshotId>,
     /// Members to notify that no snapshot is available at the moment.
@@ -126,8 +128,8 @@ impl Node {
 
     /// Emits the outputs that make, send and delete snapshots, and processes a snapshot that has arrived.
     pub(super) fn plan_snapshots(&mut self, out: &mut Vec<Output>) {
-        // Send no snapshot while hash mismatches cast doubt on this member's state: corruption could spread to a
-        // majority.
+        // Send no snapshot while hash mismatches or the scrub cast doubt on this member's state: corruption could
+        // spread to a majority.
         let undisputed = self.state_is_undisputed();
         for (to, id, message) in std::mem::take(&mut self.ready.snapshots) {
             let id = SnapshotId(id);
@@ -213,7 +215,8 @@ impl Node {
     }
 
     fn state_is_undisputed(&mut self) -> bool {
-        self.verdict() == StateVerdict::Healthy || mutant!("a_disputed_state_is_sent_as_a_snapshot")
+        let is_sound = self.verdict() == StateVerdict::Healthy && !self.snapshots.has_damaged_rows;
+        is_sound || mutant!("a_disputed_state_is_sent_as_a_snapshot")
     }
 
     /// Passes a received snapshot to raft, unless another is being installed.

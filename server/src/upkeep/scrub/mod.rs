@@ -328,6 +328,9 @@ impl Scrubber {
         let damage =
             damaged_part.map(|part| ReportedDamage { part, revision_at_start: self.revision_at_start });
 
+        if is_damaged != self.node.counters().reports_damage() {
+            self.node.notify_core(Input::Scrubbed { is_damaged });
+        }
         *self.node.counters().damage.lock() = damage;
         *self.node.counters().scrub.lock() = Some(self.record.status.clone());
     }
