@@ -75,7 +75,7 @@ fn way_to_repair(cluster: &Cluster) -> (&'static str, FirstStep) {
          see docs/scrub.md"
     } else if intact.is_empty() {
         "every voter reports damage, but one that only differs may be intact: keep them running, and compare their \
-         keys before you restore anything"
+         keys and users before you restore anything or add a member"
     } else {
         "no majority is intact, so keep it running, save a snapshot of an intact member, and restore that"
     };
@@ -102,6 +102,12 @@ fn alarmed(cluster: &Cluster, alarm: &AlarmMember) -> Advice {
             let problem = "the store is fenced for a move, so writes fail: finish the move";
             Advice::new(Check::Alarm, problem, FirstStep::AlarmList)
                 .with_remedy("Only to cancel the move", DISARM)
+        }
+        AlarmType::Corrupt if alarm.member_id == 0 => {
+            let problem = "members differ, and no majority shows which is right, so writes fail: start all members, \
+                           and compare them";
+            Advice::new(Check::Alarm, problem, cluster.status_of_all())
+                .with_remedy("Once the members are equal again", DISARM)
         }
         AlarmType::Corrupt => {
             let problem = format!(
