@@ -25,7 +25,7 @@ mod members;
 mod report;
 mod sample;
 
-use advice::{Advice, Verdict};
+use advice::{Advice, Check, FirstStep, Verdict};
 use checks::Cluster;
 pub(super) use members::MemberReport;
 use sample::Sample;
@@ -111,7 +111,14 @@ impl InspectArgs {
             problems_of_applications(surveyor, deadline),
         );
 
-        let advice = cluster.advice();
+        let mut advice = cluster.advice();
+        // A member can fail after it has reported its status. A refusal, as for a lack of rights, comes at once.
+        let has_timed_out = sample.is_err() && Instant::now() >= deadline;
+        if has_timed_out && matches!(Verdict::of(&advice), Verdict::Sound) {
+            let problem = "no key was read in time, so a member may have just failed: repeat the command";
+            advice.insert(0, Advice::new(Check::Unchecked, problem, FirstStep::InspectLonger));
+        }
+
         let sample = sample.map_err(reason);
         let report = Report { cluster, sample, skips_hashes: self.no_hash, advice, problems };
         context.printer.print(|| report.text(context.printer, self.top), || report.document(self.top))?;
