@@ -1,7 +1,9 @@
 """Lost rows neither open a store to every client, nor enter a backup that passes for an intact one."""
 
+import random
+
 import pytest
-from harness import ErrorResponse, b64, start_all, until
+from harness import ErrorResponse, b64, form_cluster, start_all, until
 from test_backups import OFTEN, files, restored, saved
 from test_scrub_soak import LOSE_ROWS, SCRUB_OFF, SCRUB_ON, VICTIM
 
@@ -111,3 +113,54 @@ def test_a_restore_refuses_the_changes_of_a_member_that_has_lost_all_users(site)
     saved(site, url, member.start().put("later", "value"))
     member.stop()
     assert "had lost its users" in site.run("backup", "restore", url, *site.member().identity(), fails=True)
+
+
+def test_a_damaged_leader_sends_its_first_snapshot_after_the_damage_has_ended(site):
+    leader = site.member().start()
+    leader.put(VICTIM, "value")
+    lose_rows(leader, VICTIM, "rev")
+    leader.start(SCRUB_ON)
+    until(lambda: "scrub found damaged data" in leader.latest_log())
+
+    _, learner = form_cluster([leader, site.member()])
+    leader.run("member", "add", learner.name, "--learner", "--peer-urls", learner.peer)
+    learner.launch("--initial-cluster-state=existing")
+    until(lambda: "established TCP streaming connection" in leader.latest_log())
+    leader.run("compact", leader.put(VICTIM, "again"))
+
+    until(lambda: "saved snapshot for another member" in leader.latest_log())
+    before_snapshot, _, _ = leader.latest_log().partition("saved snapshot for another member")
+    assert "scrub no longer finds this damage" in before_snapshot
+
+
+def test_inspect_does_not_pass_a_member_that_fails_on_its_read(site):
+    member = site.member().start()
+    member.put(VICTIM, "value")
+    lose_rows(member, VICTIM, "rev")
+    assert "not fully checked" in member.start(SCRUB_OFF).run("inspect", "--no-hash", fails=True)
+
+
+def test_the_guide_moves_the_readable_keys_of_a_member_with_a_bad_block(site):
+    member = site.member().start()
+    for number in range(12):
+        member.put(f"key-{number}", random.Random(number).randbytes(12_000))
+    member.stop()
+    table = max(member.data_dir.rglob("*.sst"), key=lambda path: path.stat().st_size)
+    with table.open("r+b") as file:
+        file.seek(table.stat().st_size // 2)
+        file.write(b"flip")
+    member.start(SCRUB_ON)
+    until(lambda: "scrub found damaged data" in member.latest_log())
+
+    readable = []
+    for key in member.run("get", "", "--prefix", "--keys-only").split():
+        try:
+            readable += [kv["value"] for kv in member.call("kv/range", key=b64(key))["kvs"]]
+        except ErrorResponse:
+            member.run("delete", key)
+    assert 0 < len(readable) < 12
+
+    successor = site.member().start()
+    mirror = ["make-mirror", successor.endpoint, "--endpoints", member.endpoint]
+    site.spawn(site.folkmoot, *mirror, log=site.folder / "mirror.log")
+    until(lambda: [kv["value"] for kv in successor.keys()] == readable)
