@@ -31,6 +31,15 @@ overlaps:
 \t! scripts/soak --seed 7 rare
 waits:
 \ttrap 'touch target/cleaned; exit' TERM; sleep 600 & echo > target/started; wait
+programs client-tools:
+clients:
+\tmkdir -p target && mkfifo target/pipe
+sends:
+\ttest -n "$(CLIENTS_READY)" && echo > target/pipe
+receives:
+\tcat target/pipe && false
+judges:
+\ttest -z "$(CLIENTS_READY)" && grep -q 'sends.*passed' testing/soak.md && grep -q 'receives.*FAILED' testing/soak.md
 """
 
 
@@ -48,8 +57,9 @@ class InRepository(unittest.TestCase):
             shutil.copy(SCRIPTS / script, self.root / "scripts")
 
         self.record = self.root / "testing/soak.md"
-        names = ["fails", "passes", "edits", "rare", "overlaps", "waits"]
-        self.record.write_text("".join(part(name).row() + "\n" for name in names))
+        names = ["fails", "passes", "edits", "rare", "overlaps", "waits", "sends", "receives"]
+        parts = [*map(part, names), Part("judges", "judges", 10, "never", "never", runs_alone=True)]
+        self.record.write_text("".join(one.row() + "\n" for one in parts))
         (self.root / "Makefile").write_text(MAKEFILE)
         (self.root / ".gitignore").write_text("target\n")
 
@@ -108,6 +118,15 @@ class InRepository(unittest.TestCase):
     def test_a_pass_does_not_erase_a_failure_of_an_overlapping_run(self):
         self.call("scripts/soak", "--seed", "8", "overlaps", "rare")
         self.assertEqual(self.recorded("rare").failing_seed(), 7)
+
+    def test_lanes_run_parts_together_except_one_that_runs_alone(self):
+        # The first two parts meet at a pipe, so neither can end without the other.
+        self.call("scripts/soak", "--lanes", "3", "sends", "receives", "judges")
+
+        self.assertTrue(self.recorded("sends").last_green.startswith(self.commit))
+        self.assertTrue(self.recorded("receives").is_failing())
+        self.assertTrue(self.recorded("judges").last_green.startswith(self.commit))
+        self.assertTrue(self.recorded("judges").runs_alone)
 
     def test_a_terminated_soak_stops_its_part(self):
         started = self.root / "target/started"
