@@ -86,6 +86,8 @@ conformance: actors ## run each scenario in one of the SDKs, against Folkmoot an
 	$(call play,$(LANGUAGES),--seed $(START))
 	$(COMPARE_SDKS) --sampled
 
+# Its reports must not replace those of `parity`, which may run at the same time.
+cancels: REPORTS := $(TARGET)/cancels
 cancels: actors ## cancel each call that waits 1,000 times, in every SDK
 	$(foreach language,$(LANGUAGES),$(call play,$(language),--cancels 1000 --cancel-seed $(START) cancel/) &&) true
 
@@ -209,6 +211,22 @@ operations-rest:
 
 operations-soak: setup-test programs $(DISCOVERY)/ready ## also with large stores, S3, an upgrade, the image and a kubelet
 	$(IN_OPERATIONS) -v -s -m soak $(ARGS)
+
+# The soak has a part for each of these groups, so that a failure repeats only its own. A new file belongs to the rest.
+SOAK_backups := backups_soak buckets_soak
+SOAK_deploy := deploy_soak resize_soak
+SOAK_migration := migration
+SOAK_scrub := damage_soak scrub_soak
+SOAK_upgrades := upgrades
+SOAK_GROUPS := backups deploy migration scrub upgrades
+SOAK_APART := $(foreach group,$(SOAK_GROUPS),$(SOAK_$(group)))
+.PHONY: $(SOAK_GROUPS:%=operations-soak-%) operations-soak-rest
+$(SOAK_GROUPS:%=operations-soak-%): operations-soak-%:
+	$(MAKE) operations-soak SUBJECTS='$(patsubst %,operations/test_%.py,$(SOAK_$*))'
+
+operations-soak-rest:
+	$(MAKE) operations-soak SUBJECTS='$(filter-out oncall,$(SUBJECTS))' \
+		ARGS='$(patsubst %,--ignore=testing/operations/test_%.py,$(SOAK_APART))'
 
 STABILITY := $(abspath $(TARGET))/stability
 $(STABILITY)/ready: testing/stability/requirements.txt
