@@ -44,8 +44,8 @@ pub async fn range(node: &NodeHandle, request: RangeRequest) -> Result<RangeResp
         return node.reader().range(&request).map_err(|failure| node.failed(failure));
     }
 
-    let length = admit(node, &request).await;
-    let result = read_in_background(length, node.reader(), move |reader| reader.range(&request)).await;
+    let work_length = admit(node, &request).await;
+    let result = read_in_background(work_length, node.reader(), move |reader| reader.range(&request)).await;
     result.map_err(|failure| node.failed(failure))
 }
 
@@ -129,8 +129,8 @@ async fn read_range(node: &NodeHandle, request: RangeRequest) -> Result<RangeOut
         return Ok(RangeOutput::Whole(response));
     }
 
-    let length = admit(node, &request).await;
-    let result = read_in_background(length, node.reader(), move |reader| read(reader, &request)).await;
+    let work_length = admit(node, &request).await;
+    let result = read_in_background(work_length, node.reader(), move |reader| read(reader, &request)).await;
     match result.map_err(|failure| status(node.failed(failure)))? {
         RangeOutput::Whole(response) => Ok(RangeOutput::Whole(response)),
         RangeOutput::Pieces(listing) => listing.into_pieces(node).map(RangeOutput::Pieces),

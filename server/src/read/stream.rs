@@ -35,8 +35,8 @@ pub async fn range_stream(
         None => None,
     };
 
-    let length = admit(&node, &request).await;
-    let read = read_in_background(length, node.reader(), move |reader| list(reader, &request));
+    let work_length = admit(&node, &request).await;
+    let read = read_in_background(work_length, node.reader(), move |reader| list(reader, &request));
     let (output, bytes) = read.await.map_err(|failure| status(node.failed(failure)))?;
 
     let held = Held { _permit: permit, _charge: current_usage().charge(bytes) };

@@ -87,7 +87,9 @@ pub fn plan(
     Ok(Some(Forced { rows, unchecked_revision }))
 }
 
-/// Writes the rows of [`plan`] durably. All logins end, as after a restore: the lost entries may have ended some.
+/// Writes the rows of [`plan`] durably, and makes later backups begin a new history.
+///
+/// Invalidates all logins, as a restore does, because log entries that this member lacks may have revoked some of them.
 pub fn write(engine: &dyn Engine, forced: &Forced) -> Result<(), Fatal> {
     crate::backup::begin_history(engine, forced.unchecked_revision)?;
     forced.rows.write_to(engine)?;

@@ -12,7 +12,7 @@ use crate::error::{Error, Result};
 use crate::key::Key;
 use crate::secret::is_secret;
 
-/// A page shows this many dead letters, and as many other messages. One call changes at most as many.
+/// The web page shows this many dead letters, and as many other messages. One call changes at most as many.
 const MESSAGES_MAX: u32 = 50;
 /// This start of a value is searched for a secret. It is much longer than the part that is shown.
 const SEARCHED_BYTES: usize = 2048;
@@ -21,7 +21,7 @@ fn counts(QueueStatus { messages, held, retrying, dead }: QueueStatus) -> Value 
     json!({ "messages": messages, "held": held, "retrying": retrying, "dead": dead })
 }
 
-/// Returns the queues, each with its numbers of messages.
+/// Returns the queues, each with its message counts.
 pub async fn list(caller: &Caller, filter: Filter) -> Result<States> {
     let store = &caller.store()?;
     let read = |name: String| async move { store.queue_status(&name).await.map(counts) };
@@ -49,7 +49,7 @@ pub struct Get {
     name: String,
 }
 
-/// Returns the numbers of a queue, and its oldest dead letters and messages, as far as one call may read them.
+/// Returns a queue's message counts, and its oldest dead letters and messages, up to the read limit of one call.
 pub async fn get(caller: &Caller, Get { name }: Get) -> Result<Value> {
     let store = caller.store()?;
     let status = store.queue_status(&name).await?;
@@ -62,7 +62,7 @@ pub async fn get(caller: &Caller, Get { name }: Get) -> Result<Value> {
             Ok(message) => oldest.push(describe(&name, &id, &message)),
             // A receiver has acknowledged it meanwhile.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            // The page compares its rows with the numbers, and says that it lacks some.
+            // A partial list is no error: the web page compares its length with `counts`, and shows both.
             Err(error) if is_over_limit(&error) => break,
             Err(error) => return Err(error.into()),
         }

@@ -39,8 +39,8 @@ impl Eviction {
         }
     }
 
-    /// Like [`Self::before`], but may also delete the values of later releases, unless `target` or a running release
-    /// needs them.
+    /// Like [`Self::before`], but may also delete the values of later releases, unless one of these needs them:
+    /// the current release, a rollout in progress, the newest release, or `target`.
     pub fn around(snapshot: &Snapshot, target: i64) -> Self {
         let Snapshot { ledger, head, .. } = snapshot;
         let rollout = head.rollout.as_ref().map_or(0, |rollout| rollout.release);

@@ -271,7 +271,7 @@ impl<'a> Parsed<'a> {
     }
 }
 
-/// The reading and the profiles of one reader.
+/// The [`Reading`] and the profiles of one reader.
 #[derive(Clone, Debug)]
 pub(super) struct Selection {
     reading: Reading,
@@ -308,7 +308,10 @@ impl Selection {
         Ok((tree, alternative))
     }
 
-    /// Builds the tree of all namespaces in one reading. Later namespaces override earlier ones.
+    /// Builds the tree of all namespaces. Later namespaces override earlier ones.
+    ///
+    /// `reading` decides whether an unquoted value such as `0.50` is a number or a text. With [`Reading::Spring`], the
+    /// result is one flat object of properties.
     fn tree(
         &self,
         reading: Reading,

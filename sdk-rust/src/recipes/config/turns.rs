@@ -84,7 +84,7 @@ struct Peer {
     written_at: i64,
     /// End of its turn by this process's clock, once that turn has begun.
     deadline: Option<Instant>,
-    /// Whether its report has ended during its turn. It may have lost only the store, and still be restarting.
+    /// Whether its report was deleted during its turn. It may only be disconnected, and still be restarting.
     has_vanished: bool,
     /// Whether it has been on trial since its first report, as a new process is.
     is_starting: bool,
@@ -143,7 +143,10 @@ impl TurnQueue {
         self.peers.insert(kv.key.clone(), peer);
     }
 
-    /// Removes the report at `key`. A reader on trial keeps its turn, because it may have lost only the store.
+    /// Removes the report at `key`.
+    ///
+    /// A reader on trial, whose program is starting or reloading, keeps its turn: it may only have lost its connection
+    /// to the store, and with it the lease of its report.
     pub fn delete(&mut self, key: &Bytes) {
         let Some(peer) = self.peers.remove(key) else { return };
         if peer.report.phase != Phase::Trial {

@@ -271,8 +271,8 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// Logs the wait, and shows it in health checks. A new reason needs a pause of [`QUIET`], and an unchanged one of
-    /// [`LOG_INTERVAL`].
+    /// Logs the wait, and shows it in health checks. Does nothing within [`LOG_INTERVAL`] of the previous report, or
+    /// within [`QUIET`] if the reason has changed.
     fn report(
         &mut self,
         founder: &Founder<'_>,
@@ -289,7 +289,8 @@ impl<'a> Reporter<'a> {
         advice::log(founder, awaited, evidence, self.began.elapsed());
         self.fail_health_checks(summary)?;
 
-        // Every first start has the silence, and early clients can wait for its end.
+        // `Silence` is the short time in which every empty member listens for members with data. Early clients can wait
+        // for its end.
         if *awaited != Awaited::Silence && !self.turns_clients_away {
             self.turns_clients_away = true;
             waiting::turn_clients_away(self.listeners).map_err(StartError::Thread)?;

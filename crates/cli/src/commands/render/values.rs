@@ -36,6 +36,8 @@ impl Object for SpelledFalse {
 }
 
 /// Converts a configuration or a parsed document, and keeps its order.
+///
+/// A number or a boolean that would print differently, such as `1.10` or `False`, is a [`Marked`] string in `tree`.
 pub fn from_tree(tree: &Json) -> Value {
     match tree {
         Json::Object(map) => {
