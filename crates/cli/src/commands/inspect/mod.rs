@@ -105,15 +105,21 @@ impl InspectArgs {
         let reader = cluster.members.iter().find_map(MemberReport::client).cloned();
         // The survey needs a quorum, which another member that responds may lack.
         let surveyor = cluster.leader().and_then(MemberReport::client).or(reader.as_ref()).cloned();
-        let ((), sample, problems) = tokio::join!(
+        let sampling = async {
+            let limit = self.max_time.map_or(deadline, |time| deadline.max(Instant::now() + time));
+            let sample = self.sample(reader, revision, deadline).await;
+            // A refusal, as for a lack of rights or after a compaction, comes before the limit.
+            let has_timed_out = sample.is_err() && Instant::now() >= limit;
+            (sample, has_timed_out)
+        };
+        let ((), (sample, has_timed_out), problems) = tokio::join!(
             members::examine(&mut cluster.members, revision, !self.no_hash, deadline),
-            self.sample(reader, revision, deadline),
+            sampling,
             problems_of_applications(surveyor, deadline),
         );
 
         let mut advice = cluster.advice();
-        // A member can fail after it has reported its status. A refusal, as for a lack of rights, comes at once.
-        let has_timed_out = sample.is_err() && Instant::now() >= deadline;
+        // A member can fail after it has reported its status.
         if has_timed_out && matches!(Verdict::of(&advice), Verdict::Sound) {
             let problem = "no key was read in time, so a member may have just failed: repeat the command";
             advice.insert(0, Advice::new(Check::Unchecked, problem, FirstStep::InspectLonger));
