@@ -133,6 +133,31 @@ def test_a_damaged_leader_sends_its_first_snapshot_after_the_damage_has_ended(si
     assert "scrub no longer finds this damage" in before_snapshot
 
 
+def test_the_guide_ends_a_dispute_that_only_a_member_without_the_log_can_decide(site):
+    right, wrong, behind = start_all(site.cluster())
+    behind.stop()
+    wrong.put(VICTIM, "value")
+    # After their restarts, neither has the entries that the third member lacks.
+    right.stop()
+    wrong.stop()
+    site.run(wrong.data_dir, VICTIM, "rev", "idx", program=LOSE_ROWS)
+    start_all([right, wrong], SCRUB_ON, "--snapshot-catchup-entries=1")
+    for number in range(2000):
+        right.put("filler", str(number))
+    until(lambda: all("no majority shows which is right" in member.latest_log() for member in (right, wrong)))
+    behind.launch()
+
+    wrong.stop()
+    right.stop()
+    (right.data_dir / "member/scrub").unlink()
+    start_all([right])
+    until(lambda: b64(VICTIM) in [kv["key"] for kv in behind.keys()])
+    assert "saved snapshot for another member" in right.latest_log()
+
+    wrong.launch(SCRUB_ON, "--auto-repair")
+    until(lambda: b64(VICTIM) in [kv["key"] for kv in wrong.keys()])
+
+
 def test_inspect_does_not_pass_a_member_that_fails_on_its_read(site):
     member = site.member().start()
     member.put(VICTIM, "value")

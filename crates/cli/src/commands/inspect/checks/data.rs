@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use folkmoot_proto::etcdserverpb::{AlarmMember, AlarmType, HashKvResponse, Vitals};
 
+use super::quorum::excessive_lag;
 use super::space::{COMPACTION_CONDITION, free_space};
 use super::{Advice, Check, Cluster, FirstStep, MemberReport};
 use crate::output::list;
@@ -63,7 +64,10 @@ pub(super) fn is_intact(vitals: &Vitals) -> bool {
 /// Returns what to do about a damaged member, which depends on the voters that are still intact.
 fn way_to_repair(cluster: &Cluster) -> (&'static str, FirstStep) {
     let voters = || cluster.members.iter().filter(|member| member.is_voter());
-    let intact: Vec<_> = voters().filter(|member| member.vitals().is_some_and(is_intact)).collect();
+    // A restore of a member that is far behind would lose the writes that it lacks.
+    let (intact, behind): (Vec<_>, Vec<_>) = voters()
+        .filter(|member| member.vitals().is_some_and(is_intact))
+        .partition(|member| excessive_lag(cluster, member).is_none());
 
     let action = if intact.len() > voters().count() / 2 {
         "save a snapshot of an intact member, check the disk, and restart this one with --auto-repair; replace it if \
@@ -73,6 +77,9 @@ fn way_to_repair(cluster: &Cluster) -> (&'static str, FirstStep) {
     } else if voters().count() == 1 {
         "the only voter is damaged, so restore a backup from before the damage into a new directory; without one, \
          see docs/scrub.md"
+    } else if !behind.is_empty() {
+        "a member that could decide is far behind, so restore and remove nothing; if it does not catch up, see \
+         docs/scrub.md"
     } else if intact.is_empty() {
         "every voter reports damage, but one that only differs may be intact: keep them running, and compare their \
          keys and users before you restore anything or add a member"

@@ -100,10 +100,9 @@ fn stalled(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
     }
 
     let status = member.status().ok()?;
-    let lag = cluster.last_index().saturating_sub(status.raft_applied_index);
     let symptom = if status.leader == 0 {
         "has no leader".into()
-    } else if lag > LAG_MAX {
+    } else if let Some(lag) = excessive_lag(cluster, member) {
         format!("lags {lag} log entries behind")
     } else {
         format!("commits no request ({})", probe_failure(member)?)
@@ -111,6 +110,13 @@ fn stalled(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
 
     let problem = format!("{} {symptom}: check its disk and its network", member.label());
     Some(Advice::new(Check::MemberStalled, problem, FirstStep::Health(member.endpoint())))
+}
+
+/// Returns the number of log entries that `member` lacks, if that is more than a healthy member may lag.
+pub(super) fn excessive_lag(cluster: &Cluster, member: &MemberReport) -> Option<u64> {
+    let applied_index = member.status().ok()?.raft_applied_index;
+    let lag = cluster.last_index().saturating_sub(applied_index);
+    (lag > LAG_MAX).then_some(lag)
 }
 
 /// Reports the responding peers to which `member` cannot connect.

@@ -251,6 +251,20 @@ fn a_damaged_learner_is_not_proposed_as_a_voter() {
 }
 
 #[test]
+fn a_member_that_is_far_behind_is_not_proposed_for_a_restore() {
+    let mut cluster = Cluster::healthy(3);
+    for disputed in [LEADER, FOLLOWER] {
+        cluster.vitals_at(disputed).scrub.get_or_insert_default().damage = "differs".into();
+    }
+    assert!(format!("{:?}", cluster.advice()).contains("and restore that"));
+
+    cluster.status_at(2).raft_applied_index = 1;
+    let advice = format!("{:?}", cluster.advice());
+    assert!(advice.contains("restore and remove nothing"));
+    assert!(!advice.contains("and restore that"));
+}
+
+#[test]
 fn a_url_of_a_member_cannot_add_a_command() {
     assert_eq!(shell_word("http://a:1,b:2"), "http://a:1,b:2");
     assert_eq!(shell_word("a'; reboot"), r"'a'\''; reboot'");
