@@ -39,7 +39,8 @@ docs/site/node_modules/.ready: docs/site/package-lock.json
 	cd docs/site && $(IN_NODE) npm ci --no-audit --no-fund --loglevel=error
 	touch $@
 
-docs-node: docs/site/node_modules/.ready | $(DOCS_API)
+# TypeDoc checks the types of all sources, and some import OpenTelemetry.
+docs-node: docs/site/node_modules/.ready sdk-node/node_modules/.ready | $(DOCS_API)
 	cd docs/site && $(IN_NODE) node_modules/.bin/typedoc --out $(DOCS_API)/node
 
 docs-java: $(JVM)/arguments | $(DOCS_API)
