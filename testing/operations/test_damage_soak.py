@@ -23,10 +23,15 @@ def lose_rows(member, text, family):
     member.site.run(member.data_dir, text, family, program=LOSE_ROWS)
 
 
-def test_a_member_without_its_authentication_row_does_not_start_and_its_keys_can_be_saved(site):
+@pytest.mark.parametrize("only_in_the_log", [None, "user add bob:secret", "role add readers", "auth disable"])
+def test_a_member_without_its_authentication_row_does_not_start_and_its_keys_can_be_saved(site, only_in_the_log):
     member = site.member().start()
     member.put("key", "value")
     enable_authentication(member)
+    if only_in_the_log:
+        member.stop()
+        member.start().run(*only_in_the_log.split(), ROOT_LOGIN)
+        member.kill()
     lose_rows(member, "auth", "sys")
 
     assert member.launch().wait() != 0

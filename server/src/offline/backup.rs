@@ -3,7 +3,9 @@
 use std::io::Write;
 use std::path::Path;
 
-use folkmoot_core::env::{Engine, EngineError, Family, ScanStep};
+use folkmoot_core::auth::rows::{check_complete, is_auth_row};
+use folkmoot_core::env::{Engine, EngineError, Family, ScanStep, WriteBatch};
+use folkmoot_core::error::Fatal;
 use folkmoot_core::mvcc::Rows;
 use folkmoot_core::node::Replayed;
 use folkmoot_core::wal::LogPoint;
@@ -34,10 +36,17 @@ fn write(
     state: Replayed,
     out: &mut impl Write,
 ) -> Result<ArchiveSummary, StorageError> {
-    let Replayed { rows, applied, members, .. } = state;
+    let Replayed { mut rows, applied, members, .. } = state;
     // The member has never received the state of the cluster that it was joining.
     if members.is_empty() {
         return Err(StorageError::NoDataDir { dir: dir.path().to_owned() });
+    }
+
+    // The replay takes a lost authentication row for disabled authentication, and may write that. Only its absence
+    // makes a restore refuse these users.
+    if check_complete(engine).is_err() {
+        drop_added_auth_rows(engine, &mut rows)
+            .map_err(|source| StorageError::Inconsistent { dir: dir.path().to_owned(), source })?;
     }
 
     let header = ArchiveHeader {
@@ -47,6 +56,24 @@ fn write(
         applied: LogPoint { index: applied.index, term: applied.term },
     };
     write_archive(&Overlay { base: engine, changes: &rows }, out, &header)
+}
+
+/// Extends `changes`, so that they leave no row of authentication that `engine` lacks.
+fn drop_added_auth_rows(engine: &dyn Engine, changes: &mut Rows) -> Result<(), Fatal> {
+    let mut keys = Vec::new();
+    changes.preview(engine, Family::Sys, &mut |key, _| {
+        keys.push(key.to_vec());
+        ScanStep::Next
+    })?;
+
+    let mut deletions = WriteBatch::new();
+    for key in keys.iter().filter(|key| is_auth_row(key)) {
+        if engine.get(Family::Sys, key)?.is_none() {
+            deletions.delete(Family::Sys, key);
+        }
+    }
+    changes.append(deletions.into());
+    Ok(())
 }
 
 /// The rows that `base` would have after `changes`.
