@@ -10,12 +10,19 @@ from test_scrub_soak import LOSE_ROWS, SCRUB_OFF, SCRUB_ON, VICTIM
 pytestmark = pytest.mark.soak
 
 ROOT_LOGIN = "--user=root:secret"
+SHORT_LOG = "--snapshot-catchup-entries=1"
+# More entries than a leader with a short log keeps for a follower that is down.
+FILLERS = 200
 
 
 def enable_authentication(member):
     member.run("user", "add", "root:secret")
     member.run("user", "grant-role", "root", "root")
     member.run("auth", "enable")
+
+
+def has_victim(member):
+    return b64(VICTIM) in [kv["key"] for kv in member.keys(serializable=True)]
 
 
 def lose_rows(member, text, family):
@@ -138,29 +145,64 @@ def test_a_damaged_leader_sends_its_first_snapshot_after_the_damage_has_ended(si
     assert "scrub no longer finds this damage" in before_snapshot
 
 
-def test_the_guide_ends_a_dispute_that_only_a_member_without_the_log_can_decide(site):
-    right, wrong, behind = start_all(site.cluster())
-    behind.stop()
+@pytest.mark.parametrize("is_learner", [False, True])
+def test_the_guide_ends_a_dispute_that_only_a_member_without_the_log_can_decide(site, is_learner):
+    founders = start_all(site.cluster(2 if is_learner else 3))
+    right, wrong = founders[:2]
+    third = site.member() if is_learner else founders[2]
+    third.stop()
     wrong.put(VICTIM, "value")
-    # After their restarts, neither has the entries that the third member lacks.
-    right.stop()
     wrong.stop()
+    right.stop()
     site.run(wrong.data_dir, VICTIM, "rev", "idx", program=LOSE_ROWS)
-    start_all([right, wrong], SCRUB_ON, "--snapshot-catchup-entries=1")
-    for number in range(2000):
+    start_all([right, wrong], SCRUB_ON, SHORT_LOG)
+    for number in range(FILLERS):
         right.put("filler", str(number))
     until(lambda: all("no majority shows which is right" in member.latest_log() for member in (right, wrong)))
-    behind.launch()
 
-    wrong.stop()
+    if is_learner:
+        form_cluster([right, wrong, third])
+        until(lambda: right.call("cluster/member/add", peerURLs=[third.peer], isLearner=True))
+    third.launch("--initial-cluster-state=existing")
+
     right.stop()
     (right.data_dir / "member/scrub").unlink()
-    start_all([right])
-    until(lambda: b64(VICTIM) in [kv["key"] for kv in behind.keys()])
+    right.start(SCRUB_OFF, SHORT_LOG)
+    right_id = int(right.call("maintenance/status")["header"]["member_id"])
+    site.run("move-leader", f"{right_id:x}", "--endpoints", f"{right.endpoint},{wrong.endpoint}")
+    until(lambda: has_victim(third))
     assert "saved snapshot for another member" in right.latest_log()
+    if is_learner:
+        third_id = third.call("maintenance/status")["header"]["member_id"]
+        until(lambda: right.call("cluster/member/promote", ID=third_id))
 
+    wrong.stop()
     wrong.launch(SCRUB_ON, "--auto-repair")
-    until(lambda: b64(VICTIM) in [kv["key"] for kv in wrong.keys()])
+    until(lambda: has_victim(wrong))
+
+
+def test_the_guide_restores_a_lost_key_and_all_writes_although_a_full_backup_has_the_damage(site):
+    url = f"file://{site.folder}/backups"
+    member = site.member(flags=[f"--backup-to={url}", OFTEN]).start(SCRUB_ON)
+    member.put(VICTIM, "value")
+    member.run("backup", "now")
+    until(lambda: "finished scrub" in member.latest_log())
+    intact_backups = files(site, "full")
+
+    lose_rows(member, VICTIM, "idx")
+    member.start(SCRUB_OFF).put("before", "the damaged backup")
+    member.run("backup", "now")
+    saved(site, url, member.put("later", "value"))
+    member.stop()
+    member.start(SCRUB_ON)
+    until(lambda: "scrub found damaged data" in member.latest_log())
+    assert "last passed at" in member.run("inspect", fails=True)
+    member.stop()
+    assert not has_victim(restored(site, url))
+
+    for damaged_backup in set(files(site, "full")) - set(intact_backups):
+        damaged_backup.unlink()
+    assert [kv["key"] for kv in restored(site, url).keys()] == [b64("before"), b64("later"), b64(VICTIM)]
 
 
 def test_inspect_does_not_pass_a_member_that_fails_on_its_read(site):

@@ -51,8 +51,14 @@ fn scrubbed(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
 
     let (action, first_step) = way_to_repair(cluster);
     let since = list::time(Some(scrub.damage_time_ms));
-    let problem =
-        format!("the scrub has reported damage on {label} since {since} ({}): {action}", scrub.damage);
+    let last_pass = match scrub.passed_time_ms {
+        0 => "has never passed".to_owned(),
+        time_ms => format!("last passed at {}", list::time(Some(time_ms))),
+    };
+    let problem = format!(
+        "the scrub has reported damage on {label} since {since} ({}), and {last_pass}: {action}",
+        scrub.damage
+    );
     Some(Advice::new(Check::Damaged, problem, first_step))
 }
 
@@ -73,10 +79,10 @@ fn way_to_repair(cluster: &Cluster) -> (&'static str, FirstStep) {
         "save a snapshot of an intact member, check the disk, and restart this one with --auto-repair; replace it if \
          it does not start"
     } else if voters().any(|member| member.status().is_err()) {
-        "keep it running, and start the other members first"
+        "keep it running, and start the other members first; if one runs and waits for a snapshot, see docs/scrub.md"
     } else if voters().count() == 1 {
-        "the only voter is damaged, so restore a backup from before the damage into a new directory; without one, \
-         see docs/scrub.md"
+        "the only voter is damaged, and its newest full backups may be too: follow docs/scrub.md to restore an earlier \
+         one with all later writes"
     } else if !behind.is_empty() {
         "a member that could decide is far behind, so restore and remove nothing; if it does not catch up, see \
          docs/scrub.md"
