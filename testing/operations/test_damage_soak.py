@@ -209,7 +209,9 @@ def test_inspect_does_not_pass_a_member_that_fails_on_its_read(site):
     member = site.member().start()
     member.put(VICTIM, "value")
     lose_rows(member, VICTIM, "rev")
-    assert "not fully checked" in member.start(SCRUB_OFF).run("inspect", "--no-hash", fails=True)
+    report = member.start(SCRUB_OFF).run("inspect", "--no-hash", fails=True)
+    # The read races with the test request, which the member may or may not commit before it stops.
+    assert "no key was read in time" in report or "no member commits a request" in report
 
 
 def test_the_guide_moves_the_readable_keys_of_a_member_with_a_bad_block(site):
