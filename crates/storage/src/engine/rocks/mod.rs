@@ -3,6 +3,7 @@
 //! The member's write-ahead log makes writes durable. RocksDB only has to recover a prefix of the writes, which atomic
 //! flushes guarantee. A log entry must not be purged until the rows it produced have been flushed.
 
+mod manifest;
 mod options;
 mod page_cache;
 mod row_cache;
@@ -71,7 +72,7 @@ impl RocksEngine {
         Self::open_with(path, options, |database, families| DB::open_cf_descriptors(database, path, families))
     }
 
-    /// Opens the existing database in `path` without changing it.
+    /// Opens the existing database in `path` without changing it, except for [a torn append](manifest).
     pub(crate) fn open_read_only(path: &Path, options: EngineOptions) -> Result<Self, StorageError> {
         let engine = Self::open_with(path, options, |database, families| {
             database.create_if_missing(false);
@@ -95,7 +96,7 @@ impl RocksEngine {
     fn open_with(
         path: &Path,
         options: EngineOptions,
-        open: impl FnOnce(&mut Options, Vec<ColumnFamilyDescriptor>) -> Result<DB, rocksdb::Error>,
+        open: impl Fn(&mut Options, Vec<ColumnFamilyDescriptor>) -> Result<DB, rocksdb::Error>,
     ) -> Result<Self, StorageError> {
         let failed = |error| engine_error(path, &error);
         let (mut database, cache, write_buffers) = options::database(&options).map_err(failed)?;
@@ -104,14 +105,17 @@ impl RocksEngine {
             let settings = options::family(family, &options, &cache, path).map_err(failed)?;
             Ok::<_, StorageError>(ColumnFamilyDescriptor::new(name, settings))
         };
-        // RocksDB requires a default family; it stays empty.
-        let mut families = vec![describe("default", Family::Meta)?];
-        for family in Family::ALL {
-            families.push(describe(family.name(), family)?);
-        }
+        let db = manifest::open_despite_torn_end(path, || {
+            // RocksDB requires a default family; it stays empty.
+            let mut families = vec![describe("default", Family::Meta)?];
+            for family in Family::ALL {
+                families.push(describe(family.name(), family)?);
+            }
+            open(&mut database, families).map_err(failed)
+        })?;
 
         Ok(Self {
-            db: open(&mut database, families).map_err(failed)?,
+            db,
             path: path.to_owned(),
             options,
             write_buffers,

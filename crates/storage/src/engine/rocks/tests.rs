@@ -26,6 +26,43 @@ fn a_killed_engine_recovers_whole_batches_and_at_least_the_flushed_ones() {
 }
 
 #[test]
+fn a_flush_whose_record_in_the_manifest_ends_in_zeros_is_dropped() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let engine = open(dir.path());
+    let current = fs::read_to_string(dir.path().join("CURRENT")).expect("read");
+    let path = dir.path().join(current.trim_end());
+
+    put(&engine, Family::Rev, b"a", b"1");
+    engine.flush().expect("flush");
+    let synced_bytes = fs::read(&path).expect("read").len();
+    // The record contains this key twice, so it spans several sectors.
+    put(&engine, Family::Rev, &[b'k'; 2 * manifest::SECTOR_BYTES], b"2");
+    engine.flush().expect("flush");
+    let whole = fs::read(&path).expect("read");
+    drop(engine);
+
+    let torn_at = |sector: usize| {
+        let mut torn = whole.clone();
+        torn[(synced_bytes / manifest::SECTOR_BYTES + sector) * manifest::SECTOR_BYTES..].fill(0);
+        torn
+    };
+    for sector in 1..=3 {
+        fs::write(&path, torn_at(sector)).expect("write");
+        let engine = RocksEngine::open_read_only(dir.path(), small()).expect("open");
+        assert_eq!(all_rows(&engine).len(), 1);
+    }
+
+    let mut damaged = torn_at(2);
+    damaged[synced_bytes / 2] ^= 1;
+    fs::write(&path, &damaged).expect("write");
+    assert!(RocksEngine::open_read_only(dir.path(), small()).is_err());
+    assert_eq!(fs::read(&path).expect("read"), damaged);
+
+    fs::write(&path, torn_at(2)).expect("write");
+    assert_eq!(all_rows(&open(dir.path())).len(), 1);
+}
+
+#[test]
 fn a_checkpoint_has_everything_written_before_it_and_nothing_after() {
     let dir = tempfile::tempdir().expect("temp dir");
     let engine = open(&dir.path().join("db"));
