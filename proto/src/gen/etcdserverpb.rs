@@ -1287,6 +1287,24 @@ pub struct Vitals {
     /// Absent with --scrub-interval 0.
     #[prost(message, optional, tag = "13")]
     pub scrub: ::core::option::Option<ScrubStatus>,
+    /// The issuers of --issuers-file.
+    #[prost(message, repeated, tag = "14")]
+    pub issuers: ::prost::alloc::vec::Vec<IssuerStatus>,
+}
+/// The keys of a trusted issuer on one member. Only in Folkmoot.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IssuerStatus {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Number of keys in use. With 0, no token of the issuer logs in.
+    #[prost(uint64, tag = "2")]
+    pub keys: u64,
+    /// Time since which no refresh has succeeded, in milliseconds since 1970; 0 if the latest one has.
+    #[prost(int64, tag = "3")]
+    pub failing_since_ms: i64,
+    /// Reason of the latest failure.
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
 }
 /// Result of the scrub, which checks the stored rows of a member. Only in Folkmoot.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
