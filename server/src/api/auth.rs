@@ -18,9 +18,11 @@ use folkmoot_proto::etcdserverpb::auth_server;
 use tonic::{Request, Response, Status};
 
 use super::checks::caller_of;
-use super::{Answer, auth_size};
-use crate::auth::{Decision, NewToken, Secret};
-use crate::limits::{Client, despite_cancellation};
+use super::managed_login::{self, Login};
+use super::{Answer, user_changes};
+use crate::auth::managed::{TOKEN_LOGIN, name_in_secret};
+use crate::auth::{Decision, NewToken, PASSWORD_BYTES_MAX, Secret};
+use crate::limits::Client;
 use crate::member::NodeHandle;
 use crate::wire::{CallError, status};
 
@@ -37,9 +39,18 @@ impl Auth {
 
     /// Proposes a change and returns the header of its response.
     async fn change(&self, caller: &Caller, command: Command) -> Result<Option<pb::ResponseHeader>, Status> {
-        let reply = match self.node.authenticator().load().check(caller, &Call::Administer) {
-            Ok(()) => self.propose_within_memory(caller, command).await,
-            // Leave the denial to the state machine. Bypass the lock of `propose_within_memory`, so that an
+        // The checks must see a managed user, or a grant of the role root, that another member has just confirmed.
+        if matches!(command.kind, Kind::UserChangePassword | Kind::UserGrantRole | Kind::UserRevokeRole) {
+            self.node.read_index().await?;
+        }
+
+        let state = self.node.authenticator().load();
+        let reply = match state.check(caller, &Call::Administer) {
+            Ok(()) => {
+                user_changes::check_unmanaged(&state, &command)?;
+                user_changes::propose(&self.node, caller, command).await
+            }
+            // Leave the denial to the state machine. Bypass the lock of `user_changes::propose`, so that an
             // unauthorized caller cannot delay the changes of others.
             Err(_) => self.node.propose(caller, command).await,
         };
@@ -47,23 +58,6 @@ impl Auth {
             Reply::Auth { revision } => Ok(self.node.header(revision)),
             other => unreachable!("unexpected reply to a change of users or roles: {other:?}"),
         }
-    }
-
-    /// Proposes one change at a time, so that each is checked against the result of those before it.
-    async fn propose_within_memory(&self, caller: &Caller, command: Command) -> Result<Reply, CallError> {
-        let node = self.node.clone();
-        let caller = caller.clone();
-        // A proposed change is applied even if the call is cancelled, so the lock must be held until then.
-        despite_cancellation(async move {
-            let lock = node.budgets().auth_change.lock();
-            let locked = tokio::time::timeout(node.settings().request_timeout, lock).await;
-            let _guard = locked.map_err(|_| Error::TooManyRequests)?;
-
-            let memory_bytes = usize::try_from(node.limits().memory_bytes).unwrap_or(usize::MAX);
-            auth_size::check(&node.authenticator().load(), &command, memory_bytes)?;
-            node.propose(&caller, command).await
-        })
-        .await
     }
 
     /// Checks that the caller is authorized for the call, and returns the current auth state.
@@ -84,10 +78,30 @@ impl Auth {
         Ok(STANDARD.encode(hash))
     }
 
-    /// Checks a password. Returns a token and the revision. Starts again if users or roles change meanwhile.
-    async fn log_in(&self, user: String, password: String) -> Result<(String, i64), CallError> {
+    /// Logs in with a password, an issuer's token or an API token.
+    async fn log_in(&self, name: &str, password: Secret) -> Result<Login, Status> {
         let authenticator = self.node.authenticator();
-        let password = Secret::new(password);
+        if let Some(issuer) = authenticator.issuer(name) {
+            // A user with the issuer's name keeps its password. Each signed token is longer than that.
+            let is_password =
+                password.expose().len() <= PASSWORD_BYTES_MAX && authenticator.load().user(name).is_some();
+            if !is_password {
+                return managed_login::with_issuer(&self.node, issuer, &password).await;
+            }
+        }
+        if name == TOKEN_LOGIN
+            && let Some(token_name) = name_in_secret(password.expose())
+        {
+            return managed_login::with_api_token(&self.node, token_name, &password).await;
+        }
+
+        let (token, revision) = self.log_in_with_password(name.to_owned(), password).await?;
+        Ok(Login { user: name.to_owned(), token, revision })
+    }
+
+    /// Checks a password. Returns a token and the revision. Starts again if users or roles change meanwhile.
+    async fn log_in_with_password(&self, user: String, password: Secret) -> Result<(String, i64), CallError> {
+        let authenticator = self.node.authenticator();
         let address = Client::current().and_then(|client| client.peer()).map(|peer| peer.ip());
         self.node.read_index().await?;
 
@@ -155,16 +169,17 @@ macro_rules! service {
                 request: Request<pb::AuthenticateRequest>,
             ) -> Answer<pb::AuthenticateResponse> {
                 let pb::AuthenticateRequest { name, password } = request.into_inner();
-                let result = self.log_in(name.clone(), password).await.map_err(status);
+                let result = self.log_in(&name, Secret::new(password)).await;
 
                 if let Some(audit) = self.node.authenticator().audit() {
-                    let outcome = result.as_ref().map(|(_, revision)| *revision);
+                    let outcome = result.as_ref().map(|login| login.revision);
                     let outcome = outcome.map_err(|error| error.message().to_owned());
-                    let decision = Decision::new("Authenticate").about_user(&name);
+                    let user = result.as_ref().map_or(&name, |login| &login.user);
+                    let decision = Decision::new("Authenticate").about_user(user);
                     audit.record(&Caller::Anonymous, decision.with_outcome(outcome));
                 }
 
-                let (token, revision) = result?;
+                let Login { token, revision, .. } = result?;
                 Ok(Response::new(pb::AuthenticateResponse { header: self.node.header(revision), token }))
             }
 

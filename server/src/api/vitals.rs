@@ -38,6 +38,7 @@ pub fn vitals(node: &NodeHandle) -> Vitals {
         format: node.status().entry_format(),
         newest_format: newest_entry_format(),
         scrub: node.counters().scrub.lock().clone(),
+        issuers: node.authenticator().issuers().iter().map(|issuer| issuer.status()).collect(),
     }
 }
 

@@ -111,6 +111,21 @@ impl Algorithm {
         })
     }
 
+    /// Checks the signature of a JWT against a point on this algorithm's curve.
+    pub(super) fn verifies_with_point(self, point: &[u8], message: &[u8], signature: &[u8]) -> bool {
+        let Some((_, verification)) = self.of_key_pair() else { return false };
+        let Some(signature) = self.signature_for_tls(signature) else { return false };
+        verification.verify_signature(point, message, &signature).is_ok()
+    }
+
+    /// A JWT concatenates the two numbers of an ECDSA signature, but the algorithms of TLS expect ASN.1.
+    fn signature_for_tls(self, signature: &[u8]) -> Option<Vec<u8>> {
+        match self.curve_bytes() {
+            Some(bytes) => to_asn1(signature, bytes),
+            None => Some(signature.to_vec()),
+        }
+    }
+
     /// Returns the size in bytes of each of `r` and `s` in an ECDSA signature. A JWT concatenates the two numbers,
     /// while other formats use ASN.1.
     fn curve_bytes(self) -> Option<usize> {
@@ -451,12 +466,7 @@ impl Verifier {
             Self::Secret(key) => hmac::verify(key, message, signature).is_ok(),
             Self::Public(key) => {
                 let Some((_, verification)) = algorithm.of_key_pair() else { return false };
-                let converted = match algorithm.curve_bytes() {
-                    // A JWT concatenates the two numbers of an ECDSA signature, but the verifier expects ASN.1.
-                    Some(bytes) => to_asn1(signature, bytes),
-                    None => Some(signature.to_vec()),
-                };
-                let Some(signature) = &converted else { return false };
+                let Some(signature) = &algorithm.signature_for_tls(signature) else { return false };
                 RawPublicKeyEntity::try_from(key)
                     .is_ok_and(|key| key.verify_signature(verification, message, signature).is_ok())
             }

@@ -1,4 +1,4 @@
-//! Credentials of clients: tokens, passwords and certificates.
+//! Credentials of clients: tokens, passwords, certificates and trusted issuers.
 //!
 //! [`Authenticator::caller`] identifies the [`Caller`] of a request, but does not authorize it. Writes are authorized
 //! by the state machine when it applies them ([`folkmoot_core::auth`]). Reads bypass the Raft log, so
@@ -14,14 +14,18 @@
 mod audit;
 mod audit_retention;
 mod idle;
+pub mod issuers;
 mod jwt;
+mod login_queue;
+pub mod managed;
 mod options;
 mod passwords;
 mod tokens;
 
 use std::future::Future;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use folkmoot_core::auth::{Auth, AuthReader, Call, Caller, Identity};
 use folkmoot_core::error::Error;
@@ -36,8 +40,10 @@ use crate::limits::Client;
 use crate::wire::CallError;
 
 pub use audit::{Audit, Decision, revision_of};
+use issuers::Issuer;
 #[doc(hidden)]
 pub use jwt::{Algorithm, Jwt};
+use managed::{Activity, is_managed};
 pub use options::AuthTokenError;
 #[doc(hidden)]
 pub use options::JwtOptions;
@@ -58,7 +64,14 @@ pub type TokenHash = [u8; 32];
 /// Checks credentials and issues tokens.
 pub struct Authenticator {
     auth: AuthReader,
-    provider: Provider,
+    /// The simple tokens. Managed users always get these.
+    tokens: Tokens,
+    /// Signs the tokens of users with a password, if `--auth-token` selects that.
+    jwt: Option<Jwt>,
+    issuers: OnceLock<Vec<Arc<Issuer>>>,
+    activity: Activity,
+    /// Held during the logout of a user that belongs to none of `issuers`.
+    other_logout: tokio::sync::Mutex<()>,
     passwords: Passwords,
     /// Whether a client certificate authenticates the user named by its common name.
     by_certificate: bool,
@@ -67,9 +80,28 @@ pub struct Authenticator {
     audit: Option<Audit>,
 }
 
-enum Provider {
-    Simple(Tokens),
-    Jwt(Jwt),
+/// The fixed end of a managed user's login.
+#[derive(Clone, Copy)]
+pub struct LoginEnd {
+    /// Seconds since 1970.
+    pub seconds: i64,
+}
+
+impl LoginEnd {
+    /// Returns the end that the token of a request states. It is genuine if the request's caller is a user.
+    pub fn of(headers: &HeaderMap) -> Option<Self> {
+        Some(Self { seconds: tokens::stated_end(token_of(headers)?)? })
+    }
+
+    fn time_left(self) -> Duration {
+        let end = Duration::from_secs(self.seconds.try_into().unwrap_or(0));
+        end.saturating_sub(std::time::UNIX_EPOCH.elapsed().unwrap_or_default())
+    }
+
+    /// Waits until the login has ended.
+    pub async fn reached(self) {
+        tokio::time::sleep(self.time_left()).await;
+    }
 }
 
 /// A newly issued token.
@@ -91,9 +123,9 @@ impl Authenticator {
     /// # Errors
     /// Fails if the audit log or a key file named in `--auth-token` cannot be used.
     pub fn new(auth: AuthReader, cluster: ClusterId, config: &Config) -> Result<Self, AuthTokenError> {
-        let provider = match parse(&config.auth_token)? {
-            TokenOptions::Simple => Provider::Simple(Tokens::new(config.auth_token_ttl)),
-            TokenOptions::Jwt(options) => Provider::Jwt(Jwt::load(options)?.of_cluster(cluster)),
+        let jwt = match parse(&config.auth_token)? {
+            TokenOptions::Simple => None,
+            TokenOptions::Jwt(options) => Some(Jwt::load(options)?.of_cluster(cluster)),
         };
 
         let open = |path: &Path| {
@@ -103,7 +135,11 @@ impl Authenticator {
 
         Ok(Self {
             auth,
-            provider,
+            tokens: Tokens::new(config.auth_token_ttl),
+            jwt,
+            issuers: OnceLock::new(),
+            activity: Activity::new(),
+            other_logout: tokio::sync::Mutex::default(),
             passwords: Passwords::new(config.bcrypt_cost, &config.limits),
             by_certificate: config.client_tls.client_cert_auth,
             changes: watch::Sender::new(()),
@@ -123,10 +159,33 @@ impl Authenticator {
 
     /// Returns the options of signed tokens; `None` with simple tokens.
     pub(crate) fn jwt_options(&self) -> Option<&JwtOptions> {
-        match &self.provider {
-            Provider::Simple(_) => None,
-            Provider::Jwt(jwt) => Some(&jwt.options),
-        }
+        self.jwt.as_ref().map(|jwt| &jwt.options)
+    }
+
+    /// Sets the trusted issuers. Only the first call has an effect.
+    pub fn trust(&self, issuers: Vec<Arc<Issuer>>) {
+        self.issuers.get_or_init(|| issuers);
+    }
+
+    /// Returns the trusted issuers.
+    pub fn issuers(&self) -> &[Arc<Issuer>] {
+        self.issuers.get().map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the trusted issuer with this name.
+    pub fn issuer(&self, name: &str) -> Option<&Arc<Issuer>> {
+        self.issuers().iter().find(|issuer| issuer.settings.name == name)
+    }
+
+    /// Waits until a managed user may propose its logout. Many logouts then delay only the users of the same issuer.
+    pub async fn turn_for_logout(&self, user: &str) -> tokio::sync::MutexGuard<'_, ()> {
+        let issuer = user.split_once(':').and_then(|(name, _)| self.issuer(name));
+        issuer.map_or(&self.other_logout, |issuer| &issuer.user_change).lock().await
+    }
+
+    /// Returns the activity of managed users.
+    pub fn activity(&self) -> &Activity {
+        &self.activity
     }
 
     /// Returns the password hasher.
@@ -142,6 +201,7 @@ impl Authenticator {
     /// Wakes the watch streams, so that they cancel any watch whose permission was revoked.
     pub fn changed(&self) {
         self.changes.send_replace(());
+        self.activity.retain_users_of(&self.load());
     }
 
     /// Returns a receiver that is notified of each change to users, roles or permissions.
@@ -151,9 +211,10 @@ impl Authenticator {
 
     /// Registers a simple token once its login entry has been applied.
     pub fn logged_in(&self, token_hash: TokenHash, identity: Identity) {
-        if let Provider::Simple(tokens) = &self.provider {
-            tokens.insert(token_hash, identity);
+        if is_managed(&self.load(), &identity.name) {
+            self.activity.logged_in(&identity.name);
         }
+        self.tokens.insert(token_hash, identity);
     }
 
     /// Identifies the caller from the request's token or the current connection's client certificate. While
@@ -182,9 +243,13 @@ impl Authenticator {
             && let Some(certificate) = client.certificate()
             && !certificate.common_name().is_empty()
         {
-            let identity =
-                Identity { name: certificate.common_name().into(), revision: self.auth.revision() };
-            return Ok(Caller::User(identity));
+            // One state serves both: if the name becomes a managed user later, this revision is too old for it.
+            let state = self.load();
+            if !is_managed(&state, certificate.common_name()) {
+                let identity =
+                    Identity { name: certificate.common_name().into(), revision: state.revision() };
+                return Ok(Caller::User(identity));
+            }
         }
         Ok(Caller::Anonymous)
     }
@@ -196,23 +261,28 @@ impl Authenticator {
         read_index: impl FnOnce() -> F,
         token: &str,
     ) -> Result<Identity, CallError> {
-        let tokens = match &self.provider {
-            Provider::Simple(tokens) => tokens,
-            Provider::Jwt(jwt) => return self.signed_identity(read_index, jwt, token).await,
-        };
+        let end = tokens::stated_end(token).map(|seconds| LoginEnd { seconds });
+        match (end, &self.jwt) {
+            (None, Some(jwt)) => return self.signed_identity(read_index, jwt, token).await,
+            (Some(end), _) if end.time_left().is_zero() => return Err(Error::InvalidAuthToken.into()),
+            _ => {}
+        }
 
-        let identity = match tokens.find(token) {
+        let identity = match self.tokens.find(token) {
             Some(identity) => identity,
             None => {
                 // The client may have logged in on another member, and this member may not have applied that entry yet.
                 read_index().await?;
-                tokens.find(token).ok_or(Error::InvalidAuthToken)?
+                self.tokens.find(token).ok_or(Error::InvalidAuthToken)?
             }
         };
 
         // Changing a password invalidates the user's tokens. Expired and unknown tokens get the same error.
         if !self.auth.load().is_valid_login(&identity.name, identity.revision) {
             return Err(Error::InvalidAuthToken.into());
+        }
+        if end.is_some() {
+            self.activity.used(&identity.name);
         }
         Ok(identity)
     }
@@ -258,15 +328,18 @@ impl Authenticator {
     /// # Errors
     /// `SigningKeyMissing` if this member can only verify tokens.
     pub fn new_token(&self, user: &str, state: &Auth) -> Result<NewToken, Error> {
-        match &self.provider {
-            Provider::Simple(tokens) => {
-                let (token, hash) = tokens.issue();
+        match &self.jwt {
+            None => {
+                let (token, hash) = self.tokens.issue(None);
                 Ok(NewToken::Simple { token, hash })
             }
-            Provider::Jwt(jwt) => {
-                jwt.sign(user, state.revision(), password_id(state, user)).map(NewToken::Signed)
-            }
+            Some(jwt) => jwt.sign(user, state.revision(), password_id(state, user)).map(NewToken::Signed),
         }
+    }
+
+    /// Creates a simple token that ends at `ends_at`, in seconds since 1970. Also returns its hash for the log.
+    pub fn new_ending_token(&self, ends_at: i64) -> (String, TokenHash) {
+        self.tokens.issue(Some(ends_at))
     }
 
     /// Returns a version number that changes whenever users, roles or permissions change.

@@ -17,11 +17,10 @@ use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
 use super::idle::preferably_when_idle;
+use super::login_queue::{LoginQueue, too_many};
 use crate::config::ClientLimits;
-use crate::limits::{FairQueue, Limit, limited, network_of};
+use crate::limits::{Limit, network_of};
 
-/// Maximum wait for a hashing thread. Short enough that the client still has time to try another member.
-const WAIT_MAX: Duration = Duration::from_secs(3);
 /// Capacity of the cache of verified passwords.
 const KNOWN_MAX: usize = 50_000;
 /// Failed logins from one address, across all user names, are limited to `--max-login-failures` times this factor.
@@ -49,6 +48,11 @@ impl Secret {
     pub fn new(password: String) -> Self {
         Self(Arc::new(Zeroizing::new(password)))
     }
+
+    /// Returns the password, which must not reach a log or an error.
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
 }
 
 impl fmt::Debug for Secret {
@@ -60,7 +64,7 @@ impl fmt::Debug for Secret {
 /// Hashes and checks passwords.
 pub struct Passwords {
     cost: u32,
-    queue: Arc<FairQueue>,
+    queue: LoginQueue,
     /// Random key for the password fingerprints in [`Self::known`].
     key: [u8; 32],
     known: Arc<Mutex<HashSet<VerifiedPassword>>>,
@@ -80,7 +84,7 @@ impl Passwords {
         };
         Self {
             cost,
-            queue: FairQueue::for_threads(threads, limits.pending_logins),
+            queue: LoginQueue::new(threads, limits.pending_logins),
             key: rand::random(),
             known: Arc::default(),
             failures: Arc::default(),
@@ -98,7 +102,7 @@ impl Passwords {
         }
 
         let cost = self.cost;
-        let hashed = self.run(move || bcrypt::hash(password.0.as_bytes(), cost)).await?;
+        let hashed = self.queue.run(move || bcrypt::hash(password.0.as_bytes(), cost)).await?;
         hashed.map_err(|_| Error::PasswordTooLong)
     }
 
@@ -162,22 +166,7 @@ impl Passwords {
             known.extend([(fingerprint, SentFrom::Anywhere), (fingerprint, SentFrom::Address(address))]);
             Ok(())
         };
-        self.run(check).await?
-    }
-
-    /// Runs `work` on a blocking thread when its turn comes. Fails with `TooManyRequests` if the queue is full, or the
-    /// wait exceeds [`WAIT_MAX`].
-    async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        // The queue is made for writes. Work for threads enters it without a key or a size.
-        let mut turn = self.queue.enter(&[], 0).ok_or_else(|| too_many(Limit::PendingLogins))?;
-        tokio::time::timeout(WAIT_MAX, turn.started()).await.map_err(|_| too_many(Limit::PendingLogins))?;
-
-        let work = tokio::task::spawn_blocking(move || {
-            // Hold the turn until the work finishes, even if the call is cancelled.
-            let _held = turn;
-            work()
-        });
-        work.await.map_err(|_| Error::Stopped)
+        self.queue.run(check).await?
     }
 
     /// Returns a hash of the password that only this process can compute. It also covers the stored bcrypt hash, so a
@@ -279,12 +268,6 @@ impl Failures {
     }
 }
 
-/// Records that a request hit `limit`, and returns `TooManyRequests`.
-fn too_many(limit: Limit) -> Error {
-    limited(limit);
-    Error::TooManyRequests
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
@@ -370,7 +353,7 @@ mod tests {
     #[tokio::test]
     async fn a_full_queue_refuses_at_once() {
         let passwords = Passwords::new(4, &ClientLimits::default());
-        let _full: Vec<_> = (0..100).map(|_| passwords.queue.enter(&[], 0)).collect();
+        let _full: Vec<_> = (0..100).map(|_| passwords.queue.0.enter(&[], 0)).collect();
         assert_eq!(passwords.hash(secret("x")).now_or_never(), Some(Err(Error::TooManyRequests)));
     }
 

@@ -5,6 +5,8 @@
 //!
 //! A member can apply a login at any later time: when it replays its log, catches up, or joins. Each token therefore
 //! ends with the wall-clock deadline for its first use on a member. The hash in the log covers this deadline.
+//!
+//! The token of a managed user also states a fixed end, which no use extends.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -20,6 +22,9 @@ use super::TokenHash;
 const TOKENS_MAX: usize = 500_000;
 /// Length of the random part of a token in characters, which gives 190 bits of randomness.
 const RANDOM_CHARS: usize = 32;
+
+/// Precedes the fixed end of a token.
+const END_MARK: &str = ".ends.";
 
 /// The valid tokens of this member.
 pub struct Tokens {
@@ -49,13 +54,15 @@ impl Tokens {
         Self { ttl, tables: Mutex::new(tables) }
     }
 
-    /// Returns a new token and its hash. The token is valid once the hash is inserted.
-    pub fn issue(&self) -> (String, TokenHash) {
+    /// Returns a new token and its hash. The token is valid once the hash is inserted. `ends_at` is in seconds since
+    /// 1970.
+    pub fn issue(&self, ends_at: Option<i64>) -> (String, TokenHash) {
         let random = Alphanumeric.sample_string(&mut rand::rng(), RANDOM_CHARS);
+        let end = ends_at.map(|seconds| format!("{END_MARK}{seconds}")).unwrap_or_default();
         // A client still sends this token after a move to etcd. etcd reads a token of two parts as `RANDOM.INDEX`, and
         // blocks the request until its log has that index. It rejects one of three parts, so the client logs in again.
-        let token = format!("{random}.until.{}", now_millis() + self.ttl.as_millis());
-        let hash = Sha256::digest(&token).into();
+        let token = format!("{random}{end}.until.{}", now_millis() + self.ttl.as_millis());
+        let hash = hash_of(&token);
         (token, hash)
     }
 
@@ -68,7 +75,7 @@ impl Tokens {
     /// Returns the user of a token and extends its life; `None` if the token is unknown or expired.
     pub fn find(&self, token: &str) -> Option<Identity> {
         let is_fresh = || deadline_millis(token).is_some_and(|deadline| now_millis() < deadline);
-        self.find_at(&Sha256::digest(token).into(), Instant::now(), is_fresh)
+        self.find_at(&hash_of(token), Instant::now(), is_fresh)
     }
 
     /// Returns the user of a token that is live at `now`, and extends its life.
@@ -95,6 +102,18 @@ impl Tokens {
         tables.insert(*hash, Entry { identity: identity.clone(), used: now, was_presented: true }, self.ttl);
         Some(identity)
     }
+}
+
+/// Returns the fixed end that a token states, in seconds since 1970. The hash in the log covers it.
+pub fn stated_end(token: &str) -> Option<i64> {
+    let (seconds, _) = token.get(RANDOM_CHARS..)?.strip_prefix(END_MARK)?.split_once('.')?;
+    seconds.parse().ok()
+}
+
+fn hash_of(token: &str) -> TokenHash {
+    // An older release would ignore a fixed end. No header has a line feed, so that release never finds such a token.
+    let domain = if stated_end(token).is_some() { "\n" } else { "" };
+    Sha256::new().chain_update(domain).chain_update(token).finalize().into()
 }
 
 /// Returns the deadline for the first use of a token.
@@ -145,7 +164,7 @@ mod tests {
     #[test]
     fn an_issued_token_is_valid_and_names_no_log_index_to_etcd() {
         let tokens = Tokens::new(TTL);
-        let (token, hash) = tokens.issue();
+        let (token, hash) = tokens.issue(None);
         tokens.insert(hash, identity("ann"));
         assert_eq!(tokens.find(&token), Some(identity("ann")));
         assert_ne!(token.split('.').count(), 2);

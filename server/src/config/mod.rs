@@ -202,6 +202,8 @@ pub struct Config {
     pub bcrypt_cost: u32,
     /// `--auth-file`: users that exist, with authentication enabled, before this member accepts clients.
     pub auth_file: Option<PathBuf>,
+    /// `--issuers-file`: issuers whose tokens serve as passwords.
+    pub issuers_file: Option<PathBuf>,
     /// `--audit-log`: file that records one line per authorization decision. `None` disables the audit log.
     pub audit_log: Option<PathBuf>,
     /// `--listen-client-http-urls`: client listeners for non-gRPC HTTP requests. If any are set, `listen_client_urls`
@@ -309,6 +311,7 @@ impl Default for Config {
             auth_token_ttl: Duration::from_secs(300),
             bcrypt_cost: 10,
             auth_file: None,
+            issuers_file: None,
             audit_log: None,
             listen_client_http_urls: Vec::new(),
             listen_metrics_urls: Vec::new(),

@@ -16,6 +16,7 @@ use folkmoot_proto::etcdserverpb::lease_server::LeaseServer;
 use folkmoot_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use folkmoot_proto::folkmootpb::activity_server::ActivityServer;
 use folkmoot_proto::folkmootpb::backups_server::BackupsServer;
+use folkmoot_proto::folkmootpb::logins_server::LoginsServer;
 use folkmoot_proto::folkmootpb::upgrade_server::UpgradeServer;
 use folkmoot_proto::health::health_server::HealthServer;
 use folkmoot_proto::v3electionpb::election_server::ElectionServer;
@@ -35,6 +36,7 @@ use super::listener::Serves;
 use super::request_body::{RequestBody, decode, receive_bytes};
 use super::sent_body::SentBody;
 use crate::api::{self, caller_of, in_etcds_words};
+use crate::auth::LoginEnd;
 use crate::gateway::{self, AccessRules, JsonBody, Security, WebSocket};
 use crate::limits::{
     Client, Limit, OngoingCall, RequestContext, SMALL_BYTES, Usage, WorkLength, current_usage, in_background,
@@ -96,6 +98,7 @@ struct Services {
     activity: ActivityServer<api::Activity>,
     backups: BackupsServer<api::Backups>,
     upgrade: UpgradeServer<api::Upgrade>,
+    logins: LoginsServer<api::Logins>,
     access: AccessRules,
     receive_bytes_max: usize,
     slow: Duration,
@@ -124,6 +127,7 @@ impl Router {
             activity: ActivityServer::new(api::Activity::new(of(&node))).max_decoding_message_size(limit),
             backups: BackupsServer::new(api::Backups::new(of(&node))).max_decoding_message_size(limit),
             upgrade: UpgradeServer::new(api::Upgrade::new(of(&node))).max_decoding_message_size(limit),
+            logins: LoginsServer::new(api::Logins::new(of(&node))).max_decoding_message_size(limit),
             access: AccessRules::new(config),
             receive_bytes_max: limit,
             slow: if slow.is_zero() { SLOW_DEFAULT } else { slow },
@@ -359,14 +363,15 @@ impl Services {
         api::check_call(&self.node, service, method, request.headers())?;
 
         // A login must not fail because of an old token, and a health check needs no user.
-        let ignores_caller = method == Some(Method::Authenticate) || service == ServiceName::Health;
+        let ignores_caller =
+            matches!(method, Some(Method::Authenticate | Method::Issuers)) || service == ServiceName::Health;
         let caller =
             if ignores_caller { Caller::Anonymous } else { self.caller(method, &mut request).await? };
 
         let Some(method) = method.filter(|method| bypasses_tonic(*method)) else {
             request.extensions_mut().insert(caller);
             // Box this rarely used path to keep the enclosing future small, because every call allocates that future.
-            return Ok(Box::pin(self.by_tonic(service, method, *request)).await);
+            return Ok(Box::pin(self.while_logged_in(service, method, *request)).await);
         };
 
         let mut body = unbox(request).into_body();
@@ -470,6 +475,35 @@ impl Services {
         }
     }
 
+    /// Answers a call through tonic. A wait or a stream lasts only until the fixed end of its login, if that has one.
+    async fn while_logged_in(
+        &self,
+        service: ServiceName,
+        method: Option<Method>,
+        request: Request<RequestBody>,
+    ) -> Response<ResponseBody> {
+        let has_user = matches!(request.extensions().get(), Some(Caller::User(_)));
+        let must_end = has_user && method.is_some_and(Method::is_open_ended);
+        let Some(end) = LoginEnd::of(request.headers()).filter(|_| must_end) else {
+            return self.by_tonic(service, method, request).await;
+        };
+
+        let response = tokio::select! {
+            response = self.by_tonic(service, method, request) => response,
+            () = end.reached() => return failed(status(Error::InvalidAuthToken)),
+        };
+        if !method.is_some_and(Method::server_streams) {
+            return response;
+        }
+
+        // With this code, clients open a new stream and continue at their revision.
+        let ended = async move {
+            end.reached().await;
+            Status::unavailable(format!("{}; the login of this stream has ended", Error::InvalidAuthToken))
+        };
+        response.map(|body| ResponseBody::until(body, ended))
+    }
+
     /// Answers a call through tonic. If the client requires a leader, the response ends once the leader is lost.
     async fn by_tonic(
         &self,
@@ -497,13 +531,14 @@ impl Services {
             ServiceName::Activity => self.activity.clone().call(request).await,
             ServiceName::Backups => self.backups.clone().call(request).await,
             ServiceName::Upgrade => self.upgrade.clone().call(request).await,
+            ServiceName::Logins => self.logins.clone().call(request).await,
             ServiceName::Unknown => {
                 return failed(Status::unimplemented(format!("unknown service {service_name}")));
             }
         };
 
         reworded(response, service_name, method_name).map(|body| match needs_leader {
-            true => ResponseBody::until(body, self.leader_lost()),
+            true => ResponseBody::until(ResponseBody::Tonic(body), self.leader_lost()),
             false => ResponseBody::Tonic(body),
         })
     }

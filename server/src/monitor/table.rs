@@ -305,6 +305,8 @@ metrics! {
         |view, out| if let Some(disk) = &view.disk {
             out.value(disk.reserved_bytes());
         };
+    "folkmoot_issuers_failing" Gauge [] "Trusted issuers whose keys this member cannot refresh." =>
+        |view, out| out.value(view.vitals.issuers.iter().filter(|issuer| issuer.failing_since_ms != 0).count());
     "folkmoot_leases" Gauge [] "Leases." =>
         |view, out| out.value(view.counts.leases);
     "folkmoot_limit_used_ratio" Gauge ["limit"] "Used part of a limit that all clients share." =>

@@ -30,6 +30,7 @@ use folkmoot_tls::Acceptor;
 use tokio::sync::watch;
 
 use self::auth_file::AuthFile;
+use crate::auth::issuers::Issuer;
 use crate::backup::{LastRound, Schedule, record_revision};
 use crate::config::{ClusterState, Config, ServiceUrl, Settings};
 use crate::http::{Listener, Runtimes, Serves, Service, by_address, listener, survey_while_leading};
@@ -78,6 +79,8 @@ impl Server {
         let mut settings = config.validate()?;
         log_settings(&settings);
         let auth_file = config.auth_file.as_deref().map(AuthFile::load).transpose()?;
+        let issuers =
+            config.issuers_file.as_deref().map(|path| Issuer::load_all(path, &config)).transpose()?;
         let backups = Schedule::new(&config.backups)?;
         crate::backup::check_outside(&config.backups, &config.data_dir)?;
         let mut certificates = Certificates::load(&settings)?;
@@ -99,6 +102,10 @@ impl Server {
         let backup_key = backups.as_ref().and_then(Schedule::key_digest);
         next_start::watch(&server.node, backup_key).map_err(StartError::Thread)?;
         let runtimes = server.runtimes.as_ref().expect("not stopped yet");
+        server.node.authenticator().trust(issuers.unwrap_or_default());
+        for issuer in server.node.authenticator().issuers() {
+            runtimes.spawn(Arc::clone(issuer).keep_keys_current());
+        }
         if server.node.settings().cluster_state == ClusterState::Auto {
             runtimes.spawn(auto::replace_lost_members(server.node.clone(), peer_tls.clone()));
         }
@@ -143,6 +150,7 @@ impl Server {
         runtimes.spawn(upkeep::watch_the_disk(node.clone()));
         runtimes.spawn(upkeep::check_for_corruption(node.clone(), hash_messages));
         runtimes.spawn(upkeep::scrub(node.clone(), scrub_messages));
+        runtimes.spawn(upkeep::record_token_uses(node.clone()));
 
         Ok(Self {
             addresses: Vec::new(),

@@ -13,6 +13,7 @@ use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::io::Errno;
 
 use super::auth_file::AuthFile;
+use crate::auth::issuers::Issuer;
 use crate::auth::{Jwt, JwtOptions};
 use crate::backup::{self, KeyDigest};
 use crate::config::{Config, ConfigFile, STREAM_OUTPUTS, ServiceUrl, Settings};
@@ -54,6 +55,9 @@ fn check_inputs(
     }
     if let Some(path) = &config.auth_file {
         results.record("--auth-file", || loads(path, AuthFile::load));
+    }
+    if let Some(path) = &config.issuers_file {
+        results.record("--issuers-file", || loads(path, |path| Issuer::load_all(path, config)));
     }
     if let Some(options) = token_options {
         results.record("--auth-token", || Jwt::check_keys(options).map_err(|error| error.to_string()));

@@ -8,6 +8,7 @@ mod quota;
 mod reclaim;
 mod scrub;
 mod space_alarm;
+mod token_use;
 
 pub use compactor::compact_from_time_to_time;
 pub use corruption::{check_for_corruption, hash_all, hash_kv};
@@ -17,3 +18,4 @@ pub use quota::{state_memory_percent, watch_the_quota};
 pub use reclaim::{compact_near_quota, defragment};
 pub use scrub::{refuse_recorded_damage, scrub};
 pub use space_alarm::raise_space_alarm;
+pub use token_use::{delete_token_use, last_token_use, record_token_uses};

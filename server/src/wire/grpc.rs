@@ -48,20 +48,20 @@ pub enum ResponseBody {
     Json(Pin<Box<dyn Body<Data = Bytes, Error = Status> + Send>>),
     /// A response produced by tonic.
     Tonic(tonic::body::Body),
-    /// A response produced by tonic, for a client that requires a leader.
-    NeedsLeader(Box<NeedsLeader>),
+    /// A response that can end early, with the leader or with the login.
+    Interruptible(Box<Interruptible>),
 }
 
-/// A response that ends with an error once the leader is lost.
-pub struct NeedsLeader {
-    body: tonic::body::Body,
-    lost: Pin<Box<dyn Future<Output = Status> + Send>>,
+/// A response that ends with an error once `end` resolves.
+pub struct Interruptible {
+    body: ResponseBody,
+    end: Pin<Box<dyn Future<Output = Status> + Send>>,
 }
 
 impl ResponseBody {
-    /// Wraps `body` so that it ends early if `lost` resolves, with the status that `lost` returns.
-    pub fn until(body: tonic::body::Body, lost: impl Future<Output = Status> + Send + 'static) -> Self {
-        Self::NeedsLeader(Box::new(NeedsLeader { body, lost: Box::pin(lost) }))
+    /// Wraps `body` so that it ends early if `end` resolves, with the status that `end` returns.
+    pub fn until(body: Self, end: impl Future<Output = Status> + Send + 'static) -> Self {
+        Self::Interruptible(Box::new(Interruptible { body, end: Box::pin(end) }))
     }
 }
 
@@ -76,8 +76,8 @@ impl Body for ResponseBody {
         match &mut *self {
             Self::Tonic(body) => return Pin::new(body).poll_frame(cx),
             Self::Json(body) => return body.as_mut().poll_frame(cx),
-            Self::NeedsLeader(guarded) => {
-                let Poll::Ready(status) = guarded.lost.as_mut().poll(cx) else {
+            Self::Interruptible(guarded) => {
+                let Poll::Ready(status) = guarded.end.as_mut().poll(cx) else {
                     return Pin::new(&mut guarded.body).poll_frame(cx);
                 };
                 *self = Self::End;
@@ -127,7 +127,7 @@ impl Body for ResponseBody {
             Self::End => true,
             Self::Plain(bytes) => bytes.is_empty(),
             Self::Tonic(body) => body.is_end_stream(),
-            Self::NeedsLeader(guarded) => guarded.body.is_end_stream(),
+            Self::Interruptible(guarded) => guarded.body.is_end_stream(),
         }
     }
 

@@ -39,6 +39,7 @@ pub enum ServiceName {
     Activity,
     Backups,
     Upgrade,
+    Logins,
     Unknown,
 }
 
@@ -164,6 +165,12 @@ methods! {
     Top Activity Unary "/folkmootpb.Activity/Top" "folkmoot/top";
     BackUp Backups Unary "/folkmootpb.Backups/BackUp" "folkmoot/backup";
     Finalize Upgrade Unary "/folkmootpb.Upgrade/Finalize" "folkmoot/upgrade/finalize";
+    Issuers Logins Unary "/folkmootpb.Logins/Issuers" "folkmoot/logins/issuers";
+    WhoAmI Logins Unary "/folkmootpb.Logins/WhoAmI" "folkmoot/logins/whoami";
+    LogOut Logins Unary "/folkmootpb.Logins/LogOut" "folkmoot/logins/logout";
+    TokenCreate Logins Unary "/folkmootpb.Logins/TokenCreate" "folkmoot/token/create";
+    TokenList Logins Unary "/folkmootpb.Logins/TokenList" "folkmoot/token/list";
+    TokenRevoke Logins Unary "/folkmootpb.Logins/TokenRevoke" "folkmoot/token/revoke";
 }
 
 impl Method {
@@ -182,6 +189,11 @@ impl Method {
         self.call_type() != CallType::Unary
     }
 
+    /// Returns whether a call can wait for later changes of the store. Such a call must end with its login.
+    pub fn is_open_ended(self) -> bool {
+        matches!(self, Self::Watch | Self::LeaseKeepAlive | Self::Observe | Self::Lock | Self::Campaign)
+    }
+
     /// Returns whether a learner accepts the method. The `KV` service further restricts ranges to serializable ones.
     pub fn is_served_by_learners(self) -> bool {
         matches!(self, Self::Status | Self::Snapshot | Self::Range | Self::Top)
@@ -197,6 +209,7 @@ impl Method {
                 | ServiceName::Activity
                 | ServiceName::Backups
                 | ServiceName::Upgrade
+                | ServiceName::Logins
         )
     }
 }

@@ -8,8 +8,9 @@ use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::authpb::permission::Type as Access;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::folkmootpb::{
-    BackUpRequest, ChangesRequest, DeletionsRequest, FinalizeRequest, KeyRange, KeyRevision,
-    MemberEventsRequest, RevisionAtRequest, TopRequest, VersionsRequest, WritersRequest,
+    BackUpRequest, ChangesRequest, DeletionsRequest, FinalizeRequest, IssuersRequest, KeyRange, KeyRevision,
+    LogOutRequest, MemberEventsRequest, RevisionAtRequest, TokenCreateRequest, TokenListRequest,
+    TokenRevokeRequest, TopRequest, VersionsRequest, WhoAmIRequest, WritersRequest,
 };
 use folkmoot_proto::health::HealthCheckRequest;
 use folkmoot_proto::v3electionpb as election;
@@ -28,6 +29,7 @@ use crate::common::{TestServer, bytes, put_request, watch_key};
 
 /// The stream ends without a response or an error, as in etcd.
 const ENDED: &str = "(ended)";
+const NO_LOGOUT: &str = "folkmoot: this login ends with a change of the password";
 
 /// The test users. `none` has no permissions. `reader` can read `k/`, `q/` and `r/`. `writer` can write `k/`, and can
 /// both read and write `q/`.
@@ -221,6 +223,20 @@ fn table() -> Vec<(&'static str, Bytes, Outcomes)> {
             root_gets("member has no destination for backups: start it with --backup-to"),
         ),
         row("/folkmootpb.Upgrade/Finalize", &FinalizeRequest {}, ROOT),
+        row("/folkmootpb.Logins/Issuers", &IssuersRequest {}, ALL),
+        row("/folkmootpb.Logins/WhoAmI", &WhoAmIRequest {}, ANY_USER),
+        row(
+            "/folkmootpb.Logins/LogOut",
+            &LogOutRequest {},
+            [NO_USER, BAD_TOKEN, NO_LOGOUT, NO_LOGOUT, NO_LOGOUT, NO_LOGOUT],
+        ),
+        row(
+            "/folkmootpb.Logins/TokenCreate",
+            &TokenCreateRequest { name: name(), roles: vec!["reader".into()], ttl_seconds: 60 },
+            ROOT,
+        ),
+        row("/folkmootpb.Logins/TokenList", &TokenListRequest {}, ROOT),
+        row("/folkmootpb.Logins/TokenRevoke", &TokenRevokeRequest { name: name() }, ROOT),
         row("/v3lockpb.Lock/Lock", &lock::LockRequest { name: bytes("q/lock"), lease: 9 }, WRITERS),
         row("/v3lockpb.Lock/Unlock", &lock::UnlockRequest { key: bytes("q/lock/9") }, WRITERS),
         row("/v3electionpb.Election/Campaign", &campaign, WRITERS),

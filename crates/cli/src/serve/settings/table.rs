@@ -270,6 +270,8 @@ settings! {
             };
         "auth-file" "FILE" "" "Create the users in this JSON file and enable authentication, before accepting clients" differs "not in etcd" =>
             |config, text| path_into(&mut config.auth_file, text);
+        "issuers-file" "FILE" "" "Accept tokens of the OpenID Connect issuers in this YAML file as passwords" differs "not in etcd" =>
+            |config, text| path_into(&mut config.issuers_file, text);
         "audit-log" "FILE" "" "Write one line per decision about a request to this file" differs "not in etcd" =>
             |config, text| path_into(&mut config.audit_log, text);
     }

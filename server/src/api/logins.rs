@@ -1,0 +1,201 @@
+//! The `Logins` service: the list of issuers, the caller's own login, and API tokens.
+
+use std::sync::Arc;
+
+use folkmoot_core::auth::{Auth, Call, Caller, User};
+use folkmoot_core::error::Error;
+use folkmoot_proto::folkmootpb as pb;
+use tonic::{Request, Response, Status};
+
+use super::{Answer, caller_of, user_changes};
+use crate::auth::LoginEnd;
+use crate::auth::managed::{self, NAME_RULE, Origin, TOKEN_USER_PREFIX};
+use crate::limits::despite_cancellation;
+use crate::member::NodeHandle;
+use crate::upkeep::{delete_token_use, last_token_use};
+use crate::wire::{CallError, status};
+
+const TTL_DAYS_MAX: i64 = 3650;
+const SECONDS_PER_DAY: i64 = 24 * 3600;
+/// Each role of a token costs a log entry.
+const ROLES_MAX: usize = 64;
+
+/// The `Logins` service.
+pub struct Logins {
+    node: NodeHandle,
+}
+
+impl Logins {
+    /// Creates the service on this member.
+    pub fn new(node: NodeHandle) -> Self {
+        Self { node }
+    }
+
+    /// Authorizes a call on the newest users and roles, and returns them.
+    async fn state(&self, method: &str, caller: &Caller, call: &Call<'_>) -> Result<Arc<Auth>, CallError> {
+        self.node.read_index().await?;
+        Ok(self.node.authenticator().check(method, caller, call)?)
+    }
+}
+
+#[tonic::async_trait]
+impl pb::logins_server::Logins for Logins {
+    async fn issuers(&self, _: Request<pb::IssuersRequest>) -> Answer<pb::IssuersResponse> {
+        let for_people = self.node.authenticator().issuers().iter().filter_map(|issuer| {
+            Some(pb::Issuer {
+                client_id: issuer.settings.client_id.clone()?,
+                name: issuer.settings.name.clone(),
+                url: issuer.settings.url.clone(),
+                scopes: issuer.settings.scopes.clone(),
+                authorities_pem: issuer.authorities_pem.clone().into(),
+            })
+        });
+        Ok(Response::new(pb::IssuersResponse { issuers: for_people.collect() }))
+    }
+
+    async fn who_am_i(&self, request: Request<pb::WhoAmIRequest>) -> Answer<pb::WhoAmIResponse> {
+        let caller = caller_of(&request);
+        let state = self.state("WhoAmI", &caller, &Call::Inspect).await?;
+        let Caller::User(identity) = caller else { return Ok(Response::new(pb::WhoAmIResponse::default())) };
+
+        Ok(Response::new(pb::WhoAmIResponse {
+            user: identity.name.to_string(),
+            roles: state.user(&identity.name).map(roles_of).unwrap_or_default(),
+            expires_at: LoginEnd::of(request.metadata().as_ref()).map_or(0, |end| end.seconds),
+        }))
+    }
+
+    async fn log_out(&self, request: Request<pb::LogOutRequest>) -> Answer<pb::LogOutResponse> {
+        let caller = caller_of(&request);
+        let state = self.state("LogOut", &caller, &Call::Inspect).await?;
+        let Caller::User(identity) = caller else { return Err(status(Error::AuthNotEnabled)) };
+        let Some(origin) = state.user(&identity.name).and_then(Origin::of) else {
+            return Err(Status::failed_precondition(
+                "folkmoot: this login ends with a change of the password",
+            ));
+        };
+
+        let _turn = self.node.authenticator().turn_for_logout(&identity.name).await;
+        // An earlier logout may have ended this login during the wait, and the user may have been replaced.
+        self.node.authenticator().check_user(&Caller::User(identity.clone())).map_err(status)?;
+        user_changes::propose(&self.node, &Caller::Member, user_changes::end_logins(&identity.name, &origin))
+            .await?;
+        Ok(Response::new(pb::LogOutResponse {}))
+    }
+
+    async fn token_create(
+        &self,
+        request: Request<pb::TokenCreateRequest>,
+    ) -> Answer<pb::TokenCreateResponse> {
+        let caller = caller_of(&request);
+        let state = self.state("TokenCreate", &caller, &Call::Administer).await?;
+        let token = checked_token(&state, request.into_inner())?;
+
+        let secret = managed::new_secret(&token.name);
+        let origin = Origin::Token {
+            digest: managed::digest(&secret),
+            created_at: token.created_at,
+            expires_at: token.expires_at,
+        };
+        despite_cancellation(store_token(self.node.clone(), caller, token.clone(), origin)).await?;
+        Ok(Response::new(pb::TokenCreateResponse { token: Some(token), secret }))
+    }
+
+    async fn token_list(&self, request: Request<pb::TokenListRequest>) -> Answer<pb::TokenListResponse> {
+        let state = self.state("TokenList", &caller_of(&request), &Call::Administer).await?;
+
+        let mut tokens = Vec::new();
+        for (user_name, user) in state.users() {
+            let Some(name) = user_name.strip_prefix(TOKEN_USER_PREFIX) else { continue };
+            let Some(Origin::Token { created_at, expires_at, .. }) = Origin::of(user) else { continue };
+            let last_used_at = last_token_use(&self.node, name, created_at).await?.unwrap_or(0);
+            tokens.push(pb::ApiToken {
+                name: name.into(),
+                roles: roles_of(user),
+                created_at,
+                expires_at,
+                last_used_at,
+            });
+        }
+        Ok(Response::new(pb::TokenListResponse { tokens }))
+    }
+
+    async fn token_revoke(
+        &self,
+        request: Request<pb::TokenRevokeRequest>,
+    ) -> Answer<pb::TokenRevokeResponse> {
+        let caller = caller_of(&request);
+        let state = self.state("TokenRevoke", &caller, &Call::Administer).await?;
+        let name = request.into_inner().name;
+        let user = managed::token_user(&name);
+        if !managed::is_managed(&state, &user) {
+            // The caller may have sent the secret in place of the name.
+            return Err(Status::not_found("folkmoot: no API token has this name, see 'folkmoot token list'"));
+        }
+
+        user_changes::propose(&self.node, &caller, user_changes::delete(&user)).await?;
+        delete_token_use(&self.node, &name).await;
+        Ok(Response::new(pb::TokenRevokeResponse {}))
+    }
+}
+
+fn roles_of(user: &User) -> Vec<String> {
+    user.roles.iter().map(|role| role.to_string()).collect()
+}
+
+/// Returns the token that a valid request describes.
+fn checked_token(state: &Auth, request: pb::TokenCreateRequest) -> Result<pb::ApiToken, Status> {
+    let invalid =
+        |reason: &str| Err(Status::invalid_argument(format!("folkmoot: invalid API token: {reason}")));
+    let pb::TokenCreateRequest { name, mut roles, ttl_seconds } = request;
+    if !managed::is_valid_name(&name) {
+        return invalid(NAME_RULE);
+    }
+    if !(1..=TTL_DAYS_MAX * SECONDS_PER_DAY).contains(&ttl_seconds) {
+        return invalid(&format!("the TTL must be between 1 second and {TTL_DAYS_MAX} days"));
+    }
+    if !(1..=ROLES_MAX).contains(&roles.len()) {
+        return invalid(&format!("it needs 1 to {ROLES_MAX} roles"));
+    }
+    if let Some(role) = roles.iter().find(|role| !user_changes::role_exists(state, role)) {
+        return invalid(&format!(
+            "a role does not exist, create it with 'folkmoot role add'; role={role:.100}"
+        ));
+    }
+
+    roles.sort();
+    roles.dedup();
+    let created_at = jiff::Timestamp::now().as_second();
+    Ok(pb::ApiToken { name, roles, created_at, expires_at: created_at + ttl_seconds, last_used_at: 0 })
+}
+
+/// Adds the user of a token with its roles. The secret leaves this member only afterwards, so a token that a crash
+/// leaves incomplete cannot be used.
+async fn store_token(
+    node: NodeHandle,
+    caller: Caller,
+    token: pb::ApiToken,
+    origin: Origin,
+) -> Result<(), Status> {
+    let user = managed::token_user(&token.name);
+    match user_changes::propose(&node, &caller, user_changes::add_managed(&user, &origin)).await {
+        Ok(_) => {}
+        Err(CallError::Request(Error::UserAlreadyExist)) => {
+            return Err(Status::already_exists(format!(
+                "folkmoot: an API token has this name, revoke it or choose another; name={}",
+                token.name
+            )));
+        }
+        Err(error) => return Err(status(error)),
+    }
+
+    for role in &token.roles {
+        if let Err(error) = user_changes::propose(&node, &caller, user_changes::grant_role(&user, role)).await
+        {
+            // If this fails too, the token stays in the list until it is revoked.
+            let _ = user_changes::propose(&node, &Caller::Member, user_changes::delete(&user)).await;
+            return Err(status(error));
+        }
+    }
+    Ok(())
+}

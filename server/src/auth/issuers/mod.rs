@@ -1,0 +1,122 @@
+//! Trusted issuers (`--issuers-file`): providers of OpenID Connect and Kubernetes, whose tokens serve as passwords.
+//!
+//! Invariant: an issuer that is down, slow or hostile affects only its own new logins. Each has its own keys, queue and
+//! limit of users, and a start never waits for one.
+
+mod file;
+mod key_set;
+mod keys;
+mod rules;
+mod token;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use folkmoot_core::error::Error;
+use folkmoot_proto::etcdserverpb::IssuerStatus;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+
+use super::Secret;
+use super::login_queue::LoginQueue;
+use crate::config::{Config, ConfigError};
+
+pub use file::{IssuerSettings, parse_issuers};
+pub use key_set::KeySet;
+use keys::Keys;
+pub use token::{Refusal, Subject, verify_token};
+
+/// Time for which a token with an unknown key waits for new keys. The client then has time to try again.
+const NEW_KEYS_WITHIN: Duration = Duration::from_secs(1);
+/// Threads that check the signatures of one issuer.
+const THREADS: usize = 1;
+
+/// A trusted issuer.
+pub struct Issuer {
+    /// Its entry in the file.
+    pub settings: Arc<IssuerSettings>,
+    /// The certificates of `ca-file`; empty without it.
+    pub authorities_pem: String,
+    /// Held while a login changes users. An operator's change then waits for at most one login of each issuer.
+    pub user_change: tokio::sync::Mutex<()>,
+    keys: Keys,
+    queue: LoginQueue,
+}
+
+impl Issuer {
+    /// Reads the issuers of the file at `path`.
+    ///
+    /// # Errors
+    /// The file, or a `ca-file` that it names, is unreadable or invalid.
+    pub fn load_all(path: &Path, config: &Config) -> Result<Vec<Arc<Self>>, ConfigError> {
+        let invalid =
+            |reason| ConfigError(format!("cannot use --issuers-file: {reason}; path={}", path.display()));
+        let all_settings = file::read(path).and_then(|text| parse_issuers(&text)).map_err(invalid)?;
+
+        let load = |settings| Self::load(Arc::new(settings), config).map(Arc::new).map_err(invalid);
+        all_settings.into_iter().map(load).collect()
+    }
+
+    fn load(settings: Arc<IssuerSettings>, config: &Config) -> Result<Self, String> {
+        let authorities_pem =
+            settings.ca_file.as_deref().map(read_certificates).transpose()?.unwrap_or_default();
+        Ok(Self {
+            keys: Keys::load(Arc::clone(&settings), authorities_pem.as_bytes(), &config.data_dir)?,
+            queue: LoginQueue::new(THREADS, config.limits.pending_logins),
+            user_change: tokio::sync::Mutex::default(),
+            authorities_pem,
+            settings,
+        })
+    }
+
+    /// Refreshes the keys until the runtime stops.
+    pub async fn keep_keys_current(self: Arc<Self>) {
+        self.keys.keep_current().await;
+    }
+
+    /// Returns the state of the keys.
+    pub fn status(&self) -> IssuerStatus {
+        self.keys.status()
+    }
+
+    /// Returns the verdict on a token. A token of an unknown key gets a second attempt if the keys change soon.
+    ///
+    /// # Errors
+    /// `TooManyRequests` if this issuer's queue is full.
+    pub async fn verify(&self, token: &Secret) -> Result<Result<Subject, Refusal>, Error> {
+        let mut keys = self.keys.subscribe();
+        let current = Arc::clone(&keys.borrow_and_update());
+        let verdict = self.verify_with(current, token.clone()).await?;
+        if !matches!(verdict, Err(Refusal::UnknownKey)) {
+            return Ok(verdict);
+        }
+
+        self.keys.request_refresh();
+        if tokio::time::timeout(NEW_KEYS_WITHIN, keys.changed()).await.is_err() {
+            return Ok(verdict);
+        }
+        let newer = Arc::clone(&keys.borrow());
+        self.verify_with(newer, token.clone()).await
+    }
+
+    async fn verify_with(&self, keys: Arc<KeySet>, token: Secret) -> Result<Result<Subject, Refusal>, Error> {
+        let settings = Arc::clone(&self.settings);
+        let verify =
+            move || verify_token(&settings, &keys, token.expose(), jiff::Timestamp::now().as_second());
+        self.queue.run(verify).await
+    }
+}
+
+/// Returns only the certificates of a PEM file. Clients without a login receive them, and the file may also hold a key.
+fn read_certificates(path: &Path) -> Result<String, String> {
+    let invalid = || format!("expected certificates (PEM) in {}", path.display());
+    let mut pem = String::new();
+    for certificate in CertificateDer::pem_slice_iter(&file::read(path)?) {
+        let encoded = STANDARD.encode(certificate.map_err(|_| invalid())?);
+        pem.push_str(&format!("-----BEGIN CERTIFICATE-----\n{encoded}\n-----END CERTIFICATE-----\n"));
+    }
+    if pem.is_empty() { Err(invalid()) } else { Ok(pem) }
+}

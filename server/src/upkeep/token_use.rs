@@ -1,0 +1,94 @@
+//! Records the last use of each API token in a key, because a change of its user would end its logins.
+//!
+//! The record is only shown to operators. No decision rests on it, because a user with wide rights can write that key.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use folkmoot_core::auth::Caller;
+use folkmoot_core::codec;
+use folkmoot_core::command::{Command, Kind};
+use folkmoot_proto::etcdserverpb as pb;
+use prost::Message as _;
+
+use crate::auth::managed::{Origin, TOKEN_USER_PREFIX};
+use crate::limits::{WorkLength, in_background};
+use crate::member::NodeHandle;
+use crate::wire::CallError;
+
+const KEY_PREFIX: &str = ".folkmoot/tokens/";
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause after a failed write. During an alarm, each attempt costs a log entry.
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
+/// A token in constant use causes one write in this many seconds.
+const PRECISION_SECONDS: i64 = 600;
+
+/// Writes the uses of API tokens at this member to the store, until the runtime stops.
+pub async fn record_token_uses(node: NodeHandle) {
+    let mut pending = HashMap::new();
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let now = jiff::Timestamp::now().as_second();
+        pending
+            .extend(node.authenticator().activity().take_used_tokens().into_iter().map(|user| (user, now)));
+
+        for (user, used_at) in pending.clone() {
+            if let Err(error) = record(&node, &user, used_at).await {
+                tracing::warn!(?error, "cannot record the use of an API token, retrying");
+                tokio::time::sleep(RETRY_PAUSE).await;
+                break;
+            }
+            pending.remove(&user);
+        }
+    }
+}
+
+async fn record(node: &NodeHandle, user: &str, used_at: i64) -> Result<(), CallError> {
+    let origin = node.authenticator().load().user(user).and_then(Origin::of);
+    let Some(Origin::Token { created_at, .. }) = origin else { return Ok(()) };
+    let name = user.trim_start_matches(TOKEN_USER_PREFIX);
+    // The member that created the token may have a clock that is ahead.
+    let used_at = used_at.max(created_at);
+
+    let recorded = last_token_use(node, name, created_at).await?;
+    if recorded.is_some_and(|recorded| used_at - recorded < PRECISION_SECONDS) {
+        return Ok(());
+    }
+    let put = pb::PutRequest { key: key_of(name), value: used_at.to_string().into(), ..Default::default() };
+    node.propose(&Caller::Member, Command::new(Kind::Put, put.encode_to_vec())).await.map(drop)
+}
+
+/// Returns the recorded use of the token `name`. Times are in seconds since 1970.
+///
+/// # Errors
+/// The key cannot be read.
+pub async fn last_token_use(
+    node: &NodeHandle,
+    name: &str,
+    created_at: i64,
+) -> Result<Option<i64>, CallError> {
+    let request = codec::kv::range_from_wire(pb::RangeRequest { key: key_of(name), ..Default::default() });
+    let reader = node.reader().clone();
+    let response = in_background(WorkLength::Short, move || reader.range(&request)).await;
+    let response = response.map_err(|failure| node.failed(failure))?;
+    let recorded = response.kvs.first().and_then(|kv| std::str::from_utf8(&kv.value).ok()?.parse().ok());
+
+    // An earlier time belongs to a former token of this name, and a later one would hide all further uses.
+    let plausible = created_at..=jiff::Timestamp::now().as_second().max(created_at) + PRECISION_SECONDS;
+    Ok(recorded.filter(|time| plausible.contains(time)))
+}
+
+/// Deletes the record of a revoked token. A failure is only logged, because the revocation has taken effect.
+pub async fn delete_token_use(node: &NodeHandle, name: &str) {
+    let delete = pb::DeleteRangeRequest { key: key_of(name), ..Default::default() };
+    if let Err(error) =
+        node.propose(&Caller::Member, Command::new(Kind::DeleteRange, delete.encode_to_vec())).await
+    {
+        tracing::warn!(?error, name, "cannot delete the record of a revoked API token");
+    }
+}
+
+fn key_of(name: &str) -> Bytes {
+    format!("{KEY_PREFIX}{name}").into()
+}
