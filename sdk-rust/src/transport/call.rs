@@ -93,6 +93,20 @@ headed! {
     AuthRoleGrantPermissionResponse AuthRoleRevokePermissionResponse
 }
 
+macro_rules! without_header {
+    ($($message:ident)*) => {
+        $(impl HasHeader for folkmootpb::$message {
+            fn header(&self) -> Option<&pb::ResponseHeader> {
+                None
+            }
+        })*
+    };
+}
+
+without_header! {
+    IssuersResponse WhoAmIResponse LogOutResponse TokenCreateResponse TokenListResponse TokenRevokeResponse
+}
+
 /// A stream has no header; its messages have one each.
 impl<T> HasHeader for tonic::Streaming<T> {
     fn header(&self) -> Option<&pb::ResponseHeader> {
