@@ -282,6 +282,15 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot connect to {{ $value }} of the other members'
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootpeerdisconnected
+      - alert: FolkmootIssuerFailing
+        expr: >-
+          folkmoot_issuers_failing{job="folkmoot"} > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} cannot refresh the keys of {{ $value }} trusted issuers'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootissuerfailing
       - alert: FolkmootSettingUnusable
         expr: >-
           folkmoot_settings_unusable{job="folkmoot"} > 0

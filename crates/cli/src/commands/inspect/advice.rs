@@ -52,6 +52,7 @@ pub enum Check {
     Limit,
     Expiry,
     TlsFiles,
+    IssuerKeys,
     Clocks,
     BackupFails,
     BackupOld,

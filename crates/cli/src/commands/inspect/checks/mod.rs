@@ -16,6 +16,7 @@ use folkmoot_tls::Expiry;
 
 use super::advice::{Advice, Check, FirstStep};
 use super::members::{MemberReport, Stray};
+use crate::output::list;
 
 /// Default of `--expiry-warning`, as in the alert `FolkmootCertificateExpires`.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
@@ -47,6 +48,7 @@ impl Cluster {
             certificates::check,
             backups::check,
             next_start,
+            issuer_keys,
             unfinalized,
             without_vitals,
         ];
@@ -113,6 +115,25 @@ fn next_start(cluster: &Cluster) -> Vec<Advice> {
                 member.label()
             );
             all.push(Advice::new(Check::NextStart, problem, FirstStep::Snapshot(member.endpoint())));
+        }
+    }
+    all
+}
+
+/// Reports each issuer whose keys a member cannot refresh.
+fn issuer_keys(cluster: &Cluster) -> Vec<Advice> {
+    let mut all = Vec::new();
+    for (member, vitals) in cluster.vitals() {
+        for issuer in vitals.issuers.iter().filter(|issuer| issuer.failing_since_ms != 0) {
+            let effect = if issuer.keys == 0 { "refuses its tokens" } else { "uses the last known keys" };
+            let problem = format!(
+                "{} cannot refresh the keys of the issuer {} since {}, and {effect}: {}",
+                member.label(),
+                list::printable(&issuer.name),
+                list::time(Some(issuer.failing_since_ms)),
+                list::printable(&issuer.error)
+            );
+            all.push(Advice::new(Check::IssuerKeys, problem, FirstStep::Inspect));
         }
     }
     all

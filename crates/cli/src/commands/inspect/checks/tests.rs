@@ -150,6 +150,10 @@ const HARMS: &[(Check, Harm)] = &[
     }),
     (Check::TlsFiles, |all| all.vitals_at(FOLLOWER).tls[0].unusable = true),
     (Check::TlsFiles, |all| all.vitals_at(FOLLOWER).tls[0].untrusted = true),
+    (Check::IssuerKeys, |all| {
+        let issuer = folkmoot_proto::etcdserverpb::IssuerStatus { failing_since_ms: 1, ..Default::default() };
+        all.vitals_at(FOLLOWER).issuers.push(issuer);
+    }),
     (Check::Clocks, |all| all.vitals_at(FOLLOWER).time_ms -= HOUR_MS),
     (Check::BackupFails, |all| all.backup().failing = true),
     (Check::BackupOld, |all| all.backup().full_time_ms = 0),
