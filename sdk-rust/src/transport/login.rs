@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::auth_client::AuthClient;
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::connections::Connections;
 use super::endpoint::ChannelKind;
+use super::options::Password;
 use super::status::{self, Fault};
 use super::token::UsedToken;
 use crate::backoff::Backoff;
@@ -18,6 +19,13 @@ use crate::runtime;
 /// Maximum number of token renewals per call. One is not always enough: another change to the users may invalidate the
 /// new token, and members do not all enable authentication at the same moment.
 pub(crate) const RENEWALS_MAX: u32 = 5;
+
+/// The result of a login that has not failed for good.
+enum Attempt {
+    LoggedIn,
+    /// The password is missing, or is an issuer's token that has expired.
+    NeedsNewPassword(Error),
+}
 
 impl Connections {
     /// Requests a token if there are credentials and no token yet.
@@ -66,8 +74,41 @@ impl Connections {
             return Ok(());
         }
 
-        let message = pb::AuthenticateRequest { name: name.clone(), password: password.read()? };
+        // A late rotation of the password file is an outage, and must not end the watches of a running program. At the
+        // first login, the same state is more likely a mistake.
+        let awaits_rotation = refused.is_some() && !matches!(password, Password::Text(_));
         let until = Instant::now() + self.options.request_timeout;
+        let mut backoff = Backoff::default();
+
+        loop {
+            let is_rotated_file = awaits_rotation && matches!(password, Password::File(_));
+            let attempt = match password.fetch().await {
+                Err(error) if is_rotated_file => Attempt::NeedsNewPassword(error),
+                Ok(text) if is_rotated_file && text.is_empty() => {
+                    Attempt::NeedsNewPassword(Error::new(ErrorKind::AuthFailed, "the password file is empty"))
+                }
+                text => {
+                    let message = pb::AuthenticateRequest { name: name.clone(), password: text? };
+                    self.request_token(message, until).await?
+                }
+            };
+            let Attempt::NeedsNewPassword(error) = attempt else { return Ok(()) };
+            if !awaits_rotation {
+                return Err(error);
+            }
+
+            // Give up early enough that the caller receives this reason, and not its own timeout.
+            let wait = backoff.next();
+            if Instant::now() + wait + self.options.request_timeout / 4 >= until {
+                tracing::warn!(%error, "cannot log in again, waiting for a new password");
+                return Err(error.with_kind(ErrorKind::Unavailable));
+            }
+            tokio::time::sleep(wait).await;
+        }
+    }
+
+    /// Sends a password to one member after another, until one accepts or refuses it, and stores the token.
+    async fn request_token(&self, message: pb::AuthenticateRequest, until: Instant) -> Result<Attempt> {
         let mut backoff = Backoff::default();
         let mut avoid = None;
         let mut refusers = BTreeSet::new();
@@ -87,11 +128,14 @@ impl Connections {
                     let token = token
                         .map_err(|_| Error::internal("token from the store is not a valid header value"))?;
                     self.token.set(Some(token));
-                    return Ok(());
+                    return Ok(Attempt::LoggedIn);
                 }
                 Ok(Err(status)) if status.message() == "etcdserver: authentication is not enabled" => {
                     self.token.set(None);
-                    return Ok(());
+                    return Ok(Attempt::LoggedIn);
+                }
+                Ok(Err(status)) if is_expired_password(&status) => {
+                    return Ok(Attempt::NeedsNewPassword(self.explain(status, &link)));
                 }
                 Ok(Err(status)) => {
                     let fault = status::fault(&status);
@@ -127,4 +171,10 @@ impl Connections {
             tokio::time::sleep(wait).await;
         }
     }
+}
+
+/// Returns whether a member has refused a login because the issuer's token has expired. etcd uses this code only for
+/// the token of an earlier login.
+fn is_expired_password(status: &Status) -> bool {
+    status.code() == Code::Unauthenticated && status::fault(status) == Fault::Refused
 }
