@@ -10,6 +10,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import issuer
 import pytest
 from harness import FOLKMOOT, ROOT, b64, start_all, until
 
@@ -242,3 +243,26 @@ def test_a_rolling_upgrade_and_rollback_under_load_lose_nothing(site, request, d
     assert watched == sorted(stored, key=stored.get)
     assert not members[0].call("maintenance/alarm").get("alarms")
     print(f"{len(writer.written)} acknowledged writes, {next(reads)} reads, {len(watched)} events")
+
+
+@pytest.mark.soak
+def test_a_rollback_keeps_the_users_of_issuers_and_tokens_and_lets_none_of_them_in(site, previous):
+    provider = issuer.Issuer(site)
+    [member] = issuer.start(site, provider.settings())
+    secret = member.run(issuer.ROOT_LOGIN, "token", "create", "pipeline", "--role=shop").splitlines()[0]
+    passwords = {"k8s": provider.token(), "token": secret}
+    logins = [issuer.log_in(member, password, name) for name, password in passwords.items()]
+    member.put("shop/a", "v", token=logins[0])
+
+    # After a kill, the previous release applies the entries of these logins.
+    member.kill()
+    member.flags.remove("--issuers-file=issuers.yaml")
+    restart_as(member, previous).ready()
+    assert issuer.SUBJECT in member.run(issuer.ROOT_LOGIN, "history", "shop/a")
+    assert all(issuer.refusal(member, "kv/range", login, key=b64("shop/a")) for login in logins)
+    assert issuer.login_refusal(member, secret, "token:pipeline")
+
+    member.flags.append("--issuers-file=issuers.yaml")
+    restart_as(member, FOLKMOOT).ready()
+    for name, password in passwords.items():
+        member.put("shop/a", "v", token=issuer.log_in(member, password, name))

@@ -1,0 +1,60 @@
+//! The settings, the keys and the tokens of a trusted issuer.
+
+use std::sync::LazyLock;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use folkmoot_server::auth::issuers::{IssuerSettings, KeySet, parse_issuers, verify_token};
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
+use serde_json::{Value, json};
+
+const NOW: i64 = 1000;
+const SETTINGS: &str = "issuers: [{name: k8s, issuer: i, audience: a, keys-file: f, \
+                        rules: [{claims: {sub: 's*'}, roles: [r]}]}]";
+
+struct Fixture {
+    issuer: IssuerSettings,
+    signer: Ed25519KeyPair,
+    keys: KeySet,
+}
+
+static FIXTURE: LazyLock<Fixture> = LazyLock::new(|| {
+    let signer = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
+    let key = json!({ "kty": "OKP", "crv": "Ed25519", "kid": "k", "x": URL_SAFE_NO_PAD.encode(signer.public_key()) });
+    let keys = KeySet::parse(json!({ "keys": [key] }).to_string().as_bytes()).unwrap();
+    Fixture { issuer: parse_issuers(SETTINGS.as_bytes()).unwrap().remove(0), signer, keys }
+});
+
+/// A signed token logs in only with the right claims, under a printable name of its issuer. No key set and no file of
+/// issuers causes a panic.
+///
+/// The input has the header, the claims and a key set on one line each, and then a file of issuers.
+pub fn issuer_token(data: &[u8]) {
+    let Fixture { issuer, signer, keys } = &*FIXTURE;
+    let mut lines = data.splitn(4, |byte| *byte == b'\n');
+    let [header, claims, other_keys, other_issuers] =
+        std::array::from_fn(|_| lines.next().unwrap_or_default());
+
+    let signed = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims));
+    let token = format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signer.sign(signed.as_bytes())));
+    assert!(verify_token(issuer, keys, &format!("{signed}."), NOW).is_err());
+
+    if let Ok(other_keys) = KeySet::parse(other_keys) {
+        let _ = verify_token(issuer, &other_keys, &token, NOW);
+    }
+    for other_issuer in parse_issuers(other_issuers).unwrap_or_default() {
+        let _ = verify_token(&other_issuer, keys, &token, NOW);
+    }
+
+    let Ok(subject) = verify_token(issuer, keys, &token, NOW) else { return };
+    let header: Value = serde_json::from_slice(header).unwrap();
+    let claims: Value = serde_json::from_slice(claims).unwrap();
+    assert_eq!(header["alg"], "EdDSA");
+    assert_eq!(claims["iss"], "i");
+    assert!(claims["aud"] == "a" || claims["aud"].as_array().unwrap().contains(&json!("a")));
+    assert!(claims["exp"].as_f64().unwrap() > NOW as f64);
+    for name in subject.names {
+        assert!(name.starts_with("k8s:s") && name.bytes().all(|byte| byte.is_ascii_graphic()));
+        assert!(name.len() <= folkmoot_core::limits::USER_NAME_BYTES_MAX);
+    }
+}

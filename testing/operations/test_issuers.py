@@ -1,0 +1,220 @@
+"""`--issuers-file`: a valid token logs in with the roles of its rules until it ends, and no other token does."""
+
+import hmac
+import itertools
+import json
+import os
+import random
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from harness import b64, until
+from issuer import (
+    ALGORITHMS,
+    MISSING,
+    ROOT_LOGIN,
+    SUBJECT,
+    Issuer,
+    Key,
+    log_in,
+    login_refusal,
+    open_watch,
+    refusal,
+    start,
+)
+from test_inspect import expect, firing
+
+USER = f"k8s:{SUBJECT}"
+WHO_AM_I = "folkmoot/logins/whoami"
+OTHER_TYPES = [None, True, [], {}, [[]], {"a": 1}]
+
+
+def near(text, generator):
+    """Returns a text that differs from `text` in a way that a careless comparison would miss."""
+    at = generator.randrange(len(text))
+    inserted = text[:at] + generator.choice("\0 \n\u200b\u0430%*") + text[at:]
+    return generator.choice([text[:at], text + "/", text + ".evil.example", text.swapcase(), inserted, "*"])
+
+
+def wrong_token(issuer, stranger, generator):
+    """Returns a token with one thing wrong, and a part of the expected reason."""
+    key, other_key = generator.sample(issuer.keys, 2)
+    pick = generator.choice
+    now = int(time.time())
+
+    def token(**changes):
+        return issuer.token(key, jti=generator.random(), **changes)
+
+    def with_hmac_of_public_key():
+        public = key.private.public_key()
+        secret = public.public_bytes(pick([Encoding.PEM, Encoding.DER]), PublicFormat.SubjectPublicKeyInfo)
+        return token(header={"alg": "HS256"}, sign=lambda message: hmac.digest(secret, message, "sha256"))
+
+    def with_changed_character():
+        valid = token()
+        at = generator.randrange(len(valid))
+        return valid[:at] + pick("Aa0-_.=".replace(valid[at], "")) + valid[at + 1 :]
+
+    def with_foreign_key():
+        foreign = stranger.keys[0]
+        header = {"kid": key.name, "jwk": foreign.jwk(), "jku": f"{stranger.url}/keys"}
+        return issuer.token(foreign, header)
+
+    other_algorithms = [name for name in ALGORITHMS if name != key.algorithm]
+    faults = [
+        ("iss", lambda: token(iss=pick([near(issuer.url, generator), stranger.url, [issuer.url], MISSING]))),
+        ("audience", lambda: token(aud=near("folkmoot", generator))),
+        ("audience", lambda: token(aud=pick([[["folkmoot"]], {"folkmoot": 1}, MISSING, *OTHER_TYPES]))),
+        ("audience", lambda: token(aud=["other", "console"], azp="other")),
+        ("algorithm", lambda: token(header={"alg": pick(["none", "None", "", MISSING])}, sign=lambda _: b"")),
+        ("algorithm", with_hmac_of_public_key),
+        ("signature", lambda: token(header={"alg": pick(other_algorithms)})),
+        ("signature", lambda: token(header={"kid": other_key.name})),
+        ("signature", lambda: token(sign=lambda message: bytes(len(key.sign(message))))),
+        ("signature", with_foreign_key),
+        ("not among", lambda: token(header={"kid": pick(["../keys", "", key.name + "\0"])})),
+        ("no signed", lambda: token(header={pick(["alg", "kid"]): pick(OTHER_TYPES)})),
+        ("purpose", lambda: token(header=pick([{"crit": ["b64"]}, {"typ": "logout+jwt"}]))),
+        ("expired", lambda: token(exp=pick([now, now - generator.randrange(10**6), 0, -1, -1e30]))),
+        ("claim exp", lambda: token(exp=pick([str(now + 600), MISSING, *OTHER_TYPES]))),
+        ("claim nbf", lambda: token(nbf=pick([str(now + 600), *OTHER_TYPES]))),
+        ("not valid yet", lambda: token(**{pick(["nbf", "iat"]): pick([now + 600, 2**64, 1e30])})),
+        ("claim sub", lambda: token(sub=pick([[SUBJECT], SUBJECT * 10, "", 7, MISSING, *OTHER_TYPES]))),
+        ("no rule", lambda: token(sub=pick(["root", USER, "token:ci", "*", " " + SUBJECT, SUBJECT.upper()]))),
+        ("no rule", lambda: token(sub="a", realm={"groups": pick([near("platform", generator), *OTHER_TYPES])})),
+        ("no rule", lambda: token(sub="a", email="a@example.com", email_verified=pick([False, "false", MISSING]))),
+        ("exceeds", lambda: token(padding="x" * 33_000)),
+        ("", with_changed_character),
+    ]
+    reason, make = pick(faults)
+    return make(), reason
+
+
+@pytest.mark.parametrize("count", [400, pytest.param(100_000, marks=pytest.mark.soak)])
+def test_each_algorithm_logs_in_and_no_token_with_one_fault_does(site, count):
+    issuer = Issuer(site)
+    issuer.keys = [Key(algorithm, algorithm) for algorithm in ALGORITHMS]
+    stranger = Issuer(site, "stranger")
+    flags = ["--max-pending-logins=2000", "--audit-log=audit.log"]
+    [member] = start(site, issuer.settings(), stranger.settings(), flags=flags)
+    for key in issuer.keys:
+        member.put("shop/a", "v", token=log_in(member, issuer.token(key)))
+
+    def attempt(number):
+        generator = random.Random(f"{os.environ.get('PROPTEST_RNG_SEED')}/{number}")
+        token, reason = wrong_token(issuer, stranger, generator)
+        while "too many requests" in (message := login_refusal(member, token)):
+            pass
+        assert "authentication failed" in message and reason in message, (message, token)
+
+    with ThreadPoolExecutor(200) as pool:
+        list(pool.map(attempt, range(count)))
+
+    assert member.call("auth/user/list", log_in(member, "secret", "root"))["users"] == [USER, "root"]
+    assert all(later - earlier >= 2 for earlier, later in itertools.pairwise(issuer.fetch_times))
+    member.stop()
+    audit = (site.folder / "audit.log").read_text()
+    # Each token begins with the encoded `{"`.
+    assert USER in audit and "eyJ" not in audit + member.latest_log()
+
+
+def test_a_user_has_one_subject_and_one_set_of_roles(site):
+    issuer = Issuer(site)
+    members = start(site, issuer.settings(), count=3)
+    member = members[0]
+    with ThreadPoolExecutor(9) as pool:
+        plain, *_ = pool.map(lambda each: log_in(each, issuer.token()), members * 3)
+
+    revision = member.call("auth/status")["authRevision"]
+    log_in(member, issuer.token())
+    assert member.call("auth/status")["authRevision"] == revision
+
+    strong = member.call(WHO_AM_I, log_in(member, issuer.token(realm={"groups": ["a", "platform"]})))
+    assert strong["roles"] == ["root", "shop"]
+    assert member.call(WHO_AM_I, plain)["roles"] == ["shop"]
+    imitator = member.call(WHO_AM_I, log_in(member, issuer.token(sub=strong["user"].removeprefix("k8s:"))))
+    assert imitator["user"] != strong["user"] and imitator["roles"] == ["shop"]
+
+    root = log_in(member, "secret", "root")
+    assert "belongs to an issuer" in refusal(member, "auth/user/changepw", root, name=USER, password="p")
+    assert "belongs to an issuer" in refusal(member, "auth/user/grant", root, user=USER, role="root")
+    assert "authentication failed" in login_refusal(member, "", USER)
+
+    watch = open_watch(members[1], plain)
+    member.call("folkmoot/logins/logout", plain)
+    assert b"has ended" in watch.readline()
+    assert all(refusal(each, WHO_AM_I, plain) for each in members)
+
+
+def test_a_login_ends_with_its_token_and_a_client_outlasts_a_late_rotation(site):
+    issuer = Issuer(site)
+    (site.folder / "hmac").write_text("a secret for the logins with passwords")
+    [member] = start(site, issuer.settings(), flags=["--auth-token=jwt,sign-method=HS256,priv-key=hmac"])
+    lasting = log_in(member, issuer.token())
+    member.call("lock/lock", lasting, name=b64("shop/lock"))
+    member.put("shop/b", "before", token=lasting)
+
+    end = int(time.time()) + 6
+    (site.folder / "token").write_text(issuer.token(exp=end))
+    output = site.folder / "watch.log"
+    command = [site.folkmoot, "--endpoints", member.endpoint, "watch", "shop/b", "--rev=1"]
+    site.spawn(*command, log=output, env={"FOLKMOOT_USER": "k8s", "FOLKMOOT_PASSWORD_FILE": "token"})
+    short = log_in(member, issuer.token(exp=end))
+    watch = open_watch(member, short)
+
+    assert "invalid auth token" in refusal(member, "lock/lock", short, name=b64("shop/lock"))
+    assert b"has ended" in watch.readline() and time.time() >= end
+    for token in short, short.replace(str(end), str(end + 600)), short.replace(f".ends.{end}", ""):
+        assert "invalid auth token" in refusal(member, WHO_AM_I, token)
+
+    until(lambda: "the token has expired" in member.latest_log())
+    member.put("shop/b", "after", token=lasting)
+    (site.folder / "token").write_text(issuer.token())
+    until(lambda: "after" in output.read_text())
+
+
+def test_cached_keys_outlast_a_failing_issuer_and_a_restart(site):
+    issuer = Issuer(site)
+    hanging = Issuer(site, "hanging")
+    [member] = start(site, issuer.settings(), hanging.settings())
+    until(lambda: len(list((member.data_dir / "issuers").glob("*.json"))) == 2)
+    old_token = issuer.token()
+
+    member.kill()
+    issuer.body = b"<html>maintenance</html>"
+    hanging.responds.clear()
+    member.launch().ready(lambda: member.call("auth/status"))
+    assert not login_refusal(member, old_token)
+    assert not login_refusal(member, hanging.token(), "hanging")
+    hanging.responds.set()
+    assert "last known keys" in expect(member, "degraded", "issuer-keys", ROOT_LOGIN)
+    assert firing(member) == {"IssuerFailing"}
+
+    issuer.keys = [Key("second")]
+    issuer.body = None
+    log_in(member, issuer.token())
+    assert "not among the issuer's keys" in login_refusal(member, old_token)
+    expect(member, "sound", "", ROOT_LOGIN)
+
+
+@pytest.mark.parametrize(
+    ("change", "advice"),
+    [
+        ({"name": "root"}, "reserved"),
+        ({"name": "a:b"}, "letters"),
+        ({"audience": None}, "set audience"),
+        ({"issuer": "http://login.example.com"}, "https"),
+        ({"audiences": "a"}, "audiences"),
+        ({"rules": [{"claims": {}, "roles": ["root"]}]}, "rule 1 needs a claim"),
+        ({"rules": [{"claims": {"groups": ["a", "b"]}, "roles": ["root"]}]}, "one rule for each"),
+    ],
+)
+def test_an_invalid_file_stops_the_start_before_it_writes(site, change, advice):
+    rules = [{"claims": {"sub": "*"}, "roles": ["shop"]}]
+    settings = {"name": "k8s", "issuer": "https://127.0.0.1:1", "audience": "a", "rules": rules} | change
+    (site.folder / "issuers.yaml").write_text(json.dumps({"issuers": [settings]}))
+    member = site.member()
+    assert not member.launch("--issuers-file=issuers.yaml").comes_up()
+    assert advice in member.log_tail().splitlines()[-1] and not member.data_dir.exists()
