@@ -98,7 +98,7 @@ fn check_variables() -> io::Result<()> {
 
 /// Returns whether `text` is an HTTP(S) URL without credentials, whose port is valid if it has one.
 fn is_url(text: &str) -> bool {
-    if text.contains('@') || url::Url::parse(text).is_err() {
+    if text.contains('@') || reqwest::Url::parse(text).is_err() {
         return false;
     }
     let Ok(url) = text.parse::<Uri>() else { return false };
