@@ -14,10 +14,13 @@ mod etcd;
 mod gateway;
 mod hpack;
 mod input;
+mod issuer;
 mod lease;
 mod log;
 mod member;
+mod oidc;
 mod peer;
+mod secrets;
 mod settings;
 mod token;
 mod trust;
@@ -46,11 +49,14 @@ targets! {
     etcd::etcd_files,
     gateway::gateway_json,
     hpack::hpack_shim,
+    issuer::issuer_token,
     lease::lease,
     log::log_record,
     log::log_recovery,
+    oidc::oidc_response,
     peer::peer_frame,
     peer::peer_handshake,
+    secrets::encrypted_item,
     settings::config_file,
     settings::flags,
     token::auth_token,

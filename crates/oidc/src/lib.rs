@@ -1,0 +1,75 @@
+//! The client of OpenID Connect providers: their keys for a member, and the flows in which a person gets an ID token.
+//!
+//! A provider is untrusted. Each response is bounded in size and time, no redirect is followed, and an [`Error`] is safe
+//! to print. This crate verifies no signature: a member does that when it receives the token.
+
+mod code;
+mod device;
+mod discovery;
+mod error;
+mod tokens;
+mod transport;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+pub use crate::code::{Attempt, Code, redirect_url};
+pub use crate::device::DeviceLogin;
+pub use crate::discovery::{Discovery, check_url};
+pub use crate::error::Error;
+pub use crate::tokens::{IdToken, Tokens};
+use crate::transport::Transport;
+
+/// Logins reuse a discovery document for this long, because any stranger can start one.
+const DISCOVERY_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// The client of one provider.
+#[derive(Debug)]
+pub struct Provider {
+    issuer: String,
+    transport: Transport,
+    discovered: Mutex<Option<(Instant, Arc<Discovery>)>>,
+}
+
+impl Provider {
+    /// Creates a client without sending a request. An empty `authorities_pem` selects the authorities of the system.
+    ///
+    /// # Errors
+    /// The URL, the authorities or a variable for proxies is invalid.
+    pub fn new(issuer_url: &str, authorities_pem: &[u8]) -> Result<Self, Error> {
+        check_url(issuer_url)?;
+        let transport = Transport::new(authorities_pem)?;
+        Ok(Self { issuer: issuer_url.into(), transport, discovered: Mutex::default() })
+    }
+
+    /// Returns the unparsed key set at `keys_url`, or else at the URL in the discovery document. Both requests carry the
+    /// token `bearer`.
+    pub async fn keys(&self, keys_url: Option<&str>, bearer: Option<&str>) -> Result<Vec<u8>, Error> {
+        let url = match keys_url {
+            Some(url) => discovery::parse_url(url)?,
+            None => self.discover(bearer).await?.url("jwks_uri")?,
+        };
+        self.transport.get(&url, bearer).await
+    }
+
+    async fn discover(&self, bearer: Option<&str>) -> Result<Discovery, Error> {
+        let url = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
+        let document = self.transport.get(&discovery::parse_url(&url)?, bearer).await?;
+        Discovery::parse(&self.issuer, &document)
+    }
+
+    async fn recent_discovery(&self) -> Result<Arc<Discovery>, Error> {
+        let cached = self.discovered.lock().clone();
+        if let Some((received, discovery)) = cached
+            && received.elapsed() < DISCOVERY_AGE_MAX
+        {
+            return Ok(discovery);
+        }
+
+        let discovery = Arc::new(self.discover(None).await?);
+        *self.discovered.lock() = Some((Instant::now(), Arc::clone(&discovery)));
+        Ok(discovery)
+    }
+}

@@ -1,0 +1,136 @@
+//! The tokens that end each flow, their renewal and their revocation.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use oauth2::basic::{
+    BasicErrorResponse, BasicRevocationErrorResponse, BasicTokenIntrospectionResponse, BasicTokenType,
+};
+use oauth2::{
+    ClientId, EndpointNotSet, EndpointSet, ExtraTokenFields, RefreshToken, StandardRevocableToken,
+    StandardTokenResponse, TokenResponse as _, TokenUrl,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::{Error, Provider};
+
+/// The field that OpenID Connect adds to a response of OAuth 2.0.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct IdTokenField {
+    id_token: Option<String>,
+}
+
+impl ExtraTokenFields for IdTokenField {}
+
+type TokenResponse = StandardTokenResponse<IdTokenField, BasicTokenType>;
+
+/// A client that has only a token endpoint.
+pub(crate) type Client = oauth2::Client<
+    BasicErrorResponse,
+    TokenResponse,
+    BasicTokenIntrospectionResponse,
+    StandardRevocableToken,
+    BasicRevocationErrorResponse,
+    EndpointNotSet,
+    EndpointNotSet,
+    EndpointNotSet,
+    EndpointNotSet,
+    EndpointSet,
+>;
+
+/// The result of a login. It lacks `Debug`, because both tokens are secret.
+pub struct Tokens {
+    /// The password for a member.
+    pub id: IdToken,
+    /// The token for [`Provider::refresh`], if the provider has granted a new one.
+    pub refresh: Option<String>,
+}
+
+/// An ID token that belongs to the request that it answers. Its signature and its times are not verified.
+pub struct IdToken {
+    /// The JWT.
+    pub text: String,
+    /// The time from its issue to its end. Unlike either, it does not depend on the local clock.
+    pub lifetime: Duration,
+}
+
+impl IdToken {
+    /// Parses a token, and checks its issuer, its audience, and the nonce if the request had one.
+    pub fn parse(text: &str, issuer: &str, client_id: &str, nonce: Option<&str>) -> Result<Self, Error> {
+        let claims = claims(text).ok_or_else(|| Error::new("ID token is not a signed JWT"))?;
+        let wrong = |claim| Error::new(format!("ID token does not belong to this login claim={claim}"));
+
+        if claims["iss"] != issuer {
+            return Err(wrong("iss"));
+        }
+        let is_for_client = match &claims["aud"] {
+            Value::Array(audiences) => audiences.iter().any(|audience| audience == client_id),
+            audience => audience == client_id,
+        };
+        if !is_for_client {
+            return Err(wrong("aud"));
+        }
+        if claims.get("azp").is_some_and(|party| party != client_id) {
+            return Err(wrong("azp"));
+        }
+        if nonce.is_some_and(|nonce| claims["nonce"] != nonce) {
+            return Err(wrong("nonce"));
+        }
+
+        let start = claims["iat"].as_f64().ok_or_else(|| wrong("iat"))?;
+        let end = claims["exp"].as_f64().ok_or_else(|| wrong("exp"))?;
+        let lifetime = Duration::try_from_secs_f64(end - start).map_err(|_| wrong("exp"))?;
+        Ok(Self { text: text.into(), lifetime })
+    }
+}
+
+fn claims(token: &str) -> Option<Value> {
+    let (_header, rest) = token.split_once('.')?;
+    let (payload, _signature) = rest.split_once('.')?;
+    serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(payload).ok()?).ok()
+}
+
+impl Provider {
+    /// Returns a new ID token. If the result has a refresh token, the given one must not be used again.
+    pub async fn refresh(&self, client_id: &str, refresh_token: &str) -> Result<Tokens, Error> {
+        let client = self.client(client_id).await?;
+        let token = RefreshToken::new(refresh_token.into());
+        let response = client.exchange_refresh_token(&token).request_async(&self.transport).await;
+        let response = response.map_err(|error| Error::of_request(error, Some(refresh_token)))?;
+        self.tokens(&response, client_id, None)
+    }
+
+    /// Revokes a refresh token. Returns `false` if the provider offers no revocation.
+    pub async fn revoke(&self, client_id: &str, refresh_token: &str) -> Result<bool, Error> {
+        const FIELD: &str = "revocation_endpoint";
+        let discovery = self.recent_discovery().await?;
+        if !discovery.has(FIELD) {
+            return Ok(false);
+        }
+
+        // `oauth2` refuses this request for a provider on a loopback address without TLS.
+        let form = [("client_id", client_id), ("token", refresh_token), ("token_type_hint", "refresh_token")];
+        self.transport.post(discovery.url(FIELD)?, &form).await?;
+        Ok(true)
+    }
+
+    pub(crate) async fn client(&self, client_id: &str) -> Result<Client, Error> {
+        let url = self.recent_discovery().await?.url("token_endpoint")?;
+        Ok(oauth2::Client::new(ClientId::new(client_id.into())).set_token_uri(TokenUrl::from_url(url)))
+    }
+
+    pub(crate) fn tokens(
+        &self,
+        response: &TokenResponse,
+        client_id: &str,
+        nonce: Option<&str>,
+    ) -> Result<Tokens, Error> {
+        let Some(text) = &response.extra_fields().id_token else {
+            return Err(Error::new("issuer returns no ID token, allow the scope openid for this client"));
+        };
+        let id = IdToken::parse(text, &self.issuer, client_id, nonce)?;
+        Ok(Tokens { id, refresh: response.refresh_token().map(|token| token.secret().clone()) })
+    }
+}

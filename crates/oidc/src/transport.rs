@@ -1,0 +1,127 @@
+//! Sends every request to a provider, and bounds its response.
+
+use std::net::ToSocketAddrs as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use http::{StatusCode, header};
+use oauth2::url::{Url, form_urlencoded};
+use oauth2::{AsyncHttpClient, HttpRequest, HttpResponse};
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use reqwest::redirect;
+
+use crate::Error;
+
+/// Time from the lookup of the name to the last byte of the response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
+
+#[derive(Debug)]
+pub(crate) struct Transport(reqwest::Client);
+
+impl Transport {
+    pub fn new(authorities_pem: &[u8]) -> Result<Self, Error> {
+        let tls = folkmoot_tls::https_config_from_pem(authorities_pem).map_err(|error| causes(&error))?;
+        let mut builder = reqwest::Client::builder()
+            .tls_backend_preconfigured(tls)
+            .user_agent(concat!("folkmoot/", env!("CARGO_PKG_VERSION")))
+            .dns_resolver(Arc::new(SerialResolver::default()))
+            // A redirect would lead a token past the rule for URLs.
+            .redirect(redirect::Policy::none())
+            // Requests are rare, and a code cannot be sent again after an idle connection has failed.
+            .pool_max_idle_per_host(0)
+            .no_proxy();
+        for proxy in folkmoot_tls::proxies().map_err(|error| causes(&error))? {
+            builder = builder.proxy(proxy);
+        }
+        builder.build().map(Self).map_err(|error| causes(&error))
+    }
+
+    /// Returns the body of a successful response.
+    pub async fn get(&self, url: &Url, bearer: Option<&str>) -> Result<Vec<u8>, Error> {
+        let mut request = self.0.get(url.clone());
+        if let Some(token) = bearer {
+            request = request.bearer_auth(token.trim());
+        }
+        Ok(self.send(request.build(), StatusCode::is_success).await?.into_body())
+    }
+
+    /// Sends a form, and fails unless the provider accepts it.
+    pub async fn post(&self, url: Url, fields: &[(&str, &str)]) -> Result<(), Error> {
+        let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
+        let request = self.0.post(url).header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
+        self.send(request.body(form).build(), StatusCode::is_success).await.map(drop)
+    }
+
+    async fn send(
+        &self,
+        request: reqwest::Result<reqwest::Request>,
+        is_expected: fn(&StatusCode) -> bool,
+    ) -> Result<HttpResponse, Error> {
+        let request = request.map_err(|error| causes(&error))?;
+        let url = request.url().clone();
+
+        let reason = match tokio::time::timeout(REQUEST_TIMEOUT, self.receive(request)).await {
+            Ok(Ok(response)) if is_expected(&response.status()) => return Ok(response),
+            Ok(Ok(response)) => format!("unexpected status {}", response.status()),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("no complete response within {REQUEST_TIMEOUT:?}"),
+        };
+        Err(Error::new(format!("request to the issuer failed: {reason}; url={url}")))
+    }
+
+    async fn receive(&self, request: reqwest::Request) -> Result<HttpResponse, Error> {
+        let failed = |error: reqwest::Error| causes(&error.without_url());
+        let mut incoming = self.0.execute(request).await.map_err(failed)?;
+
+        let mut response = HttpResponse::default();
+        *response.status_mut() = incoming.status();
+        while let Some(piece) = incoming.chunk().await.map_err(failed)? {
+            if response.body().len() + piece.len() > RESPONSE_BYTES_MAX {
+                return Err(Error::new(format!("response exceeds {RESPONSE_BYTES_MAX} bytes")));
+            }
+            response.body_mut().extend_from_slice(&piece);
+        }
+        Ok(response)
+    }
+}
+
+impl<'a> AsyncHttpClient<'a> for Transport {
+    type Error = Error;
+    type Future = BoxFuture<'a, Result<HttpResponse, Error>>;
+
+    fn call(&'a self, request: HttpRequest) -> Self::Future {
+        // A client error carries the provider's decision. An overloaded provider has made none.
+        let is_decision = |status: &StatusCode| {
+            status.is_success() || (status.is_client_error() && *status != StatusCode::TOO_MANY_REQUESTS)
+        };
+        Box::pin(self.send(request.try_into(), is_decision))
+    }
+}
+
+/// Joins the texts of an error and of its sources. The text of reqwest's error alone names no cause.
+fn causes(error: &(dyn std::error::Error + 'static)) -> Error {
+    let chain = std::iter::successors(Some(error), |&error| error.source());
+    Error::new(Vec::from_iter(chain.map(ToString::to_string)).join(": "))
+}
+
+/// Looks up one name at a time. A lookup cannot be cancelled, so a silent name server would otherwise let one provider
+/// occupy all blocking threads.
+#[derive(Default)]
+struct SerialResolver(Arc<tokio::sync::Mutex<()>>);
+
+impl Resolve for SerialResolver {
+    fn resolve(&self, name: Name) -> Resolving {
+        let turn = Arc::clone(&self.0).lock_owned();
+        Box::pin(async move {
+            let turn = turn.await;
+            let lookup = tokio::task::spawn_blocking(move || {
+                let _turn = turn;
+                (name.as_str(), 0).to_socket_addrs()
+            });
+            let addresses: Addrs = Box::new(lookup.await??);
+            Ok(addresses)
+        })
+    }
+}
