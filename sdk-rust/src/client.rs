@@ -15,7 +15,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::lease_keeper::Keeper;
 use crate::namespace::Namespace;
 use crate::transport::endpoint::{ConfiguredEndpoint, check_no_credentials};
-use crate::transport::options::{BindLeases, Options, Password};
+use crate::transport::options::{BindLeases, Options, Password, PasswordSource};
 use crate::transport::tls::Tls;
 use crate::transport::{CallOptions, Connections, SocketSource};
 use crate::watch_hub::Hub;
@@ -275,6 +275,13 @@ impl ClientBuilder {
     /// Authenticates with the password in the first line of a file. Each login reads the file again.
     pub fn auth_file(mut self, name: impl Into<String>, file: impl Into<std::path::PathBuf>) -> Self {
         self.options.credentials = Some((name.into(), Password::File(file.into())));
+        self
+    }
+
+    /// Authenticates with a password that each login requests from `source`.
+    #[doc(hidden)]
+    pub fn auth_source(mut self, name: impl Into<String>, source: PasswordSource) -> Self {
+        self.options.credentials = Some((name.into(), Password::Source(source)));
         self
     }
 

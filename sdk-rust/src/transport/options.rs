@@ -1,6 +1,7 @@
 //! Options of a client.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::endpoint::ConfiguredEndpoint;
@@ -31,17 +32,30 @@ pub enum BindLeases {
     All,
 }
 
-/// A password, or the file whose first line it is.
+/// Returns the password for one login. It may block, and runs to its end even if the login is cancelled.
+#[doc(hidden)]
+pub type PasswordSource = Arc<dyn Fn() -> Result<String> + Send + Sync>;
+
+/// A password, the file whose first line it is, or a function that returns it.
 #[derive(Clone)]
 pub(crate) enum Password {
     Text(String),
     File(PathBuf),
+    Source(PasswordSource),
 }
 
 impl Password {
+    /// Like [`Password::read`], but calls a source on another thread.
+    pub async fn fetch(&self) -> Result<String> {
+        let Self::Source(source) = self.clone() else { return self.read() };
+        let password = tokio::task::spawn_blocking(move || source()).await;
+        password.map_err(|_| Error::internal("the source of the password has panicked"))?
+    }
+
     pub fn read(&self) -> Result<String> {
         match self {
             Self::Text(text) => Ok(text.clone()),
+            Self::Source(source) => source(),
             Self::File(path) => match std::fs::read_to_string(path) {
                 Ok(text) => Ok(text.lines().next().unwrap_or_default().to_owned()),
                 // The path is left out, because it may be the password itself.
