@@ -116,7 +116,12 @@ impl Scope {
             _ => {}
         }
 
-        let roles = auth.user_roles(&user).await?;
+        // With the token of an issuer or an API token, the name of the login is not that of the user.
+        let roles = match client.logins().who_am_i().await {
+            // etcd lacks this call.
+            Err(error) if error.kind() == ErrorKind::FailedPrecondition => auth.user_roles(&user).await?,
+            caller => caller?.roles,
+        };
         if roles.iter().any(|role| role == ROOT_ROLE) {
             return Ok(Self::all());
         }
