@@ -9,6 +9,8 @@ MAKEFLAGS += --no-print-directory
 
 export PATH := $(HOME)/.cargo/bin:$(PATH)
 export RUSTC_WRAPPER ?= $(abspath scripts/rustc-wrapper)
+# A test must never reach the cluster of a developer's current context.
+export FOLKMOOT_CONTEXTS_FILE := /dev/null
 
 CARGO ?= cargo
 PYTHON ?= python3

@@ -30,7 +30,7 @@ const LOG_FORMAT_VARIABLES: [&str; 2] = ["ETCD_LOG_FORMAT", "FOLKMOOT_LOG_FORMAT
 /// Also registers local programs, and checks their health.
 ///
 /// The agent answers from memory, also while the store is down. It works with etcd too. SIGHUP reloads the
-/// service files and the tokens. After SIGTERM, its instances stay for --ttl, so a restart is not noticed.
+/// service files. After SIGTERM, its instances stay for --ttl, so a restart is not noticed.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -94,7 +94,7 @@ impl AgentArgs {
     pub fn run(self, globals: &Globals) -> Result<()> {
         self.config.check().map_err(|error| Failure::usage(error.to_string()))?;
         os::disable_huge_pages();
-        let connect = globals.context()?.connect;
+        let connect = globals.unnamed_context()?.connect;
 
         let log_format = match self.log_format {
             AgentLogFormat::Console => LogFormat::Console,

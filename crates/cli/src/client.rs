@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::conventions::conventions;
 use crate::failure::{EtcdExit, Failure, Result};
+use crate::named_contexts::LoginHandle;
 
 /// How long to wait for a response before checking whether any endpoint is listening at all.
 const PROBE_AFTER: Duration = Duration::from_millis(100);
@@ -33,6 +34,8 @@ pub struct ConnectOptions {
     pub credentials: Option<(String, String)>,
     /// File that replaces the password at each login.
     pub password_file: Option<PathBuf>,
+    /// Login of a named context, which replaces the password with a fresh ID token at each login.
+    pub login: Option<LoginHandle>,
     /// Token that replaces a login.
     pub token: Option<String>,
 }
@@ -171,10 +174,17 @@ impl ConnectOptions {
         }
 
         if let Some((name, password)) = &self.credentials {
-            builder = match &self.password_file {
-                Some(file) => builder.auth_file(name, file),
-                None => builder.auth(name, password),
+            builder = match (&self.login, &self.password_file) {
+                (Some(login), _) => builder.auth_source(name, login.password_source()),
+                (None, Some(file)) => builder.auth_file(name, file),
+                (None, None) => builder.auth(name, password),
             };
+        }
+        // The library would name the issuer as the author of a release.
+        if let Some(login) = &self.login
+            && std::env::var_os("FOLKMOOT_AUTHOR").is_none_or(|author| author.is_empty())
+        {
+            builder = builder.author(format!("{}@{}", login.user, folkmoot_client::host()));
         }
         builder
     }

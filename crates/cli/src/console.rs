@@ -77,7 +77,7 @@ impl ConsoleArgs {
             return work(Console::new(member_config()));
         }
 
-        let connect = globals.context()?.connect;
+        let connect = globals.unnamed_context()?.connect;
         if connect.credentials.is_some() || connect.token.is_some() {
             return Err(Failure::usage(
                 "the console has no user of its own: remove --user or the token, and log in in the browser",

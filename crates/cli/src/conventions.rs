@@ -54,6 +54,8 @@ pub struct Conventions {
     pub has_only_offline_commands: bool,
     /// Environment variables stand in for the flags of client commands.
     pub reads_variables: bool,
+    /// The saved contexts apply, as those of `folkmoot login`.
+    pub has_named_contexts: bool,
     /// An invalid variable counts as zero or false, instead of as wrong usage.
     pub ignores_invalid_variables: bool,
 
@@ -161,6 +163,7 @@ impl Conventions {
             child_takes_later_flags: !is_tool,
             has_only_offline_commands: is_etcdutl,
             reads_variables: !is_etcdutl,
+            has_named_contexts: !is_tool,
             ignores_invalid_variables: is_tool,
 
             skip_verify_enables_tls: is_tool,

@@ -36,7 +36,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
         ],
     ),
     ("Backups and migration", &["backup", "snapshot", "import", "make-mirror", "convert"]),
-    ("Access", &["user", "role", "auth"]),
+    ("Access", &["login", "logout", "whoami", "context", "user", "role", "token", "auth"]),
     ("This program", &["completion", "version"]),
 ];
 /// Commands for which the connection options have no effect.

@@ -31,6 +31,7 @@ mod conventions;
 mod failure;
 mod globals;
 mod help;
+mod named_contexts;
 mod os;
 mod output;
 mod password;
@@ -80,6 +81,10 @@ fn run(words: Vec<OsString>) -> Result<()> {
     }
 }
 
+fn runtime() -> io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()
+}
+
 fn run_command(cli: Cli) -> Result<()> {
     match cli.command {
         Command::Serve(_) => Err(Failure::usage(
@@ -90,9 +95,17 @@ fn run_command(cli: Cli) -> Result<()> {
         Command::Console(args) => args.run(&cli.globals),
         Command::Completion(args) => args.run::<Cli>(cli.globals.printer()?),
         Command::Version(args) => args.run(cli.globals.printer()?),
+        Command::Context(args) => args.run(&cli.globals),
+        Command::Login(args) => runtime()?.block_on(args.run(&cli.globals)),
+        Command::Logout(args) => runtime()?.block_on(args.run(&cli.globals)),
         Command::Client(command) => {
-            let context = cli.globals.context()?;
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let context = match *command {
+                commands::ClientCommand::Import(_) => cli.globals.unnamed_context()?,
+                _ => cli.globals.context()?,
+            };
+            let _renewer =
+                context.connect.login.clone().map(|login| login.keep_fresh(output::note)).transpose()?;
+            let runtime = runtime()?;
 
             let has_deadline = matches!(*command, commands::ClientCommand::Inspect(_));
             let result = runtime.block_on(command.run(&context));

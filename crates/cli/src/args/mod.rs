@@ -4,7 +4,9 @@ use clap::{Parser, Subcommand};
 
 use crate::agent::{AgentArgs, DevArgs};
 use crate::commands::ClientCommand;
+use crate::commands::contexts::ContextArgs;
 use crate::commands::local::VersionArgs;
+use crate::commands::login::{LoginArgs, LogoutArgs};
 use crate::completion::CompletionArgs;
 use crate::console::ConsoleArgs;
 use crate::globals::Globals;
@@ -54,6 +56,9 @@ pub enum Command {
     Console(ConsoleArgs),
     #[command(flatten)]
     Client(Box<ClientCommand>),
+    Login(LoginArgs),
+    Logout(LogoutArgs),
+    Context(ContextArgs),
     Completion(CompletionArgs),
     Version(VersionArgs),
 }

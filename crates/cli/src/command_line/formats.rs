@@ -7,12 +7,13 @@ use clap::ArgMatches;
 use clap::error::ErrorKind;
 
 /// The commands whose results have columns.
-const WITH_TABLE: [&str; 21] = [
+const WITH_TABLE: [&str; 22] = [
     "alarm list",
     "backup list",
     "config history",
     "config list",
     "config readers",
+    "context list",
     "endpoint",
     "history",
     "inspect",

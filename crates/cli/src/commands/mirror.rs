@@ -137,6 +137,7 @@ impl MakeMirrorArgs {
             tls: tls.into_options()?,
             credentials: credentials(self.dest_user.clone(), self.dest_password.clone(), prompt_for)?,
             password_file: None,
+            login: None,
             token: None,
             ..context.connect.clone()
         })

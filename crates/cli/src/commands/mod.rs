@@ -14,6 +14,7 @@ pub mod backup;
 mod catalog;
 pub mod check;
 pub mod config;
+pub mod contexts;
 pub mod elect;
 pub mod endpoint;
 pub mod events;
@@ -28,6 +29,7 @@ pub mod lease;
 pub mod local;
 pub mod lock;
 pub mod locks;
+pub mod login;
 pub mod maintenance;
 pub mod member;
 pub mod mirror;
@@ -39,6 +41,7 @@ pub mod render;
 pub mod role;
 pub mod snapshot;
 pub mod statefulset;
+pub mod token;
 pub mod top;
 pub mod txn;
 pub mod upgrade;
@@ -80,6 +83,7 @@ pub enum ClientCommand {
     Defrag(maintenance::DefragArgs),
     Convert(maintenance::ConvertArgs),
     MoveLeader(maintenance::MoveLeaderArgs),
+    Token(token::TokenArgs),
     Upgrade(upgrade::UpgradeArgs),
     Snapshot(snapshot::SnapshotArgs),
     Backup(backup::BackupArgs),
@@ -89,6 +93,7 @@ pub enum ClientCommand {
     User(user::UserArgs),
     Role(role::RoleArgs),
     Auth(auth::AuthArgs),
+    Whoami(login::WhoamiArgs),
     Statefulset(statefulset::StatefulsetArgs),
 }
 
@@ -125,6 +130,7 @@ impl ClientCommand {
             Self::Defrag(args) => args.run(context).await,
             Self::Convert(args) => args.run(context),
             Self::MoveLeader(args) => args.run(context).await,
+            Self::Token(args) => args.run(context).await,
             Self::Upgrade(args) => args.run(context).await,
             Self::Snapshot(args) => args.run(context).await,
             Self::Import(args) => args.run(context).await,
@@ -134,6 +140,7 @@ impl ClientCommand {
             Self::User(args) => args.run(context).await,
             Self::Role(args) => args.run(context).await,
             Self::Auth(args) => args.run(context).await,
+            Self::Whoami(args) => args.run(context).await,
             Self::Statefulset(args) => args.run(context).await,
         }
     }

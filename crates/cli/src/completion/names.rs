@@ -13,7 +13,6 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use crate::command_line::CommandLine;
 use crate::failure::{Failure, Result};
 use crate::globals::Globals;
-use crate::variables::from_environment;
 
 /// Longest time for which the shell waits for the store.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -68,7 +67,9 @@ impl Names {
 
         let read = move || -> Result<Vec<String>> {
             let no_prompt = |_: &str| Err(Failure::usage("password missing"));
-            let connect = globals.connect(from_environment, no_prompt)?;
+            let mut connect = globals.connect_in(globals.selection()?.as_ref(), no_prompt)?;
+            // The timeout could interrupt a renewal, which would lose the new refresh token.
+            connect.login = None;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(async {
                 let store = connect.store().await?.namespace(&key_prefix);

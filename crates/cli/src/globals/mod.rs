@@ -6,23 +6,26 @@ use std::time::Duration;
 use clap::{Args, ValueEnum as _};
 
 use self::etcdctl_flags::EtcdctlFlags;
+pub use self::selection::{Selection, named_context, overriding_variables};
 use crate::client::{ConnectOptions, TlsFlags, credentials, split_endpoints};
 use crate::context::Context;
 use crate::conventions::conventions;
 use crate::failure::{EtcdExit, Failure, Result};
+use crate::named_contexts::PATH_VARIABLE;
 use crate::output::{Format, Printer};
 use crate::password;
 use crate::values::{boolean, duration_or_zero};
 use crate::variables::{VARIABLE_PREFIXES, flag_or_variable, from_environment};
 
 mod etcdctl_flags;
+mod selection;
 
 /// Default endpoint, used if neither `--endpoints` nor its environment variable is set.
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
 const COMMAND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const DIAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 /// Options of single commands that have a variable, too.
-const COMMAND_OPTIONS: [&str; 3] = ["author", "labels", "reader-id"];
+const COMMAND_OPTIONS: [&str; 5] = ["age-key-file", "author", "expect-recipients", "labels", "reader-id"];
 
 /// Options of every command.
 #[derive(Args)]
@@ -31,6 +34,9 @@ pub struct Globals {
     /// Client addresses of the members, comma-separated; also unix://PATH [default: 127.0.0.1:2379]
     #[arg(long, global = true, value_name = "HOST:PORT,...")]
     endpoints: Vec<String>,
+    /// Saved cluster and login to use, see `folkmoot context` [default: the current context]
+    #[arg(long, global = true, value_name = "NAME", hide = !conventions().has_named_contexts)]
+    context: Option<String>,
     /// Output format: json, simple, table for lists, or fields as in etcdctl [default: table or simple]
     #[arg(short, long, global = true, value_name = "FORMAT", hide_possible_values = true)]
     write_out: Option<Format>,
@@ -93,8 +99,23 @@ impl Globals {
     /// # Errors
     /// Fails if a variable holds an invalid value, or if flags and variables contradict each other.
     pub fn context(&self) -> Result<Context> {
+        self.context_in(self.selection()?.as_ref())
+    }
+
+    /// Like [`Globals::context`], but ignores the named contexts. A server must not act as the person who has started
+    /// it, and `import` connects to another cluster.
+    pub fn unnamed_context(&self) -> Result<Context> {
+        if self.context.is_some() {
+            return Err(Failure::usage(
+                "this command uses no context, replace --context with connection flags",
+            ));
+        }
+        self.context_in(None)
+    }
+
+    fn context_in(&self, selection: Option<&Selection>) -> Result<Context> {
         self.more.start_log(from_environment)?;
-        let connect = self.connect(from_environment, password::of_user)?;
+        let connect = self.connect_in(selection, password::of_user)?;
         let printer = self.printer()?;
         Ok(Context { connect, printer })
     }
@@ -106,8 +127,7 @@ impl Globals {
         variable: impl Fn(&str) -> Option<String>,
         prompt_for: impl FnOnce(&str) -> Result<String>,
     ) -> Result<ConnectOptions> {
-        let given =
-            if self.endpoints.is_empty() { variable("ENDPOINTS") } else { Some(self.endpoints.join(",")) };
+        let given = self.given_endpoints(&variable);
         let discovery = self.more.discovery(&variable)?;
         // An empty `--endpoints` usually comes from an unset shell variable. Falling back to localhost could run the
         // command against the wrong store.
@@ -141,8 +161,13 @@ impl Globals {
             tls,
             credentials,
             password_file,
+            login: None,
             token,
         })
+    }
+
+    fn given_endpoints(&self, variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+        if self.endpoints.is_empty() { variable("ENDPOINTS") } else { Some(self.endpoints.join(",")) }
     }
 
     fn tls_flags(&self, variable: impl Fn(&str) -> Option<String>, endpoints: &[String]) -> Result<TlsFlags> {
@@ -237,7 +262,7 @@ pub fn is_client_variable(name: &str) -> bool {
         return false;
     };
     let option = option.to_ascii_lowercase().replace('_', "-");
-    if COMMAND_OPTIONS.contains(&option.as_str()) {
+    if COMMAND_OPTIONS.contains(&option.as_str()) || name == PATH_VARIABLE {
         return true;
     }
 

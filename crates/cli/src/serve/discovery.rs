@@ -127,6 +127,7 @@ fn connect_options(discovery: &Discovery) -> Result<ConnectOptions> {
         tls: tls.into_options()?,
         credentials: credentials(given(&discovery.user), given(&discovery.password), no_password)?,
         password_file: None,
+        login: None,
         token: None,
     })
 }

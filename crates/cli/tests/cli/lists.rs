@@ -8,12 +8,13 @@ use serde_json::{Value, json};
 use crate::support::{Server, eventually, failure, folkmoot, post, run, spawn, text};
 
 /// Each command that lists, with its header. `URL` stands for the destination of backups.
-const LISTS: [(&str, &str); 22] = [
+const LISTS: [(&str, &str); 23] = [
     ("alarm list", "MEMBER ALARM"),
     ("backup list URL", "TIME REVISION SIZE NAME"),
     ("config history shop", "RELEASE TIME AUTHOR KIND ITEMS MESSAGE"),
     ("config list", "NAMESPACE RELEASE TIME AUTHOR KIND READERS"),
     ("config readers shop", "ID USER PROCESS LABELS RELEASE STATE REASON"),
+    ("context list", "NAME CURRENT ENDPOINTS USER"),
     ("endpoint hashkv", "ENDPOINT HASH HASH REVISION"),
     ("endpoint health", "ENDPOINT HEALTH TOOK ERROR"),
     (
@@ -37,7 +38,7 @@ const LISTS: [(&str, &str); 22] = [
 ];
 
 fn run_line(server: &Server, line: &str) -> Output {
-    run(&mut server.command(line.split(' ')), "")
+    run(server.command(line.split(' ')).env("HOME", server.folder.path()), "")
 }
 
 /// Returns the lines of a table, with one blank between their words.
@@ -99,6 +100,7 @@ fn every_list_has_a_header_and_a_json_form() {
         "config set shop colour green",
         "user add kim:secret",
         "role add deployer",
+        "context set other --endpoints 127.0.0.1:1",
         "backup now",
     ] {
         text(&run_line(&server, line));

@@ -4,6 +4,7 @@ mod children;
 mod cluster;
 mod commands;
 mod completion;
+mod contexts;
 mod etcdctl;
 mod inspect;
 mod lists;

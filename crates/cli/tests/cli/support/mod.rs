@@ -96,7 +96,7 @@ const SERVER_FLAGS: [&str; 2] = ["--unsafe-no-fsync", "--bcrypt-cost=4"];
 pub struct Server {
     pub member: Member,
     endpoint: String,
-    _folder: TempDir,
+    pub folder: TempDir,
 }
 
 impl Server {
@@ -109,7 +109,7 @@ impl Server {
     pub fn start_in(folder: TempDir) -> Self {
         let mut member = member("default", folder.path().join("data"));
         member.settings.flags.extend(SERVER_FLAGS.map(String::from));
-        let mut server = Self { endpoint: member.settings.client.to_string(), member, _folder: folder };
+        let mut server = Self { endpoint: member.settings.client.to_string(), member, folder };
         server.restart();
         server
     }
@@ -123,7 +123,7 @@ impl Server {
         let mut member = member_as(kind, folder.path().join("data"));
         member.settings.flags.extend(SERVER_FLAGS.map(String::from));
         member.start().expect("etcd starts");
-        let server = Self { endpoint: member.settings.client.to_string(), member, _folder: folder };
+        let server = Self { endpoint: member.settings.client.to_string(), member, folder };
         eventually("etcd", || server.run(["endpoint", "health"]).status.success());
         server
     }

@@ -1,0 +1,238 @@
+//! `login`, `logout` and `whoami`.
+
+use clap::Args;
+use folkmoot_client::ErrorKind;
+use folkmoot_oidc::{Provider, Tokens};
+use folkmoot_proto::folkmootpb::Issuer;
+use serde_json::json;
+
+use super::contexts::{check_name, note_overrides};
+use crate::client::ConnectOptions;
+use crate::context::Context;
+use crate::failure::{Failure, Result};
+use crate::globals::{Globals, Selection, named_context};
+use crate::named_contexts::{ContextsFile, IssuerLogin, LoginHandle, NamedContexts};
+use crate::output::list::{self, printable};
+use crate::output::{note, plain};
+
+/// Log in with your company's account, in a browser
+///
+/// The browser can run on any machine. The login is saved in a context, which becomes the current one. A new
+/// context is named by --context, or else after its endpoints.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  folkmoot login --context prod --endpoints https://store.example.com:2379
+  folkmoot login                             again, in the current context
+
+docs/single-sign-on.md describes the setup.")]
+pub struct LoginArgs {
+    /// Issuer to log in at, if the cluster has several [default: that of the last login]
+    #[arg(long, value_name = "NAME")]
+    issuer: Option<String>,
+}
+
+impl LoginArgs {
+    pub async fn run(self, globals: &Globals) -> Result<()> {
+        let printer = globals.printer()?;
+        let file = ContextsFile::locate()?;
+        let contexts = file.read()?;
+        let selection = match globals.context_name() {
+            Some(name) if !contexts.contexts.contains_key(&name) => None,
+            _ => globals.selection()?,
+        };
+
+        let connect = globals.connect_anonymously(selection.as_ref())?;
+        let mut context = named_context(&connect)?;
+        let name = match selection {
+            Some(selection) => {
+                context.endpoints = selection.context.endpoints;
+                selection.name
+            }
+            None => globals.context_name().unwrap_or_else(|| unused_name(&contexts, &context.endpoints)),
+        };
+        check_name(&name)?;
+
+        let previous = contexts.contexts.get(&name).and_then(|context| context.login.as_ref());
+        let issuer = self.choose(issuers(&connect).await?, previous)?;
+        // A file that cannot be written is reported before the person has done any work.
+        file.update(|_| Ok(()))?;
+        let tokens = device_flow(&issuer).await?;
+
+        let credentials = Some((issuer.name.clone(), tokens.id.text.clone()));
+        let caller = ConnectOptions { credentials, ..connect }.store().await?.logins().who_am_i().await?;
+        if caller.user.is_empty() {
+            return Err(Failure::new("the cluster has no logins, because authentication is not enabled"));
+        }
+        if tokens.refresh.is_none() {
+            let lifetime = tokens.id.lifetime;
+            note(&format!(
+                "The login ends in {lifetime:?}. A renewal needs the issuer's scope offline_access."
+            ));
+        }
+
+        context.login = Some(IssuerLogin::new(&issuer, caller.user.clone(), tokens));
+        note_overrides(&name, &context);
+        file.update(|contexts| {
+            contexts.contexts.insert(name.clone(), context);
+            contexts.current = Some(name.clone());
+            Ok(())
+        })?;
+        printer.print(
+            || plain::lines([printable(&format!("Logged in as {}; context {name} is current", caller.user))]),
+            || json!({ "context": name, "user": caller.user, "roles": caller.roles }),
+        )
+    }
+
+    fn choose(&self, issuers: Vec<Issuer>, previous: Option<&IssuerLogin>) -> Result<Issuer> {
+        let named = |name: &str| issuers.iter().find(|issuer| issuer.name == name);
+        let chosen = match (&self.issuer, issuers.as_slice()) {
+            (_, []) => {
+                return Err(Failure::new(
+                    "the cluster has no issuer with a client-id: add one to its --issuers-file, or pass --user to commands",
+                ));
+            }
+            (Some(name), _) => named(name),
+            (None, [only]) => Some(only),
+            (None, _) => previous.and_then(|login| named(&login.issuer)),
+        };
+        chosen.cloned().ok_or_else(|| {
+            let names = Vec::from_iter(issuers.iter().map(|issuer| printable(&issuer.name)));
+            Failure::usage(format!(
+                "select one of the cluster's issuers with --issuer; issuers={}",
+                names.join(",")
+            ))
+        })
+    }
+}
+
+/// Returns the name for a context with these endpoints: the first one, unless another cluster has that name.
+fn unused_name(contexts: &NamedContexts, endpoints: &[String]) -> String {
+    let first = endpoints.first().cloned().unwrap_or_default();
+    let is_taken = contexts.contexts.get(&first).is_some_and(|context| context.endpoints != endpoints);
+    if is_taken { format!("{first}+{}", contexts.contexts.len()) } else { first }
+}
+
+async fn issuers(connect: &ConnectOptions) -> Result<Vec<Issuer>> {
+    // An eager connect would need credentials.
+    let store = connect.lazy()?;
+    let request = async {
+        match store.logins().issuers().await {
+            Err(error) if error.kind() == ErrorKind::FailedPrecondition => Ok(Vec::new()),
+            issuers => issuers,
+        }
+    };
+    connect.unless_unreachable(request).await
+}
+
+async fn device_flow(issuer: &Issuer) -> Result<Tokens> {
+    let provider = Provider::new(&issuer.url, &issuer.authorities_pem)?;
+    let login = provider.authorize_device(&issuer.client_id, &issuer.scopes).await?;
+    note(&format!(
+        "Open this page in a browser, and confirm the code {}\n\n  {}\n",
+        login.user_code, login.url
+    ));
+    Ok(login.wait(|error| note(&format!("retrying: {error}"))).await?)
+}
+
+/// End the login of a context
+///
+/// Deletes its tokens, ends your logins in the cluster, also those of the console, and revokes the refresh
+/// token at the issuer. The context keeps its endpoints.
+#[derive(Args)]
+#[command(after_help = "Examples:\n  folkmoot logout\n  folkmoot logout --context prod")]
+pub struct LogoutArgs {}
+
+impl LogoutArgs {
+    pub async fn run(self, globals: &Globals) -> Result<()> {
+        let printer = globals.printer()?;
+        let Some(selection) = globals.selection()? else {
+            return Err(Failure::new("no context applies, name one with --context"));
+        };
+        let connect = globals.connect_anonymously(Some(&selection))?;
+        let Selection { file, name, context } = selection;
+
+        // The cluster accepts a logout only with a valid token. The other steps go on without one.
+        if let Some(handle) = LoginHandle::new(&file, &name, &context) {
+            let _ = tokio::task::spawn_blocking(move || handle.id_token()).await;
+        }
+
+        // The tokens are deleted before the requests, so that a running command cannot log in again.
+        let login = file.update(|contexts| {
+            let context =
+                contexts.contexts.get_mut(&name).filter(|context| context.covers(&connect.endpoints));
+            Ok(context.and_then(|context| context.login.take()))
+        })?;
+        let record = || json!({ "context": name, "user": login.as_ref().map(|login| &login.user) });
+        let Some(login) = &login else {
+            return printer.print(|| plain::lines([format!("Context {name} has no login")]), record);
+        };
+
+        let mut failures = Vec::new();
+        if let Err(failure) = end_in_cluster(connect, login).await {
+            failures.push(format!("the cluster has not ended the login: {}", failure.message()));
+        }
+        if let Err(failure) = revoke(login).await {
+            failures.push(format!("the refresh token is not revoked: {}", failure.message()));
+        }
+        if !failures.is_empty() {
+            return Err(Failure::new(format!("the tokens are deleted here, but {}", failures.join("; "))));
+        }
+        printer.print(|| plain::lines([format!("Logged out of context {name}")]), record)
+    }
+}
+
+async fn end_in_cluster(connect: ConnectOptions, login: &IssuerLogin) -> Result<()> {
+    if login.is_expired() {
+        note("This login has expired already, so your other logins in the cluster stay.");
+        return Ok(());
+    }
+
+    let connect =
+        ConnectOptions { credentials: Some((login.issuer.clone(), login.id_token.clone())), ..connect };
+    Ok(connect.store().await?.logins().log_out().await?)
+}
+
+async fn revoke(login: &IssuerLogin) -> Result<()> {
+    if let Some(token) = &login.refresh_token
+        && !login.provider()?.revoke(&login.client_id, token).await?
+    {
+        note("The issuer offers no revocation, so a copy of the refresh token would stay valid.");
+    }
+    Ok(())
+}
+
+/// Print your user and roles, as the cluster reports them
+#[derive(Args)]
+#[command(after_help = "Examples:\n  folkmoot whoami\n  folkmoot whoami --context prod -w json")]
+pub struct WhoamiArgs {}
+
+impl WhoamiArgs {
+    pub(super) async fn run(self, context: &Context) -> Result<()> {
+        const MS_PER_SECOND: i64 = 1000;
+        let caller = match context.store().await?.logins().who_am_i().await {
+            Err(error) if error.kind() == ErrorKind::FailedPrecondition => {
+                return Err(Failure::new(
+                    "this store does not report its caller, use `folkmoot user get NAME`",
+                ));
+            }
+            caller => caller?,
+        };
+        let user = Some(&caller.user).filter(|user| !user.is_empty());
+        let expires_at = Some(caller.expires_at).filter(|time| *time > 0);
+        let endpoints = &context.connect.endpoints;
+
+        let mut lines = match user {
+            Some(user) => vec![format!("User: {user}"), format!("Roles: {}", caller.roles.join(" "))],
+            None => vec!["No user: authentication is not enabled".to_owned()],
+        };
+        lines.push(format!("Endpoints: {}", endpoints.join(",")));
+        lines.extend(
+            expires_at.map(|time| format!("Token ends: {}", list::time(time.checked_mul(MS_PER_SECOND)))),
+        );
+        context.printer.print(
+            || plain::lines(lines.iter().map(|line| printable(line))),
+            || json!({ "user": user, "roles": caller.roles, "endpoints": endpoints, "expires_at": expires_at }),
+        )
+    }
+}

@@ -1,0 +1,176 @@
+//! Selects the named context of a command, and combines it with the flags and the variables.
+
+use std::path::{Path, PathBuf};
+
+use super::Globals;
+use crate::client::{ConnectOptions, split_endpoints};
+use crate::conventions::conventions;
+use crate::failure::{Failure, Result};
+use crate::named_contexts::{ContextsFile, LoginHandle, NamedContext};
+use crate::variables::from_environment;
+
+/// The variables that still apply with `--context`. The others describe a cluster, which may be a different one.
+const NEUTRAL_VARIABLES: [&str; 2] = ["COMMAND_TIMEOUT", "DIAL_TIMEOUT"];
+const CREDENTIAL_VARIABLES: [&str; 4] = ["USER", "PASSWORD", "PASSWORD_FILE", "AUTH_JWT_TOKEN"];
+
+/// The context that applies to a command.
+pub struct Selection {
+    pub file: ContextsFile,
+    pub name: String,
+    pub context: NamedContext,
+}
+
+impl Globals {
+    /// Returns the name in `--context` or in its variable.
+    pub fn context_name(&self) -> Option<String> {
+        self.context.clone().or_else(context_variable)
+    }
+
+    /// Returns the named context, or else the current one. A context never applies to endpoints that it lacks.
+    pub fn selection(&self) -> Result<Option<Selection>> {
+        let requested = self.context_name();
+        let file = match ContextsFile::locate() {
+            Err(_) if requested.is_none() => return Ok(None),
+            file => file?,
+        };
+        let contexts = file.read()?;
+        let Some(name) = requested.as_ref().or(contexts.current.as_ref()) else { return Ok(None) };
+        let context = contexts.get(name)?;
+
+        let variable = |name: &str| self.variable_beside_context(name);
+        let given = split_endpoints(&self.given_endpoints(variable).unwrap_or_default());
+        if context.covers(&given) && self.more.discovery(variable)?.is_none() {
+            return Ok(Some(Selection { file, name: name.clone(), context: context.clone() }));
+        }
+        if requested.is_none() {
+            return Ok(None);
+        }
+        Err(Failure::usage(format!(
+            "the context has other endpoints, omit them or change it with `folkmoot context set`; \
+             context={name:?} endpoints={}",
+            context.endpoints.join(",")
+        )))
+    }
+
+    /// Returns the connection options. The context supplies those that no flag and no variable sets.
+    pub fn connect_in(
+        &self,
+        selection: Option<&Selection>,
+        prompt_for: impl FnOnce(&str) -> Result<String>,
+    ) -> Result<ConnectOptions> {
+        let Some(Selection { file, name, context }) = selection else {
+            return self.connect(from_environment, prompt_for);
+        };
+
+        // Credentials are replaced as a whole, so that one user never gets the password of another.
+        let has_own_user = self.has_user_flag()
+            || ["USER", "AUTH_JWT_TOKEN"].iter().any(|name| self.variable_beside_context(name).is_some());
+        let variable = |name: &str| match self.variable_beside_context(name) {
+            None if has_own_user && CREDENTIAL_VARIABLES.contains(&name) => None,
+            given => given.or_else(|| option_of(context, name)),
+        };
+
+        let mut connect = self.connect(variable, prompt_for)?;
+        if !has_own_user && let Some(login) = &context.login {
+            connect.credentials = Some((login.issuer.clone(), login.id_token.clone()));
+            connect.login = LoginHandle::new(file, name, context);
+        }
+        Ok(connect)
+    }
+
+    /// Like [`Globals::connect_in`], but without a user.
+    pub fn connect_anonymously(&self, selection: Option<&Selection>) -> Result<ConnectOptions> {
+        if self.has_user_flag() {
+            return Err(Failure::usage(
+                "this command is for logins at an issuer; `folkmoot context set NAME --user USER` saves another user",
+            ));
+        }
+        let connect = self.connect_in(selection, |_| Ok(String::new()))?;
+        Ok(ConnectOptions { credentials: None, password_file: None, token: None, login: None, ..connect })
+    }
+
+    /// Returns the context that the flags alone describe.
+    pub fn context_of_flags(&self) -> Result<NamedContext> {
+        if self.endpoints.is_empty() && self.more.discovery(|_| None)?.is_none() {
+            return Err(Failure::usage("a context needs --endpoints"));
+        }
+        if self.password_file.is_some() && self.user.is_none() {
+            return Err(Failure::usage("--password-file requires --user"));
+        }
+        named_context(&self.connect(|_| None, |_| Ok(String::new()))?)
+    }
+
+    fn has_user_flag(&self) -> bool {
+        self.user.is_some() || self.auth_jwt_token.is_some()
+    }
+
+    fn variable_beside_context(&self, name: &str) -> Option<String> {
+        from_environment(name).filter(|_| self.context.is_none() || NEUTRAL_VARIABLES.contains(&name))
+    }
+}
+
+/// Returns an option of a context, in the form of the variable with this name.
+fn option_of(context: &NamedContext, name: &str) -> Option<String> {
+    match name {
+        "ENDPOINTS" => Some(context.endpoints.join(",")),
+        "INSECURE_TRANSPORT" => Some((!context.requires_tls).to_string()),
+        "INSECURE_SKIP_TLS_VERIFY" => Some(context.skips_tls_verify.to_string()),
+        "CACERT" => context.cacert.clone(),
+        "CERT" => context.cert.clone(),
+        "KEY" => context.key.clone(),
+        "USER" => context.user.clone(),
+        "PASSWORD_FILE" => context.password_file.clone(),
+        _ => None,
+    }
+}
+
+/// Returns the context that stands for these options, without a login.
+pub fn named_context(connect: &ConnectOptions) -> Result<NamedContext> {
+    let (user, password) = connect.credentials.clone().unzip();
+    if connect.token.is_some() || password.is_some_and(|password| !password.is_empty()) {
+        return Err(Failure::usage(
+            "a context stores no password or token, use --user NAME --password-file FILE",
+        ));
+    }
+    // Invalid endpoints and certificates are reported now, and not by each later command.
+    connect.lazy()?.close();
+
+    let tls = connect.tls.clone().unwrap_or_default();
+    let (cert, key) = tls.identity.unzip();
+    let stored = |path: Option<PathBuf>| path.as_deref().map(absolute_text).transpose();
+    Ok(NamedContext {
+        endpoints: connect.endpoints.clone(),
+        requires_tls: connect.tls.is_some(),
+        skips_tls_verify: tls.skip_verify,
+        cacert: stored(tls.authorities)?,
+        cert: stored(cert)?,
+        key: stored(key)?,
+        user,
+        password_file: stored(connect.password_file.clone())?,
+        login: None,
+    })
+}
+
+fn absolute_text(path: &Path) -> Result<String> {
+    let text = std::path::absolute(path)?.into_os_string().into_string();
+    text.map_err(|path| Failure::usage(format!("a context stores only paths in UTF-8; path={path:?}")))
+}
+
+/// Returns the options whose variables replace the cluster or the user of the current context.
+pub fn overriding_variables(name: &str, context: &NamedContext) -> Vec<&'static str> {
+    let endpoints = split_endpoints(&from_environment("ENDPOINTS").unwrap_or_default());
+    let options = [
+        ("context", context_variable().is_some_and(|other| other != name)),
+        ("endpoints", !context.covers(&endpoints)),
+        ("discovery-srv", from_environment("DISCOVERY_SRV").is_some()),
+        ("user", from_environment("USER").is_some()),
+        ("auth-jwt-token", from_environment("AUTH_JWT_TOKEN").is_some()),
+    ];
+    options.into_iter().filter_map(|(option, overrides)| overrides.then_some(option)).collect()
+}
+
+/// Unlike the other variables, this one has no form for etcdctl.
+fn context_variable() -> Option<String> {
+    let name = std::env::var("FOLKMOOT_CONTEXT").ok();
+    name.filter(|name| !name.is_empty() && conventions().has_named_contexts)
+}

@@ -1,0 +1,85 @@
+//! Named contexts. `console/tests/single-sign-on.test.ts` covers their logins, which need a browser.
+
+use std::fs;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use crate::support::{HANG_TIMEOUT, Server, failure, folkmoot, run, spawn, text};
+
+fn command(home: &Path, line: &str) -> Command {
+    let mut command = folkmoot(line.split_whitespace());
+    command.env("HOME", home).env("FOLKMOOT_COMMAND_TIMEOUT", format!("{HANG_TIMEOUT:?}"));
+    command
+}
+
+#[test]
+fn a_context_applies_only_to_its_own_endpoints() {
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    let server = Server::start();
+    server.text(["user", "add", "root:secret"]);
+    server.text(["auth", "enable"]);
+    let own = server.endpoint();
+    let other = &own.strip_prefix("http://").map_or_else(|| format!("http://{own}"), str::to_owned);
+
+    fs::write(home.join("password"), "secret").unwrap();
+    let set = format!("context set prod --endpoints {own} --user root --password-file password");
+    text(&run(command(home, &set).current_dir(home), ""));
+    text(&run(&mut command(home, "context use prod"), ""));
+
+    for context in ["", "--context=prod"] {
+        for flag in [None, Some(own), Some(other)] {
+            for variable in [None, Some(own), Some(other)] {
+                let mut whoami = command(home, &format!("whoami {context}"));
+                whoami.args(flag.map(|endpoint| format!("--endpoints={endpoint}")));
+                let output = run(whoami.env("ETCDCTL_ENDPOINTS", variable.unwrap_or_default()), "");
+
+                let given = if context.is_empty() { flag.or(variable) } else { flag };
+                match (given == Some(other), context) {
+                    (false, _) => assert!(text(&output).contains("User: root")),
+                    (true, "") => assert!(failure(&output, 1).contains("user name is empty")),
+                    (true, _) => assert!(failure(&output, 2).contains("other endpoints")),
+                }
+            }
+        }
+    }
+
+    // A user on the command line does not inherit the password file.
+    failure(&run(&mut command(home, "whoami --user root"), ""), 2);
+    let mut etcdctl = command(home, &format!("get a --endpoints {own}"));
+    let output = run(etcdctl.arg0("etcdctl").env("FOLKMOOT_CONTEXT", "prod"), "");
+    assert!(failure(&output, 1).contains("user name is empty"));
+}
+
+#[test]
+fn the_file_keeps_concurrent_changes_and_its_errors_repeat_no_secret() {
+    const WRITERS: usize = 8;
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    let output = |line: &str| run(&mut command(home, line), "");
+
+    let set = |number| spawn(&mut command(home, &format!("context set c{number} --endpoints 127.0.0.1:1")));
+    for mut writer in Vec::from_iter((0..WRITERS).map(set)) {
+        assert!(writer.wait().success());
+    }
+    assert_eq!(text(&output("context list -w simple")).lines().count(), WRITERS);
+
+    text(&output("context use c0"));
+    assert_eq!(text(&output("context current")), "c0\n");
+    text(&output("context delete c0"));
+    assert!(failure(&output("context current"), 1).contains("none is current"));
+    assert!(failure(&output("get a --context c0"), 1).contains("no such context"));
+    assert!(
+        !failure(&output("context set c --endpoints 127.0.0.1:1 --user kim:SEKRET"), 2).contains("SEKRET")
+    );
+
+    let path = home.join(".config/folkmoot/contexts.json");
+    let damaged = r#"{"contexts": "SEKRET"}"#;
+    fs::write(&path, damaged).unwrap();
+    for line in ["get a", "context use --none"] {
+        let error = failure(&output(line), 1);
+        assert!(error.contains("line 1") && !error.contains("SEKRET"), "{error}");
+    }
+    assert_eq!(fs::read_to_string(path).unwrap(), damaged);
+}
