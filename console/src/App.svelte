@@ -12,9 +12,10 @@
   import Sliders from '@lucide/svelte/icons/sliders-horizontal'
   import SunMoon from '@lucide/svelte/icons/sun-moon'
   import Users from '@lucide/svelte/icons/users'
-  import { app, call, drafts, link } from './lib/app.svelte'
+  import { app, drafts, link } from './lib/app.svelte'
   import { capital } from './lib/format'
   import { every, Live } from './lib/live.svelte'
+  import { logOut } from './lib/login'
   import logo from './logo.svg'
   import Access from './pages/Access.svelte'
   import Cluster from './pages/Cluster.svelte'
@@ -102,12 +103,7 @@
       {#if app.session?.is_read_only}<span class="tag">Read-only</span>{/if}
       <button class="quiet" aria-label="Switch theme" title="Switch theme" onclick={switchTheme}><SunMoon /></button>
       {#if app.session?.user}
-        <button
-          class="quiet"
-          aria-label="Log out"
-          title="Log out"
-          onclick={() => call('logout', {}).finally(() => location.reload())}
-        >
+        <button class="quiet" aria-label="Log out" title="Log out" onclick={logOut}>
           <LogOut />
         </button>
       {/if}

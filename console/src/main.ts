@@ -1,5 +1,6 @@
 import { mount } from 'svelte'
 import './app.css'
 import App from './App.svelte'
+import { resume } from './lib/login'
 
-mount(App, { target: document.body })
+void resume().finally(() => mount(App, { target: document.body }))

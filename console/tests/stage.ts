@@ -26,6 +26,9 @@ export class Stage {
   }
   /** The origin of the console under test. */
   origin = this.url(1)
+  /** The hosts that the browser may call. */
+  readonly hosts = new Set([this.host])
+  readonly cleanups: (() => void)[] = []
   private readonly children: ChildProcess[] = []
 
   constructor(private readonly page: Page) {}
@@ -137,6 +140,7 @@ export class Stage {
       child.kill(child.spawnfile === 'python3' ? 'SIGTERM' : 'SIGKILL')
       await once(child, 'exit')
     }
+    for (const cleanup of this.cleanups) cleanup()
     rmSync(this.folder, { recursive: true, force: true })
   }
 }
@@ -178,7 +182,7 @@ export const test = base.extend<{ stage: Stage; ui: ReturnType<typeof steps> }>(
     const [stage, faults] = [new Stage(page), [] as string[]]
     page.on('pageerror', (error) => faults.push(String(error.stack)))
     page.on('console', (message) => /Content.Security.Policy/.test(message.text()) && faults.push(message.text()))
-    page.on('request', (request) => new URL(request.url()).hostname !== stage.host && faults.push(request.url()))
+    page.on('request', (request) => !stage.hosts.has(new URL(request.url()).hostname) && faults.push(request.url()))
     await use(stage)
     await stage.stop()
     expect(faults).toEqual([])

@@ -191,7 +191,9 @@ export type Reader = {
   reason: string
 }
 export type Configuration = {
-  items: { path: string; text: string; is_hidden: boolean; is_staged: boolean }[]
+  items: { path: string; text: string; is_hidden: boolean; is_staged: boolean; is_encrypted: boolean }[]
+  /** Whether its secrets must be encrypted before they reach a member. */
+  has_recipients: boolean
   revision: number
   /** `***` if it is hidden. */
   schema: string | null
@@ -227,6 +229,10 @@ type Action = { action: string } & Record<string, string | boolean>
 /** The arguments and the result of each call. */
 export type Calls = {
   login: [{ user: string; password: string }, null]
+  issuers: [object, string[]]
+  /** Returns the address of the issuer's page. */
+  'login-start': [{ issuer: string; folder: string }, string]
+  'login-finish': [{ issuer: string; query: string }, null]
   logout: [object, null]
   'access/session': [object, Session]
   'access/list': [

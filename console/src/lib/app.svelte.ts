@@ -35,6 +35,7 @@ class App {
   params = $derived(new URLSearchParams(this.hash.replace(/^[^?]*/, '')))
   session = $state.raw<Session>()
   needsLogin = $state(false)
+  loginFailure = $state.raw<Failure>()
   isVisible = $state(!document.hidden)
   /** Pages request nothing while this is false. */
   isActive = $derived(this.isVisible && !this.needsLogin)

@@ -1,25 +1,60 @@
 <!-- @component Lies above the page, so that an edit survives the end of a login. -->
 <script lang="ts">
+  import { on } from 'svelte/events'
   import { Failure, post } from '../lib/api'
   import { app } from '../lib/app.svelte'
+  import { logins, startLogin } from '../lib/login'
   import Dialog from './Dialog.svelte'
   import Problem from './Problem.svelte'
 
+  const RETRY_MS = 3000
   const previous = app.session?.user
-  const credentials = $state({ user: previous ?? '', password: '' })
-  let error = $state.raw<Failure>()
+  // The name of an issuer's user has a colon, and no password belongs to it.
+  const passwordUser = previous?.includes(':') ? undefined : previous
+  const credentials = $state({ user: passwordUser ?? '', password: '' })
+  let issuers = $state.raw<string[]>([])
+  let issuersFailure = $state.raw<Failure>()
+  let starting = $state<string>()
 
-  async function onsubmit(event: Event) {
-    event.preventDefault()
+  // Pages request nothing during a login, so this one retries by itself.
+  $effect(() => {
+    const timer = setTimeout(loadIssuers, issuersFailure ? RETRY_MS : 0)
+    return () => clearTimeout(timer)
+  })
+  $effect(() => on(logins, 'message', () => enter().catch(fail)))
+
+  async function loadIssuers() {
     try {
-      await post('login', credentials)
-      // The page holds data that only the previous user may read.
-      if (previous && previous !== credentials.user) return location.reload()
-      app.session = await post('access/session', {})
-      app.needsLogin = false
+      issuers = await post('issuers', {})
+      issuersFailure = undefined
     } catch (thrown) {
-      error = Failure.of(thrown)
+      issuersFailure = Failure.of(thrown)
     }
+  }
+
+  function fail(thrown: unknown) {
+    app.loginFailure = Failure.of(thrown)
+  }
+
+  async function enter() {
+    const session = await post('access/session', {})
+    // The page holds data that only the previous user may read.
+    if (previous && previous !== session.user) return location.reload()
+    app.session = session
+    app.loginFailure = undefined
+    app.needsLogin = false
+  }
+
+  function onsubmit(event: Event) {
+    event.preventDefault()
+    post('login', credentials).then(enter).catch(fail)
+  }
+
+  async function start(issuer: string) {
+    starting = issuer
+    app.loginFailure = undefined
+    await startLogin(issuer).catch(fail)
+    starting = undefined
   }
 </script>
 
@@ -27,20 +62,40 @@
   <form class="stack" {onsubmit}>
     <div>
       <h2>Log in to {location.host}</h2>
-      <p class="muted">
-        {previous ? 'Your login has expired. Your edits are kept.' : 'Use your name and password for the store.'}
-      </p>
+      {#if previous}
+        <p class="muted">Your login has expired. Your edits are kept.</p>
+      {:else if !issuers.length}
+        <p class="muted">Use your name and password for the store.</p>
+      {/if}
     </div>
+    <Problem error={app.loginFailure ?? issuersFailure} />
+    {#each issuers as issuer}
+      <button type="button" class="primary issuer" disabled={starting === issuer} onclick={() => start(issuer)}>
+        Continue with {issuer}
+      </button>
+    {/each}
+    {#if issuers.length}<p class="divider row muted small">or as a user of the store</p>{/if}
     <label>User<input required autocomplete="username" autocapitalize="none" bind:value={credentials.user} /></label>
     <label>
       Password<input
         type="password"
         autocomplete="current-password"
-        data-focus={previous}
+        data-focus={passwordUser}
         bind:value={credentials.password}
       />
     </label>
-    <Problem {error} />
-    <div class="row"><span class="grow"></span><button class="primary">Log in</button></div>
+    <div class="row"><span class="grow"></span><button class={{ primary: !issuers.length }}>Log in</button></div>
   </form>
 </Dialog>
+
+<style>
+  .issuer {
+    justify-content: center;
+  }
+  .divider::before,
+  .divider::after {
+    flex: 1;
+    border-top: 1px solid var(--line);
+    content: '';
+  }
+</style>

@@ -16,7 +16,7 @@
 </script>
 
 {#if error}
-  {const message = $derived(capital(error.message.replace('etcdserver: ', '').slice(0, 2000)))}
+  {const message = $derived(capital(error.message.replace(/(etcdserver|^folkmoot): /, '').slice(0, 2000)))}
   <div class="notice bad" role="alert">
     <Status
       tone="bad"

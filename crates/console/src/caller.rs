@@ -23,6 +23,9 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Login {
     pub user: String,
     pub token: String,
+    /// Whether a logout can end the login in the store.
+    #[serde(default)]
+    pub has_issuer: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

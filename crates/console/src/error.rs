@@ -30,6 +30,12 @@ impl From<folkmoot_client::Error> for Error {
     }
 }
 
+impl From<folkmoot_oidc::Error> for Error {
+    fn from(error: folkmoot_oidc::Error) -> Self {
+        Self::new(ErrorKind::AuthFailed, error.to_string())
+    }
+}
+
 impl From<std::io::Error> for Error {
     fn from(error: std::io::Error) -> Self {
         Self::new(ErrorKind::Internal, error.to_string())

@@ -72,12 +72,13 @@ pub struct Console(Arc<Shared>);
 struct Shared {
     config: Config,
     permits: api::ClassPermits,
+    issuers: api::single_sign_on::IssuerClients,
 }
 
 impl Console {
     /// Creates a console.
     pub fn new(config: Config) -> Self {
-        Self(Arc::new(Shared { config, permits: api::ClassPermits::new() }))
+        Self(Arc::new(Shared { config, permits: api::ClassPermits::new(), issuers: Default::default() }))
     }
 
     /// Answers a request of the browser at `address`. Inside a member, `connect` leads to that member. The caller must

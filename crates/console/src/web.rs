@@ -10,12 +10,18 @@ use folkmoot_client::ErrorKind;
 use folkmoot_client::embedding::ANONYMOUS;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
+use crate::api::single_sign_on::{self, RETURN_FOLDER};
 use crate::caller::{Caller, Identity, Login};
 use crate::error::{Error, Result};
 use crate::{Body, Connect, Shared, api, files};
 
 pub const JSON: &str = "application/json";
+
+/// Time that a person has for the pages of an issuer.
+const PENDING_LOGIN_SECONDS: u32 = 15 * 60;
 
 const POLICY: [(&str, &str); 6] = [
     (
@@ -40,9 +46,16 @@ pub async fn route(
 ) -> Result<Response<Body>> {
     let path = match request.uri().path() {
         // The address is relative, so that it works behind a proxy that adds a prefix.
-        "/" | "/console" => return Ok(redirect("console/")),
+        "/" | "/console" => return redirect("console/"),
         path => path.strip_prefix("/console/").unwrap_or(path),
     };
+    if let Some(issuer) = path.strip_prefix(RETURN_FOLDER) {
+        // This request comes from the issuer's site, so it lacks the cookies. The page finishes the login.
+        return redirect(&format!(
+            "../#{RETURN_FOLDER}{issuer}?{}",
+            request.uri().query().unwrap_or_default()
+        ));
+    }
     let Some(name) = path.strip_prefix("api/") else {
         let accepts_gzip = text(&request, "accept-encoding").is_some_and(|list| list.contains("gzip"));
         return files::respond(path, accepts_gzip);
@@ -54,9 +67,26 @@ pub async fn route(
     }
 
     let caller = Caller::new(shared, Identity { login: login_of(&request), address }, connect);
+    // A call that sets a cookie has no slash in its name, because its folder becomes the path of the cookie.
     match name {
         "login" => with_login(&request, api::log_in(&caller, request.body()).await?),
-        "logout" => with_login(&request, None),
+        "issuers" => Ok(content(JSON, serde_json::to_vec(&single_sign_on::names(&caller).await?)?)),
+        "login-start" => {
+            let origin = text(&request, "origin").unwrap_or_default();
+            let (url, pending) = single_sign_on::start(&caller, origin, request.body()).await?;
+            Cookie::PendingLogin.set(&request, content(JSON, serde_json::to_vec(&url)?), &pending)
+        }
+        "login-finish" => {
+            let pending = Cookie::PendingLogin.read(&request);
+            let login = single_sign_on::finish(&caller, pending, request.body()).await?;
+            Ok(Cookie::PendingLogin.remove(&request, with_login(&request, login)?))
+        }
+        "logout" => {
+            // The cookie is removed also after a failure, because the next person at this browser must not have it.
+            let response =
+                single_sign_on::log_out(&caller).await.map_or_else(failure, |()| content(JSON, "null"));
+            Ok(Cookie::Login.remove(&request, response))
+        }
         "backup" => api::backup(&caller).await,
         _ => Ok(content(JSON, api::call(&caller, name, request.body()).await?)),
     }
@@ -90,39 +120,75 @@ fn is_from_own_page<B>(request: &Request<B>) -> bool {
     origin.is_some_and(|(_, page)| page.eq_ignore_ascii_case(authority(request)))
 }
 
-/// Returns the name of the login cookie, which includes the port. Browsers share cookies among the ports of a host,
-/// which may belong to different clusters.
-fn cookie_name<B>(request: &Request<B>) -> String {
-    let port = authority(request).rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
-    format!("folkmoot-{}", port.unwrap_or(0))
+/// The cookies, each with JSON in Base64. Without a `Path`, the browser sends them only to the folder of the API.
+#[derive(Clone, Copy)]
+enum Cookie {
+    Login,
+    PendingLogin,
+}
+
+impl Cookie {
+    /// Returns the name, which includes the port. Browsers share cookies among the ports of a host, which may belong to
+    /// different clusters.
+    fn name<B>(self, request: &Request<B>) -> String {
+        let port =
+            authority(request).rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok()).unwrap_or(0);
+        match self {
+            Self::Login => format!("folkmoot-{port}"),
+            Self::PendingLogin => format!("folkmoot-pending-{port}"),
+        }
+    }
+
+    /// Returns the content; `None` if the cookie is missing or malformed.
+    fn read<B, T: DeserializeOwned>(self, request: &Request<B>) -> Option<T> {
+        let start = self.name(request) + "=";
+        let lines = request.headers().get_all(header::COOKIE);
+        let mut cookies = lines.iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+        let value = cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(start.as_bytes()))?;
+        serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(value).ok()?).ok()
+    }
+
+    fn set<B>(
+        self,
+        request: &Request<B>,
+        response: Response<Body>,
+        content: &impl Serialize,
+    ) -> Result<Response<Body>> {
+        let value = BASE64_URL_SAFE_NO_PAD.encode(serde_json::to_vec(content)?);
+        let value = match self {
+            Self::Login => value,
+            Self::PendingLogin => format!("{value}; Max-Age={PENDING_LOGIN_SECONDS}"),
+        };
+        Ok(self.append(request, response, &value))
+    }
+
+    fn remove<B>(self, request: &Request<B>, response: Response<Body>) -> Response<Body> {
+        self.append(request, response, "; Max-Age=0")
+    }
+
+    fn append<B>(self, request: &Request<B>, mut response: Response<Body>, value: &str) -> Response<Body> {
+        let is_https = text(request, "origin").is_some_and(|origin| origin.starts_with("https:"));
+        let secure = if is_https { "; Secure" } else { "" };
+        let cookie = format!("{}={value}; HttpOnly; SameSite=Strict{secure}", self.name(request));
+        response.headers_mut().append(header::SET_COOKIE, cookie.try_into().expect("is ASCII"));
+        response
+    }
 }
 
 /// Returns the login in the cookie; `None` if it is missing, is malformed, or has no real token.
 fn login_of<B>(request: &Request<B>) -> Option<Login> {
-    let start = cookie_name(request) + "=";
-    let lines = request.headers().get_all(header::COOKIE);
-    let mut cookies = lines.iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    let value = cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(start.as_bytes()))?;
-
-    let json = BASE64_URL_SAFE_NO_PAD.decode(value).ok()?;
-    let login: Login = serde_json::from_slice(&json).ok()?;
+    let login: Login = Cookie::Login.read(request)?;
     let has_token = !["", ANONYMOUS].contains(&login.token.trim());
     has_token.then_some(login)
 }
 
-/// Sets the cookie, or removes it. Without a `Path`, the browser sends it only to the folder of the API.
+/// Sets the cookie of the login, or removes it.
 fn with_login<B>(request: &Request<B>, login: Option<Login>) -> Result<Response<Body>> {
-    let value = match login {
-        Some(login) => BASE64_URL_SAFE_NO_PAD.encode(serde_json::to_vec(&login)?),
-        None => "; Max-Age=0".into(),
-    };
-    let is_https = text(request, "origin").is_some_and(|origin| origin.starts_with("https:"));
-    let secure = if is_https { "; Secure" } else { "" };
-    let cookie = format!("{}={value}; HttpOnly; SameSite=Strict{secure}", cookie_name(request));
-
-    let mut response = content(JSON, "null");
-    response.headers_mut().insert(header::SET_COOKIE, cookie.try_into().expect("is ASCII"));
-    Ok(response)
+    let response = content(JSON, "null");
+    match login {
+        Some(login) => Cookie::Login.set(request, response, &login),
+        None => Ok(Cookie::Login.remove(request, response)),
+    }
 }
 
 /// Returns a response with status 200, this content type and this body.
@@ -135,11 +201,12 @@ pub fn content(kind: &'static str, bytes: impl Into<Bytes>) -> Response<Body> {
     response
 }
 
-fn redirect(to: &'static str) -> Response<Body> {
+fn redirect(to: &str) -> Result<Response<Body>> {
+    let location = HeaderValue::try_from(to).map_err(|_| Error::invalid("address has invalid characters"))?;
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::FOUND;
-    response.headers_mut().insert(header::LOCATION, HeaderValue::from_static(to));
-    response
+    response.headers_mut().insert(header::LOCATION, location);
+    Ok(response)
 }
 
 /// Returns an error as JSON, with the HTTP status for its code.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use folkmoot_client::rights::{self, Right};
 use folkmoot_client::{Access, Client, ErrorKind, Get, Keys, Permission};
 use folkmoot_proto::etcdserverpb::{AuthRoleRevokePermissionRequest, AuthenticateRequest};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -18,18 +19,27 @@ const CONCURRENT_READS: usize = 16;
 
 #[derive(Deserialize)]
 pub struct Credentials {
-    user: String,
-    password: String,
+    pub user: String,
+    pub password: String,
 }
 
 /// Exchanges a name and a password for a login; `None` if authentication is disabled.
 pub async fn log_in(caller: &Caller, Credentials { user, password }: Credentials) -> Result<Option<Login>> {
     let request = AuthenticateRequest { name: user.clone(), password };
-    match caller.store()?.messages().authenticate(request).await {
-        Ok(response) => Ok(Some(Login { user, token: response.token })),
-        Err(error) if error.message().ends_with("authentication is not enabled") => Ok(None),
-        Err(error) => Err(Error { maybe_applied: false, ..error.into() }),
-    }
+    let store = caller.store()?;
+    let token = match store.messages().authenticate(request).await {
+        Ok(response) => response.token,
+        Err(error) if error.message().ends_with("authentication is not enabled") => return Ok(None),
+        Err(error) => return Err(Error { maybe_applied: false, ..error.into() }),
+    };
+
+    // With an ID token or an API token as the password, the store chooses the name. etcd lacks this call.
+    store.messages().set_token(&token)?;
+    let user = match store.logins().who_am_i().await {
+        Err(error) if error.kind() == ErrorKind::FailedPrecondition => user,
+        response => response?.user,
+    };
+    Ok(Some(Login { user, token, has_issuer: false }))
 }
 
 /// Fails with `AuthFailed` unless the store accepts the caller's login, or needs none. Works without a quorum.
@@ -178,6 +188,7 @@ pub enum Change {
     AddRole { role: String },
     DeleteRole { role: String },
     Grant { role: String, access: String, key: Key, is_prefix: bool },
+    Permit { role: String, right: Right, name: String, key_prefix: String },
     Revoke { role: String, key: Key, end: Key },
 }
 
@@ -200,6 +211,9 @@ pub async fn change(caller: &Caller, change: Change) -> Result<()> {
             let access = parse_access(&access)?;
             let keys = if is_prefix { Keys::prefix(key.0) } else { Keys::one(key.0) };
             auth.role_grant(&role, keys, access).await
+        }
+        Change::Permit { role, right, name, key_prefix } => {
+            rights::permit(&store, &role, &[(right, name)], &key_prefix).await.map(drop)
         }
         Change::Revoke { role, key, end } => {
             let request =

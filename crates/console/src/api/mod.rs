@@ -11,6 +11,7 @@ mod locks;
 mod problems;
 mod queues;
 mod services;
+pub mod single_sign_on;
 mod states;
 mod values;
 

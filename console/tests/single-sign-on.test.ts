@@ -1,0 +1,270 @@
+import { readFileSync, statSync, writeFileSync } from 'node:fs'
+import type { RequestListener, ServerResponse } from 'node:http'
+import type { Page } from '@playwright/test'
+import { Issuer, proxy } from './issuer'
+import { expect, type Stage, test } from './stage'
+
+test.use({ ignoreHTTPSErrors: true })
+
+/** Starts a member that trusts two issuers. At both, `ada` may use the keys below `team/` and `config/`. */
+async function cluster(stage: Stage, address = stage.origin) {
+  const staff = new Issuer('staff')
+  const guests = new Issuer('guests')
+  const issuers = [await staff.start(stage, [address]), await guests.start(stage, [address])]
+  await stage.members(1, ['--issuers-file', stage.file('issuers.yaml', JSON.stringify({ issuers }))])
+  await stage.put('team/a', 'one')
+  await stage.users('readwrite team/ --prefix', 'readwrite config/ --prefix')
+  return { staff, guests }
+}
+
+async function cookies(page: Page, stage: Stage) {
+  return (await page.context().cookies()).filter(({ domain }) => domain === stage.host)
+}
+
+/** Calls the backend with exactly this cookie, and returns the result and the first cookie that it sets. */
+async function call(stage: Stage, name: string, data: object, cookie = '', origin = stage.url(1)) {
+  const options = { method: 'POST', body: JSON.stringify(data), headers: { origin, cookie } }
+  const response = await fetch(`${stage.url(1)}/console/api/${name}`, options)
+  return { ok: response.ok, text: await response.text(), cookie: response.headers.getSetCookie()[0]?.split(';')[0] }
+}
+
+test('a login at an issuer passes a balancer with TLS, and a logout ends it', async ({ stage, page, ui }) => {
+  let standalone = ''
+  const address = await proxy(stage, (path) => (path.endsWith('login-finish') ? standalone : stage.url(1)))
+  const { staff } = await cluster(stage, address)
+  await stage.standalone()
+  standalone = stage.origin
+  stage.origin = address
+
+  await stage.open('keys?key=team/a')
+  await ui.button('Continue with staff').click()
+  await ui.button('cancel').click()
+  await expect(ui.dialog).toContainText('access_denied')
+  await ui.button('Continue with guests').click()
+  await ui.button('stranger').click()
+  await expect(ui.dialog).toContainText('rule')
+  await ui.button('Continue with staff').click()
+  await ui.button('ada').click()
+  await expect(ui.editor).toHaveText('one')
+  await expect(page.getByRole('banner')).toContainText('staff:ada')
+  expect(page.url()).toBe(`${address}/console/#/keys?key=team/a`)
+
+  const kept = await cookies(page, stage)
+  expect(kept).toMatchObject([{ httpOnly: true, secure: true, sameSite: 'Strict', path: '/store/console/api' }])
+  expect(Buffer.from(kept[0]!.value, 'base64url').toString()).not.toContain(staff.grants[0]!.id_token)
+  const copy = `folkmoot-${new URL(stage.url(1)).port}=${kept[0]!.value}`
+  expect((await call(stage, 'access/session', {}, copy)).text).toContain('staff:ada')
+  await ui.button('Log out').click()
+  await ui.button('Continue with staff').waitFor()
+  expect((await call(stage, 'access/session', {}, copy)).text).toContain('AUTH_FAILED')
+})
+
+test('an edit survives a new login at the issuer @soak', async ({ stage, page, ui }) => {
+  await cluster(stage)
+  await stage.open('keys?key=team/a')
+  await ui.button('Continue with staff').click()
+  await ui.button('ada').click()
+  await ui.button('Edit').click()
+  await ui.type('two')
+
+  await stage.call('logout')
+  await expect(ui.dialog).toContainText('Your login has expired')
+  await ui.button('Continue with staff').click()
+  await expect(page.getByRole('dialog')).toHaveCount(0)
+  await expect(ui.editor).toHaveText('two')
+  await expect.poll(() => page.context().pages().length).toBe(1)
+})
+
+/** Returns texts that each differ from `text` in one way. */
+function variants(text: string, positions: number) {
+  const places = Array.from({ length: positions }, (_, index) => Math.floor((index * text.length) / positions))
+  const replaced = places.map((at) => text.slice(0, at) + (text[at] === 'A' ? 'B' : 'A') + text.slice(at + 1))
+  return [null, '', text.slice(0, -1), `${text}A`, ...replaced]
+}
+
+function withParameter(query: string, name: string, value: string | null) {
+  const parameters = new URLSearchParams(query)
+  if (value === null) parameters.delete(name)
+  else parameters.set(name, value)
+  return String(parameters)
+}
+
+test('no request with one thing wrong finishes a login', async ({ stage, page }) => {
+  const { staff, guests } = await cluster(stage)
+  const start = async (issuer = 'staff') => {
+    const { text, cookie } = await call(stage, 'login-start', { issuer, folder: '/console/' })
+    return { url: new URL(JSON.parse(text)), cookie }
+  }
+  /** Logs in at the provider, and returns the query with which it sends the browser back. */
+  const visit = async (url: URL) => {
+    while (url.hostname !== stage.host) {
+      if (url.pathname.startsWith('/interaction/')) url.search = 'as=ada'
+      const response = await page.request.get(url.href, { maxRedirects: 0 })
+      expect(response.status(), await response.text()).toBe(303)
+      url = new URL(response.headers().location!, url)
+    }
+    return url.search.slice(1)
+  }
+  const refused = async (reason: RegExp, query: string, cookie?: string, issuer = 'staff', origin?: string) => {
+    const result = await call(stage, 'login-finish', { issuer, query }, cookie, origin)
+    expect(result, query).toEqual({ ok: false, text: expect.stringMatching(reason), cookie: undefined })
+  }
+
+  // The parameters of the response, and the cookie.
+  const { url, cookie } = await start()
+  const query = await visit(url)
+  const reasons = { state: /latest login/, iss: /another issuer/, code: /invalid_grant|no code/ }
+  for (const [name, reason] of Object.entries(reasons)) {
+    // Many providers send no `iss`.
+    const values = variants(new URLSearchParams(query).get(name)!, 16).filter(
+      (value) => name !== 'iss' || value !== null,
+    )
+    for (const value of values) await refused(reason, withParameter(query, name, value), cookie)
+    await refused(/repeats/, `${name}=x&${query}`, cookie)
+  }
+  await refused(/latest login/, 'state=x&error=forged', cookie)
+  for (const other of ['', cookie!.slice(0, -8)]) await refused(/not started/, query, other)
+  await refused(/only the pages|origin/i, query, cookie, 'staff', 'http://evil.example')
+
+  // A stolen code in the thief's own attempt fails by PKCE.
+  const thief = await start()
+  await refused(/latest login/, query, thief.cookie)
+  await refused(/invalid_grant/, withParameter(query, 'state', thief.url.searchParams.get('state')), thief.cookie)
+
+  // A hostile issuer passes the browser on to an honest one, and must not receive that one's code.
+  const mixed = await start('guests')
+  const passedOn = withParameter(mixed.url.search, 'redirect_uri', url.searchParams.get('redirect_uri'))
+  const response = await visit(new URL(`${staff.url}/auth?${passedOn}`))
+  await refused(/not started/, withParameter(response, 'iss', null), mixed.cookie)
+  expect(guests.invalidGrants).toBe(0)
+
+  // The unchanged request succeeds, but only once.
+  expect(await call(stage, 'login-finish', { issuer: 'staff', query }, cookie)).toMatchObject({
+    ok: true,
+    text: 'null',
+  })
+  await refused(/invalid_grant/, query, cookie)
+
+  // The provider signs whichever nonce it receives.
+  for (const index of variants('', 2).keys()) {
+    const { url, cookie } = await start()
+    url.search = withParameter(url.search, 'nonce', variants(url.searchParams.get('nonce')!, 2)[index]!)
+    await refused(/claim=nonce/, await visit(url), cookie)
+  }
+
+  // No folder leads the code to another origin, and no link leads the browser there.
+  const pieces = ['', '/', '\\', '@', '.', '?', '#', '/../', '\t']
+  for (const folder of pieces.flatMap((one) => pieces.map((other) => `${one}${other}evil.example/`))) {
+    const { ok, text } = await call(stage, 'login-start', { issuer: 'staff', folder })
+    if (ok) {
+      const redirect = new URL(new URL(JSON.parse(text)).searchParams.get('redirect_uri')!)
+      expect([redirect.origin, redirect.pathname]).toEqual([stage.origin, `${folder}login/staff`])
+    } else expect(text).toContain('plain path')
+
+    const link = `${stage.origin}/console/login/x${folder}?next=${folder}`
+    const location = (await fetch(link, { redirect: 'manual' })).headers.get('location')
+    if (location) expect(new URL(location, link).origin).toBe(stage.origin)
+  }
+})
+
+test('a hostile or silent issuer affects only its own logins', async ({ stage }) => {
+  const { staff, guests } = await cluster(stage)
+  const start = (issuer: string) => call(stage, 'login-start', { issuer, folder: '/console/' })
+  const faults: [string, RequestListener][] = [
+    ['status 302', (request, response) => response.writeHead(302, { location: staff.url + request.url }).end()],
+    ['exceeds', (_, response) => response.end(' '.repeat(1 << 20))],
+    ['not a JSON object', (_, response) => response.end('<html>')],
+    ['another issuer', (_, response) => response.end(JSON.stringify({ issuer: staff.url }))],
+  ]
+  for (const [reason, fault] of faults) {
+    guests.fault = fault
+    expect((await start('guests')).text).toContain(reason)
+  }
+
+  const held: ServerResponse[] = []
+  guests.fault = (_, response) => held.push(response)
+  const flood = Array.from({ length: 20 }, () => start('guests'))
+  expect((await Promise.race(flood)).text).toContain('too many logins')
+  expect((await start('staff')).ok).toBe(true)
+  expect((await call(stage, 'login', { user: 'kim', password: 'kim' })).ok).toBe(true)
+
+  const document = JSON.stringify({ issuer: guests.url, authorization_endpoint: 'javascript:alert(1)' })
+  guests.fault = (_, response) => response.end(document)
+  for (const response of held) response.end(document)
+  await Promise.all(flood)
+  expect((await start('guests')).text).toContain('invalid authorization_endpoint')
+})
+
+/** Runs `folkmoot login` as `ada`, and returns the path of the contexts. Later commands have only that login. */
+async function logInDevice(stage: Stage, page: Page) {
+  Object.assign(stage.env, { HOME: stage.folder, FOLKMOOT_USER: undefined, FOLKMOOT_ENDPOINTS: undefined })
+  const line = `login --context prod --endpoints ${stage.url(1)}`
+  await expect(stage.run(line)).rejects.toThrow('issuers=staff,guests')
+
+  const login = stage.start(`${line} --issuer staff`.split(' '))
+  await expect.poll(() => login.output).toMatch(/https:\S+\n/)
+  await page.goto(login.output.match(/https:\S+/)![0])
+  for (const name of ['Confirm', 'ada']) await page.getByRole('button', { name }).click()
+  await expect.poll(() => login.output).toContain('Logged in as staff:ada')
+  return `${stage.folder}/.config/folkmoot/contexts.json`
+}
+
+function expire(path: string) {
+  writeFileSync(path, readFileSync(path, 'utf8').replace(/"received_at": \d+/, '"received_at": 0'))
+}
+
+test('concurrent commands share one login by the device flow, until the logout', async ({ stage, page }) => {
+  const { staff } = await cluster(stage)
+  const path = await logInDevice(stage, page)
+  expect(statSync(path).mode & 0o777).toBe(0o600)
+  expect(JSON.parse(await stage.run('whoami -w json'))).toMatchObject({ user: 'staff:ada', roles: ['team'] })
+  expect(await stage.run('whoami --user kim:kim')).toContain('User: kim')
+  await stage.run('problem list')
+  await stage.run('config set shop a 1')
+  expect(await stage.run('config history shop')).toContain('staff:ada@')
+
+  // Even another spelling of the same member gets no token.
+  const other = new URL(stage.url(1)).host
+  await expect(stage.run(`get team/a --endpoints ${other}`)).rejects.toThrow('user name is empty')
+  await expect(stage.run(`make-mirror ${other} --prefix team/`)).rejects.toThrow('user name is empty')
+  await expect(stage.run(`context set prod --endpoints ${other}`)).rejects.toThrow('logout')
+
+  expire(path)
+  staff.fault = (_, response) => response.writeHead(503).end()
+  await expect(stage.run('get team/a')).rejects.toThrow(/cannot renew the login.*503/)
+  staff.fault = undefined
+  await Promise.all(Array.from({ length: 6 }, () => stage.run('get team/a')))
+  expect([staff.grants.length, staff.invalidGrants]).toEqual([2, 0])
+
+  const watch = stage.start('watch team/a --rev 1'.split(' '))
+  await expect.poll(() => watch.output).toContain('one')
+  const copy = readFileSync(path, 'utf8')
+  expire(path)
+  await stage.run('logout')
+  await expect.poll(() => watch.output).toContain('login has ended')
+  expect(readFileSync(path, 'utf8')).not.toContain('_token')
+
+  // The copy gets the newest refresh token, so only a revocation can stop it.
+  writeFileSync(path, copy.replace(staff.grants[1]!.refresh_token!, staff.grants[2]!.refresh_token!))
+  expire(path)
+  await expect(stage.run('get team/a')).rejects.toThrow(/folkmoot login --context prod.*invalid_grant/)
+})
+
+test('a lock and a watch outlast several ID tokens and an outage of the issuer @soak', async ({ stage, page }) => {
+  const { staff } = await cluster(stage)
+  staff.idTokenSeconds = 10
+  await logInDevice(stage, page)
+  const lock = stage.start('lock team/lock'.split(' '))
+  const watch = stage.start('watch team/a'.split(' '))
+  await expect.poll(() => lock.output).toContain('team/lock/')
+
+  staff.fault = (_, response) => response.writeHead(503).end()
+  await expect.poll(() => lock.output + watch.output).toContain('cannot renew the login, retrying')
+  staff.fault = undefined
+  await expect.poll(() => staff.grants.length).toBeGreaterThan(7)
+
+  await stage.run('put team/a two')
+  await expect.poll(() => watch.output).toContain('two')
+  expect(await stage.run('get team/lock/ --prefix --keys-only')).toBe(lock.output.match(/team\/lock\/\w+/)![0])
+  expect([lock.exitCode, staff.invalidGrants]).toEqual([null, 0])
+})
