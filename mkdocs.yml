@@ -40,6 +40,7 @@ nav:
           - Read configuration in a program: typed-config.md
           - Write configuration items: config-items.md
           - Release, stage and roll back: releases.md
+          - Encrypt secrets: secrets.md
           - Require approval: approval.md
           - Variables and templates: templates.md
           - Restart instances in turn: turns.md
@@ -66,6 +67,9 @@ nav:
           - Upgrade and roll back: upgrades.md
           - Everyday questions: history.md
           - Secure a cluster: security.md
+          - Logins without stored passwords: logins.md
+          - Single sign-on and contexts: single-sign-on.md
+          - API tokens: tokens.md
           - Choose a storage engine: engines.md
           - Replace etcd in Kubernetes: kubernetes.md
       - Gateways and other clients:
