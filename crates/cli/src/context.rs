@@ -4,7 +4,7 @@ use folkmoot_client::Client;
 
 use crate::client::ConnectOptions;
 use crate::failure::Result;
-use crate::output::Printer;
+use crate::output::{Printer, log_warnings};
 
 /// Connection options and printer of a client command.
 pub struct Context {
@@ -17,6 +17,10 @@ pub struct Context {
 impl Context {
     /// Returns a client that is connected to the store.
     pub async fn store(&self) -> Result<Client> {
+        // The library waits for a late token in that file, and only its log shows why a command is silent.
+        if self.connect.password_file.is_some() {
+            log_warnings()?;
+        }
         self.connect.store().await
     }
 

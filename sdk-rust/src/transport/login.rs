@@ -20,10 +20,13 @@ use crate::runtime;
 /// new token, and members do not all enable authentication at the same moment.
 pub(crate) const RENEWALS_MAX: u32 = 5;
 
+/// Metadata with which Folkmoot names the user of an issuer's token or of an API token.
+const USER_HEADER: &str = "folkmoot-user";
+
 /// The result of a login that has not failed for good.
 enum Attempt {
     LoggedIn,
-    /// The password is missing, or is an issuer's token that has expired.
+    /// The password is missing, or is a token that the member has refused.
     NeedsNewPassword(Error),
 }
 
@@ -41,6 +44,12 @@ impl Connections {
         let token = token.parse().map_err(|_| Error::invalid("token is not a valid header value"))?;
         self.token.set(Some(token));
         Ok(())
+    }
+
+    /// Returns the user of this client's credentials. For a token, that is not the name under which it logs in.
+    pub fn user(&self) -> Option<String> {
+        let (login_name, _) = self.options.credentials.as_ref()?;
+        Some(self.token.user.load().as_deref().unwrap_or(login_name).clone())
     }
 
     /// Returns the token for the next call.
@@ -76,15 +85,15 @@ impl Connections {
 
         // A late rotation of the password file is an outage, and must not end the watches of a running program. At the
         // first login, the same state is more likely a mistake.
-        let awaits_rotation = refused.is_some() && !matches!(password, Password::Text(_));
+        let awaits_rotation = refused.is_some() && matches!(password, Password::File(_));
         let until = Instant::now() + self.options.request_timeout;
         let mut backoff = Backoff::default();
+        let mut has_warned = false;
 
         loop {
-            let is_rotated_file = awaits_rotation && matches!(password, Password::File(_));
             let attempt = match password.fetch().await {
-                Err(error) if is_rotated_file => Attempt::NeedsNewPassword(error),
-                Ok(text) if is_rotated_file && text.is_empty() => {
+                Err(error) if awaits_rotation => Attempt::NeedsNewPassword(error),
+                Ok(text) if awaits_rotation && text.is_empty() => {
                     Attempt::NeedsNewPassword(Error::new(ErrorKind::AuthFailed, "the password file is empty"))
                 }
                 text => {
@@ -97,10 +106,14 @@ impl Connections {
                 return Err(error);
             }
 
+            if !has_warned {
+                has_warned = true;
+                tracing::warn!(%error, "cannot log in again, waiting for a new password");
+            }
+
             // Give up early enough that the caller receives this reason, and not its own timeout.
             let wait = backoff.next();
             if Instant::now() + wait + self.options.request_timeout / 4 >= until {
-                tracing::warn!(%error, "cannot log in again, waiting for a new password");
                 return Err(error.with_kind(ErrorKind::Unavailable));
             }
             tokio::time::sleep(wait).await;
@@ -124,6 +137,9 @@ impl Connections {
             let error = match reply {
                 Ok(Ok(response)) => {
                     self.succeeded(index);
+                    let user = response.metadata().get(USER_HEADER).and_then(|name| name.to_str().ok());
+                    self.token.user.store(user.map(|name| name.to_owned().into()));
+
                     let token = response.into_inner().token.parse();
                     let token = token
                         .map_err(|_| Error::internal("token from the store is not a valid header value"))?;
@@ -134,7 +150,7 @@ impl Connections {
                     self.token.set(None);
                     return Ok(Attempt::LoggedIn);
                 }
-                Ok(Err(status)) if is_expired_password(&status) => {
+                Ok(Err(status)) if is_refused_token(&status) => {
                     return Ok(Attempt::NeedsNewPassword(self.explain(status, &link)));
                 }
                 Ok(Err(status)) => {
@@ -173,8 +189,8 @@ impl Connections {
     }
 }
 
-/// Returns whether a member has refused a login because the issuer's token has expired. etcd uses this code only for
-/// the token of an earlier login.
-fn is_expired_password(status: &Status) -> bool {
+/// Returns whether a member has refused an issuer's token or an API token. A wrong password has another code, and is
+/// not repeated, because that would block the user.
+fn is_refused_token(status: &Status) -> bool {
     status.code() == Code::Unauthenticated && status::fault(status) == Fault::Refused
 }

@@ -311,10 +311,11 @@ impl Stream {
     /// Replaces the `refused` token. A rejected login ends all watches; after any other error, the next stream tries
     /// again.
     async fn renew(&mut self, refused: &UsedToken) {
-        if let Err(error) = self.connections.renew_token(refused).await
-            && error.kind() == ErrorKind::AuthFailed
-        {
-            self.end_all(&error);
+        match self.connections.renew_token(refused).await {
+            Ok(()) => {}
+            Err(error) if error.kind() == ErrorKind::AuthFailed => self.end_all(&error),
+            // The limit of renewals is for new tokens that fail too. An outage of any length must not use it up.
+            Err(_) => self.watches.values_mut().for_each(|watch| watch.renewals = 0),
         }
     }
 

@@ -58,8 +58,12 @@ pub async fn with_issuer(node: &NodeHandle, issuer: &Issuer, token: &Secret) -> 
     }
 }
 
-/// Logs in with the secret of the API token `name`.
-pub async fn with_api_token(node: &NodeHandle, name: &str, secret: &Secret) -> Result<Login, Status> {
+/// Logs in with the secret of an API token.
+pub async fn with_api_token(node: &NodeHandle, secret: &Secret) -> Result<Login, Status> {
+    let Some(name) = managed::name_in_secret(secret.expose()) else {
+        check_enabled(node).await?;
+        return refuse(api_token_status("is incomplete or has further characters, copy it again")).await;
+    };
     let user = managed::token_user(name);
     let presented = managed::digest(secret.expose());
     loop {
@@ -69,10 +73,15 @@ pub async fn with_api_token(node: &NodeHandle, name: &str, secret: &Secret) -> R
         // The duration of this comparison reveals at most the hash, which does not lead to the secret.
         let expires_at = match state.user(&user).and_then(Origin::of) {
             Some(Origin::Token { digest, expires_at, .. }) if digest == presented => expires_at,
-            _ => return refuse(api_token_status(name, "is unknown or revoked")).await,
+            _ => {
+                return refuse(api_token_status(&format!(
+                    "is unknown or revoked, create another; name={name}"
+                )))
+                .await;
+            }
         };
         if expires_at <= jiff::Timestamp::now().as_second() {
-            return refuse(api_token_status(name, "has expired")).await;
+            return refuse(api_token_status(&format!("has expired, create another; name={name}"))).await;
         }
 
         if let Some(login) = start_login(node, &state, &user, expires_at).await? {
@@ -95,22 +104,19 @@ async fn refuse(status: Status) -> Result<Login, Status> {
     Err(status)
 }
 
-/// The code decides whether a client gives up, so a refusal that can pass by itself is not `INVALID_ARGUMENT`.
+/// The code decides whether a client gives up, so it differs from that of a wrong password.
 fn refusal_status(issuer: &Issuer, refusal: &Refusal) -> Status {
     let code = match refusal {
         // The same token may pass later, or at another member.
         Refusal::UnknownKey | Refusal::Early => Code::Unavailable,
         // The next token from the client's file may pass.
-        Refusal::Expired => Code::Unauthenticated,
-        _ => Code::InvalidArgument,
+        _ => Code::Unauthenticated,
     };
     Status::new(code, format!("folkmoot: authentication failed: {refusal}; issuer={}", issuer.settings.name))
 }
 
-fn api_token_status(name: &str, problem: &str) -> Status {
-    Status::invalid_argument(format!(
-        "folkmoot: authentication failed: the API token {problem}, create another; name={name}"
-    ))
+fn api_token_status(problem: &str) -> Status {
+    Status::unauthenticated(format!("folkmoot: authentication failed: the API token {problem}"))
 }
 
 /// Creates or completes the user of a subject, and logs it in. Changes no user if that is not needed.
@@ -202,7 +208,7 @@ fn existing_roles<'a>(state: &Auth, subject: &'a Subject) -> Result<Vec<&'a Stri
     let (existing, missing): (Vec<_>, Vec<_>) =
         subject.roles.iter().partition(|role| role_exists(state, role));
     if existing.is_empty() {
-        return Err(Status::failed_precondition(format!(
+        return Err(Status::unauthenticated(format!(
             "folkmoot: authentication failed: the roles of the token's rules do not exist, create them with \
              'folkmoot role add'; roles={missing:?}"
         )));
