@@ -122,7 +122,7 @@ def test_each_algorithm_logs_in_and_no_token_with_one_fault_does(site, count):
 
 def test_a_user_has_one_subject_and_one_set_of_roles(site):
     issuer = Issuer(site)
-    members = start(site, issuer.settings(), count=3)
+    members = start(site, issuer.settings(), count=3, flags=["--max-users=2"])
     member = members[0]
     with ThreadPoolExecutor(9) as pool:
         plain, *_ = pool.map(lambda each: log_in(each, issuer.token()), members * 3)
@@ -147,20 +147,19 @@ def test_a_user_has_one_subject_and_one_set_of_roles(site):
     assert b"has ended" in watch.readline()
     assert all(refusal(each, WHO_AM_I, plain) for each in members)
 
+    member.call("auth/user/add", root, name="second", password="p")
+    member.call("auth/user/delete", root, name=USER)
+    assert member.call("auth/user/list", root)["users"] == [imitator["user"], "root", "second"]
 
-def test_a_login_ends_with_its_token_and_a_client_outlasts_a_late_rotation(site):
+
+def test_a_login_ends_with_its_token(site):
     issuer = Issuer(site)
     (site.folder / "hmac").write_text("a secret for the logins with passwords")
     [member] = start(site, issuer.settings(), flags=["--auth-token=jwt,sign-method=HS256,priv-key=hmac"])
     lasting = log_in(member, issuer.token())
     member.call("lock/lock", lasting, name=b64("shop/lock"))
-    member.put("shop/b", "before", token=lasting)
 
-    end = int(time.time()) + 6
-    (site.folder / "token").write_text(issuer.token(exp=end))
-    output = site.folder / "watch.log"
-    command = [site.folkmoot, "--endpoints", member.endpoint, "watch", "shop/b", "--rev=1"]
-    site.spawn(*command, log=output, env={"FOLKMOOT_USER": "k8s", "FOLKMOOT_PASSWORD_FILE": "token"})
+    end = int(time.time()) + 5
     short = log_in(member, issuer.token(exp=end))
     watch = open_watch(member, short)
 
@@ -169,10 +168,35 @@ def test_a_login_ends_with_its_token_and_a_client_outlasts_a_late_rotation(site)
     for token in short, short.replace(str(end), str(end + 600)), short.replace(f".ends.{end}", ""):
         assert "invalid auth token" in refusal(member, WHO_AM_I, token)
 
-    until(lambda: "the token has expired" in member.latest_log())
-    member.put("shop/b", "after", token=lasting)
-    (site.folder / "token").write_text(issuer.token())
-    until(lambda: "after" in output.read_text())
+
+@pytest.mark.parametrize("failed_logins", [1, pytest.param(12, marks=pytest.mark.soak)])
+def test_a_watch_outlasts_each_state_of_a_late_rotation(site, failed_logins):
+    issuer = Issuer(site)
+    [member] = start(site, issuer.settings())
+    login = log_in(member, issuer.token())
+    member.put("shop/a", "before", token=login)
+    contents = {"expired": issuer.token(exp=1), "half": issuer.token()[:200], "empty": "", "missing": None}
+
+    def output(name):
+        return (site.folder / f"{name}.log").read_text()
+
+    for name in contents:
+        (site.folder / name).write_text(issuer.token())
+        flags = ["--endpoints", member.endpoint, "--user=k8s", "--password-file", name]
+        site.spawn(site.folkmoot, *flags, "watch", "shop/a", "--rev=1", log=site.folder / f"{name}.log")
+    until(lambda: all("before" in output(name) for name in contents))
+
+    for name, content in contents.items():
+        (site.folder / name).unlink()
+        if content is not None:
+            (site.folder / name).write_text(content)
+    member.call("folkmoot/logins/logout", login)
+    until(lambda: all(output(name).count("cannot log in again") >= failed_logins for name in contents), 300)
+
+    member.put("shop/a", "after", token=log_in(member, issuer.token()))
+    for name in contents:
+        (site.folder / name).write_text(issuer.token())
+    until(lambda: all("after" in output(name).splitlines() for name in contents))
 
 
 def test_cached_keys_outlast_a_failing_issuer_and_a_restart(site):

@@ -20,11 +20,14 @@ use tonic::{Request, Response, Status};
 use super::checks::caller_of;
 use super::managed_login::{self, Login};
 use super::{Answer, user_changes};
-use crate::auth::managed::{TOKEN_LOGIN, name_in_secret};
+use crate::auth::managed::{SECRET_PREFIX, TOKEN_LOGIN, name_in_secret, second_users};
 use crate::auth::{Decision, NewToken, PASSWORD_BYTES_MAX, Secret};
 use crate::limits::Client;
 use crate::member::NodeHandle;
 use crate::wire::{CallError, status};
+
+/// Metadata of a login's response with the name of the user, if that differs from the name in the request.
+const USER_HEADER: &str = "folkmoot-user";
 
 /// The `Auth` service.
 pub struct Auth {
@@ -60,6 +63,24 @@ impl Auth {
         }
     }
 
+    /// Deletes a user. The name of an issuer's subject also stands for its users with other roles.
+    async fn delete_user(&self, caller: &Caller, name: &str) -> Result<Option<pb::ResponseHeader>, Status> {
+        self.node.read_index().await?;
+        let state = self.node.authenticator().load();
+        let may_administer = state.check(caller, &Call::Administer).is_ok();
+        let mut users = if may_administer { second_users(&state, name) } else { Vec::new() };
+        // Without any such user, the state machine returns the error.
+        if users.is_empty() || state.user(name).is_some() {
+            users.push(name.into());
+        }
+
+        let mut header = None;
+        for user in users {
+            header = self.change(caller, user_changes::delete(&user)).await?;
+        }
+        Ok(header)
+    }
+
     /// Checks that the caller is authorized for the call, and returns the current auth state.
     async fn state(&self, method: &str, caller: &Caller, call: &Call<'_>) -> Result<Arc<State>, Status> {
         self.node.read_index().await.map_err(status)?;
@@ -89,10 +110,12 @@ impl Auth {
                 return managed_login::with_issuer(&self.node, issuer, &password).await;
             }
         }
-        if name == TOKEN_LOGIN
-            && let Some(token_name) = name_in_secret(password.expose())
-        {
-            return managed_login::with_api_token(&self.node, token_name, &password).await;
+        if name == TOKEN_LOGIN && password.expose().starts_with(SECRET_PREFIX) {
+            let is_password =
+                name_in_secret(password.expose()).is_none() && authenticator.load().user(name).is_some();
+            if !is_password {
+                return managed_login::with_api_token(&self.node, &password).await;
+            }
         }
 
         let (token, revision) = self.log_in_with_password(name.to_owned(), password).await?;
@@ -179,8 +202,12 @@ macro_rules! service {
                     audit.record(&Caller::Anonymous, decision.with_outcome(outcome));
                 }
 
-                let Login { token, revision, .. } = result?;
-                Ok(Response::new(pb::AuthenticateResponse { header: self.node.header(revision), token }))
+                let Login { user, token, revision } = result?;
+                let mut response = Response::new(pb::AuthenticateResponse { header: self.node.header(revision), token });
+                if user != name && let Ok(user) = user.parse() {
+                    response.metadata_mut().insert(USER_HEADER, user);
+                }
+                Ok(response)
             }
 
             async fn user_add(&self, request: Request<pb::AuthUserAddRequest>) -> Answer<pb::AuthUserAddResponse> {
@@ -210,6 +237,14 @@ macro_rules! service {
 
                 let header = self.change(&caller, codec::auth::user_change_password(request)).await?;
                 Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))
+            }
+
+            async fn user_delete(
+                &self,
+                request: Request<pb::AuthUserDeleteRequest>,
+            ) -> Answer<pb::AuthUserDeleteResponse> {
+                let header = self.delete_user(&caller_of(&request), &request.get_ref().name).await?;
+                Ok(Response::new(pb::AuthUserDeleteResponse { header }))
             }
 
             async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> Answer<pb::AuthUserGetResponse> {
@@ -248,7 +283,6 @@ macro_rules! service {
 service! {
     auth_enable(AuthEnableRequest) -> AuthEnableResponse = AuthEnable;
     auth_disable(AuthDisableRequest) -> AuthDisableResponse = AuthDisable;
-    user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse = UserDelete;
     user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse = UserGrantRole;
     user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse = UserRevokeRole;
     role_add(AuthRoleAddRequest) -> AuthRoleAddResponse = RoleAdd;

@@ -20,7 +20,7 @@ pub const TOKEN_LOGIN: &str = "token";
 /// Begins the name of an API token's user.
 pub const TOKEN_USER_PREFIX: &str = "token:";
 /// Begins each API token, so that scanners for leaked secrets can find it.
-const SECRET_PREFIX: &str = "folkmoot_";
+pub const SECRET_PREFIX: &str = "folkmoot_";
 /// Length of the random part of an API token. With 190 bits, a fast hash protects it.
 const SECRET_RANDOM_CHARS: usize = 32;
 /// Begins the stored form of an [`Origin`].
@@ -66,6 +66,28 @@ impl Origin {
 /// Returns whether a user of this name exists, and is managed.
 pub fn is_managed(state: &Auth, name: &str) -> bool {
     state.user(name).is_some_and(|user| user.password.0.starts_with(MARK.as_bytes()))
+}
+
+/// Returns the name of the issuer that a managed user belongs to; `None` for the user of an API token.
+pub fn issuer_of(user: &str) -> Option<&str> {
+    user.split_once(':').map(|(issuer, _)| issuer).filter(|issuer| *issuer != TOKEN_LOGIN)
+}
+
+/// Returns the further users that the subject `name` has for other sets of roles.
+pub fn second_users(state: &Auth, name: &str) -> Vec<Arc<str>> {
+    let prefix = format!("{name}#");
+    let names = state.users().map(|(name, _)| name);
+    names.filter(|other| other.starts_with(&prefix) && is_managed(state, other)).cloned().collect()
+}
+
+/// Counts the users for `--max-users`. Each issuer has a limit of its own, so that it cannot use up the operator's.
+pub fn count_without_subjects(state: &Auth) -> usize {
+    state.users().filter(|(name, _)| issuer_of(name).is_none() || !is_managed(state, name)).count()
+}
+
+/// Returns whether a text has the form of an API token or of a JSON Web Token, whose header begins with `{"`.
+pub fn looks_like_token(text: &str) -> bool {
+    name_in_secret(text.trim()).is_some() || (text.starts_with("eyJ") && text.contains('.'))
 }
 
 /// Returns whether a text can name an issuer or an API token. It then has none of the separators of users and secrets.

@@ -179,7 +179,7 @@ impl Authenticator {
 
     /// Waits until a managed user may propose its logout. Many logouts then delay only the users of the same issuer.
     pub async fn turn_for_logout(&self, user: &str) -> tokio::sync::MutexGuard<'_, ()> {
-        let issuer = user.split_once(':').and_then(|(name, _)| self.issuer(name));
+        let issuer = managed::issuer_of(user).and_then(|name| self.issuer(name));
         issuer.map_or(&self.other_logout, |issuer| &issuer.user_change).lock().await
     }
 
@@ -282,6 +282,10 @@ impl Authenticator {
             return Err(Error::InvalidAuthToken.into());
         }
         if end.is_some() {
+            // A restart applies recent logins again, also those of an issuer that it has removed.
+            if managed::issuer_of(&identity.name).is_some_and(|name| self.issuer(name).is_none()) {
+                return Err(Error::InvalidAuthToken.into());
+            }
             self.activity.used(&identity.name);
         }
         Ok(identity)

@@ -28,6 +28,7 @@ use super::storage_thread::StorageHandle;
 use super::tasks::{FatalHandler, spawn_task};
 use super::timeout::TimedOutWrite;
 use super::work::Work;
+use crate::auth::managed::count_without_subjects;
 use crate::auth::{Authenticator, Decision, revision_of};
 use crate::config::{ClientLimits, Settings};
 use crate::counters::{Metrics, RuntimeMetrics};
@@ -584,7 +585,9 @@ impl NodeHandle {
     fn check_count(&self, kind: Kind) -> Result<(), CallError> {
         let (limit, count, max) = match kind {
             Kind::LeaseGrant => (Limit::Leases, self.status().counts().leases, self.limits().leases),
-            Kind::UserAdd => (Limit::Users, self.authenticator().load().users().count(), self.limits().users),
+            Kind::UserAdd => {
+                (Limit::Users, count_without_subjects(&self.authenticator().load()), self.limits().users)
+            }
             Kind::RoleAdd => (Limit::Roles, self.authenticator().load().roles().count(), self.limits().roles),
             _ => return Ok(()),
         };
