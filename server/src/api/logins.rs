@@ -8,8 +8,8 @@ use folkmoot_proto::folkmootpb as pb;
 use tonic::{Request, Response, Status};
 
 use super::{Answer, caller_of, user_changes};
-use crate::auth::LoginEnd;
 use crate::auth::managed::{self, NAME_RULE, Origin, TOKEN_USER_PREFIX};
+use crate::auth::{Decision, LoginEnd};
 use crate::limits::despite_cancellation;
 use crate::member::NodeHandle;
 use crate::upkeep::{delete_token_use, last_token_use};
@@ -35,6 +35,60 @@ impl Logins {
     async fn state(&self, method: &str, caller: &Caller, call: &Call<'_>) -> Result<Arc<Auth>, CallError> {
         self.node.read_index().await?;
         Ok(self.node.authenticator().check(method, caller, call)?)
+    }
+
+    /// Like [`Self::state`], for a change that is audited later with its outcome.
+    async fn state_for_change(&self, caller: &Caller) -> Result<Arc<Auth>, CallError> {
+        self.node.read_index().await?;
+        let state = self.node.authenticator().load();
+        state.check(caller, &Call::Administer)?;
+        Ok(state)
+    }
+
+    async fn create_token(
+        &self,
+        caller: &Caller,
+        request: pb::TokenCreateRequest,
+    ) -> Result<pb::TokenCreateResponse, Status> {
+        let state = self.state_for_change(caller).await?;
+        let token = checked_token(&state, request)?;
+
+        let secret = managed::new_secret(&token.name);
+        let origin = Origin::Token {
+            digest: managed::digest(&secret),
+            created_at: token.created_at,
+            expires_at: token.expires_at,
+        };
+        despite_cancellation(store_token(self.node.clone(), caller.clone(), token.clone(), origin)).await?;
+        Ok(pb::TokenCreateResponse { token: Some(token), secret })
+    }
+
+    async fn revoke_token(&self, caller: &Caller, name: &str) -> Result<pb::TokenRevokeResponse, Status> {
+        let state = self.state_for_change(caller).await?;
+        let user = managed::token_user(name);
+        if !managed::is_managed(&state, &user) {
+            // The caller may have sent the secret in place of the name.
+            return Err(Status::not_found("folkmoot: no API token has this name, see 'folkmoot token list'"));
+        }
+
+        user_changes::propose(&self.node, caller, user_changes::delete(&user)).await?;
+        delete_token_use(&self.node, name).await;
+        Ok(pb::TokenRevokeResponse {})
+    }
+
+    /// Writes the result of a change of the token `name` to the audit log, and returns it.
+    fn audited<T>(&self, method: &str, caller: &Caller, name: &str, result: Result<T, Status>) -> Answer<T> {
+        if let Some(audit) = self.node.authenticator().audit() {
+            // A secret is no valid name.
+            let name = if managed::is_valid_name(name) { name } else { "***" };
+            let decision = Decision::new(method).about_user(&managed::token_user(name));
+            let decision = match &result {
+                Ok(_) => decision.with_outcome(Ok(self.node.reader().revision())),
+                Err(status) => decision.with_failure(status),
+            };
+            audit.record(caller, decision);
+        }
+        result.map(Response::new)
     }
 }
 
@@ -88,17 +142,10 @@ impl pb::logins_server::Logins for Logins {
         request: Request<pb::TokenCreateRequest>,
     ) -> Answer<pb::TokenCreateResponse> {
         let caller = caller_of(&request);
-        let state = self.state("TokenCreate", &caller, &Call::Administer).await?;
-        let token = checked_token(&state, request.into_inner())?;
-
-        let secret = managed::new_secret(&token.name);
-        let origin = Origin::Token {
-            digest: managed::digest(&secret),
-            created_at: token.created_at,
-            expires_at: token.expires_at,
-        };
-        despite_cancellation(store_token(self.node.clone(), caller, token.clone(), origin)).await?;
-        Ok(Response::new(pb::TokenCreateResponse { token: Some(token), secret }))
+        let request = request.into_inner();
+        let name = request.name.clone();
+        let created = self.create_token(&caller, request).await;
+        self.audited("TokenCreate", &caller, &name, created)
     }
 
     async fn token_list(&self, request: Request<pb::TokenListRequest>) -> Answer<pb::TokenListResponse> {
@@ -125,17 +172,9 @@ impl pb::logins_server::Logins for Logins {
         request: Request<pb::TokenRevokeRequest>,
     ) -> Answer<pb::TokenRevokeResponse> {
         let caller = caller_of(&request);
-        let state = self.state("TokenRevoke", &caller, &Call::Administer).await?;
         let name = request.into_inner().name;
-        let user = managed::token_user(&name);
-        if !managed::is_managed(&state, &user) {
-            // The caller may have sent the secret in place of the name.
-            return Err(Status::not_found("folkmoot: no API token has this name, see 'folkmoot token list'"));
-        }
-
-        user_changes::propose(&self.node, &caller, user_changes::delete(&user)).await?;
-        delete_token_use(&self.node, &name).await;
-        Ok(Response::new(pb::TokenRevokeResponse {}))
+        let revoked = self.revoke_token(&caller, &name).await;
+        self.audited("TokenRevoke", &caller, &name, revoked)
     }
 }
 
@@ -152,7 +191,7 @@ fn checked_token(state: &Auth, request: pb::TokenCreateRequest) -> Result<pb::Ap
         return invalid(NAME_RULE);
     }
     if !(1..=TTL_DAYS_MAX * SECONDS_PER_DAY).contains(&ttl_seconds) {
-        return invalid(&format!("the TTL must be between 1 second and {TTL_DAYS_MAX} days"));
+        return invalid(&format!("its lifetime must be between 1 second and {TTL_DAYS_MAX} days"));
     }
     if !(1..=ROLES_MAX).contains(&roles.len()) {
         return invalid(&format!("it needs 1 to {ROLES_MAX} roles"));

@@ -202,6 +202,8 @@ impl Decision {
 
     /// Adds the user that the request concerns.
     pub fn about_user(self, name: &str) -> Self {
+        // A client may send its token in place of its name.
+        let name = if super::managed::looks_like_token(name) { "***" } else { name };
         self.with("about-user", show(name.as_bytes()))
     }
 
