@@ -30,6 +30,8 @@ const DISCOVERY_AGE_MAX: Duration = Duration::from_secs(60);
 pub struct Provider {
     issuer: String,
     transport: Transport,
+    /// Whether the operator has named the authorities, so that only the operator's hosts pass TLS.
+    has_own_authorities: bool,
     discovered: Mutex<Option<(Instant, Arc<Discovery>)>>,
 }
 
@@ -41,17 +43,26 @@ impl Provider {
     pub fn new(issuer_url: &str, authorities_pem: &[u8]) -> Result<Self, Error> {
         check_url(issuer_url)?;
         let transport = Transport::new(authorities_pem)?;
-        Ok(Self { issuer: issuer_url.into(), transport, discovered: Mutex::default() })
+        Ok(Self {
+            issuer: issuer_url.into(),
+            transport,
+            has_own_authorities: !authorities_pem.is_empty(),
+            discovered: Mutex::default(),
+        })
     }
 
-    /// Returns the unparsed key set at `keys_url`, or else at the URL in the discovery document. Both requests carry the
-    /// token `bearer`.
+    /// Returns the unparsed key set at `keys_url`, or else at the URL in the discovery document. The token `bearer` goes
+    /// only to hosts that the operator has chosen: by their URL, or by their authority.
     pub async fn keys(&self, keys_url: Option<&str>, bearer: Option<&str>) -> Result<Vec<u8>, Error> {
         let url = match keys_url {
             Some(url) => discovery::parse_url(url)?,
             None => self.discover(bearer).await?.url("jwks_uri")?,
         };
-        self.transport.get(&url, bearer).await
+
+        let is_at_issuer = url.origin() == discovery::parse_url(&self.issuer)?.origin();
+        let is_certified = self.has_own_authorities && url.scheme() == "https";
+        let is_chosen = keys_url.is_some() || is_at_issuer || is_certified;
+        self.transport.get(&url, bearer.filter(|_| is_chosen)).await
     }
 
     async fn discover(&self, bearer: Option<&str>) -> Result<Discovery, Error> {
