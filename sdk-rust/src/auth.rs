@@ -102,10 +102,10 @@ impl Client {
         Auth(self.clone())
     }
 
-    /// Returns the name with which this client logs in; `None` if it has only a certificate or a token, or neither.
+    /// Returns the user as which this client logs in; `None` if it has only a certificate or a token, or neither.
     #[doc(hidden)]
     pub fn user_name(&self) -> Result<Option<String>> {
-        Ok(self.connections()?.options.credentials.as_ref().map(|(name, _)| name.clone()))
+        Ok(self.connections()?.user())
     }
 
     /// Returns the prefix that this client adds to all keys, but not to those of permissions.

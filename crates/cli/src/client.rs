@@ -180,12 +180,6 @@ impl ConnectOptions {
                 (None, None) => builder.auth(name, password),
             };
         }
-        // The library would name the issuer as the author of a release.
-        if let Some(login) = &self.login
-            && std::env::var_os("FOLKMOOT_AUTHOR").is_none_or(|author| author.is_empty())
-        {
-            builder = builder.author(format!("{}@{}", login.user, folkmoot_client::host()));
-        }
         builder
     }
 

@@ -70,8 +70,8 @@ impl Connections {
             return error;
         }
 
-        let user = match &self.options.credentials {
-            Some((name, _)) => format!("{name:?}"),
+        let user = match self.user() {
+            Some(name) => format!("{name:?}"),
             None => "<named by the client certificate or token>".to_owned(),
         };
 

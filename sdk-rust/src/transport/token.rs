@@ -9,6 +9,8 @@ use tonic::metadata::{Ascii, MetadataValue};
 #[derive(Default)]
 pub(crate) struct TokenStore {
     current: ArcSwapOption<MetadataValue<Ascii>>,
+    /// The user that a member has named for the latest login.
+    pub user: ArcSwapOption<String>,
     /// Held while a new token is requested.
     pub renewing: tokio::sync::Mutex<()>,
 }
