@@ -20,7 +20,7 @@ def test_a_token_works_until_it_is_revoked_or_ends(site):
     def listed():
         return {token["name"]: token for token in json.loads(command("list", "-w=json"))["tokens"]}
 
-    brief = create("brief", "--ttl=1s")
+    brief = create("brief", "--expires-in=1s")
     secret = create("pipeline")
     other = create("other")
     assert "has this name" in command("create", "pipeline", "--role=root", fails=True)
@@ -30,10 +30,13 @@ def test_a_token_works_until_it_is_revoked_or_ends(site):
         ["brief", "other", "pipeline"]
     )
 
+    assert login_refusal(member, "", name=secret)
+    assert "incomplete" in login_refusal(member, secret[:-1], "token")
     login = log_in(members[1], secret, "token")
     members[2].put("shop/a", "v", token=login)
     assert "token:pipeline" in member.run(ROOT_LOGIN, "history", "shop/a")
     assert "permission denied" in refusal(member, "kv/put", login, key=b64("other/a"))
+    assert 'user="token:pipeline"' in member.run(f"--user=token:{secret}", "config", "set", "a", "b", "c", fails=True)
     assert "unknown or revoked" in login_refusal(member, other.replace("other", "pipeline"), "token")
     until(lambda: listed()["pipeline"]["last_used_ms"])
 

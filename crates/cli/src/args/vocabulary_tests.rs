@@ -111,7 +111,9 @@ fn every_flag_uses_the_words_of_the_vocabulary() {
 fn every_command_has_its_synonyms_and_its_plural() {
     for (path, command) in commands() {
         let (parent, name) = path.rsplit_once(' ').unwrap_or(("", &path));
-        assert!(!["del", "rm", "ls", "create"].contains(&name), "{path}");
+        assert!(!["del", "rm", "ls"].contains(&name), "{path}");
+        // The store makes a token, whereas `add` stores what the caller supplies.
+        assert!(name != "create" || path == "token create", "{path}");
         assert!(name != "remove" || path == "member remove", "{path}");
 
         // This also fails if two commands of one group are synonyms.

@@ -27,7 +27,7 @@ enum TokenCommand {
     #[command(after_help = "\
 Examples:
   folkmoot token create pipeline --role publisher
-  folkmoot token create audit --role shop --role billing --ttl 12h")]
+  folkmoot token create audit --role shop --role billing --expires-in 12h")]
     Create {
         /// Name of the token: letters, digits, `-` and `.`
         name: String,
@@ -36,7 +36,7 @@ Examples:
         roles: Vec<String>,
         /// Time until the token expires, such as 12h or 365d
         #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = values::duration)]
-        ttl: Duration,
+        expires_in: Duration,
     },
     /// List the tokens with their roles, their end and their last use
     #[command(after_help = "\
@@ -58,8 +58,8 @@ impl TokenArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let store = context.store().await?;
         match self.command {
-            TokenCommand::Create { name, roles, ttl } => {
-                let created = store.logins().create_token(&name, roles, ttl).await?;
+            TokenCommand::Create { name, roles, expires_in } => {
+                let created = store.logins().create_token(&name, roles, expires_in).await?;
                 let token = created.token.unwrap_or_default();
                 let mut document = document(&token);
                 document["secret"] = json!(created.secret);

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::support::{Server, eventually, failure, folkmoot, post, run, spawn, text};
 
 /// Each command that lists, with its header. `URL` stands for the destination of backups.
-const LISTS: [(&str, &str); 23] = [
+const LISTS: [(&str, &str); 24] = [
     ("alarm list", "MEMBER ALARM"),
     ("backup list URL", "TIME REVISION SIZE NAME"),
     ("config history shop", "RELEASE TIME AUTHOR KIND ITEMS MESSAGE"),
@@ -34,6 +34,7 @@ const LISTS: [(&str, &str); 23] = [
     ("registry list -A", "NAMESPACE SERVICE INSTANCES UP DEGRADED DOWN PAUSED VERSIONS ZONES"),
     ("registry list api", "ID ADDRESS HEALTH WEIGHT ZONE VERSION ATTRIBUTES SINCE REASON"),
     ("role list", "ROLE READ WRITE"),
+    ("token list", "NAME STATE ROLES EXPIRES LAST USED"),
     ("user list", "USER ROLES"),
 ];
 
@@ -100,6 +101,7 @@ fn every_list_has_a_header_and_a_json_form() {
         "config set shop colour green",
         "user add kim:secret",
         "role add deployer",
+        "token create pipeline --role deployer",
         "context set other --endpoints 127.0.0.1:1",
         "backup now",
     ] {
