@@ -356,6 +356,7 @@ export interface ConfigOptions {
   extends: Array<string>
   profiles: Array<string>
   cacheDir?: string
+  ageKeyFile?: string
   initialTimeoutMs?: number
   debounceMs?: number
   id?: string

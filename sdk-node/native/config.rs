@@ -149,6 +149,7 @@ pub struct ConfigOptions {
     pub extends: Vec<String>,
     pub profiles: Vec<String>,
     pub cache_dir: Option<String>,
+    pub age_key_file: Option<String>,
     pub initial_timeout_ms: Option<f64>,
     pub debounce_ms: Option<f64>,
     pub id: Option<String>,
@@ -232,6 +233,7 @@ impl Config {
             id: options.id,
             labels: options.labels,
             profiles: options.profiles,
+            age_key_file: options.age_key_file.map(Into::into),
             ..bridge::ConfigOptions::default()
         };
         let check: Arc<dyn bridge::ConfigCheck> = Arc::new(Check(weak(&check)?));

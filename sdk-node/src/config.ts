@@ -24,6 +24,8 @@ export interface ConfigOptions<T> extends CallOptions {
   profiles?: string[] | undefined
   /** Directory for the last valid configuration, which is used if the store is unreachable at the start. */
   cacheDir?: string | undefined
+  /** File with the private keys that decrypt secrets; `FOLKMOOT_AGE_KEY_FILE` by default. */
+  ageKeyFile?: string | undefined
   /** Time to wait for the store before the cache is used, in milliseconds; 5000 by default. */
   initialTimeoutMs?: number | undefined
   /** Changes are batched until none has arrived for this many milliseconds; 50 by default. */
@@ -288,6 +290,7 @@ export class Config {
     check.known('options of typed', options, [
       'extends',
       'cacheDir',
+      'ageKeyFile',
       'initialTimeoutMs',
       'debounceMs',
       'validate',
@@ -307,6 +310,7 @@ export class Config {
       extends: check.texts('extends', options?.extends ?? []),
       profiles: check.texts('profiles', options?.profiles ?? []),
       cacheDir: check.maybe(options?.cacheDir, (dir) => check.text('cacheDir', dir)),
+      ageKeyFile: check.maybe(options?.ageKeyFile, (file) => check.text('ageKeyFile', file)),
       initialTimeoutMs: check.maybe(options?.initialTimeoutMs, (time) =>
         check.millis('initialTimeoutMs', time),
       ),

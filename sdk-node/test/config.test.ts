@@ -1,11 +1,12 @@
 import assert from 'node:assert/strict'
+import { execFileSync } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import { type Client, ConfigError, ConflictError } from 'folkmoot'
 import { z } from 'zod'
-import { ETCD, FOLKMOOT, Store } from './support.js'
+import { BINARY, ETCD, FOLKMOOT, Store } from './support.js'
 
 interface Gateway {
   timeout_ms: number
@@ -268,4 +269,22 @@ test('a change callback confirms a release, and its error rejects one', async ()
   await assert.rejects(config.waitForReaders(await config.set('timeout_ms', 3)), /unusable/)
   await restored
   assert.deepEqual(calls, ['2 to 3', '3 to 2'])
+})
+
+test('a publisher encrypts a secret, and only a reader with the key decrypts it', async () => {
+  const dir = mkdtempSync(join(tmpdir(), 'folkmoot-key-'))
+  const ageKeyFile = join(dir, 'key')
+  const command = [`--endpoints=${store.endpoint}`, '--command-timeout=60s', 'config']
+  const run = (...words: string[]) => String(execFileSync(BINARY, [...command, ...words])).trim()
+  const settings = z.object({ db: z.object({ password: z.string().max(20).meta({ secret: true }) }) })
+  const config = client.config('encrypted')
+  await config.setSchema(settings)
+  run('recipients', 'set', 'encrypted', run('keygen', ageKeyFile))
+
+  await config.publish({ 'db.json': { password: 'hunter-2' } })
+  await assert.rejects(config.typed(settings), /FOLKMOOT_AGE_KEY_FILE/)
+  const reader = await config.typed(settings, { ageKeyFile })
+  assert.equal(reader.current.db.password, 'hunter-2')
+  reader.close()
+  rmSync(dir, { recursive: true })
 })

@@ -94,11 +94,12 @@ calls! { Config {
         py: Python<'_>,
         callbacks: (Py<PyAny>, Option<Py<PyAny>>),
         selection: (Vec<String>, Vec<String>),
-        cache_dir: Option<String>,
+        paths: (Option<String>, Option<String>),
         times: (Option<f64>, Option<f64>),
         identity: (Option<String>, BTreeMap<String, String>),
     ) -> PyResult<Pending> {
         let (extends, profiles) = selection;
+        let (cache_dir, age_key_file) = paths;
         let (initial_timeout, debounce) = times;
         let (id, labels) = identity;
         let options = bridge::ConfigOptions {
@@ -109,6 +110,7 @@ calls! { Config {
             id,
             labels,
             profiles,
+            age_key_file: age_key_file.map(Into::into),
             ..bridge::ConfigOptions::default()
         };
 

@@ -360,7 +360,7 @@ class Config:
         self,
         callbacks: tuple[Callable[[Candidate], None], Callable[[Candidate], None] | None],
         selection: tuple[list[str], list[str]],
-        cache_dir: str | None,
+        paths: tuple[str | None, str | None],
         times: tuple[float | None, float | None],
         identity: tuple[str | None, dict[str, str]],
     ) -> Pending[ConfigReader]: ...

@@ -88,12 +88,14 @@ module Folkmoot
     # @param labels labels by which a rollout can select this reader
     # @param profiles select the documents of YAML and properties items, as in Spring
     # @param as_written whether a number that would print differently, such as +0123+ or +1.10+, arrives as its text
+    # @param age_key_file file with the private keys that decrypt secrets; +FOLKMOOT_AGE_KEY_FILE+ by default
     def typed(type = nil, extends: [], validate: nil, cache_dir: nil, initial_timeout: nil, debounce: nil,
-              id: nil, labels: {}, profiles: [], as_written: false, &block)
+              id: nil, labels: {}, profiles: [], as_written: false, age_key_file: nil, &block)
       options = Raw::ConfigOptions.new(extends: Arg.texts(extends, :extends), **Arg.times(initial_timeout:, debounce:),
                                        cache_dir: Arg.optional(:path, cache_dir, :cache_dir),
                                        id: Arg.optional(:text, id, :id), labels: labels_of(labels),
                                        profiles: Arg.texts(profiles, :profiles), spring_properties: false,
+                                       age_key_file: Arg.optional(:path, age_key_file, :age_key_file),
                                        **Arg.flags(as_written:))
       decode = decoder(type)
       Arg.optional(:callable, validate, :validate)

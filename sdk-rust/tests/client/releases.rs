@@ -6,7 +6,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use folkmoot_client::recipes::config::{ConfigEvent, Publish, ReaderState, ReleaseKind};
+use folkmoot_client::recipes::config::{
+    ConfigEvent, Publish, ReaderState, ReleaseKind, Source, generate_key,
+};
 use folkmoot_client::{ErrorKind, Get};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, stream};
@@ -30,6 +32,30 @@ on_each! {
         config.rollback(Some(10), "").await.unwrap();
         let n = numbers.iter().position(|number| *number == 10);
         assert_eq!(*config.typed::<Value>().open().await.unwrap().current(), json!({ "first": "kept", "n": n }));
+    }
+
+    async fn cf_24_a_report_repeats_no_secret_and_no_reader_starts_with_a_purged_one(server) {
+        let (private, public) = generate_key(false);
+        let key_file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&key_file, private).unwrap();
+        let config = server.client().await.config("c").age_key_file(key_file.path());
+        let schema = Some(r#"{"properties": {"pin": {"writeOnly": true}}}"#);
+        config.publish().schema(schema).recipients([public]).set("pin", "hunter1").commit().await.unwrap();
+
+        let mut reader = config.typed::<Value>().confirm_manually().open().await.unwrap();
+        let ConfigEvent::Changed(first) = reader.next().await.unwrap() else { panic!("no first change") };
+        reader.confirm(&first, Ok(())).await;
+        let revision = config.publish().set("pin", "hunter2").commit().await.unwrap();
+        let ConfigEvent::Changed(second) = reader.next().await.unwrap() else { panic!("no second change") };
+        reader.confirm(&second, Err("login with hunter2 failed".into())).await;
+        let error = config.wait(revision).finish().await.unwrap_err();
+        assert!(error.message().contains("login with *** failed"), "{error}");
+
+        let check = |_: Option<&Value>, new: &Value| if new["pin"] == "hunter2" { Err("wrong") } else { Ok(()) };
+        let mut late = config.typed().validate(check).open().await.unwrap();
+        assert!(matches!(late.next().await, Ok(ConfigEvent::Changed(change)) if change.source == Source::Fallback));
+        assert_eq!(config.purge().await.unwrap().releases, [1]);
+        assert_eq!(config.typed().validate(check).open().await.unwrap_err().kind(), ErrorKind::Rejected);
     }
 
     async fn cf_14_a_change_from_outside_of_any_size_is_recorded(server) {

@@ -112,16 +112,17 @@ public struct Config: Sendable {
     ///   - id: id in reports and in rollouts to a percentage; the host name by default
     ///   - labels: labels by which a rollout can select this reader
     ///   - profiles: select the documents of YAML and properties items, as in Spring
+    ///   - ageKeyFile: file with the private keys that decrypt secrets; `FOLKMOOT_AGE_KEY_FILE` by default
     ///   - validate: receives the old configuration (nil at first) and the new one, and throws to reject the new one
     public func typed<T: Decodable & Sendable>(
         _ type: T.Type, extends: [String] = [], cacheDir: String? = nil, initialTimeout: Duration? = nil,
         debounce: Duration? = nil, id: String? = nil, labels: [String: String] = [:], profiles: [String] = [],
-        validate: (@Sendable (_ old: T?, _ new: T) throws -> Void)? = nil
+        ageKeyFile: String? = nil, validate: (@Sendable (_ old: T?, _ new: T) throws -> Void)? = nil
     ) async throws -> ConfigWatch<T> {
         let options = try ConfigOptions(
             extends: extends, cacheDir: cacheDir, initialTimeout: initialTimeout?.interval("initialTimeout"),
             debounce: debounce?.interval("debounce"), id: id, labels: labels, profiles: profiles,
-            springProperties: false, asWritten: false)
+            springProperties: false, asWritten: false, ageKeyFile: ageKeyFile)
         @Sendable func check(_ reply: Reply) {
             guard case .checkConfig(let candidate) = reply else { return }
             var refuse = candidate.misfit

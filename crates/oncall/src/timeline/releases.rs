@@ -75,6 +75,9 @@ fn stored(value: &Bytes) -> KeyValue {
 
 fn release(config: &Subject, number: i64, change: &KeyChange) -> Option<Event> {
     let value = change.value.as_ref()?;
+    if change.previous.is_some() && ConfigKey::is_purged(&stored(value)) {
+        return None;
+    }
     let release = format!("Release {number} of {config}");
     if change.is_truncated {
         let text = format!("{release} was written, with a record that is too large to describe");

@@ -262,6 +262,7 @@ class Config:
         debounce: float | None = None,
         id: str | None = None,  # noqa: A002
         labels: Mapping[str, str] | None = None,
+        age_key_file: str | os.PathLike[str] | None = None,
     ) -> TypedConfig[T]:
         """Read the namespace as a typed value, kept up to date: ``settings = config.typed(Settings)``.
 
@@ -281,9 +282,10 @@ class Config:
         ``debounce``, 0.05 s by default.
 
         Rollouts select the reader by its ``labels`` and its ``id``, which is the host name by default.
+        ``age_key_file`` has the private keys that decrypt secrets; ``FOLKMOOT_AGE_KEY_FILE`` by default.
         """
         selection = enc.texts(extends, "extends"), enc.texts(profiles, "profiles")
-        folder = enc.folder(cache_dir, "cache_dir")
+        paths = enc.folder(cache_dir, "cache_dir"), enc.folder(age_key_file, "age_key_file")
         patience = enc.optional_seconds(initial_timeout, "initial_timeout", zero=False)
         pause = enc.optional_seconds(debounce, "debounce")
         identity = enc.optional_text(id, "id"), enc.labels(labels)
@@ -293,7 +295,7 @@ class Config:
         def acquire() -> TypedConfig[T]:
             loop = callback_loop()
             callbacks = checker(model, validate, loop), applier(on_change, loop)
-            opening = self._native.open(callbacks, selection, folder, (patience, pause), identity)
+            opening = self._native.open(callbacks, selection, paths, (patience, pause), identity)
             reader: TypedConfig[T] = TypedConfig(settle(opening))
             if on_change is not None:
                 LISTENING.add(reader)

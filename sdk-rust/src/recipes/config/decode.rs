@@ -50,6 +50,11 @@ impl<'a> ConfigKey<'a> {
         Some(Release::of(number, Record { revision: kv.mod_revision, ..record }))
     }
 
+    /// Returns whether secrets were removed from a [`ConfigKey::Release`], which is then no new release.
+    pub fn is_purged(kv: &KeyValue) -> bool {
+        ledger::decode::<Record>(kv).is_ok_and(|record| !record.purged.is_empty())
+    }
+
     /// Returns the rejection in a [`ConfigKey::Report`]. A reader that only follows another's rejection has none.
     pub fn rejection(kv: &KeyValue) -> Option<ReportedRejection> {
         if kv.value.len() > REPORT_BYTES_MAX {

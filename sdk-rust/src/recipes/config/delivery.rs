@@ -6,6 +6,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures_util::{StreamExt as _, stream};
@@ -16,12 +17,17 @@ use super::cache::RejectedRelease;
 use super::fallback::UNPUBLISHED;
 use super::feed::{Feed, Received, Update};
 use super::reader::{Follower, Loaded, State};
+use super::redact::redact;
 use super::report::{Phase, Progress, Response, TrialKind};
 use super::task::{Candidate, ConfigTask, First, Start};
 use super::watcher::{Rejection, Source};
+use super::{cipher, encryption, ledger};
 use crate::error::{Error, Result};
 use crate::metrics::meters::ReleaseMeter;
 use crate::runtime;
+
+/// Time between two looks at the key file, while a release with encrypted secrets is invalid.
+const KEY_FILE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Numbers the rejections. A forked child continues the sequence that its readers have seen.
 static REJECTIONS: AtomicU64 = AtomicU64::new(1);
@@ -72,6 +78,8 @@ pub(super) struct Delivery<T> {
     /// The program's rejection of the target.
     rejection: Option<Failure>,
     is_too_large: bool,
+    /// Digest of the key file before the last attempt to decrypt.
+    key_digest: Option<String>,
 
     delivered: Candidate<T>,
     condition: Condition,
@@ -129,6 +137,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             has_inherited_stop: false,
             rejection: None,
             is_too_large: false,
+            key_digest: None,
             condition,
             accepted: (!is_on_trial).then(|| first.clone()),
             may_fall_back: first.loaded.source != Source::Fallback,
@@ -176,6 +185,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
                     // The caller may have dropped its future.
                     let _ = reply.send(self.serve(request).await);
                 }
+                () = tokio::time::sleep(KEY_FILE_INTERVAL), if self.may_lack_key() => self.try_new_key().await,
                 Ok(()) = stops.changed() => {
                     let version = stops.borrow_and_update().clone();
                     self.task.remember_stop(version);
@@ -186,6 +196,36 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
                 }
             }
         }
+    }
+
+    /// Returns whether another key could make the target valid. A new key may arrive later than its release.
+    fn may_lack_key(&self) -> bool {
+        let is_invalid = matches!(self.target, Some(Err(_))) && !self.is_too_large;
+        is_invalid
+            && self.newest.iter().flat_map(|newest| newest.layers.values()).any(encryption::has_ciphertext)
+    }
+
+    fn read_key_digest(&self) -> Option<String> {
+        let keys = cipher::read_key_file(&self.task.keys.key_file()?).ok()?;
+        Some(ledger::digest(keys.as_bytes()))
+    }
+
+    /// Validates the newest release again if the key file has changed.
+    async fn try_new_key(&mut self) {
+        if self.read_key_digest() != self.key_digest
+            && let Some(newest) = self.newest.clone()
+        {
+            let is_stale = self.state.borrow().is_stale;
+            self.receive(Received { is_stale, ..newest }).await;
+        }
+    }
+
+    /// Removes decrypted secrets from a program's reason, which goes to the store and to the cache.
+    fn without_secrets(&self, reason: String) -> String {
+        let known = self.accepted.iter().chain([&self.delivered]);
+        let secrets: Vec<_> =
+            known.flat_map(|known| &known.reencrypted.as_ref().unwrap_or(&known.loaded).secrets).collect();
+        if secrets.is_empty() { reason } else { redact(&reason, secrets) }
     }
 
     /// Makes the store's new content the target, announces it if it is invalid, and delivers it if it is due.
@@ -204,6 +244,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             }
         }
 
+        self.key_digest = self.read_key_digest();
         let target = self.validate(&received).await;
         let was_too_large = std::mem::take(&mut self.is_too_large);
 
@@ -228,7 +269,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         // A release for other readers, or the return to the running one, needs no validation.
         for known in [&self.delivered.loaded, &last_good.loaded] {
             if known.source == Source::Live && known.layers == received.layers {
-                return Ok(Candidate { loaded: known.clone(), releases: received.releases.clone() });
+                return Ok(Candidate::new(known.clone(), received.releases.clone()));
             }
         }
         self.task.load(received, Some(&last_good.loaded)).await
@@ -261,6 +302,9 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         if is_unchanged && self.delivered.loaded.source == Source::Live {
             let is_renumbered = self.delivered.releases != target.releases;
             self.delivered.releases = target.releases;
+            // The cache must keep neither a secret in the clear nor a ciphertext for a retired key.
+            let has_secrets = !target.loaded.secrets.is_empty() || !self.delivered.loaded.secrets.is_empty();
+            self.delivered.reencrypted = has_secrets.then_some(target.loaded);
             if is_renumbered && self.is_delivered_accepted() {
                 self.task.store(&self.delivered, None);
                 self.accepted = Some(self.delivered.clone());
@@ -310,7 +354,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         let mut is_replaced = false;
         match request {
             Request::Retry => self.set_rejection(None),
-            Request::Abandon(value, reason) => self.abandon(&value, reason),
+            Request::Abandon(value, reason) => self.abandon(&value, self.without_secrets(reason)),
             // Without manual confirmation, the delivery has already accepted it.
             Request::Confirm(..) if !self.task.confirms_manually => {}
             // The outcome is about an earlier delivery, which has already been replaced.
@@ -318,7 +362,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
                 is_replaced = outcome.is_err();
             }
             Request::Confirm(_, Ok(())) => self.accept(),
-            Request::Confirm(_, Err(reason)) => is_replaced = self.fail(reason).await,
+            Request::Confirm(_, Err(reason)) => is_replaced = self.fail(self.without_secrets(reason)).await,
         }
 
         self.advance(Turn::NotGranted);
@@ -502,7 +546,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         // A cache or a fallback has passed an earlier trial, and a deployment may replace all readers during this one.
         let is_proven = self.is_routine_start || self.delivered.loaded.source != Source::Live;
         let has_worked = self.is_on_trial() && is_proven;
-        let Candidate { loaded, releases } = match &self.accepted {
+        let Candidate { loaded, releases, .. } = match &self.accepted {
             Some(accepted) => accepted,
             None if has_worked => &self.delivered,
             None => return Vec::new(),

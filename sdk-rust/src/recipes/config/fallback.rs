@@ -184,6 +184,10 @@ async fn load(
         }
 
         let Ok(manifest) = snapshot.manifest(release) else { return Ok(None) };
+        // The program would take the mask for the secret.
+        if snapshot.ledger.is_purged(release) {
+            return Ok(None);
+        }
         let items = match client.config(&namespaces[index]).values(snapshot, manifest).await {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             items => items?,

@@ -6,12 +6,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::layer::items_of;
-use super::ledger::{self, Changes, HEAD, Head, Ledger, Manifest, RECORDS, Record, SCHEMA, STAGED, VALUES};
+use super::ledger::{
+    self, Changes, HEAD, Head, Ledger, Manifest, RECIPIENTS, RECORDS, Record, SCHEMA, STAGED, VALUES,
+};
 use super::limits::record_bytes;
 use super::secrets::Secrets;
 use super::tree::Items;
 use super::writer::{Writer, writers};
-use super::{Config, items_prefix};
+use super::{Config, encryption, items_prefix};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Get, KeyValue, Txn};
 use crate::pages::too_large;
@@ -111,6 +113,8 @@ pub(super) struct Snapshot {
     pub changed_revision: i64,
     pub staged: Changes,
     pub schema: Option<Bytes>,
+    /// The stored list, which may be damaged.
+    pub recipients: Option<Bytes>,
     /// The stored records, followed by one for `outside`.
     pub ledger: Ledger,
     /// The changes from outside that no stored record has.
@@ -145,9 +149,15 @@ impl Snapshot {
         Secrets::new(self.schema.iter().chain(new_schema), self.secret_places().collect())
     }
 
-    /// Returns the JSON pointers that the kept releases have recorded as secrets.
+    /// Returns the JSON pointers that the kept releases have recorded as secrets, and those of the ciphertexts in use.
     fn secret_places(&self) -> impl Iterator<Item = String> {
-        self.ledger.0.range(self.head.oldest..).flat_map(|(_, record)| record.secrets.iter().cloned())
+        let mut encrypted = Vec::new();
+        for (path, value) in &self.items {
+            encrypted
+                .extend(encryption::ciphertexts(path, Some(value)).into_keys().map(|place| place.pointer));
+        }
+        let records = self.ledger.0.range(self.head.oldest..);
+        records.flat_map(|(_, record)| record.secrets.iter().cloned()).chain(encrypted)
     }
 
     /// Returns the differences, without the secrets of this namespace's schemas and of `new_schema`.
@@ -205,21 +215,24 @@ impl Config {
     /// Returns the first `count` releases of [`Config::history`]. The author of each costs a request.
     #[doc(hidden)]
     pub async fn newest_releases(&self, count: usize) -> Result<Vec<Release>> {
-        let Snapshot { mut ledger, head, outside, .. } = self.snapshot().await?;
-        let records = ledger.0.split_off(&head.oldest).into_iter().rev().take(count);
-        let mut releases: Vec<_> = records.map(|(number, record)| Release::of(number, record)).collect();
+        let Snapshot { ledger, head, outside, .. } = self.snapshot().await?;
+        let records = ledger.0.range(head.oldest..).rev().take(count);
+        let mut releases: Vec<_> =
+            records.map(|(number, record)| Release::of(*number, record.clone())).collect();
 
         // The newest changes from outside have no record yet. Their authors already come from the store.
         let unrecorded = usize::from(!outside.is_empty()).min(releases.len());
-        self.verify_authors(&mut releases[unrecorded..]).await?;
+        self.verify_authors(&mut releases[unrecorded..], &ledger).await?;
         Ok(releases)
     }
 
     /// Replaces the stated times and authors of stored releases with those that the store has recorded (CF-19).
-    pub(super) async fn verify_authors(&self, releases: &mut [Release]) -> Result<()> {
+    pub(super) async fn verify_authors(&self, releases: &mut [Release], ledger: &Ledger) -> Result<()> {
+        let purge_revision = |release: &Release| ledger.0.get(&release.number)?.purge_revision;
         let mut puts = Vec::new();
         for release in releases.iter() {
-            puts.push((self.numbered_key(RECORDS, release.number)?.into(), release.revision));
+            let last_write = purge_revision(release).unwrap_or(release.revision);
+            puts.push((self.numbered_key(RECORDS, release.number)?.into(), last_write));
         }
         let writers = writers(&self.client, &puts).await?;
 
@@ -227,6 +240,9 @@ impl Config {
             match writer {
                 Writer::Anonymous => {}
                 Writer::Unknown => release.replace_author(String::new()),
+                Writer::User { name, .. } if purge_revision(release).is_some() => {
+                    release.replace_author(format!("purged by {name}"));
+                }
                 // The next publisher records a change from outside, and is not its author.
                 Writer::User { name, .. } if release.kind == ReleaseKind::Outside => {
                     if !self.items_confirm(release).await {
@@ -313,7 +329,7 @@ impl Config {
     }
 
     /// Like [`Self::snapshot`], but fails with `NotFound` if the namespace has neither releases nor items.
-    async fn existing_snapshot(&self) -> Result<Snapshot> {
+    pub(super) async fn existing_snapshot(&self) -> Result<Snapshot> {
         let snapshot = self.snapshot().await?;
         if snapshot.ledger.0.is_empty() { Err(self.not_found()) } else { Ok(snapshot) }
     }
@@ -330,10 +346,11 @@ impl Config {
             .and_then(Get::new(self.own_key(HEAD)?))
             .and_then(Get::new(self.own_key(STAGED)?))
             .and_then(Get::new(self.own_key(SCHEMA)?))
+            .and_then(Get::new(self.own_key(RECIPIENTS)?))
             .and_then(Get::prefix(items_prefix(&self.namespace)))
             .and_then(Get::prefix(&records));
         let response = self.client.bounded(self.own_key("")?.as_bytes(), self.client.commit(reads)).await?;
-        let [head, staged, schema, item_kvs, record_kvs]: [&[KeyValue]; 5] =
+        let [head, staged, schema, recipients, item_kvs, record_kvs]: [&[KeyValue]; 6] =
             std::array::from_fn(|index| response.get(index).map_or(&[][..], |read| &read.kvs));
 
         let bytes_max = self.client.view_bytes_max()?;
@@ -345,7 +362,12 @@ impl Config {
         let mut ledger = Ledger::default();
         for kv in record_kvs {
             let number: u32 = kv.key_text()[records.len()..].parse().map_err(|_| ledger::damaged(kv))?;
-            ledger.0.insert(number.into(), Record { revision: kv.mod_revision, ..ledger::decode(kv)? });
+            let mut record = Record { revision: kv.mod_revision, ..ledger::decode(kv)? };
+            if !record.purged.is_empty() && kv.create_revision != kv.mod_revision {
+                record.revision = kv.create_revision;
+                record.purge_revision = Some(kv.mod_revision);
+            }
+            ledger.0.insert(number.into(), record);
         }
         let changed_revision = last_change(&ledger, item_kvs);
 
@@ -377,6 +399,7 @@ impl Config {
             changed_revision,
             staged,
             schema,
+            recipients: recipients.first().map(|kv| kv.value.clone()),
             ledger,
             outside,
         })

@@ -19,6 +19,7 @@ use crate::kv::KeyValue;
 pub(super) const HEAD: &str = "head";
 pub(super) const STAGED: &str = "head.staged";
 pub(super) const SCHEMA: &str = "schema";
+pub(super) const RECIPIENTS: &str = "age-recipients";
 pub(super) const RECORDS: &str = "releases/";
 pub(super) const VALUES: &str = "values/";
 pub(super) const READERS: &str = "readers/";
@@ -42,6 +43,9 @@ pub(super) struct Head {
     /// Number of releases to keep, if a publication has set it.
     pub keep: Option<i64>,
     pub rollout: Option<Rollout>,
+    /// Fingerprint of the recipients, which reveals a change of their key outside a release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recipients: Option<String>,
 }
 
 /// The readers that receive the staged values.
@@ -94,6 +98,14 @@ pub(super) struct Record {
     pub secrets: BTreeSet<String>,
     /// Whether the next record continues this change from outside, so that this state never existed.
     pub is_partial: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub changes_recipients: bool,
+    /// Paths of the items from which secrets were removed.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub purged: BTreeSet<String>,
+    /// Revision at which a purge has rewritten the record.
+    #[serde(skip)]
+    pub purge_revision: Option<i64>,
     #[serde(skip)]
     pub revision: i64,
 }
@@ -122,6 +134,13 @@ impl Ledger {
     pub fn manifest(&self, number: i64) -> Manifest<'_> {
         let records = self.0.range(..=number);
         fold(records.filter(|(at, record)| record.kind != ReleaseKind::Rollout || **at == number))
+    }
+
+    /// Returns whether secrets were removed from an item of the release `number`.
+    pub fn is_purged(&self, number: i64) -> bool {
+        self.manifest(number)
+            .into_iter()
+            .any(|(path, (_, stored_in))| self.0[&stored_in].purged.contains(path))
     }
 
     /// Returns the changes of `items` that no release has recorded.

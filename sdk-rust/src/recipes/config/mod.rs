@@ -8,6 +8,7 @@
 //! - Readers do not miss changes: after a gap in the watch, the whole configuration is read again.
 //! - With a cache, a process can start while the store is unavailable. [`ConfigChange::source`] then shows that the
 //!   configuration is from the disk.
+//! - In a namespace with [recipients](Publish::recipients), secrets are encrypted before they leave the publisher.
 //!
 //! # Limits
 //! Processes apply a change at slightly different times. A cached configuration may be older than the version in the
@@ -19,8 +20,10 @@
 //! other keys.
 
 mod cache;
+mod cipher;
 pub(super) mod decode;
 mod delivery;
+mod encryption;
 mod fallback;
 mod feed;
 mod formats;
@@ -33,8 +36,10 @@ mod model;
 mod profiles;
 mod properties;
 mod publish;
+mod purge;
 mod reader;
 mod readers;
+mod recipients;
 mod redact;
 mod removal;
 mod report;
@@ -42,6 +47,7 @@ mod responses;
 mod scalars;
 mod schema;
 mod secrets;
+mod slots;
 mod spring;
 mod start_turn;
 pub(super) mod state;
@@ -60,6 +66,7 @@ pub use history::{ItemChange, Release, ReleaseKind};
 #[doc(hidden)]
 pub use marks::Marked;
 pub use publish::Publish;
+pub use purge::Purge;
 pub use reader::ConfigWatch;
 pub use readers::{ReaderState, ReaderStatus};
 pub use responses::WaitProgress;
@@ -67,6 +74,8 @@ pub use secrets::Secrets;
 pub use turns::Turns;
 pub use wait::Wait;
 pub use watcher::{ConfigBuilder, ConfigChange, ConfigEvent, Rejection, Source};
+#[doc(hidden)]
+pub use {cipher::generate_key, encryption::check_round_trip};
 #[doc(hidden)]
 pub use {model::Refusal, publish::PublishOptions, redact::redact, watcher::ConfigOptions};
 
@@ -81,6 +90,7 @@ use crate::kv::{Get, Keys};
 pub struct Config {
     client: Client,
     namespace: String,
+    keys: recipients::KeyOptions,
 }
 
 /// Returns whether the name is a prefix of plain keys.
@@ -118,7 +128,7 @@ impl Client {
     /// A name that ends with a slash, such as `/myapp/`, is instead a prefix of plain keys, which are read as items. Such
     /// a configuration has no releases.
     pub fn config(&self, namespace: impl Into<String>) -> Config {
-        Config { client: self.clone(), namespace: namespace.into() }
+        Config { client: self.clone(), namespace: namespace.into(), keys: recipients::KeyOptions::default() }
     }
 
     /// Returns the names of the configuration namespaces that have items or releases.

@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 use super::formats::{Content, DEPTH_MAX, Reading};
 use super::limits::check_document_count;
 use super::scalars::plain;
+use super::slots::{Scalar, Slot, written_text};
 use super::{profiles, spring};
 
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
@@ -75,6 +76,57 @@ fn split_documents(text: &str) -> Result<Vec<Vec<Property>>, String> {
     }
     documents.push(current);
     Ok(documents)
+}
+
+/// Returns the single values of a valid properties item.
+pub(super) fn java_slots(text: &str) -> Option<Vec<Slot>> {
+    let mut slots = Vec::new();
+    let mut start = 0;
+    while start < text.len() {
+        let (line, offsets) = logical_line(text, &mut start);
+        if line.is_empty() {
+            continue;
+        }
+
+        let property = Property::new(&line, 0).ok()?;
+        let separators = if property.key.ends_with("[]") { "," } else { "" };
+        let mut rest = property.value.trim_start_matches(BLANKS);
+        while !rest.is_empty() {
+            let first = line.len() - rest.len();
+            let length = find_unescaped(rest, separators).unwrap_or(rest.len());
+            if length > 0 {
+                let span = offsets[first]..offsets[first + length - 1] + 1;
+                slots.push(Slot { span, value: Scalar::text(unescape(&rest[..length])?) });
+            }
+            rest = rest.get(length + 1..).unwrap_or_default().trim_start_matches(BLANKS);
+        }
+    }
+    Some(slots)
+}
+
+/// Joins the line at `start` with its continuations, and moves `start` behind them. Also returns the offset in `text` of
+/// each byte. A comment is an empty line.
+fn logical_line(text: &str, start: &mut usize) -> (String, Vec<usize>) {
+    let mut line = String::new();
+    let mut offsets = Vec::new();
+    let is_comment = text[*start..].trim_start_matches(BLANKS).starts_with(['#', '!']);
+    loop {
+        let rest = text[*start..].trim_start_matches(BLANKS);
+        let (part, after) = rest.split_at(rest.find(['\r', '\n']).unwrap_or(rest.len()));
+        let next = after.strip_prefix("\r\n").or(after.get(1..)).unwrap_or_default();
+        *start = text.len() - next.len();
+        if is_comment {
+            return (line, offsets);
+        }
+
+        let offset = text.len() - rest.len();
+        let length = part.len() - usize::from(is_continued(part));
+        line += &part[..length];
+        offsets.extend(offset..offset + length);
+        if !is_continued(part) {
+            return (line, offsets);
+        }
+    }
 }
 
 /// Returns whether a line ends with a backslash that is not escaped.
@@ -289,6 +341,26 @@ pub(super) fn dotenv(text: &str, reading: Reading) -> Result<Value, String> {
         rest = rest.split_once('\n').map_or("", |(_, next)| next.trim_start());
     }
     Ok(variables.into())
+}
+
+/// Returns the values of a valid `.env` item.
+pub(super) fn dotenv_slots(text: &str) -> Option<Vec<Slot>> {
+    let mut slots = Vec::new();
+    let mut rest = text.trim_start();
+    while !rest.is_empty() {
+        if !rest.starts_with('#') {
+            let (_, written, after) = variable(rest, Reading::Written)?;
+            let has_type = |reading| variable(rest, reading).is_some_and(|(_, value, _)| !value.is_string());
+            let is_literal = has_type(Reading::Default) || has_type(Reading::Alternative);
+
+            let (_, from_value) = rest.split_once('=')?;
+            let span = text.len() - from_value.len()..text.len() - after.len();
+            slots.push(Slot { span, value: Scalar { text: written_text(&written), is_literal } });
+            rest = after;
+        }
+        rest = rest.split_once('\n').map_or("", |(_, next)| next.trim_start());
+    }
+    Some(slots)
 }
 
 /// Returns the name and the value of the first variable, and the text after them; `None` if it is malformed.

@@ -1,13 +1,19 @@
-//! Writes releases. Each kind takes the same steps: read the namespace, plan, check, and commit if it is unchanged.
+//! Writes releases. Each kind takes the same steps: read the namespace, plan, check, encrypt, and commit if it is
+//! unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 
+use super::cipher::{Keyring, Recipients, is_ciphertext};
+use super::encryption::{self, Encryption};
 use super::history::{ItemChange, Release, ReleaseKind, Snapshot};
-use super::ledger::{self, Changes, HEAD, Head, RECORDS, Record, Rollout, SCHEMA, STAGED, VALUES};
+use super::ledger::{
+    self, Changes, HEAD, Head, Ledger, RECIPIENTS, RECORDS, Record, Rollout, SCHEMA, STAGED, VALUES,
+};
 use super::limits::CHANGE_BYTES_MAX;
+use super::purge::purge_item;
 use super::removal::{Eviction, exceeds_quota};
 use super::secrets::Secrets;
 use super::tree::Items;
@@ -63,6 +69,8 @@ pub struct Publish {
     changes: Changes,
     /// A new schema, or its removal.
     schema: Option<Option<Bytes>>,
+    /// New recipients, or the fault in their list.
+    recipients: Option<Result<Recipients>>,
     options: PublishOptions,
     /// Describes two calls of the builder that cannot both take effect.
     contradiction: Option<String>,
@@ -96,6 +104,7 @@ impl Config {
             action: Action::Change,
             changes: Changes::new(),
             schema: None,
+            recipients: None,
             options,
             contradiction: None,
         }
@@ -192,7 +201,9 @@ impl Config {
     }
 
     /// Stores the changes from outside, so that a rollback can return to them. Returns false as [`Self::append`] does.
-    async fn record_outside(&self, snapshot: &mut Snapshot) -> Result<bool> {
+    ///
+    /// The history gets no copy of the `secrets` that a plain put has stored in the clear.
+    async fn record_outside(&self, snapshot: &mut Snapshot, secrets: Option<&Secrets>) -> Result<bool> {
         // If there are such changes, the snapshot's ledger ends with one record for all of them, which is not stored
         // yet. The changes may be too large for it, so each part gets a copy, numbered from that record on.
         let first = snapshot.ledger.last();
@@ -203,11 +214,17 @@ impl Config {
                 break;
             }
 
-            let record = Record {
+            let mut record = Record {
                 changes: ledger::digests(&part),
+                purged: BTreeSet::new(),
                 is_partial: !changes.is_empty(),
                 ..snapshot.ledger.0[&first].clone()
             };
+            if let Some(secrets) = secrets {
+                for (path, _) in part.clone().iter().filter(|(_, value)| value.is_some()) {
+                    purge_item(&mut record, &mut part, path, secrets, |leaf| !is_ciphertext(&leaf.text));
+                }
+            }
             // The record lists deletions and oversized values too, but no value is stored for them.
             part.retain(|_, value| value.as_ref().is_some_and(|value| value.len() <= OUTSIDE_BYTES_MAX));
 
@@ -300,7 +317,7 @@ impl Publish {
         self
     }
 
-    /// Removes all items that this publication does not set.
+    /// Removes all items that this publication does not set, except those that consist of encrypted secrets.
     pub fn replace(mut self) -> Self {
         self.options.replace = true;
         self
@@ -309,6 +326,16 @@ impl Publish {
     /// Changes the [schema](Config::set_schema) together with the items.
     pub fn schema(mut self, schema: Option<&str>) -> Self {
         self.schema = Some(schema.map(|text| Bytes::copy_from_slice(text.as_bytes())));
+        self
+    }
+
+    /// Sets the public age keys to which the secrets of the namespace are encrypted, from this release on. With an empty
+    /// list, they are stored in the clear again.
+    ///
+    /// Secrets that are already encrypted need the [key](Config::age_key_file), unless this publication replaces them.
+    /// Earlier releases keep their secrets as they are, until [`Config::purge`].
+    pub fn recipients(mut self, recipients: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
+        self.recipients = Some(Recipients::parse(recipients));
         self
     }
 
@@ -354,10 +381,11 @@ impl Publish {
     ///
     /// # Errors
     /// - [`InvalidConfig`](ErrorKind::InvalidConfig): an item cannot be parsed, conflicts with another item, or
-    ///   violates the schema.
+    ///   violates the schema; or a secret cannot be encrypted.
     /// - [`Conflict`](ErrorKind::Conflict): an item was changed after the revision passed to [`Publish::based_on`],
     ///   or all 64 attempts raced with another writer.
-    /// - [`FailedPrecondition`](ErrorKind::FailedPrecondition): a rollout is running, and this is not a part of it.
+    /// - [`FailedPrecondition`](ErrorKind::FailedPrecondition): a rollout is running, and this is not a part of it;
+    ///   or the recipients are not the [expected ones](Config::expect_recipients).
     /// - [`InvalidArgument`](ErrorKind::InvalidArgument): the publication is empty, has an invalid path, has two values
     ///   for one item or label, or changes more than 120 items or 700 KiB.
     ///
@@ -381,7 +409,9 @@ impl Publish {
         let Some(mut release) = release else { return Ok((revision, None)) };
 
         // The release is published, so the call must not fail any more.
-        if let Err(error) = self.config.verify_authors(std::slice::from_mut(&mut release)).await {
+        if let Err(error) =
+            self.config.verify_authors(std::slice::from_mut(&mut release), &Ledger::default()).await
+        {
             tracing::debug!(%error, "author of the release could not be read");
             release.replace_author(String::new());
         }
@@ -392,8 +422,7 @@ impl Publish {
     pub async fn preview(&self, show_secrets: bool) -> Result<Vec<ItemChange>> {
         self.check_arguments()?;
         let snapshot = self.config.snapshot().await?;
-        let Some(plan) = self.plan(&snapshot).await? else { return Ok(Vec::new()) };
-        self.check(&snapshot, &plan).await?;
+        let Some((plan, _)) = self.prepare(&snapshot).await? else { return Ok(Vec::new()) };
 
         // An abort changes items only for the readers of the rollout.
         let old = match plan.kind {
@@ -418,8 +447,9 @@ impl Publish {
         let mut backoff = Backoff::default();
         for _ in 0..ATTEMPTS_MAX {
             let mut snapshot = config.snapshot().await?;
-            let Some(plan) = self.plan(&snapshot).await? else { return Ok((snapshot.revision, None)) };
-            let secrets = self.check(&snapshot, &plan).await?;
+            let Some((plan, secrets)) = self.prepare(&snapshot).await? else {
+                return Ok((snapshot.revision, None));
+            };
 
             if self.write_within_quota(&mut snapshot, &plan, &secrets).await? {
                 if let Err(error) = config.delete_expired(&snapshot).await {
@@ -448,7 +478,8 @@ impl Publish {
     ) -> Result<bool> {
         let mut eviction = None;
         loop {
-            let written = match self.config.record_outside(snapshot).await {
+            let withheld = self.recipients_after(snapshot).map(|_| self.secrets(snapshot));
+            let written = match self.config.record_outside(snapshot, withheld.as_ref()).await {
                 Ok(true) => self.write(snapshot, plan.clone(), secrets.clone()).await,
                 other => other,
             };
@@ -509,10 +540,36 @@ impl Publish {
         self.schema.as_ref().unwrap_or(&snapshot.schema).as_ref()
     }
 
+    /// Returns the secrets before and after this publication. Each result has its own budget of work.
+    fn secrets(&self, snapshot: &Snapshot) -> Secrets {
+        snapshot.secrets(self.schema.as_ref().and_then(Option::as_ref))
+    }
+
+    fn new_recipients(&self) -> Option<&Recipients> {
+        self.recipients.as_ref()?.as_ref().ok()
+    }
+
+    /// Returns the stored form of the recipients after this publication; `None` if there are none.
+    fn recipients_after(&self, snapshot: &Snapshot) -> Option<Bytes> {
+        match self.new_recipients() {
+            Some(new) => new.encode().map(Bytes::from),
+            None => snapshot.recipients.clone(),
+        }
+    }
+
+    fn changes_recipients(&self, snapshot: &Snapshot) -> bool {
+        let is_unreleased =
+            self.new_recipients().is_some_and(|new| new.fingerprint() != snapshot.head.recipients);
+        is_unreleased || self.recipients_after(snapshot) != snapshot.recipients
+    }
+
     /// Checks the builder's arguments, as far as that is possible without the store.
     fn check_arguments(&self) -> Result<()> {
         if let Some(contradiction) = &self.contradiction {
             return Err(Error::invalid(contradiction.clone()));
+        }
+        if let Some(Err(error)) = &self.recipients {
+            return Err(error.clone());
         }
 
         let PublishOptions { message, replace, percent, keep, .. } = &self.options;
@@ -520,8 +577,10 @@ impl Publish {
         check_range("keep", *keep, KEEP_MIN, KEEP_MAX)?;
         check_range("message_bytes", Some(message.len() as i64), 0, MESSAGE_BYTES_MAX as i64)?;
 
-        let has_effect =
-            self.schema.is_some() || self.rollout().is_some() || !matches!(self.action, Action::Change);
+        let has_effect = self.schema.is_some()
+            || self.recipients.is_some()
+            || self.rollout().is_some()
+            || !matches!(self.action, Action::Change);
         if self.changes.is_empty() && (*replace || !has_effect) {
             return Err(Error::invalid("publication must have an item count=0"));
         }
@@ -554,8 +613,145 @@ impl Publish {
         Ok(())
     }
 
-    /// Returns the effect of the action on `snapshot`; `None` if nothing would change.
-    async fn plan(&self, snapshot: &Snapshot) -> Result<Option<Plan>> {
+    /// Returns the checked plan with the items to store, and the places of the secrets; `None` if nothing would change.
+    ///
+    /// Each release and each preview passes here, so no secret reaches a namespace with recipients in the clear (CF-24).
+    async fn prepare(&self, snapshot: &Snapshot) -> Result<Option<(Plan, BTreeSet<String>)>> {
+        let mut plan = self.plan(snapshot).await?;
+        let mut secrets = None;
+
+        // An abort stores no value, and must work in any state.
+        if plan.kind != ReleaseKind::Abort {
+            let recipients = self.config.trusted_recipients(snapshot, self.new_recipients())?;
+            let has_ciphertext = || plan.items.iter().any(|(path, value)| Secrets::is_encrypted(path, value));
+            if !recipients.is_empty() || snapshot.recipients.is_some() || has_ciphertext() {
+                secrets = Some(Box::pin(self.check_and_encrypt(snapshot, &mut plan, recipients)).await?);
+            }
+        }
+
+        if !self.has_effect(snapshot, &plan)? {
+            return Ok(None);
+        }
+        let secrets = match secrets {
+            Some(secrets) => secrets,
+            None => self.check(snapshot, &plan).await?,
+        };
+        if let Some(release) = plan.restored.filter(|release| snapshot.ledger.is_purged(*release)) {
+            self.refuse_masks(snapshot, &plan)?;
+            tracing::warn!(
+                release,
+                "secrets of the release were purged, the rollback keeps the current ones"
+            );
+        }
+        Ok(Some((plan, secrets)))
+    }
+
+    /// Completes the plan with the stored secrets that it does not supply, checks it while the supplied ones are in the
+    /// clear, and encrypts those. Returns the places of the secrets.
+    async fn check_and_encrypt(
+        &self,
+        snapshot: &Snapshot,
+        plan: &mut Plan,
+        recipients: Recipients,
+    ) -> Result<BTreeSet<String>> {
+        let config = &self.config;
+        if !recipients.is_empty() && Secrets::new(self.schema_after(snapshot), BTreeSet::new()).is_empty() {
+            return Err(config.refusal(
+                "namespace would have recipients, but no schema that marks a secret to encrypt; mark one with \
+                 \"writeOnly\": true, or delete the recipients",
+            ));
+        }
+        if plan.rollout.is_some() {
+            self.check_other_readers(snapshot, plan, &recipients)?;
+        }
+
+        let continues_rollout = matches!(plan.kind, ReleaseKind::Rollout | ReleaseKind::Promote);
+        let stored = if continues_rollout { snapshot.items_with_staged() } else { snapshot.items.clone() };
+        if self.options.replace {
+            let mut kept = stored.clone();
+            kept.retain(|path, _| self.changes.get(path) != Some(&None));
+            encryption::keep_omitted(&mut plan.items, &kept, &self.secrets(snapshot))?;
+        }
+        encryption::fill_masks(&mut plan.items, &stored, &self.secrets(snapshot))?;
+        self.refuse_masks(snapshot, plan)?;
+        let places = self.check(snapshot, plan).await?;
+
+        let items = plan.items.clone();
+        let secrets = self.secrets(snapshot);
+        let sets_recipients = self.changes_recipients(snapshot);
+        let may_encrypt = !config.keys.is_ciphertext_only;
+        let expected = recipients.clone();
+        let encrypt = move |keyring: &Keyring| {
+            let encryption = Encryption {
+                recipients: &recipients,
+                sets_recipients,
+                keyring,
+                may_encrypt,
+                stored: &stored,
+            };
+            encryption.apply(items, &secrets)
+        };
+        plan.items = config.keys.with_keyring(&config.client, encrypt).await?;
+
+        // Ciphertexts are larger than their values.
+        self.check_changes(&ledger::difference(&snapshot.items, &plan.items))?;
+        if !encryption::violations(&plan.items, &self.secrets(snapshot), &expected)?.is_empty() {
+            return Err(Error::internal("a secret was not encrypted, and nothing was published"));
+        }
+        Ok(places)
+    }
+
+    /// Fails if a release during a rollout would leave a secret unencrypted in the items that it cannot change.
+    fn check_other_readers(&self, snapshot: &Snapshot, plan: &Plan, recipients: &Recipients) -> Result<()> {
+        let mut states = vec![snapshot.items.clone()];
+        if plan.kind != ReleaseKind::Rollout {
+            states.push(snapshot.items_with_staged());
+        }
+
+        for items in &states {
+            if let Some((path, _)) =
+                encryption::violations(items, &self.secrets(snapshot), recipients)?.pop_first()
+            {
+                let text =
+                    "a stored secret must be encrypted for all readers, publish without a rollout first";
+                return Err(self.config.refusal(&format!("{text} item={path:?}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a changed item has a mask in place of any part of a secret.
+    fn refuse_masks(&self, snapshot: &Snapshot, plan: &Plan) -> Result<()> {
+        let secrets = self.secrets(snapshot);
+        for (path, value) in
+            plan.items.iter().filter(|(path, value)| snapshot.items.get(*path) != Some(*value))
+        {
+            if let Some(leaf) = secrets.leaves(path, value)?.iter().find(|leaf| leaf.is_mask()) {
+                let why = leaf.error(
+                    "secret is *** or was purged, and no ciphertext is stored in its place; pass its value",
+                );
+                return Err(Error::new(ErrorKind::InvalidConfig, format!("{why} item={path:?}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the plan needs a release. Fails for a rollout that changes no item.
+    fn has_effect(&self, snapshot: &Snapshot, plan: &Plan) -> Result<bool> {
+        if plan.items != snapshot.items || !matches!(self.action, Action::Change) {
+            return Ok(true);
+        }
+        if plan.kind == ReleaseKind::Rollout {
+            return Err(self.config.refusal("rollout would change no item"));
+        }
+
+        let changes_schema = self.schema_after(snapshot) != snapshot.schema.as_ref();
+        let changes_keep = self.keep_after(&snapshot.head) != snapshot.head.keep;
+        Ok(changes_schema || changes_keep || self.changes_recipients(snapshot))
+    }
+
+    /// Returns the effect of the action on `snapshot`, before any encryption.
+    async fn plan(&self, snapshot: &Snapshot) -> Result<Plan> {
         if let Some(revision) = self.options.based_on
             && revision > snapshot.revision
         {
@@ -571,7 +767,7 @@ impl Publish {
         let has_rollout = snapshot.head.rollout.is_some();
         let is_newest = |revision| revision == snapshot.head_revision && snapshot.outside.is_empty();
         let last_is_abort = ledger.has_kind(ledger.last(), ReleaseKind::Abort);
-        let end_rollout = |kind, items| Ok(Some(Plan { kind, restored: None, items, rollout: None }));
+        let end_rollout = |kind, items| Ok(Plan { kind, restored: None, items, rollout: None });
 
         // Only a rollback continues below, with the number of the release that it restores.
         let to = match self.action {
@@ -601,15 +797,29 @@ impl Publish {
             }
         };
 
+        // The release before such a change has the same values, so a return to it would only seem to help.
+        let is_named = matches!(self.action, Action::Rollback(Some(_)));
+        let mut later = ledger.0.iter().filter(|(number, _)| **number > to);
+        if !is_named && later.any(|(_, record)| record.changes_recipients) {
+            return Err(self.config.refusal(
+                "a rollback does not take back a change of the recipients; set them again, or name a release",
+            ));
+        }
+
         let items = self.config.values(snapshot, snapshot.manifest(to)?).await?;
-        Ok(Some(Plan { kind: ReleaseKind::Rollback, restored: Some(to), items, rollout: None }))
+        Ok(Plan { kind: ReleaseKind::Rollback, restored: Some(to), items, rollout: None })
     }
 
-    /// Plans a change of items, of the schema or of `keep`, for all readers or as a rollout; `None` if nothing would
-    /// change.
-    fn plan_change(&self, snapshot: &Snapshot) -> Result<Option<Plan>> {
+    /// Plans a change of items, of the schema, of the recipients or of `keep`, for all readers or as a rollout.
+    fn plan_change(&self, snapshot: &Snapshot) -> Result<Plan> {
         let rollout = self.rollout();
         let running = &snapshot.head.rollout;
+        if self.changes_recipients(snapshot) && (rollout.is_some() || running.is_some()) {
+            return Err(self
+                .config
+                .refusal("recipients change for all readers at once, change them without a rollout"));
+        }
+
         let base = if self.options.replace {
             Items::new()
         } else if rollout.is_some() {
@@ -621,19 +831,15 @@ impl Publish {
 
         let changes_items = items != snapshot.items;
         let changes_schema = self.schema_after(snapshot) != snapshot.schema.as_ref();
-        let changes_keep = self.keep_after(&snapshot.head) != snapshot.head.keep;
         let kind = match rollout {
-            Some(_) if changes_items => ReleaseKind::Rollout,
-            Some(_) => return Err(self.config.refusal("rollout would change no item")),
+            Some(_) => ReleaseKind::Rollout,
             None if running.is_some() && !self.changes.is_empty() => {
                 return Err(self.config.refusal("a rollout is running, promote or abort it first"));
             }
-            None if changes_items => ReleaseKind::Publish,
-            None if changes_schema => ReleaseKind::Schema,
-            None if changes_keep => ReleaseKind::Publish,
-            None => return Ok(None),
+            None if changes_schema && !changes_items => ReleaseKind::Schema,
+            None => ReleaseKind::Publish,
         };
-        Ok(Some(Plan { kind, restored: None, items, rollout: rollout.or_else(|| running.clone()) }))
+        Ok(Plan { kind, restored: None, items, rollout: rollout.or_else(|| running.clone()) })
     }
 
     /// Checks all items that a reader can receive afterwards. Returns the places of the secrets.
@@ -648,7 +854,11 @@ impl Publish {
         if let Some(schema) = schema
             && plan.kind != ReleaseKind::Abort
         {
-            let states = states_to_check(snapshot, plan, schema);
+            let mut states = states_to_check(snapshot, plan, schema);
+            // Recipients must be able to precede the first items, which a schema may require.
+            if self.recipients.is_some() && self.changes.is_empty() {
+                states.retain(|items| !items.is_empty());
+            }
             let check = schema::check(schema.clone(), states);
             runtime::within(&self.config.client.connections()?.handle, check).await?;
         }
@@ -668,7 +878,9 @@ impl Publish {
 
         let keep = self.keep_after(&snapshot.head);
         let oldest = oldest_kept_release(&snapshot.head, number, keep);
-        let mut head = Head { release: number, oldest, keep, rollout };
+        let new_recipients = self.new_recipients().filter(|_| self.changes_recipients(snapshot));
+        let recipients = new_recipients.map_or(snapshot.head.recipients.clone(), Recipients::fingerprint);
+        let mut head = Head { release: number, oldest, keep, rollout, recipients };
 
         let mut ops = Vec::new();
         match &mut head.rollout {
@@ -690,10 +902,15 @@ impl Publish {
         if let Some(schema) = &self.schema {
             ops.push(put_or_delete(config.own_key(SCHEMA)?, schema.clone()));
         }
+        if let Some(recipients) = new_recipients {
+            ops.push(put_or_delete(config.own_key(RECIPIENTS)?, recipients.encode().map(Bytes::from)));
+        }
 
-        let target = match restored {
-            Some(number) => number.to_string(),
-            None => self.rollout().as_ref().map(Rollout::describe).unwrap_or_default(),
+        let target = match (restored, new_recipients) {
+            (Some(number), _) => number.to_string(),
+            (None, Some(new)) if new.is_empty() => "no recipients".to_owned(),
+            (None, Some(new)) => format!("recipients {}", new.fingerprint().unwrap_or_default()),
+            (None, None) => self.rollout().as_ref().map(Rollout::describe).unwrap_or_default(),
         };
         let record = Record {
             kind,
@@ -703,6 +920,7 @@ impl Publish {
             author: self.stated_author()?,
             message: self.options.message.clone(),
             changes: ledger::digests(&changes),
+            changes_recipients: new_recipients.is_some(),
             secrets,
             ..Record::default()
         };
@@ -711,12 +929,11 @@ impl Publish {
 
     /// Returns the author for the record: the client's option, or else one from the login and the environment.
     fn stated_author(&self) -> Result<String> {
-        let options = &self.config.client.connections()?.options;
-        if let Some(author) = &options.author {
+        let connections = self.config.client.connections()?;
+        if let Some(author) = &connections.options.author {
             return Ok(author.clone());
         }
-        let user = options.credentials.as_ref().map(|(user, _)| user.clone());
-        Ok(environment::author(user))
+        Ok(environment::author(connections.user()))
     }
 }
 

@@ -21,7 +21,10 @@ pub(super) struct Loaded<T> {
     pub tree: Value,
     pub revision: i64,
     pub source: Source,
+    /// The items as stored, so with their ciphertexts.
     pub layers: BTreeMap<String, Items>,
+    /// The decrypted values, which no report may repeat.
+    pub secrets: Vec<Value>,
 }
 
 impl<T> Loaded<T> {

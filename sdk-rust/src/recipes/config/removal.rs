@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::history::Snapshot;
-use super::ledger::{self, HEAD, Head, READERS, RECORDS, SCHEMA, STAGED, VALUES};
+use super::ledger::{self, HEAD, Head, READERS, RECIPIENTS, RECORDS, SCHEMA, STAGED, VALUES};
 use super::readers::NAMES_MAX;
 use super::{Config, items_prefix, live_keys};
 use crate::error::{Error, ErrorKind, Result};
@@ -113,7 +113,7 @@ impl Config {
         }
 
         // Other tools may keep keys below the same prefix. The keys of readers end with their leases.
-        for name in [HEAD, STAGED, SCHEMA] {
+        for name in [HEAD, STAGED, SCHEMA, RECIPIENTS] {
             txn = txn.and_then(Delete::new(self.own_key(name)?));
         }
         for prefix in [items_prefix(&self.namespace), self.own_key(RECORDS)?, self.own_key(VALUES)?] {
@@ -170,7 +170,7 @@ impl Config {
     }
 
     /// Starts a transaction that takes effect only if the head is still that of the snapshot.
-    fn if_same_head(&self, snapshot: &Snapshot) -> Result<Txn> {
+    pub(super) fn if_same_head(&self, snapshot: &Snapshot) -> Result<Txn> {
         Ok(Txn::new().when(Compare::mod_revision(self.own_key(HEAD)?, Is::Equal, snapshot.head_revision)))
     }
 }

@@ -9,6 +9,7 @@ use jsonschema::{PatternOptions, ValidationError, Validator};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
+use super::cipher::is_ciphertext;
 use super::formats::Reading;
 use super::limits::expanded_bytes;
 use super::tree::{self, Items, Parsed};
@@ -216,6 +217,20 @@ fn describe(error: &ValidationError<'_>) -> String {
     format!("{fault} path={:?}", path_of(error))
 }
 
+/// Returns whether a ciphertext is the cause of a fault. Its value was checked before the encryption.
+fn is_about_ciphertext(error: &ValidationError<'_>) -> bool {
+    let is_encrypted = |value: &Value| value.as_str().is_some_and(is_ciphertext);
+    match error.kind() {
+        // No value is allowed at this place.
+        Kind::FalseSchema => false,
+        Kind::AnyOf { context } | Kind::OneOfNotValid { context } => {
+            context.iter().any(|branch| !branch.is_empty() && branch.iter().all(is_about_ciphertext))
+        }
+        Kind::Contains => error.instance().as_array().is_some_and(|list| list.iter().any(is_encrypted)),
+        _ => is_encrypted(error.instance()),
+    }
+}
+
 /// Adds the innermost faults of an error, and the paths of the values that may fit in their other reading.
 fn collect(
     error: &ValidationError<'_>,
@@ -223,6 +238,10 @@ fn collect(
     faults: &mut BTreeSet<String>,
     mistyped: &mut Vec<String>,
 ) {
+    if is_about_ciphertext(error) {
+        return;
+    }
+
     if let Kind::AnyOf { context } | Kind::OneOfNotValid { context } = error.kind() {
         // An optional value is a choice between its type and null. Only the branch of its type says what is wrong.
         let is_other_type = |inner: &ValidationError<'_>| {

@@ -6,14 +6,17 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
+use super::cipher::is_ciphertext;
 use super::formats::{self, Reading};
 use super::history::ItemChange;
 use super::ledger::Changes;
 use super::schema::{self, Walk};
-use super::{Config, is_plain, spring};
+use super::{Config, encryption, is_plain, slots, spring};
 use crate::error::{Error, ErrorKind, Result};
 
-const MASK: &str = "***";
+pub(super) const MASK: &str = "***";
+/// Stands for an encrypted secret that differs from the one on the other side of a diff.
+const CHANGED: &str = "*** (changed)";
 /// A name with more levels is hidden without a look at the schema.
 const LEVELS_MAX: usize = 128;
 
@@ -29,16 +32,61 @@ pub struct Secrets {
     walk: Mutex<Walk>,
 }
 
+/// The position of a value in an item.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Place {
+    /// Index among the documents of the item.
+    document: usize,
+    /// JSON pointer in the tree of the namespace.
+    pub pointer: String,
+}
+
+/// A single value that is secret, in the clear or as a ciphertext.
+pub(super) struct Leaf {
+    pub place: Place,
+    pub text: String,
+    /// Whether its place depends on the order of a list or of documents.
+    pub is_positional: bool,
+    /// Whether it lies within an object that is secret as a whole.
+    pub has_secret_name: bool,
+}
+
+impl Leaf {
+    pub fn is_mask(&self) -> bool {
+        self.text.trim_end() == MASK
+    }
+
+    /// Adds the path to the text of an error, unless that is secret too.
+    pub fn error(&self, why: &str) -> String {
+        if self.has_secret_name {
+            return why.to_owned();
+        }
+        format!("{why} path={:?}", self.place.pointer.trim_start_matches('/'))
+    }
+}
+
+/// The properties that a value inherits from the lists and objects around it.
+#[derive(Clone, Copy, Default)]
+struct Surroundings {
+    is_secret: bool,
+    is_positional: bool,
+    has_secret_name: bool,
+}
+
 /// The documents of an item for all profiles, each alone in a tree.
-struct Placed {
+pub(super) struct Placed {
     trees: Vec<Value>,
     pointer: String,
 }
 
 impl Placed {
     /// Parses an item, and nests each document below the names of its path; `None` if it cannot be parsed.
-    fn new(path: &str, bytes: &[u8]) -> Option<Self> {
-        let mut item = formats::parse(path, bytes, Reading::Written).ok()?;
+    pub fn new(path: &str, bytes: &[u8]) -> Option<Self> {
+        Self::parse(path, bytes).ok()
+    }
+
+    fn parse(path: &str, bytes: &[u8]) -> Result<Self> {
+        let mut item = formats::parse(path, bytes, Reading::Written)?;
         let mut values: Vec<_> = item.documents.drain(..).map(|document| document.value).collect();
         // An item without content may have a secret in a comment.
         if values.is_empty() {
@@ -48,10 +96,51 @@ impl Placed {
         let names = item.names();
         // With the names `a` and `b`, a document becomes `{"a": {"b": document}}`, and the pointer is `/a/b`.
         let place = |value| names.iter().rfold(value, |value, name| json!({ *name: value }));
-        Some(Self {
+        Ok(Self {
             trees: values.into_iter().map(place).collect(),
             pointer: names.iter().fold(String::new(), |parent, name| schema::pointer(&parent, name)),
         })
+    }
+
+    pub fn at(&self, place: &Place) -> Option<&Value> {
+        self.trees.get(place.document)?.pointer(&place.pointer)
+    }
+
+    /// Returns the ciphertexts, and the single values at or below the `secrets`. Nulls and empty texts hide nothing.
+    fn leaves(&self, secrets: &BTreeSet<String>) -> Vec<Leaf> {
+        let root = Surroundings { is_positional: self.trees.len() > 1, ..Surroundings::default() };
+        let mut pending = Vec::new();
+        for (document, tree) in self.trees.iter().enumerate() {
+            pending.push((Place { document, pointer: String::new() }, tree, root));
+        }
+
+        let mut leaves = Vec::new();
+        while let Some((place, value, mut around)) = pending.pop() {
+            around.is_secret |= secrets.contains(&place.pointer);
+            let below =
+                |key: &str| Place { document: place.document, pointer: schema::pointer(&place.pointer, key) };
+            match value {
+                Value::Null => {}
+                Value::Object(map) => {
+                    around.has_secret_name = around.is_secret;
+                    pending.extend(map.iter().map(|(key, inner)| (below(key), inner, around)));
+                }
+                Value::Array(list) => {
+                    around.is_positional = true;
+                    pending.extend(
+                        list.iter().enumerate().map(|(at, inner)| (below(&at.to_string()), inner, around)),
+                    );
+                }
+                _ => {
+                    let Surroundings { is_secret, is_positional, has_secret_name } = around;
+                    let text = slots::written_text(value);
+                    if is_ciphertext(&text) || (is_secret && !text.is_empty()) {
+                        leaves.push(Leaf { place, text, is_positional, has_secret_name });
+                    }
+                }
+            }
+        }
+        leaves
     }
 
     /// Returns the documents for display: a text as it is, and anything else as JSON.
@@ -238,9 +327,45 @@ impl Secrets {
             }
             String::from_utf8_lossy(value).into_owned()
         };
+        let with_changes =
+            before.zip(after).and_then(|(before, after)| self.show_changes(path, before, after));
         let [before, after] =
             versions.map(|version| version.map(|(value, hidden)| hidden.unwrap_or_else(|| plain(value))));
-        ItemChange { path: path.to_owned(), before, after }
+        ItemChange { path: path.to_owned(), before, after: with_changes.or(after) }
+    }
+
+    /// Like [`Self::hide_item`] for `after`, but states which encrypted secrets have changed; `None` if none has.
+    fn show_changes(&self, path: &str, before: &[u8], after: &[u8]) -> Option<String> {
+        let old = encryption::ciphertexts(path, Some(before));
+        let mut new = encryption::ciphertexts(path, Some(after));
+        new.retain(|place, text| old.get(place) != Some(text));
+        if new.is_empty() {
+            return None;
+        }
+
+        let mut item = Placed::new(path, after)?;
+        let has_secret = self.hide_trees(&mut item.trees);
+        for Place { document, pointer } in new.keys() {
+            if let Some(value) = item.trees[*document].pointer_mut(pointer) {
+                *value = CHANGED.into();
+            }
+        }
+        has_secret.then(|| item.text())
+    }
+
+    /// Returns whether an item has an encrypted value.
+    #[doc(hidden)]
+    pub fn is_encrypted(path: &str, value: &[u8]) -> bool {
+        !encryption::ciphertexts(path, Some(value)).is_empty()
+    }
+
+    /// Returns the secret values and the ciphertexts of an item. Fails if they cannot be determined.
+    pub(super) fn leaves(&self, path: &str, value: &[u8]) -> Result<Vec<Leaf>> {
+        let item = Placed::parse(path, value)?;
+        let found = if self.is_empty() { Some(BTreeSet::new()) } else { self.find(&item.trees) };
+        let text = "secrets cannot be found, because the schema is invalid or takes too long; simplify it";
+        let found = found.ok_or_else(|| Error::invalid(format!("{text} item={path:?}")))?;
+        Ok(item.leaves(&found))
     }
 
     /// Returns the JSON pointers of the secrets in items.

@@ -12,6 +12,7 @@ use super::fallback::{self, Search};
 use super::feed::{Feed, Received};
 use super::model::{self, Validate};
 use super::reader::Loaded;
+use super::recipients::KeyOptions;
 use super::report::{Identity, Reporter};
 use super::start_turn::{self, Claim, Outcome};
 use super::tree::{self, Items};
@@ -29,11 +30,23 @@ pub(super) struct Candidate<T> {
     pub loaded: Arc<Loaded<T>>,
     /// One for each namespace; none if they are unknown.
     pub releases: Vec<i64>,
+    /// A later release with the same values in other ciphertexts. The cache takes its items.
+    pub reencrypted: Option<Arc<Loaded<T>>>,
+}
+
+impl<T> Candidate<T> {
+    pub fn new(loaded: impl Into<Arc<Loaded<T>>>, releases: Vec<i64>) -> Self {
+        Self { loaded: loaded.into(), releases, reencrypted: None }
+    }
 }
 
 impl<T> Clone for Candidate<T> {
     fn clone(&self) -> Self {
-        Self { loaded: self.loaded.clone(), releases: self.releases.clone() }
+        Self {
+            loaded: self.loaded.clone(),
+            releases: self.releases.clone(),
+            reencrypted: self.reencrypted.clone(),
+        }
     }
 }
 
@@ -83,6 +96,7 @@ pub(super) struct ConfigTask<T> {
     pub selection: tree::Selection,
     pub validate: Option<Validate<T>>,
     pub cache: Option<Cache>,
+    pub keys: KeyOptions,
     pub debounce: Duration,
     /// `None` for a passive reader.
     pub identity: Option<Identity>,
@@ -102,6 +116,7 @@ impl<T> Clone for ConfigTask<T> {
             selection: self.selection.clone(),
             validate: self.validate.clone(),
             cache: self.cache.clone(),
+            keys: self.keys.clone(),
             identity: self.identity.clone(),
             ..*self
         }
@@ -119,7 +134,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
 
     /// Returns the start of a forked child, with the configuration of its parent.
     pub fn resume(&self, loaded: Arc<Loaded<T>>) -> Start<T> {
-        let first = First::new(Candidate { loaded, releases: Vec::new() });
+        let first = First::new(Candidate::new(loaded, Vec::new()));
         Start { feed: self.feed(), reporter: Reporter::new(self), received: None, first }
     }
 
@@ -261,7 +276,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
     /// Builds the configuration from the store's content. The validator receives `old` as the previous one.
     pub async fn load(&self, received: &Received, old: Option<&Loaded<T>>) -> Result<Candidate<T>> {
         let loaded = self.decode(received.layers.clone(), received.revision(), Source::Live, old).await?;
-        Ok(Candidate { loaded: Arc::new(loaded), releases: received.releases.clone() })
+        Ok(Candidate::new(loaded, received.releases.clone()))
     }
 
     /// Builds the configuration from items. Errors name the namespace and the revision.
@@ -278,11 +293,21 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         };
         self.warn_of_empty_namespaces(&layers, old);
 
-        let ordered: Vec<_> = self.namespaces.iter().filter_map(|name| layers.get_key_value(name)).collect();
+        let mut decrypted = BTreeMap::new();
+        let mut secrets = Vec::new();
+        for (namespace, items) in &layers {
+            let result = self.keys.decrypt(&self.client, items.clone()).await;
+            let (items, values) = result.map_err(|error| locate(error, namespace))?;
+            decrypted.insert(namespace.clone(), items);
+            secrets.extend(values.into_iter().map(serde_json::Value::from));
+        }
+
+        let ordered: Vec<_> =
+            self.namespaces.iter().filter_map(|name| decrypted.get_key_value(name)).collect();
         let (mut tree, alternative) = self.selection.trees(&ordered, locate)?;
         let value = model::accept(&mut tree, &alternative, old, self.validate.as_ref()).await;
         let value = value.map_err(|error| locate(error, self.namespace()))?;
-        Ok(Loaded { value, tree, revision, source, layers })
+        Ok(Loaded { value, tree, revision, source, layers, secrets })
     }
 
     /// Warns of each namespace without items, unless it had none in `old` either.
@@ -360,7 +385,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             return Ok(None);
         };
         let loaded = self.decode(older.layers, older.revision, Source::Fallback, None).await?;
-        Ok(Some(Candidate { loaded: Arc::new(loaded), releases: older.releases }))
+        Ok(Some(Candidate::new(loaded, older.releases)))
     }
 
     /// Reads the cache file; `None` if there is none, or if it belongs to another cluster.
@@ -375,12 +400,13 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
     pub async fn load_cached(&self) -> Option<Candidate<T>> {
         let cached = self.cached()?;
         let loaded = self.decode(cached.layers, cached.revision, Source::DiskCache, None).await.ok()?;
-        Some(Candidate { loaded: Arc::new(loaded), releases: cached.releases })
+        Some(Candidate::new(loaded, cached.releases))
     }
 
     /// Caches a configuration that the program has accepted.
     pub fn store(&self, accepted: &Candidate<T>, rejected: Option<RejectedRelease>) {
-        let Candidate { loaded, releases } = accepted;
+        let Candidate { loaded, releases, reencrypted } = accepted;
+        let loaded = reencrypted.as_ref().unwrap_or(loaded);
         if self.cache.is_none() || loaded.source == Source::DiskCache {
             return;
         }

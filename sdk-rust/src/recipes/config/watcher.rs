@@ -13,6 +13,7 @@ use super::delivery::Delivery;
 use super::formats::Reading;
 use super::model::{Refusal, Validate};
 use super::reader::{ConfigWatch, Shared};
+use super::recipients::KeyOptions;
 use super::report::Identity;
 use super::task::{Beginning, ConfigTask};
 use super::tree::Selection;
@@ -101,6 +102,8 @@ pub struct ConfigOptions {
     pub spring_properties: bool,
     /// Whether a number or boolean that would print differently, such as `0123`, is delivered as its written text.
     pub as_written: bool,
+    /// File with the private age keys that decrypt secrets; `FOLKMOOT_AGE_KEY_FILE` by default.
+    pub age_key_file: Option<PathBuf>,
 }
 
 /// Options for reading a namespace as a typed configuration.
@@ -110,6 +113,7 @@ pub struct ConfigBuilder<T> {
     namespace: String,
     validate: Option<Validate<T>>,
     options: ConfigOptions,
+    keys: KeyOptions,
     reading: Reading,
     is_passive: bool,
     confirms_manually: bool,
@@ -143,6 +147,7 @@ impl Config {
             namespace: self.namespace.clone(),
             validate: None,
             options: ConfigOptions::default(),
+            keys: self.keys.clone(),
             reading: Reading::Default,
             is_passive: false,
             confirms_manually: false,
@@ -240,6 +245,14 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     /// endpoints.
     pub fn cache_dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.options.cache_dir = Some(dir.into());
+        self
+    }
+
+    /// Sets the file with the private age keys that decrypt secrets, in place of [`Config::age_key_file`].
+    ///
+    /// Without a matching key, the reader rejects a release with encrypted secrets. It tries again when the file changes.
+    pub fn age_key_file(mut self, file: impl Into<PathBuf>) -> Self {
+        self.options.age_key_file = Some(file.into());
         self
     }
 
@@ -378,7 +391,10 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         };
         let selection = Selection::new(reading, self.options.profiles.clone())?;
 
-        let ConfigOptions { extends, cache_dir, debounce, id, labels, .. } = self.options;
+        let ConfigOptions { extends, cache_dir, debounce, id, labels, age_key_file, .. } = self.options;
+        let mut keys = self.keys;
+        keys.file = age_key_file.or(keys.file);
+
         // In `extends` the first namespace takes precedence, and in `namespaces` the last.
         let mut namespaces: Vec<String> = extends.into_iter().rev().collect();
         namespaces.push(self.namespace.clone());
@@ -407,6 +423,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
 
         Ok(ConfigTask {
             identity,
+            keys,
             confirms_manually: self.confirms_manually,
             turns,
             is_once: self.is_once,

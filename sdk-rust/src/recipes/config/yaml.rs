@@ -8,6 +8,7 @@ use serde_saphyr::granit_parser::{Event, Options, Parser, ScalarStyle, StrInput,
 
 use super::formats::{Content, Reading};
 use super::limits::{TREE_BYTES_MAX, YAML_NODES_MAX, check_document_count};
+use super::slots::{self, Slot};
 use super::{profiles, scalars};
 
 /// Most levels of a document, with its aliases expanded.
@@ -72,13 +73,87 @@ impl Node {
     }
 }
 
-/// Returns the documents that have content.
-pub(super) fn parse(text: &str, reading: Reading) -> Result<Vec<Content>, String> {
+fn parser(text: &str) -> Parser<'_, StrInput<'_>> {
     let mut options = Options::default();
     options.emit_comments = false;
     options.block_scalar_eof_without_line_feed = true;
-    let parser = Parser::new_from_str_with_options(text, options);
-    let mut loader = Loader { parser, anchors: HashMap::new(), nodes: 0, bytes: 0, line: 1 };
+    Parser::new_from_str_with_options(text, options)
+}
+
+/// The role of the next node within a sequence or a mapping.
+#[derive(Clone, Copy, PartialEq)]
+enum Role {
+    Element,
+    Key,
+    Value,
+}
+
+/// Returns the single values of a valid text, without its keys.
+pub(super) fn slots(text: &str) -> Option<Vec<Slot>> {
+    let mut parser = parser(text);
+    let mut slots = Vec::new();
+    let mut role = Role::Element;
+    let mut outer_roles = Vec::new();
+    let mut previous_end = 0;
+    while let Some(event) = parser.next_event() {
+        let (event, span) = event.ok()?;
+        let next_role = match role {
+            Role::Element => Role::Element,
+            Role::Key => Role::Value,
+            Role::Value => Role::Key,
+        };
+
+        match event {
+            Event::StreamEnd => break,
+            Event::SequenceEnd | Event::MappingEnd => role = outer_roles.pop()?,
+            Event::SequenceStart(..) => {
+                outer_roles.push(next_role);
+                role = Role::Element;
+            }
+            Event::MappingStart(..) => {
+                outer_roles.push(next_role);
+                role = Role::Key;
+            }
+            Event::Alias(_) => role = next_role,
+            Event::Scalar(content, style, _, tag) => {
+                let mut span = span.byte_range()?;
+                if matches!(style, ScalarStyle::Literal | ScalarStyle::Folded) {
+                    span = whole_block(text, previous_end, span.end)?;
+                }
+                previous_end = span.end;
+
+                let Scalar { text, is_plain } = scalar(content.into_owned(), style, tag.as_deref()).ok()?;
+                if role != Role::Key {
+                    let is_literal = is_plain && has_type(&text);
+                    slots.push(Slot { span, value: slots::Scalar { text, is_literal } });
+                }
+                role = next_role;
+            }
+            _ => {}
+        }
+    }
+    Some(slots)
+}
+
+/// Returns whether any reader takes an unquoted value for something else than a text.
+fn has_type(text: &str) -> bool {
+    scalars::yaml_1_1(text).is_some() || !scalars::yaml_1_2(text).is_ok_and(|value| value.is_string())
+}
+
+/// Returns the span of the first block scalar after `from`, from its `|` or `>` to its last character. The parser's span
+/// lacks that header, and includes the indentation of the next line.
+fn whole_block(text: &str, from: usize, end: usize) -> Option<std::ops::Range<usize>> {
+    let mut is_comment = false;
+    let header = text.get(from..end)?.find(|next| {
+        is_comment = next == '#' || (is_comment && next != '\n' && next != '\r');
+        !is_comment && matches!(next, '|' | '>')
+    })?;
+    Some(from + header..text[..end].trim_ascii_end().len())
+}
+
+/// Returns the documents that have content.
+pub(super) fn parse(text: &str, reading: Reading) -> Result<Vec<Content>, String> {
+    let mut loader = Loader { parser: parser(text), anchors: HashMap::new(), nodes: 0, bytes: 0, line: 1 };
 
     let mut documents = Vec::new();
     while let Some(root) = loader.node(0).map_err(|why| format!("{why} line={}", loader.line))? {

@@ -1250,6 +1250,10 @@ public struct ConfigOptions: Equatable, Hashable {
      * Whether a number or boolean that would print differently, such as `0123`, is delivered as its written text.
      */
     public var asWritten: Bool
+    /**
+     * File with the private age keys that decrypt secrets; `FOLKMOOT_AGE_KEY_FILE` by default.
+     */
+    public var ageKeyFile: PathBuf?
 
     // Default memberwise initializers are never public by default, so we
     // declare one manually.
@@ -1280,7 +1284,10 @@ public struct ConfigOptions: Equatable, Hashable {
          */springProperties: Bool,
         /**
          * Whether a number or boolean that would print differently, such as `0123`, is delivered as its written text.
-         */asWritten: Bool) {
+         */asWritten: Bool,
+        /**
+         * File with the private age keys that decrypt secrets; `FOLKMOOT_AGE_KEY_FILE` by default.
+         */ageKeyFile: PathBuf?) {
         self.extends = extends
         self.cacheDir = cacheDir
         self.initialTimeout = initialTimeout
@@ -1290,6 +1297,7 @@ public struct ConfigOptions: Equatable, Hashable {
         self.profiles = profiles
         self.springProperties = springProperties
         self.asWritten = asWritten
+        self.ageKeyFile = ageKeyFile
     }
 
 }
@@ -1313,7 +1321,8 @@ public struct FfiConverterTypeConfigOptions: FfiConverterRustBuffer {
                 labels: FfiConverterTypeAttributes.read(from: &buf),
                 profiles: FfiConverterSequenceString.read(from: &buf),
                 springProperties: FfiConverterBool.read(from: &buf),
-                asWritten: FfiConverterBool.read(from: &buf)
+                asWritten: FfiConverterBool.read(from: &buf),
+                ageKeyFile: FfiConverterOptionTypePathBuf.read(from: &buf)
         )
     }
 
@@ -1327,6 +1336,7 @@ public struct FfiConverterTypeConfigOptions: FfiConverterRustBuffer {
         FfiConverterSequenceString.write(value.profiles, into: &buf)
         FfiConverterBool.write(value.springProperties, into: &buf)
         FfiConverterBool.write(value.asWritten, into: &buf)
+        FfiConverterOptionTypePathBuf.write(value.ageKeyFile, into: &buf)
     }
 }
 

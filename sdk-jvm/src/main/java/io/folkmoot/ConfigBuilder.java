@@ -25,7 +25,7 @@ public final class ConfigBuilder<T> {
     private BiConsumer<T, T> listener;
     private boolean asWritten = true;
     private boolean asSpringProperties;
-    private String cacheDir, id;
+    private String cacheDir, id, ageKeyFile;
     private Map<String, String> labels = Map.of();
     private Duration initialTimeout, debounce;
 
@@ -87,6 +87,12 @@ public final class ConfigBuilder<T> {
         return this;
     }
 
+    /** Sets the file with the private keys that decrypt secrets; {@code FOLKMOOT_AGE_KEY_FILE} by default. */
+    public ConfigBuilder<T> ageKeyFile(Path file) {
+        ageKeyFile = file.toString();
+        return this;
+    }
+
     /** Sets how long {@link #open} waits for the store before it uses the cache. */
     public ConfigBuilder<T> initialTimeout(Duration timeout) {
         initialTimeout = Checks.duration(timeout, "initialTimeout");
@@ -118,7 +124,7 @@ public final class ConfigBuilder<T> {
 
     public CompletableFuture<ConfigWatch<T>> openAsync() {
         var options = new ConfigOptions(List.copyOf(bases), cacheDir, initialTimeout, debounce, id, labels,
-                List.copyOf(profiles), asSpringProperties, asWritten);
+                List.copyOf(profiles), asSpringProperties, asWritten, ageKeyFile);
         long check = register(validator);
         Long onChange = listener == null ? null : register(listener);
         return Calls.start(

@@ -133,6 +133,7 @@ public class Config internal constructor(private val java: io.folkmoot.Config) {
      * @param id id in reports and in rollouts to a percentage; the host name by default
      * @param labels labels by which a rollout can select this reader
      * @param profiles select the documents of YAML and properties items, as in Spring
+     * @param ageKeyFile file with the private keys that decrypt secrets; `FOLKMOOT_AGE_KEY_FILE` by default
      * @param onChange puts each valid configuration into effect; if it throws, it receives the last accepted one again
      * @param validate receives the old configuration (null at first) and the new one, and throws to reject the new one
      */
@@ -145,6 +146,7 @@ public class Config internal constructor(private val java: io.folkmoot.Config) {
         id: String? = null,
         labels: Map<String, String> = emptyMap(),
         profiles: List<String> = emptyList(),
+        ageKeyFile: Path? = null,
         onChange: ((old: T?, new: T) -> Unit)? = null,
         validate: ((old: T?, new: T) -> Unit)? = null,
     ): ConfigWatch<T> {
@@ -158,6 +160,7 @@ public class Config internal constructor(private val java: io.folkmoot.Config) {
         profiles.forEach(builder::profile)
         extends.forEach(builder::extending)
         cacheDir?.let(builder::cacheDir)
+        ageKeyFile?.let(builder::ageKeyFile)
         onChange?.let { builder.onChange(it) }
         validate?.let { builder.validate(it) }
         return ConfigWatch(builder.openAsync().await { it.close() })

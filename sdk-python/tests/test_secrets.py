@@ -1,0 +1,42 @@
+"""Encrypted secrets in a typed configuration."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+from pydantic import BaseModel, Field, SecretStr
+
+from folkmoot import InvalidConfig
+from folkmoot.sync import Client
+
+from .testd import BINARY, Store
+
+
+class Settings(BaseModel):
+    password: SecretStr = Field(max_length=20)
+    rps: int = 1
+
+
+def test_cf_24_a_publisher_encrypts_and_only_a_reader_with_the_key_decrypts(
+    store: Store, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    key = tmp_path / "key"
+    command = [str(BINARY), f"--endpoints={store.endpoint}", "--command-timeout=60s", "config"]
+    recipient = subprocess.check_output([*command, "keygen", str(key)], text=True).strip()
+    with Client(store.endpoint, request_timeout=20) as client:
+        config = client.config(name)
+        config.set_schema(Settings)
+        subprocess.run([*command, "recipients", "set", name, recipient], check=True)
+        config.set("password", "918273645546")
+        config.set("rps", "2")
+        assert "folkmoot-age:" in str(config.get("password"))
+
+        with pytest.raises(InvalidConfig, match="FOLKMOOT_AGE_KEY_FILE"):
+            config.typed(Settings)
+        with config.typed(Settings, age_key_file=key) as reader:
+            assert reader.current.password.get_secret_value() == "918273645546"
+        monkeypatch.setenv("FOLKMOOT_AGE_KEY_FILE", str(key))
+        with config.typed(Settings) as reader:
+            assert reader.current.password.get_secret_value() == "918273645546"

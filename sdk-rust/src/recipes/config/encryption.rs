@@ -1,0 +1,346 @@
+//! Encrypts and decrypts the secrets within items (CF-24). Sends no request.
+//!
+//! The rule of a namespace with recipients: each secret that a release stores is a ciphertext for exactly those
+//! recipients. [`violations`] is the only test of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::cipher::{Ciphertext, Keyring, Recipients, is_ciphertext, may_have_ciphertext};
+use super::secrets::{Leaf, MASK, Place, Secrets};
+use super::slots::{self, ItemText, Replacements, Scalar};
+use super::tree::Items;
+use crate::error::{Error, ErrorKind, Result};
+
+/// Most encrypted values in a namespace. Each costs every reader a key exchange.
+const SECRETS_MAX: usize = 500;
+
+fn refuse(why: &str, path: &str) -> Error {
+    Error::new(ErrorKind::InvalidConfig, format!("{why} item={path:?}"))
+}
+
+fn check_count(count: usize) -> Result<(), String> {
+    if count > SECRETS_MAX {
+        return Err(format!("namespace has too many secrets, use several namespaces limit={SECRETS_MAX}"));
+    }
+    Ok(())
+}
+
+pub(super) fn has_ciphertext(items: &Items) -> bool {
+    items.values().any(|value| may_have_ciphertext(value))
+}
+
+/// Returns the ciphertexts of an item, if it exists.
+pub(super) fn ciphertexts(path: &str, value: Option<&[u8]>) -> BTreeMap<Place, String> {
+    let Some(value) = value.filter(|value| may_have_ciphertext(value)) else { return BTreeMap::new() };
+    let leaves = Secrets::default().leaves(path, value).unwrap_or_default();
+    leaves.into_iter().map(|leaf| (leaf.place, leaf.text)).collect()
+}
+
+/// Returns the secrets of each item that are not ciphertexts for `recipients`.
+pub(super) fn violations(
+    items: &Items,
+    secrets: &Secrets,
+    recipients: &Recipients,
+) -> Result<BTreeMap<String, Vec<Leaf>>> {
+    let fingerprint = recipients.fingerprint();
+    let obeys = |leaf: &Leaf| {
+        if !is_ciphertext(&leaf.text) {
+            return recipients.is_empty();
+        }
+        Ciphertext::parse(&leaf.text).is_ok_and(|parsed| Some(parsed.fingerprint) == fingerprint.as_deref())
+    };
+
+    let mut found = BTreeMap::new();
+    let mut count = 0;
+    for (path, value) in items {
+        let mut leaves = secrets.leaves(path, value)?;
+        count += leaves.len();
+        check_count(count).map_err(|why| refuse(&why, path))?;
+
+        leaves.retain(|leaf| !obeys(leaf));
+        if !leaves.is_empty() {
+            found.insert(path.clone(), leaves);
+        }
+    }
+    Ok(found)
+}
+
+/// The encryption of one release.
+pub(super) struct Encryption<'a> {
+    /// The recipients after the release.
+    pub recipients: &'a Recipients,
+    /// Whether this release changes them.
+    pub sets_recipients: bool,
+    pub keyring: &'a Keyring,
+    /// Whether this process may handle a secret in the clear.
+    pub may_encrypt: bool,
+    /// The items that the release replaces.
+    pub stored: &'a Items,
+}
+
+impl Encryption<'_> {
+    /// Returns `items` without [`violations`].
+    pub fn apply(&self, mut items: Items, secrets: &Secrets) -> Result<Items> {
+        for (path, leaves) in violations(&items, secrets, self.recipients)? {
+            if leaves.iter().any(|leaf| leaf.has_secret_name) && !self.recipients.is_empty() {
+                tracing::warn!(
+                    item = path,
+                    "secret is an object: its values are encrypted, its names are not"
+                );
+            }
+
+            let stored = ciphertexts(&path, self.stored.get(&path).map(Bytes::as_ref));
+            let convert = |leaf: &Leaf, value: &Scalar| self.convert(value, stored.get(&leaf.place));
+            let value =
+                slots::rewrite(&path, &items[&path], &leaves, convert).map_err(|why| refuse(&why, &path))?;
+            items.insert(path, value);
+        }
+        Ok(items)
+    }
+
+    /// Returns the form in which a value is stored. `stored` is the ciphertext that it replaces.
+    fn convert(&self, value: &Scalar, stored: Option<&String>) -> Result<Scalar, String> {
+        if !self.may_encrypt {
+            return Err(
+                "secret is not encrypted to the recipients of the namespace, and the console cannot \
+                        encrypt; make this change with `folkmoot config`"
+                    .to_owned(),
+            );
+        }
+        let value =
+            if is_ciphertext(&value.text) { self.decrypt(&value.text, stored)? } else { value.clone() };
+        if self.recipients.is_empty() {
+            return Ok(value);
+        }
+
+        // Each encryption gives another ciphertext, so only a publisher with a key can find a value unchanged.
+        if let Some(stored) = stored
+            && self.keyring.has_file
+        {
+            self.keyring.check()?;
+            let fingerprint = Ciphertext::parse(stored).ok().map(|parsed| parsed.fingerprint.to_owned());
+            let is_current = fingerprint == self.recipients.fingerprint();
+            if is_current && self.keyring.decrypt(stored).is_ok_and(|old| old == value) {
+                return Ok(Scalar::text(stored));
+            }
+        }
+        self.recipients.encrypt(&value).map(Scalar::text)
+    }
+
+    /// Decrypts a ciphertext for other recipients, unless that would expose it without the publisher's request.
+    fn decrypt(&self, ciphertext: &str, stored: Option<&String>) -> Result<Scalar, String> {
+        Ciphertext::parse(ciphertext)?;
+        if !self.sets_recipients && self.recipients.is_empty() {
+            return Err("secret is encrypted, but the namespace has no recipients; set them first".to_owned());
+        }
+        // A plain put may have copied it from a namespace that its author must not read.
+        if !self.sets_recipients && stored.is_some_and(|stored| stored == ciphertext) {
+            return Err(
+                "stored secret is encrypted to other recipients than the namespace names; check the \
+                        recipients, and publish the secret again"
+                    .to_owned(),
+            );
+        }
+        self.keyring
+            .decrypt(ciphertext)
+            .map_err(|why| format!("recipients of a secret change, which needs a key: {why}"))
+    }
+}
+
+/// Replaces each mask by the ciphertext that is `stored` at its place, if there is one.
+pub(super) fn fill_masks(items: &mut Items, stored: &Items, secrets: &Secrets) -> Result<()> {
+    for (path, value) in items {
+        let Some(old) = stored.get(path).filter(|old| *old != value) else { continue };
+        let known = ciphertexts(path, Some(old));
+        if known.is_empty() {
+            continue;
+        }
+
+        let mut masks = secrets.leaves(path, value)?;
+        masks.retain(|leaf| leaf.is_mask() && known.contains_key(&leaf.place));
+        let fill = |leaf: &Leaf, _: &Scalar| Ok(Scalar::text(&known[&leaf.place]));
+        *value = slots::rewrite(path, value, &masks, fill).map_err(|why| refuse(&why, path))?;
+
+        // After a change of the order, one host or profile would receive the password of another.
+        if let Some(leaf) = masks.iter().find(|leaf| leaf.is_positional)
+            && !slots::means_the_same(path, value, old)
+        {
+            let why = "*** is ambiguous within a list or several documents when the item changes, write the secret \
+                       or its ciphertext";
+            return Err(refuse(&leaf.error(why), path));
+        }
+    }
+    Ok(())
+}
+
+/// Adds the `stored` items that consist of ciphertexts, and that a replacement of all items has left out. Fails if it
+/// would drop another ciphertext, of which there may be no other copy.
+pub(super) fn keep_omitted(items: &mut Items, stored: &Items, secrets: &Secrets) -> Result<()> {
+    let mut supplied = BTreeSet::new();
+    for (path, value) in &*items {
+        supplied.extend(secrets.leaves(path, value)?.into_iter().map(|leaf| leaf.place.pointer));
+    }
+
+    for (path, value) in stored {
+        let known = ciphertexts(path, Some(value));
+        let Some(omitted) = known.keys().find(|place| !supplied.contains(&place.pointer)) else { continue };
+
+        let has_only_ciphertexts = ItemText::new(path, value)
+            .is_some_and(|item| item.slots.iter().all(|slot| is_ciphertext(&slot.value.text)));
+        if items.contains_key(path) || !has_only_ciphertexts {
+            let why = "publication omits an encrypted secret; write \"***\" in its place to keep it, or remove it \
+                       with `config set` or `config delete`";
+            return Err(refuse(&format!("{why} path={:?}", omitted.pointer.trim_start_matches('/')), path));
+        }
+        items.insert(path.clone(), value.clone());
+    }
+    Ok(())
+}
+
+/// Returns an item with a mask in place of each secret that `is_unwanted`; `None` if they cannot be found or replaced.
+pub(super) fn masked(
+    path: &str,
+    value: &Bytes,
+    secrets: &Secrets,
+    is_unwanted: impl Fn(&Leaf) -> bool,
+) -> Option<Bytes> {
+    let mut leaves = secrets.leaves(path, value).ok()?;
+    leaves.retain(|leaf| !leaf.is_mask() && is_unwanted(leaf));
+    slots::rewrite(path, value, &leaves, |_, _| Ok(Scalar::text(MASK))).ok()
+}
+
+/// Replaces each ciphertext in the items of a namespace by its value, and returns those values.
+pub(super) fn decrypt(items: &mut Items, keyring: &Keyring) -> Result<Vec<String>> {
+    let mut secrets = Vec::new();
+    for (path, value) in items.iter_mut().filter(|(_, value)| may_have_ciphertext(value)) {
+        // The parser reports an invalid item afterwards.
+        let Some(item) = ItemText::new(path, value) else { continue };
+        let refuse = |why: String| refuse(&why, path);
+
+        let mut replacements = Replacements::new();
+        for (index, slot) in item.slots.iter().enumerate().filter(|(_, slot)| is_ciphertext(&slot.value.text))
+        {
+            check_count(secrets.len() + 1).map_err(refuse)?;
+            let secret = keyring.decrypt(&slot.value.text).map_err(refuse)?;
+            secrets.push(secret.text.clone());
+            replacements.insert(index, secret);
+        }
+        if !replacements.is_empty() {
+            *value = item.replace(&replacements).map_err(refuse)?;
+        }
+    }
+    Ok(secrets)
+}
+
+/// Decrypts an item, and then encrypts and decrypts all its values below `secret`, for tests and the fuzzer. Returns the
+/// encrypted item, or the reason for its refusal.
+///
+/// # Panics
+/// If an accepted item has a secret in the clear, or has another meaning for its readers.
+pub fn check_round_trip(
+    path: &str,
+    value: &[u8],
+    key_file: &std::path::Path,
+    recipient: &str,
+) -> Result<Bytes> {
+    let schema = Bytes::from_static(br#"{"properties": {"secret": {"writeOnly": true}}}"#);
+    let secrets = Secrets::new([&schema], BTreeSet::new());
+    let recipients = &Recipients::parse([recipient])?;
+    let keyring = &Keyring::load(Some(&key_file.to_owned()));
+
+    let mut clear = Items::from([(path.to_owned(), Bytes::copy_from_slice(value))]);
+    decrypt(&mut clear, keyring)?;
+    let encryption =
+        Encryption { recipients, sets_recipients: false, keyring, may_encrypt: true, stored: &Items::new() };
+    let encrypted = encryption.apply(clear.clone(), &secrets)?;
+    assert!(violations(&encrypted, &secrets, recipients)?.is_empty(), "a secret is in the clear");
+
+    let mut decrypted = encrypted.clone();
+    decrypt(&mut decrypted, keyring).expect("the key is that of the recipient");
+    assert!(slots::means_the_same(path, &clear[path], &decrypted[path]), "the meaning has changed");
+    Ok(encrypted[path].clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+    use serde_json::json;
+
+    use super::super::cipher::generate_key;
+    use super::super::formats::{Reading, parse};
+    use super::*;
+
+    /// Long enough not to occur in a ciphertext by chance.
+    const MARKED: &str = "918273645546";
+
+    fn encrypted(path: &str, text: &str) -> Result<String> {
+        let (private, public) = generate_key(false);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, private).unwrap();
+        let item = check_round_trip(path, text.as_bytes(), file.path(), &public)?;
+        Ok(String::from_utf8(item.into()).unwrap())
+    }
+
+    #[test]
+    fn cf_24_a_secret_is_encrypted_in_each_way_of_writing_it_and_the_rest_stays() {
+        for (path, text) in [
+            ("_.yaml", "# kept é\nsecret: @ # kept\nother: kept"),
+            ("_.yaml", "secret: |\n  -----\n  @\n\n# kept\nother: kept\n"),
+            ("_.yaml", "secret: # kept |\n  >+2\n    x@\n  y\n\nother: kept\n"),
+            ("_.yaml", "secret:\r\n- |-\r\n  @\r\n- >\r\n  @\r\n- x@\r\n  y\r\nother: kept"),
+            ("_.yaml", "\u{feff}base: &a 'it''s @'\nsecret: [*a, 0@, on, {secret: secret}, ~, '', !!str @]"),
+            ("_.yaml", "secret: @\n---\nspring.config.activate.on-profile: kept\nSECRET: x@\nsecret.a: @"),
+            ("_.json", r#"{"secret": {"a": [@, 0.@0, true, null, "\"@"]}, "other": "kept"}"#),
+            ("_.toml", "other = 'kept'\n[secret]\na = '''\n@'''\nb = [0x@, 2024-01-01 10:00:00] # kept"),
+            ("_.properties", "# kept\\\r\nsecret = a\\\r\n   @\\u00e4\r\nother kept\n#---\nsecret \\=@"),
+            ("_.properties", "secret[]=@, a\\,@\nother=kept"),
+            ("_.env", "# kept\nexport secret= @ # kept\nother=kept"),
+            ("secret.env", "A='\\n@\n'\nB=\"\\\\\\\"@\" # kept\r\nC=x@\r\n"),
+            ("secret", "@\n"),
+            ("secret/key.pem", "a\n@\n"),
+            ("secret.txt", "\u{feff}@\n"),
+        ] {
+            let item =
+                encrypted(path, &text.replace('@', MARKED)).unwrap_or_else(|error| panic!("{text}: {error}"));
+            assert!(!item.contains(MARKED), "{item}");
+            assert!(item.matches("kept").count() >= text.matches("kept").count(), "{item}");
+        }
+    }
+
+    #[test]
+    fn a_secret_that_cannot_be_replaced_is_refused() {
+        let too_many = format!("secret: {:?}", [1; SECRETS_MAX + 1]);
+        for text in ["&a @: 1\nsecret: *a", "secret: !!int @", "secret: folkmoot-age:@", &too_many] {
+            let error = encrypted("_.yaml", &text.replace('@', MARKED)).unwrap_err();
+            assert!(!error.message().contains(MARKED), "{error}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 100, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn cf_24_any_text_survives_its_encryption_in_every_format(
+            before in r#"[-\\"'#=:,\[{ \t\n\x00\x7f\u{85}\u{2028}äun😀]{0,4}"#, after in r#"[\\"'#:,\]} \n\r.e0]{0,3}"#,
+        ) {
+            let secret = format!("{before}{MARKED}{after}");
+            let quoted = json!(secret);
+            let escaped: String = secret.encode_utf16().map(|unit| format!("\\u{unit:04x}")).collect();
+            for (path, text) in [
+                ("_.json", format!("{{\"secret\": {quoted}}}")),
+                ("_.yaml", format!("secret: {quoted}")),
+                ("_.toml", format!("secret = {quoted}")),
+                ("_.env", format!("secret={quoted}")),
+                ("_.properties", format!("secret {escaped}")),
+                ("secret.txt", secret.clone()),
+            ] {
+                if parse(path, text.as_bytes(), Reading::Default).is_ok() {
+                    prop_assert!(!encrypted(path, &text)?.contains(MARKED));
+                }
+            }
+        }
+    }
+}
