@@ -5,7 +5,8 @@ use clap::Args;
 use crate::variables::VARIABLE_PREFIXES;
 
 /// The client options that prove an identity, named as in their variables.
-const CREDENTIALS: [&str; 6] = ["USER", "PASSWORD", "PASSWORD_FILE", "AUTH_JWT_TOKEN", "CERT", "KEY"];
+const CREDENTIALS: [&str; 7] =
+    ["USER", "PASSWORD", "PASSWORD_FILE", "AUTH_JWT_TOKEN", "CERT", "KEY", "AGE_KEY_FILE"];
 
 /// Selects whether child processes inherit the credentials of this process.
 #[derive(Args, Clone, Copy, Default)]

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use folkmoot_client::recipes::config::ItemChange;
+use folkmoot_client::recipes::config::{ItemChange, Secrets};
 use serde_json::json;
 use similar::{Algorithm, ChangeTag};
 
@@ -83,7 +83,12 @@ impl DiffArgs {
         let local = content(Path::new(file))?;
         let (items, revision) = store.config(&self.namespace).items().await?;
         let stored = items.iter().find(|(known, _)| known == path).map(|(_, value)| &value[..]);
-        let is_same = stored == Some(&local);
+        let mut is_same = stored == Some(&local);
+        // The file may have a mask or the secret itself in place of a ciphertext.
+        if !is_same && stored.is_some_and(|stored| Secrets::is_encrypted(path, stored)) {
+            let publish = store.config(&self.namespace).publish().set(path, &local);
+            is_same = publish.preview(false).await.is_ok_and(|changes| changes.is_empty());
+        }
 
         let secrets = self.secrets.of(&store, &self.namespace).await?;
         let change = secrets.change(path, stored, Some(&local));

@@ -1,6 +1,7 @@
 //! Configuration: the commands below `config`.
 
 mod diff;
+mod encryption;
 mod environment;
 mod exec;
 pub mod literals;
@@ -21,6 +22,7 @@ use folkmoot_client::Client;
 use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent, Reading, Secrets, Turns};
 use serde_json::Value;
 
+use self::encryption::KeyFileArgs;
 use super::registry::attribute;
 use crate::context::Context;
 use crate::failure::{Failure, Result};
@@ -48,6 +50,8 @@ enum ConfigCommand {
     Publish(publish::PublishCommand),
     #[command(flatten)]
     Status(status::StatusCommand),
+    #[command(flatten)]
+    Encryption(encryption::EncryptionCommand),
     Diff(diff::DiffArgs),
     Exec(exec::ExecArgs),
 }
@@ -58,6 +62,7 @@ impl ConfigArgs {
             ConfigCommand::Read(command) => command.run(context).await,
             ConfigCommand::Publish(command) => command.run(context).await,
             ConfigCommand::Status(command) => command.run(context).await,
+            ConfigCommand::Encryption(command) => command.run(context).await,
             ConfigCommand::Diff(args) => args.run(context).await,
             ConfigCommand::Exec(args) => args.run(context).await,
         }
@@ -112,12 +117,14 @@ pub struct ReaderArgs {
     label: Vec<(String, String)>,
     #[command(flatten)]
     profiles: ProfileArgs,
+    #[command(flatten)]
+    key: KeyFileArgs,
 }
 
 impl ReaderArgs {
     /// Returns a reader that reports each change after the command has confirmed it.
     pub fn builder(&self, store: &Client, namespace: &str) -> ConfigBuilder<Value> {
-        let builder = store.config(namespace).typed().confirm_manually().on_notice(note);
+        let builder = self.key.apply(store.config(namespace)).typed().confirm_manually().on_notice(note);
         let mut builder = self.profiles.select(builder).reading(Reading::Marked);
         if let Some(id) = &self.id {
             builder = builder.id(id);

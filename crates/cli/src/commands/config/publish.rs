@@ -4,9 +4,11 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use clap::{ArgGroup, Args, Subcommand};
-use folkmoot_client::recipes::config::{Config, ItemChange, Publish, Release, ReleaseKind};
+use folkmoot_client::Client;
+use folkmoot_client::recipes::config::{Config, ItemChange, Publish, Release, ReleaseKind, Secrets};
 use serde_json::{Value, json};
 
+use super::encryption::{KeyFileArgs, PinArgs};
 use super::wait::WaitArgs;
 use super::{attribute, content, diff, no_item, status};
 use crate::commands::kv::value_from_stdin;
@@ -69,7 +71,7 @@ Examples:
     /// Make a namespace equal to a folder, in one release
     ///
     /// Each file is an item. Items without a file are deleted. Names that begin with a dot are skipped.
-    /// An unchanged folder makes no release.
+    /// An unchanged folder makes no release. An encrypted secret stays if it has no file, or is "***".
     #[command(after_help = "\
 Examples:
   folkmoot config apply deploy/gateway --dry-run   checks, and prints the diff
@@ -184,6 +186,10 @@ pub(super) struct ReleaseArgs {
     message: String,
     #[command(flatten)]
     wait: WaitArgs,
+    #[command(flatten)]
+    key: KeyFileArgs,
+    #[command(flatten)]
+    pin: PinArgs,
 }
 
 #[derive(Args)]
@@ -210,6 +216,9 @@ pub(super) struct ChangeArgs {
     /// Replace the schema in the same release
     #[arg(long, value_name = "FILE")]
     schema: Option<PathBuf>,
+    /// Replace the recipients of the secrets in the same release; public age keys, with commas
+    #[arg(long, value_name = "KEYS", value_delimiter = ',')]
+    recipients: Vec<String>,
     /// Number of releases that the namespace keeps from now on [at first: 100]
     #[arg(long, value_name = "2..1000")]
     keep: Option<u16>,
@@ -229,7 +238,7 @@ impl PublishCommand {
         let store = context.store().await?;
         match self {
             Self::Set { namespace, path, value, file, change } => {
-                let config = store.config(namespace);
+                let config = change.release.config(&store, &namespace);
                 // Read the revision before the value: the user may edit the value for a long time, and a change by
                 // another client in the meantime must be detected.
                 let (_, revision) = config.items().await?;
@@ -248,7 +257,7 @@ impl PublishCommand {
                 change.run(context, &config, config.publish().set(path, value), revision).await
             }
             Self::Delete { namespace, paths, change } => {
-                let config = store.config(namespace);
+                let config = change.release.config(&store, &namespace);
                 let (items, revision) = config.items().await?;
                 if let Some(path) = paths.iter().find(|path| !items.iter().any(|(known, _)| known == *path)) {
                     return Err(no_item(path));
@@ -259,11 +268,12 @@ impl PublishCommand {
             Self::Apply { dir, namespace, change } => {
                 let folder_name = folder_name(&dir)?;
                 let namespace = namespace.unwrap_or(folder_name);
-                let config = store.config(&namespace);
+                let config = change.release.config(&store, &namespace);
                 let (items, revision) = config.items().await?;
                 let publish = add_folder(config.publish().replace(), &dir)?;
 
-                let without_file = items.iter().filter(|(path, _)| !dir.join(path).is_file()).count();
+                let unencrypted = items.iter().filter(|(path, value)| !Secrets::is_encrypted(path, value));
+                let without_file = unencrypted.filter(|(path, _)| !dir.join(path).is_file()).count();
                 if without_file > 0 {
                     note(&format!(
                         "the release deletes the items that have no file; namespace={namespace:?} count={without_file}"
@@ -272,12 +282,12 @@ impl PublishCommand {
                 change.run(context, &config, publish, revision).await
             }
             Self::Rollout { namespace, change } => {
-                let config = store.config(namespace);
+                let config = change.release.config(&store, &namespace);
                 let (_, revision) = config.items().await?;
                 change.run(context, &config, config.publish(), revision).await
             }
             Self::Rollback { namespace, to, preview, release } => {
-                let config = store.config(namespace);
+                let config = release.config(&store, &namespace);
                 if to.is_none() {
                     refuse_second_rollback(&config).await?;
                 }
@@ -289,12 +299,12 @@ impl PublishCommand {
                 release.finish(context, &config, published).await
             }
             Self::Promote { namespace, release } => {
-                let config = store.config(namespace);
+                let config = release.config(&store, &namespace);
                 let published = config.promote(&release.message).await?;
                 release.finish(context, &config, published).await
             }
             Self::Abort { namespace, release } => {
-                let config = store.config(namespace);
+                let config = release.config(&store, &namespace);
                 let published = config.abort(&release.message).await?;
                 release.finish(context, &config, published).await
             }
@@ -305,12 +315,12 @@ impl PublishCommand {
                     .print(|| plain::lines(["namespace deleted"]), || json!({ "deleted": namespace }))
             }
             Self::Schema(SchemaCommand::Set { namespace, file, release }) => {
-                let config = store.config(namespace);
+                let config = release.config(&store, &namespace);
                 let schema = schema_in(&file)?;
                 release.run(context, &config, config.publish().schema(Some(&schema))).await
             }
             Self::Schema(SchemaCommand::Delete { namespace, release }) => {
-                let config = store.config(namespace);
+                let config = release.config(&store, &namespace);
                 release.run(context, &config, config.publish().schema(None)).await
             }
             Self::Schema(SchemaCommand::Get { namespace }) => {
@@ -343,6 +353,9 @@ impl ChangeArgs {
         if let Some(keep) = self.keep {
             publish = publish.keep(keep);
         }
+        if !self.recipients.is_empty() {
+            publish = publish.recipients(&self.recipients);
+        }
         if !self.force {
             publish = publish.based_on(self.rev.unwrap_or(revision));
         }
@@ -364,9 +377,14 @@ impl ChangeArgs {
 }
 
 impl ReleaseArgs {
+    /// Returns the namespace, with the key and the pin of this command.
+    pub fn config(&self, store: &Client, namespace: &str) -> Config {
+        self.pin.apply(self.key.apply(store.config(namespace)))
+    }
+
     /// Publishes, prints the result, and waits for the readers if requested. A publication that changes nothing makes
     /// no release.
-    async fn run(&self, context: &Context, config: &Config, publish: Publish) -> Result<()> {
+    pub async fn run(&self, context: &Context, config: &Config, publish: Publish) -> Result<()> {
         let (revision, release) = publish.message(&self.message).revision_and_release().await?;
         if let Some(release) = release {
             return self.finish(context, config, release).await;
@@ -386,7 +404,7 @@ impl ReleaseArgs {
     async fn finish(&self, context: &Context, config: &Config, release: Release) -> Result<()> {
         let Release { number, revision, .. } = release;
         let kind = match release.kind {
-            ReleaseKind::Publish => String::new(),
+            ReleaseKind::Publish if release.target.is_empty() => String::new(),
             _ => format!(" ({})", status::kind(&release)),
         };
         context.printer.print(

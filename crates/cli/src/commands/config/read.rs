@@ -7,7 +7,7 @@ use folkmoot_client::Client;
 use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent, ConfigWatch, Reading};
 use serde_json::{Map, Value, json};
 
-use super::{LayerArgs, ProfileArgs, SecretArgs, no_item, note_event, note_missing, with_value};
+use super::{KeyFileArgs, LayerArgs, ProfileArgs, SecretArgs, no_item, note_event, note_missing, with_value};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::{note, plain};
@@ -68,6 +68,8 @@ pub(super) struct SelectionArgs {
     /// Print the values as this kind of reader receives them [default: typed]
     #[arg(long)]
     reading: Option<ReadingArg>,
+    #[command(flatten)]
+    key: KeyFileArgs,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -97,7 +99,9 @@ impl ReadCommand {
             {
                 Err(Failure::usage("--profile and --reading require --tree"))
             }
-            Self::Get { namespace, path, secrets, .. } => get(context, &namespace, path, secrets).await,
+            Self::Get { namespace, path, secrets, selection, .. } => {
+                get(context, &namespace, path, secrets, &selection.key).await
+            }
             Self::Watch { namespace, selection, secrets } => {
                 let mut stop_requests = StopRequests::listen()?;
                 let follow = async {
@@ -114,13 +118,26 @@ impl ReadCommand {
 }
 
 /// Prints the item at `path`, or without a path all items with their secrets masked.
-async fn get(context: &Context, namespace: &str, path: Option<String>, secrets: SecretArgs) -> Result<()> {
+async fn get(
+    context: &Context,
+    namespace: &str,
+    path: Option<String>,
+    secrets: SecretArgs,
+    key: &KeyFileArgs,
+) -> Result<()> {
     let store = context.store().await?;
-    let (mut items, revision) = store.config(namespace).items().await?;
-    let secrets = secrets.of(&store, namespace).await?;
+    let config = key.apply(store.config(namespace));
+    let (mut items, revision) = config.items().await?;
     if items.is_empty() {
         note_missing(&store, "values").await;
     }
+
+    if secrets.show_secrets {
+        // An item without a ciphertext needs no key.
+        items.retain(|(known, _)| path.as_ref().is_none_or(|path| path == known));
+        items = config.decrypt(items).await?;
+    }
+    let secrets = secrets.of(&store, namespace).await?;
 
     let Some(path) = path else {
         for (path, value) in &mut items {
@@ -170,13 +187,15 @@ struct TreeView {
 
 impl TreeView {
     fn builder(&self) -> ConfigBuilder<Value> {
-        let SelectionArgs { layers, profiles, reading } = &self.selection;
+        let SelectionArgs { layers, profiles, reading, key } = &self.selection;
         let reading = match reading {
             None | Some(ReadingArg::Typed) => Reading::Default,
             Some(ReadingArg::Written) => Reading::Written,
             Some(ReadingArg::Spring) => Reading::Spring,
         };
-        let builder = self.store.config(&self.namespace).typed().passive().reading(reading);
+        let config = self.store.config(&self.namespace);
+        let config = if self.secrets.show_secrets { key.apply(config) } else { config.ciphertext_only() };
+        let builder = config.typed().passive().reading(reading);
         layers.extends.iter().fold(profiles.select(builder), ConfigBuilder::extends)
     }
 

@@ -1,0 +1,311 @@
+"""Encrypted secrets from the command line, with real readers and the real `age`."""
+
+import base64
+import gzip
+import hashlib
+import json
+import subprocess
+from pathlib import Path
+
+import pytest
+from stage import FOLKMOOT, until
+from test_configuration import both_stores, read, refusal, start, until_current
+
+MARK = "Zq7-marked-Xw3"
+SECRET = {"writeOnly": True, "type": "string", "maxLength": 40}
+SCHEMA = {
+    "properties": {
+        "token": SECRET,
+        "spares": {"items": SECRET},
+        "db": {"anyOf": [{"type": "null"}, {"properties": {"password": SECRET, "port": {"type": "integer"}}}]},
+    }
+}
+
+
+class Key:
+    def __init__(self, stage, name):
+        self.file = stage.folder / f"{name}.key"
+        self.public = stage.cli("config", "keygen", self.file).strip()
+        self.flag = f"--age-key-file={self.file}"
+
+
+class Shop:
+    """The namespace `shop` with its schema. It keeps all output of its commands."""
+
+    def __init__(self, stage, is_encrypted=True):
+        self.stage = stage
+        self.output = ""
+        self.key = Key(stage, "first")
+        self.run("schema set shop", stage.write("schema.json", SCHEMA))
+        if is_encrypted:
+            self.run("recipients set shop", self.key.public)
+
+    def run(self, line, *words, text="", succeeds=True):
+        command = [*self.stage.client, "--command-timeout=60s", "config", *line.split(), *words]
+        result = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
+        assert (result.returncode == 0) == succeeds, result.stdout + result.stderr
+        self.output += result.stdout + result.stderr
+        return result.stdout + result.stderr
+
+    def refuses(self, line, *words):
+        """Returns the error of a command, which must write nothing."""
+        before = self.stage.cli("get", "config/shop/head", "config/shop/readers")
+        error = self.run(line, *words, succeeds=False)
+        assert self.stage.cli("get", "config/shop/head", "config/shop/readers") == before
+        return error
+
+    def stored(self, path):
+        return self.stage.cli("get", f"config/shop/items/{path}", "--print-value-only").strip()
+
+    def all_keys(self):
+        return b"\n".join(
+            base64.b64decode(kv.get("value", "")) for kv in read(self.stage, "get", "", "--prefix")["kvs"]
+        )
+
+    def tree(self, key=None):
+        return read(self.stage, "config", "get", "shop", "--tree", "--show-secrets", (key or self.key).flag)
+
+    def start_reader(self, key):
+        """Starts `config exec`, whose command appends its token to the file `tokens`."""
+        folder = self.stage.folder
+        flags = ["--prefix=APP_", "--min-uptime=10ms", f"--cache-dir={folder}/cache", key.flag]
+        script = f'echo "$APP_TOKEN" >> {folder}/tokens; exec sleep 600'
+        return start(self.stage, "exec", "config", "exec", "shop", *flags, "--", "sh", "-c", script)
+
+    def tokens(self):
+        path = self.stage.folder / "tokens"
+        return path.read_text().split() if path.exists() else []
+
+
+def has_mark(data):
+    """Searches for the mark, also in gzip and in Base64, and for the digest of a secret."""
+    if data.startswith(b"\x1f\x8b"):
+        data = gzip.decompress(data)
+    forms = [MARK.encode(), hashlib.sha256(f"{MARK}-1".encode()).hexdigest()[:32].encode()]
+    forms += [base64.b64encode(MARK[shift : shift + 12].encode()) for shift in range(3)]
+    return any(form in data for form in forms)
+
+
+def any_file_has_mark(folder, pattern):
+    files = [path for path in folder.glob(pattern) if path.is_file()]
+    assert files, pattern
+    return any(has_mark(path.read_bytes()) for path in files)
+
+
+@both_stores
+@pytest.mark.parametrize("is_encrypted", [True, False], ids=["encrypted", "control"])
+def test_cf_24_a_marked_secret_is_in_no_disk_backup_log_cache_or_error(stage, is_encrypted):
+    has_backups = stage.store.program == FOLKMOOT
+    stage.store.stop()
+    backups = [f"--backup-to=file://{stage.folder}/backups"] if has_backups else []
+    stage.store.start("--log-level=debug", *backups)
+    shop = Shop(stage, is_encrypted)
+    shop.run(f"set shop token {MARK}-1")
+    reader = shop.start_reader(shop.key)
+    until_current(stage, "shop")
+
+    stage.write("shop/token", f"{MARK}-2")
+    for name, text in {
+        "db.yaml": f"password: |-\n  {MARK}\nport: 1",
+        "db.json": f'{{"password": "{MARK}", "port": 1}}',
+        "db.toml": f'password = "{MARK}"\nport = 1',
+        "db.env": f"password={MARK}\nport=1",
+        "_.properties": f"db.password={MARK}\ndb.port=1",
+    }.items():
+        file = stage.write(f"shop/{name}", text)
+        shop.run("apply --dry-run", stage.folder / "shop")
+        shop.run("apply", stage.folder / "shop")
+        assert shop.tree()["db"] == {"password": MARK, "port": 1}
+        Path(file).unlink()
+
+    shop.run(f"set shop token {MARK}-3 --percent=100")
+    shop.run("promote shop")
+    shop.run("rollback shop")
+    assert "40 characters" in shop.refuses("set shop token", MARK * 3)
+    shop.refuses("set shop spares.json", f'["{MARK}"')
+    shop.run(f"set shop token {MARK}-4 --wait")
+    until(lambda: shop.tokens()[-1] == f"{MARK}-4")
+    template = stage.write("template", '{{ config("shop").db.password }}')
+    stage.cli("render", f"{template}:{stage.folder}/rendered", "--once", shop.key.flag)
+    assert (stage.folder / "rendered").read_text() == MARK
+    for command in "get", "get --tree", "diff", "history", "readers":
+        shop.run(f"{command} shop")
+
+    stage.cli("snapshot", "save", stage.folder / "snapshot")
+    if has_backups:
+        stage.cli("backup", "now")
+    reader.terminate()
+    reader.wait()
+    stage.store.stop()
+    for pattern in ["store/**/*", "snapshot", "cache/**/*"] + ["backups/**/*"] * has_backups:
+        assert any_file_has_mark(stage.folder, pattern) != is_encrypted, pattern
+    assert not has_mark(shop.output.encode())
+    assert not (is_encrypted and any_file_has_mark(stage.folder, "*.log"))
+
+    flags = ["--once", "--prefix=APP_", f"--cache-dir={stage.folder}/cache", "--command-timeout=100ms", shop.key.flag]
+    assert f"{MARK}-4" in shop.run("exec shop", *flags, "--", "printenv", "APP_TOKEN")
+
+
+def test_cf_24_a_secret_that_is_not_supplied_again_keeps_its_ciphertext(stage):
+    shop = Shop(stage)
+    folder = stage.folder / "shop"
+    shop.run("set shop token one")
+    file = stage.write("shop/db.yaml", "password: two # a comment\nport: 1\n")
+    shop.run("apply", folder)
+    stored = shop.stored("db.yaml")
+    assert "nothing changed" in shop.run("apply", folder, shop.key.flag)
+    for text in stored, "password: '***' # a comment\nport: 1":
+        stage.write("shop/db.yaml", text + "\n")
+        assert "nothing changed" in shop.run("apply", folder)
+        shop.run("diff shop db.yaml", file)
+
+    shop.run("set shop db.yaml", "password: '***'\nport: 2")
+    assert "changed" not in shop.run("diff shop")
+    assert shop.tree() == {"token": "one", "db": {"password": "two", "port": 2}}
+    assert 'path="db/port"' in shop.refuses("set shop db.yaml", "password: '***'\nport: x")
+    shop.run("set shop token three")
+    assert shop.run("diff shop").endswith("-***\n+*** (changed)\n")
+
+    stage.write("shop/db.yaml", "port: 1")
+    assert "omits an encrypted secret" in shop.refuses("apply", folder)
+    assert "no ciphertext" in shop.refuses("set shop spares.json", '["***"]')
+    shop.run("set shop spares.json", '["a", "b"]')
+    assert "ambiguous" in shop.refuses("set shop spares.json", '["***"]')
+
+
+@both_stores
+def test_cf_24_other_recipients_need_a_key_and_a_reader_recovers_when_its_key_arrives(stage):
+    shop = Shop(stage, is_encrypted=False)
+    shop.run(f"set shop token {MARK}")
+    shop.start_reader(shop.key)
+    until_current(stage, "shop")
+    assert any_file_has_mark(stage.folder, "cache/**/*")
+    shop.run("recipients set shop --wait", shop.key.public)
+    assert not any_file_has_mark(stage.folder, "cache/**/*")
+    assert "FOLKMOOT_AGE_KEY_FILE" in shop.refuses("exec shop --once --prefix=APP_ -- true")
+
+    second = Key(stage, "second")
+    retired = stage.write("retired.key", shop.key.file.read_text())
+    assert "needs a key" in shop.refuses("recipients set shop", second.public)
+    error = shop.run("recipients set shop --rollback-on-reject", second.public, shop.key.flag, succeeds=False)
+    assert "encrypted to other keys" in error and "does not take back" in error
+    shop.key.file.write_text(second.file.read_text())
+    until_current(stage, "shop")
+    assert shop.tokens() == [MARK]
+
+    # Release 2 has the secret in the clear, and release 3 has it for the retired key.
+    assert "needs a key" in shop.refuses("rollback shop --release=3", second.flag)
+    for flags in ["--release=2"], ["--release=3", f"--age-key-file={retired}"]:
+        shop.run("set shop token other")
+        shop.run("rollback shop", *flags)
+        assert MARK not in shop.stored("token") and shop.tree(second) == {"token": MARK}
+        shop.refuses(f"get shop --show-secrets --age-key-file={retired}")
+
+    # A lost key is not needed if the release replaces all secrets.
+    third = Key(stage, "third")
+    shop.run("set shop token new --recipients", third.public)
+    shop.run("recipients delete shop --decrypt", third.flag)
+    assert shop.stored("token") == "new"
+
+
+def test_cf_24_nothing_is_encrypted_to_unexpected_recipients(stage, monkeypatch):
+    shop = Shop(stage)
+    intruder = Key(stage, "intruder")
+    pin = f"--expect-recipients={shop.key.public}"
+    ciphertext = shop.run("encrypt shop", pin, text="x").strip()
+    assert "no recipients" in shop.refuses("set shpo token", ciphertext, shop.key.flag)
+    assert "expected" in shop.refuses("set shpo token x", pin)
+    assert "no schema" in shop.refuses("schema delete shop")
+
+    for command, *value in ["put", intruder.public], ["del"], ["put", "nonsense"]:
+        stage.cli(command, "config/shop/age-recipients", *value)
+        assert "recipients set" in shop.refuses("set shop token x")
+    shop.run("recipients set shop", shop.key.public, intruder.public)
+    assert "expected" in shop.refuses("set shop token x", pin)
+    stage.cli("put", "config/shop/items/token", ciphertext)
+    assert "other recipients" in shop.refuses("set shop rps 1", shop.key.flag)
+    monkeypatch.setenv("FOLKMOOT_EXPECT_RECIPIENTS", shop.key.public)
+    assert "expected" in shop.refuses("set shop token x")
+    monkeypatch.setenv("FOLKMOOT_EXPECT_RECIPIENTS", f"{intruder.public},{shop.key.public}")
+    shop.run("set shop token x")
+
+    private = shop.key.file.read_text().split()[-1]
+    shop.refuses("recipients set shop", private)
+    shop.refuses("get shop --show-secrets --age-key-file", private)
+    shop.refuses("keygen", shop.key.file)
+    assert private not in shop.output and shop.key.file.stat().st_mode & 0o077 == 0
+    shop.run("delete-namespace shop")
+    assert not stage.cli("get", "config/", "--prefix")
+
+
+def test_cf_24_a_plain_put_and_a_new_mark_are_encrypted_by_their_release(stage):
+    shop = Shop(stage)
+    stage.cli("put", "config/shop/items/token", f"{MARK}-1")
+    assert "without a rollout" in shop.refuses("set shop rps 1 --percent=10")
+    shop.run("set shop pin 1234")
+    assert not has_mark(shop.all_keys())
+
+    schema = stage.write("new.json", {"properties": {"pin": {"writeOnly": True, "type": "integer"}}})
+    shop.run("set shop rps 1 --percent=10")
+    assert "without a rollout" in shop.refuses("schema set shop", schema)
+    assert "without a rollout" in shop.refuses("recipients delete shop --decrypt", shop.key.flag)
+    shop.run("abort shop")
+    shop.run("schema set shop", schema)
+    assert shop.stored("pin").startswith("folkmoot-age:")
+    assert shop.tree() == {"pin": 1234, "token": f"{MARK}-1"}
+
+
+@both_stores
+def test_cf_25_a_purge_removes_replaced_secrets_and_their_digests_and_keeps_the_rest(stage):
+    shop = Shop(stage, is_encrypted=False)
+    shop.run(f"set shop token {MARK}-1")
+    shop.run("set shop db.yaml", f"password: {MARK}\nport: 1")
+    shop.run("set shop db.yaml", "password: new\nport: 2")
+    assert json.loads(shop.run("purge shop -w json"))["unencrypted"] == ["db.yaml", "token"]
+    assert "***" in shop.refuses("rollback shop --release=3")
+    shop.run("recipients set shop", shop.key.public)
+    replaced = shop.stored("token").encode()
+    shop.run("set shop token newer")
+    history = shop.run("history shop -w json")
+    assert has_mark(shop.all_keys()) and replaced in shop.all_keys()
+
+    purge = json.loads(shop.run("purge shop -w json"))
+    assert (purge["releases"], purge["unencrypted"]) == ([2, 4, 5], [])
+    assert not has_mark(shop.all_keys()) and replaced not in shop.all_keys()
+    assert shop.run("history shop -w json") == history
+    again = shop.run("purge shop")
+    assert "no release has" in again and "backups" in again and f"compact {purge['revision']}" in again
+    stage.cli("compact", str(purge["revision"]))
+    assert "compacted" in refusal(stage, "get", "config/", "--prefix", f"--rev={purge['revision'] - 1}")
+
+    assert "keeps the current" in shop.run("rollback shop --release=3")
+    assert shop.tree() == {"token": "newer", "db": {"password": "new", "port": 1}}
+
+
+def test_a_purge_names_its_user_keeps_the_author_and_is_no_new_release(stage):
+    stage.cli("user", "add", "root:pw")
+    stage.cli("auth", "enable")
+    stage.client.append("--user=root:pw")
+    shop = Shop(stage, is_encrypted=False)
+    for line in "set shop token one", "set shop token two", "purge shop":
+        shop.run(line)
+    assert shop.run("history shop").count("purged by root (stated: root)") == 1
+    assert stage.cli("events").count("Release 2 ") == 1
+
+
+def test_keys_and_ciphertexts_work_with_the_program_age(stage):
+    shop = Shop(stage)
+    their_file = stage.folder / "their.key"
+    subprocess.run(["age-keygen", "-o", their_file], check=True)
+    their_public = subprocess.check_output(["age-keygen", "-y", their_file], text=True).strip()
+    shop.run("set shop token ours --recipients", f"{shop.key.public},{their_public}")
+    ours = base64.b64decode(shop.stored("token").split(":")[2])
+    for file in their_file, shop.key.file:
+        assert subprocess.check_output(["age", "-d", "-i", file], input=ours) == b"ours"
+
+    recipients = shop.run("recipients get shop")
+    theirs = subprocess.check_output(["age", "-R", stage.write("recipients", recipients)], input=b'a: "b" #')
+    fingerprint = hashlib.sha256(recipients.encode()).hexdigest()[:16]
+    shop.run("set shop db.yaml", f"password: folkmoot-age:{fingerprint}:{base64.b64encode(theirs).decode()}")
+    assert shop.tree()["db"] == {"password": 'a: "b" #'}
+    assert shop.run("get shop token --show-secrets --age-key-file", their_file) == "ours"
