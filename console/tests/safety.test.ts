@@ -219,6 +219,26 @@ test('a secret reaches the browser only after a request for it', async ({ stage,
   }
 })
 
+test('a namespace with recipients takes no secret in the clear', async ({ stage, ui }) => {
+  await stage.members()
+  const schema = stage.file('s.json', '{"properties":{"pin":{"writeOnly":true}}}')
+  await stage.run('config set shop pin hunter1 --schema', schema, '--recipients', await stage.run('config keygen key'))
+  const { revision, items } = await stage.call('config/get', { namespace: 'shop', reveal: true })
+  expect(items[0].text).toMatch(/^folkmoot-age:/)
+
+  const publish = (items: object) =>
+    stage.call('config/publish', { namespace: 'shop', items, based_on: revision, message: '', labels: {} })
+  const refusal = JSON.stringify(await publish({ pin: 'hunter2' }))
+  expect(refusal).toContain('console cannot encrypt')
+  expect(refusal).not.toContain('hunter')
+  expect((await publish({ rps: '1' })).number).toBe(2)
+
+  await stage.open('configuration?namespace=shop')
+  await expect(ui.main).toContainText('This item has encrypted secrets')
+  await stage.open('configuration?namespace=shop&item=rps')
+  await expect(ui.main).toContainText('Type no secret here')
+})
+
 test('the first page has less than 150 KB, and all files less than 500 KB', async ({ stage, page, ui }) => {
   await stage.members()
   let first = 0

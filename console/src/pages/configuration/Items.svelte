@@ -28,6 +28,7 @@
   const paths = $derived([...new Set([...stored.keys(), ...(draft?.items.keys() ?? [])])].sort())
   const path = $derived(app.params.get('item') ?? paths[0])
   const newest = $derived(JSON.stringify(config.releases[0]))
+  const hasRecipients = $derived(config.has_recipients)
   let error = $state.raw<Failure>()
   let isChecked = $state(false)
   const faults = $derived(faultsOf(error?.message ?? '', path ?? ''))
@@ -51,7 +52,8 @@
     void [newest, app.needsLogin]
     const checked = draft
     isChecked = false
-    if (!checked) return void (error = undefined)
+    // A check would send a secret to the member while the user types it.
+    if (!checked || hasRecipients) return void (error = undefined)
     return spawn(async (signal) => {
       const request = publication(checked, config.rollout ? '100%' : '')
       await sleep(300)
@@ -136,6 +138,7 @@
     {:else}
       {const edited = $derived(path === SCHEMA ? draft?.schema : draft?.items.get(path))}
       {const isHidden = $derived(path === SCHEMA ? config.schema === '***' : stored.get(path)?.is_hidden)}
+      {const isEncrypted = $derived(stored.get(path)?.is_encrypted)}
       {const text = $derived(
         (isHidden ? undefined : edited) ?? (path === SCHEMA ? config.schema : stored.get(path)?.text) ?? '',
       )}
@@ -154,11 +157,22 @@
             {text}
             {faults}
             language={path === SCHEMA ? 'json' : languageOf(path)}
-            onchange={mayPublish && !isHidden && edited !== null ? (text) => change(path, text) : undefined}
+            onchange={mayPublish && !isHidden && !isEncrypted && edited !== null
+              ? (text) => change(path, text)
+              : undefined}
           />
         {/key}
-        {#if isHidden}
+        {#if isEncrypted}
+          <footer class="small">
+            This item has encrypted secrets. Change it with <code>{sh`folkmoot config set ${namespace} ${path}`}</code>.
+          </footer>
+        {:else if isHidden}
           <footer class="small">This item has hidden secrets. Show them to {mayPublish ? 'edit' : 'read'} it.</footer>
+        {:else if mayPublish && hasRecipients}
+          <footer class="small">
+            Type no secret here: the console cannot encrypt it. Paste the output of
+            <code>{sh`folkmoot config encrypt ${namespace}`}</code> instead.
+          </footer>
         {:else if mayPublish && !draft}
           <footer class="small">Type to edit. Nothing changes until you publish.</footer>
         {/if}

@@ -131,17 +131,20 @@ pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) ->
         let hidden = if reveal { None } else { hidden_text(&secrets, path, value) };
         json!({
             "path": path, "is_staged": is_staged, "is_hidden": hidden.is_some(),
+            "is_encrypted": Secrets::is_encrypted(path, value),
             "text": hidden.unwrap_or_else(|| String::from_utf8_lossy(value).into_owned()),
         })
     }));
 
     let schema = config.schema().await?;
+    // In doubt, the page takes the precautions for encrypted secrets.
+    let has_recipients = !config.recipients().await.is_ok_and(|recipients| recipients.is_empty());
     let readers = config.readers().await?;
     let schema = schema.map(|text| if !reveal && may_hold_secret(&text) { MASK.into() } else { text });
 
     Ok(json!({
         "items": items, "revision": revision, "schema": schema, "releases": releases, "rollout": rollout,
-        "readers": readers, "state": state,
+        "readers": readers, "state": state, "has_recipients": has_recipients,
     }))
 }
 
@@ -256,8 +259,10 @@ pub struct Draft {
 
 /// Turns a draft into a publication that is ready to run. Fails if a release was made since the edit began, other than
 /// one from outside.
+///
+/// A secret must be encrypted before it reaches a member, so the publication refuses one in the clear.
 async fn publication(caller: &Caller, draft: Draft) -> Result<Publish> {
-    let config = caller.store()?.config(draft.namespace);
+    let config = caller.store()?.config(draft.namespace).ciphertext_only();
     let mut publish = config.publish().based_on(draft.based_on).message(draft.message);
     for (path, text) in draft.items {
         publish = match text {
@@ -326,7 +331,7 @@ pub async fn conclude(
     caller: &Caller,
     Conclude { namespace, seen, message, action, .. }: Conclude,
 ) -> Result<Release> {
-    let config = caller.store()?.config(namespace);
+    let config = caller.store()?.config(namespace).ciphertext_only();
     check_seen(&config, &seen).await?;
 
     let release = match action {
