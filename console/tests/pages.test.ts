@@ -138,6 +138,40 @@ for (const store of ['Folkmoot', 'etcd']) {
       await ui.confirm()
       await expect(ui.main).toContainText('May not write')
     })
+
+    test('each recipe of role permit grants the same as the command that it shows', async ({ stage, ui }) => {
+      await stage.users()
+      await stage.open('access')
+      await ui.logIn('root')
+      const recipe = ui.dialog.getByRole('combobox', { name: 'Recipe' })
+      const name = ui.dialog.getByRole('textbox', { name: 'Name' })
+      const permissions = async (role: string) => JSON.parse(await stage.run(`role get ${role} -w json`)).perm
+
+      await ui.button('Permit recipe', 'team').click()
+      const labels = await recipe.getByRole('option').allTextContents()
+      await name.fill('prod/')
+      await ui.button('Permit').click()
+      await expect(ui.dialog.getByRole('alert')).toContainText('end with a slash')
+      await ui.button('Cancel').click()
+
+      const shown = []
+      for (const [index, label] of labels.entries()) {
+        await ui.button('Permit recipe', 'team').click()
+        await recipe.selectOption(label)
+        await name.fill(`n${index}`)
+        await ui.dialog.getByLabel('Key prefix').fill('p/')
+        shown.push((await ui.dialog.innerText()).match(/role permit team (\S+ \S+) --key-prefix p\//)![1])
+        await ui.confirm()
+      }
+      await expect(ui.main).toContainText('read p/services/n0/*')
+
+      const options = shown.join(' ')
+      const inHelp = (await stage.run('role permit --help')).match(/(?<=^ +)--[-a-z]+(?= <?NAME(SPACE|>?$))/gm)
+      expect(new Set(options.match(/--\S+/g))).toEqual(new Set(inHelp))
+      await stage.run('role add twin')
+      await stage.run(`role permit twin --key-prefix p/ ${options}`)
+      expect(await permissions('team')).toEqual([...(await permissions('twin'))])
+    })
   })
 }
 

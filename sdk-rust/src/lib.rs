@@ -60,6 +60,7 @@ pub mod kv;
 mod lease;
 mod lease_deadline;
 mod lease_keeper;
+mod logins;
 mod maintenance;
 mod messages;
 pub mod metrics;
@@ -101,12 +102,13 @@ pub use kv::{
     OpResponse, Order, Put, PutResponse, SortBy, Txn, TxnResponse,
 };
 pub use lease::{Lease, LeaseTtl};
+pub use logins::Logins;
 pub use maintenance::{Alarm, AlarmKind, HashKv, MemberStatus};
 #[cfg(feature = "srv")]
 #[doc(hidden)]
 pub use operations::srv_discovery;
 #[doc(hidden)]
-pub use operations::{discovery, live_import, mirror};
+pub use operations::{discovery, live_import, mirror, rights};
 pub use recipes::acquire::AcquireOptions;
 pub use recipes::catalog::RecipeKind;
 pub use recipes::election::{Election, Leader, LeaderEvent, Leadership, Observer, Tenure};

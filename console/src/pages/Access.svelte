@@ -143,6 +143,7 @@
           </td>
           <td class="end">
             {#if app.mayAdminister && name !== 'root'}
+              <button onclick={() => actions.permit(name)}>Permit recipe</button>
               <button onclick={() => actions.grant(name)}>Grant permission</button>
               <button class="bad" onclick={() => actions.remove('role', name)}>Delete</button>
             {/if}

@@ -16,14 +16,13 @@ use std::time::Duration;
 
 use folkmoot_client::recipes::registry::Layout;
 use folkmoot_client::recipes::state::KeyAt;
+use folkmoot_client::rights::SHARED_PREFIX;
 use folkmoot_client::{CATALOG_PREFIX, Client, Delete, Error, KeyChange, KeyValue, Put, Result, Txn};
 use jiff::Timestamp;
 
 use crate::problems::{Problem, ProblemKind};
 use crate::subject::{Subject, SubjectKind};
 
-/// The prefix, within the index, of the notes that apply to all subjects.
-pub const SHARED_PREFIX: &str = ".all/";
 /// The longest threshold of the kinds that count failures. A survey reads and holds that much history.
 pub const FLAPPING_THRESHOLD_MAX: Duration = Duration::from_secs(60 * 60);
 /// Time for which a dismissal holds if one occurrence of the problem cannot be told from the next.

@@ -70,6 +70,38 @@ export const revokeRole = (user: string, role: string) =>
     done: 'Role revoked',
   })
 
+/** The options of `role permit`, by their labels. The backend derives the permissions. */
+const RIGHTS: Record<string, string> = {
+  'Discover services': 'discover',
+  'Register instances of services': 'register',
+  'Read a configuration': 'config',
+  'Read a configuration, and report or reject its releases': 'config-report',
+  'Publish a configuration': 'publish',
+  'Take a lock, and all locks below its name': 'lock',
+  'Campaign in an election': 'lead',
+  'Observe the leader of an election': 'observe',
+  'Run a job': 'job',
+  'Send and receive the messages of a queue': 'queue',
+  'Own partitions of a group': 'shards',
+}
+
+export const permit = (role: string) =>
+  confirm({
+    title: `Permit a recipe to ${role}`,
+    text: 'The role gets all permissions that the recipe needs, and keeps those that it has.',
+    fields: {
+      use: { label: 'Recipe', options: Object.keys(RIGHTS) },
+      name: { label: 'Name', placeholder: 'For services: NAMESPACE or NAMESPACE/SERVICE' },
+      prefix: { label: 'Key prefix', isOptional: true, placeholder: 'Only if the clients add one to all keys' },
+    },
+    button: 'Permit',
+    command: ({ use, name, prefix }) =>
+      sh`folkmoot role permit ${role} --${RIGHTS[use]!} ${name || 'NAME'}` +
+      (prefix ? sh` --key-prefix ${prefix}` : ''),
+    run: ({ use, name, prefix }) => change('permit', { role, right: RIGHTS[use]!, name, key_prefix: prefix }),
+    done: 'Permissions granted',
+  })
+
 const PREFIX = 'All keys with this prefix'
 
 export const grant = (role: string) =>

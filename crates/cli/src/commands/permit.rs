@@ -1,12 +1,7 @@
 //! `role permit`: grants the permissions that recipes need. `docs/rights.md` lists them.
 
 use clap::{ArgGroup, Args};
-use folkmoot_client::recipes::registry::Layout;
-use folkmoot_client::{CATALOG_PREFIX, Keys};
-use folkmoot_oncall::notes::SHARED_PREFIX;
-use folkmoot_proto::authpb::Permission;
-use folkmoot_proto::authpb::permission::Type;
-use folkmoot_proto::etcdserverpb::{AuthRoleGetRequest, AuthRoleGrantPermissionRequest};
+use folkmoot_client::rights::{self, Right};
 
 use super::role::print_change;
 use crate::context::Context;
@@ -27,106 +22,70 @@ pub struct PermitArgs {
     /// Name
     role: String,
     /// Take this lock, and all locks below NAME/
-    #[arg(long, group = "uses", value_name = "NAME", value_parser = name)]
+    #[arg(long, group = "uses", value_name = "NAME", value_parser = name_for(Right::Lock))]
     lock: Vec<String>,
     /// Campaign in this election
-    #[arg(long, group = "uses", value_name = "NAME", value_parser = name)]
+    #[arg(long, group = "uses", value_name = "NAME", value_parser = name_for(Right::Lead))]
     lead: Vec<String>,
     /// Run this job
-    #[arg(long, group = "uses", value_name = "NAME", value_parser = name)]
+    #[arg(long, group = "uses", value_name = "NAME", value_parser = name_for(Right::Job))]
     job: Vec<String>,
     /// Send and receive the messages of this queue
-    #[arg(long, group = "uses", value_name = "NAME", value_parser = name)]
+    #[arg(long, group = "uses", value_name = "NAME", value_parser = name_for(Right::Queue))]
     queue: Vec<String>,
     /// Own partitions of this group
-    #[arg(long, group = "uses", value_name = "NAME", value_parser = name)]
+    #[arg(long, group = "uses", value_name = "NAME", value_parser = name_for(Right::Shards))]
     shards: Vec<String>,
     /// Read and watch the leader of this election
-    #[arg(long, group = "uses", value_name = "NAME", value_parser = name)]
+    #[arg(long, group = "uses", value_name = "NAME", value_parser = name_for(Right::Observe))]
     observe: Vec<String>,
     /// Register and drain instances
-    #[arg(long, group = "uses", value_name = "NAMESPACE[/SERVICE]", value_parser = services)]
+    #[arg(long, group = "uses", value_name = "NAMESPACE[/SERVICE]", value_parser = name_for(Right::Register))]
     register: Vec<String>,
     /// Resolve, watch and balance instances
-    #[arg(long, group = "uses", value_name = "NAMESPACE[/SERVICE]", value_parser = services)]
+    #[arg(long, group = "uses", value_name = "NAMESPACE[/SERVICE]", value_parser = name_for(Right::Discover))]
     discover: Vec<String>,
     /// Read and watch this configuration
-    #[arg(long, group = "uses", value_name = "NAMESPACE", value_parser = name)]
+    #[arg(long, group = "uses", value_name = "NAMESPACE", value_parser = name_for(Right::Config))]
     config: Vec<String>,
     /// Like --config, and report the release in use; a rejection can roll a release back
-    #[arg(long, group = "uses", value_name = "NAMESPACE", value_parser = name)]
+    #[arg(long, group = "uses", value_name = "NAMESPACE", value_parser = name_for(Right::ConfigReport))]
     config_report: Vec<String>,
     /// Change this configuration
-    #[arg(long, group = "uses", value_name = "NAMESPACE", value_parser = name)]
+    #[arg(long, group = "uses", value_name = "NAMESPACE", value_parser = name_for(Right::Publish))]
     publish: Vec<String>,
     /// Prefix that the role's clients add to all keys
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
     key_prefix: String,
 }
 
-/// Parses a name that is neither empty nor ends with a slash. An unset shell variable, as in `prod/$SERVICE`, must not
-/// grant other keys.
-fn name(text: &str) -> std::result::Result<String, &'static str> {
-    if text.is_empty() || text.ends_with('/') {
-        return Err("a name must not be empty or end with a slash");
-    }
-    Ok(text.to_owned())
-}
-
-/// Parses `NAMESPACE[/SERVICE]`, and rejects the namespace of a framework.
-fn services(text: &str) -> std::result::Result<String, &'static str> {
-    if Layout::of(text).is_foreign() {
-        return Err("a framework has its own keys, grant their prefix with role grant-permission");
-    }
-    name(text)
+/// Returns the parser of the names for a right, so that a wrong one is an error of usage.
+fn name_for(right: Right) -> impl Fn(&str) -> std::result::Result<String, &'static str> + Clone {
+    move |text| right.check(text).map(|()| text.to_owned())
 }
 
 impl PermitArgs {
-    /// Returns the prefixes to grant. A later grant of the same range replaces an earlier one, so reads come first.
-    fn grants(&self) -> Vec<(String, Type)> {
-        let recipes = [&self.lock[..], &self.lead, &self.job, &self.queue, &self.shards].concat();
-        let subjects = [
-            (&self.observe, "", Type::Read),
-            (&self.discover, "services/", Type::Read),
-            (&self.config, "config/", Type::Read),
-            (&self.config_report, "config/", Type::Read),
-            (&recipes, "", Type::Readwrite),
-            (&self.register, "services/", Type::Readwrite),
-            (&self.publish, "config/", Type::Readwrite),
-        ];
-
-        // Each role reads the thresholds that apply to all subjects.
-        let mut grants = vec![(format!("{CATALOG_PREFIX}{SHARED_PREFIX}"), Type::Read)];
-        for (names, folder, access) in subjects {
-            for name in names {
-                grants.push((format!("{folder}{name}/"), access));
-                // The index holds the record of a recipe, and the notes of operators about any subject.
-                grants.push((format!("{CATALOG_PREFIX}{folder}{name}/"), access));
-            }
-        }
-        for name in &self.config_report {
-            grants.push((format!("config/{name}/readers/"), Type::Readwrite));
-        }
-        grants.into_iter().map(|(prefix, access)| (format!("{}{prefix}", self.key_prefix), access)).collect()
-    }
-
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        let store = context.store().await?.messages();
-        let role = store.role_get(AuthRoleGetRequest { role: self.role.clone() }).await?;
-
-        let mut header = role.header;
-        for (prefix, access) in self.grants() {
-            let (key, range_end) = Keys::prefix(prefix).bounds();
-            // A grant replaces that of the same range, so a read must not take away the role's right to write.
-            let may_write = |granted: &Permission| {
-                granted.key == key && granted.range_end == range_end && granted.perm_type() != Type::Read
-            };
-            let access = if role.perm.iter().any(may_write) { Type::Readwrite } else { access };
-
-            let perm = Some(Permission { perm_type: access.into(), key, range_end });
-            let request = AuthRoleGrantPermissionRequest { name: self.role.clone(), perm };
-            header = store.role_grant_permission(request).await?.header;
+        let options = [
+            (Right::Lock, self.lock),
+            (Right::Lead, self.lead),
+            (Right::Job, self.job),
+            (Right::Queue, self.queue),
+            (Right::Shards, self.shards),
+            (Right::Observe, self.observe),
+            (Right::Register, self.register),
+            (Right::Discover, self.discover),
+            (Right::Config, self.config),
+            (Right::ConfigReport, self.config_report),
+            (Right::Publish, self.publish),
+        ];
+        let mut wanted = Vec::new();
+        for (right, names) in options {
+            wanted.extend(names.into_iter().map(|name| (right, name)));
         }
+
+        let store = context.store().await?;
+        let header = rights::permit(&store, &self.role, &wanted, &self.key_prefix).await?;
         print_change(context, format!("Role {} updated", self.role), header)
     }
 }

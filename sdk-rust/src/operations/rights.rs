@@ -1,0 +1,121 @@
+//! The permissions that recipes need, for `role permit` and the console. `docs/rights.md` lists them.
+
+use std::collections::BTreeMap;
+
+use folkmoot_proto::authpb::Permission;
+use folkmoot_proto::authpb::permission::Type;
+use folkmoot_proto::etcdserverpb::{AuthRoleGetRequest, AuthRoleGrantPermissionRequest, ResponseHeader};
+use serde::Deserialize;
+
+use crate::client::Client;
+use crate::error::{Error, Result};
+use crate::kv::Keys;
+use crate::recipes::catalog::CATALOG_PREFIX;
+use crate::recipes::registry::Layout;
+
+/// The prefix, within the index of recipes, of the notes that apply to all subjects. Every role may read it.
+pub const SHARED_PREFIX: &str = ".all/";
+
+/// A use of a recipe, named like its option of `role permit`.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
+#[serde(rename_all = "kebab-case")]
+pub enum Right {
+    /// Take a lock, and all locks below its name.
+    Lock,
+    /// Campaign in an election.
+    Lead,
+    /// Run a job.
+    Job,
+    /// Send and receive the messages of a queue.
+    Queue,
+    /// Own partitions of a group.
+    Shards,
+    /// Read and watch the leader of an election.
+    Observe,
+    /// Register and drain instances.
+    Register,
+    /// Resolve, watch and balance instances.
+    Discover,
+    /// Read and watch a configuration.
+    Config,
+    /// Read a configuration, and report the release in use.
+    ConfigReport,
+    /// Change a configuration.
+    Publish,
+}
+
+impl Right {
+    /// Checks the name of the recipe, service or configuration that the right is for.
+    ///
+    /// # Errors
+    /// The name would select other keys than intended, as `prod/$SERVICE` does with an unset variable.
+    pub fn check(self, name: &str) -> std::result::Result<(), &'static str> {
+        if matches!(self, Self::Register | Self::Discover) && Layout::of(name).is_foreign() {
+            return Err("a framework has its own keys, grant their prefix with role grant-permission");
+        }
+        if name.is_empty() || name.ends_with('/') {
+            return Err("a name must not be empty or end with a slash");
+        }
+        Ok(())
+    }
+
+    /// Returns the prefixes that this right needs for a name.
+    fn prefixes(self, name: &str) -> Vec<(String, Type)> {
+        let (folder, access) = match self {
+            Self::Lock | Self::Lead | Self::Job | Self::Queue | Self::Shards => ("", Type::Readwrite),
+            Self::Observe => ("", Type::Read),
+            Self::Register => ("services/", Type::Readwrite),
+            Self::Discover => ("services/", Type::Read),
+            Self::Config | Self::ConfigReport => ("config/", Type::Read),
+            Self::Publish => ("config/", Type::Readwrite),
+        };
+
+        let mut prefixes = vec![
+            (format!("{folder}{name}/"), access),
+            // The index holds the record of a recipe, and the notes of operators about any subject.
+            (format!("{CATALOG_PREFIX}{folder}{name}/"), access),
+            (format!("{CATALOG_PREFIX}{SHARED_PREFIX}"), Type::Read),
+        ];
+        if self == Self::ConfigReport {
+            prefixes.push((format!("{folder}{name}/readers/"), Type::Readwrite));
+        }
+        prefixes
+    }
+}
+
+/// Adds rights to a role whose clients put `key_prefix` before all keys. Returns the header of the last response.
+///
+/// # Errors
+/// A name is invalid, which changes nothing. Or a request fails: each prefix is one grant, and a repeated call adds the
+/// missing ones.
+pub async fn permit(
+    client: &Client,
+    role: &str,
+    rights: &[(Right, String)],
+    key_prefix: &str,
+) -> Result<Option<ResponseHeader>> {
+    let mut needs_write = BTreeMap::<String, bool>::new();
+    for (right, name) in rights {
+        right.check(name).map_err(Error::invalid)?;
+        for (prefix, access) in right.prefixes(name) {
+            *needs_write.entry(format!("{key_prefix}{prefix}")).or_default() |= access != Type::Read;
+        }
+    }
+
+    let store = client.messages();
+    let before = store.role_get(AuthRoleGetRequest { role: role.to_owned() }).await?;
+    let mut header = before.header;
+    for (prefix, writes) in needs_write {
+        let (key, range_end) = Keys::prefix(prefix).bounds();
+        // A grant replaces that of the same range, so a read must not take away the role's right to write.
+        let may_write = |granted: &Permission| {
+            granted.key == key && granted.range_end == range_end && granted.perm_type() != Type::Read
+        };
+        let access = if writes || before.perm.iter().any(may_write) { Type::Readwrite } else { Type::Read };
+
+        let perm = Some(Permission { perm_type: access.into(), key, range_end });
+        let request = AuthRoleGrantPermissionRequest { name: role.to_owned(), perm };
+        header = store.role_grant_permission(request).await?.header;
+    }
+    Ok(header)
+}
