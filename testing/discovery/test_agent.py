@@ -439,6 +439,42 @@ def test_tokens_and_certificates_decide_on_access(stage):
             assert channel.stream_stream(f"{ADS}{method}AggregatedResources")(iter([]), PATIENCE).code().name == code
 
 
+def test_tokens_follow_a_secret_of_kubernetes_without_a_signal(stage):
+    kept, old, new = (f"{name}-0123456789abcdef" for name in ("kept", "old", "new"))
+
+    def mount(version, text):
+        """Swaps the link to the folder, as the kubelet does. Sizes and times need not differ."""
+        os.utime(stage.write(f"{version}/tokens", text.ljust(100)), (0, 0))
+        (stage.folder / "..next").symlink_to(version)
+        (stage.folder / "..next").rename(stage.folder / "..data")
+
+    def accepted():
+        return [token for token in (kept, old, new) if stage.api(f"/metrics?token={token}").status == 200]
+
+    def failing_since():
+        page = stage.api(f"/metrics?token={kept}").body
+        return int(re.search(r"token_file_failing_since_seconds (\d+)", page)[1])
+
+    mount("first", f"{kept} read\n{old} read")
+    (stage.folder / "tokens").symlink_to("..data/tokens")
+    stage.start_agent("--http-token-file=tokens")
+    assert accepted() == [kept, old] and not failing_since()
+
+    (stage.folder / "..data").unlink()
+    until(lambda: "cannot read --http-token-file" in stage.log("agent"))
+    first_failure = failing_since()
+    assert accepted() == [kept, old] and first_failure
+
+    mount("typo", f"{kept} read\n{new} raed")
+    until(lambda: "line=2" in stage.log("agent"))
+    assert accepted() == [kept] and failing_since() == first_failure
+
+    mount("corrected", f"{kept} read\n{new} read")
+    until(lambda: not failing_since())
+    assert accepted() == [kept, new]
+    assert "0123456789" not in stage.log("agent")
+
+
 def test_the_commands_in_the_greeting_of_dev_work(stage):
     stage.store.kill()
     stage.store.program = [FOLKMOOT, "dev"]

@@ -54,6 +54,8 @@ pub struct Config {
     #[arg(long, help_heading = "HTTP", value_name = "FILE", requires = "http_cert_file")]
     http_key_file: Option<PathBuf>,
     /// File with one token per line, followed by its scopes: read, register:SERVICE_PREFIX
+    ///
+    /// A change of the file applies after about two seconds, without a signal.
     #[arg(long, help_heading = "HTTP", value_name = "FILE")]
     pub(crate) http_token_file: Option<PathBuf>,
     /// Host name that requests without tokens may use, beside addresses and localhost; may be repeated

@@ -105,6 +105,9 @@ impl Agent {
         api.local.restore(is_recent)?;
         tasks.spawn(maintain_disk(disk.clone(), api.local.clone()));
         tasks.spawn(api.local.clone().report_unpublished());
+        if let Some(token_file) = &api.access.token_file {
+            tasks.spawn(token_file.clone().follow());
+        }
 
         if let Some((tcp, udp)) = dns {
             let zone = dns::Zone::new(&api.config.dns_domain, catalog.clone());
@@ -120,12 +123,12 @@ impl Agent {
         Ok(Self { dns: dns_address, http: http_address, xds: xds_address, api, disk, tasks })
     }
 
-    /// Reads the token file and the service files again. Invalid tokens or services leave the old ones in use.
+    /// Reads the token file and the service files again. An invalid file adds no token and changes no service.
     ///
     /// # Errors
     /// A file is invalid.
     pub fn reload(&self) -> Result<()> {
-        let tokens = self.api.access.reload();
+        let tokens = self.api.access.token_file.as_ref().map_or(Ok(()), |file| file.reload());
         let services = self.api.local.reload();
         tokens.and(services)
     }

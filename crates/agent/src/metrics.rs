@@ -18,6 +18,10 @@ impl Metric {
         self.0.fetch_add(count, Ordering::Relaxed);
     }
 
+    pub fn set(&self, value: u64) {
+        self.0.store(value, Ordering::Relaxed);
+    }
+
     pub fn subtract(&self, count: u64) {
         self.0.fetch_sub(count, Ordering::Relaxed);
     }
@@ -55,6 +59,7 @@ metrics! {
     CACHE_FAILURES "cache_failures_total" "Failed attempts to save a view in the data directory.";
     HTTP_REQUESTS "http_requests_total" "HTTP requests.";
     HTTP_ERRORS "http_errors_total" "HTTP requests that were rejected or failed.";
+    TOKEN_FILE_FAILING_SINCE "token_file_failing_since_seconds" "Unix time since which the token file is unusable, or 0.";
     BLOCKING_QUERIES "blocking_queries" "HTTP requests that wait for a change.";
     XDS_STREAMS "xds_streams" "Open xDS streams.";
     XDS_REJECTIONS "xds_rejections_total" "xDS responses that a client rejected.";

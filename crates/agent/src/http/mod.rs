@@ -8,6 +8,8 @@ mod kv;
 mod query;
 mod render;
 mod rows;
+mod scopes;
+mod token_file;
 
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
@@ -28,10 +30,11 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use self::access::{Access, Scopes};
+use self::access::Access;
 use self::bodies::{Bodies, Head};
 use self::query::{Blocking, Params};
 use self::render::{Format, Read};
+use self::scopes::Scopes;
 use crate::catalog::{Catalog, Namespace};
 use crate::definition::{Check, Definition, Fields};
 use crate::limits::{Account, Charge, Owner, STRING_BYTES, Turns, Width, family};
