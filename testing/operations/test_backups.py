@@ -221,6 +221,15 @@ def test_a_compaction_or_a_new_key_is_followed_by_a_full_backup(site, url):
     site.run("backup", "verify", url, *keys)
 
 
+def test_only_backups_without_a_key_log_a_warning_and_only_once(site, url):
+    member = founded(site)
+    assert "backups are not encrypted" not in member.latest_log()
+    for flags, warnings in ([], 1), ([key_file(site, "a")], 0):
+        member.start("--backup-to", url, *flags).run("backup", "now")
+        member.stop()
+        assert member.latest_log().count("backups are not encrypted") == warnings
+
+
 def test_damaged_and_missing_files_are_refused(site, url):
     member = site.member().start("--backup-to", url, OFTEN)
     saved(site, url, 1)

@@ -144,6 +144,13 @@ impl Schedule {
 
         let repository = Repository::new(&settings.to, settings.key_file.as_slice());
         let repository = Arc::new(repository.map_err(|error| ConfigError(error.to_string()))?);
+        if settings.key_file.is_none() {
+            tracing::warn!(
+                "backups are not encrypted, so a reader of the destination gets all values and password hashes: \
+                 set --backup-key-file"
+            );
+        }
+
         Ok(Some(Self {
             repository,
             settings: settings.clone(),
