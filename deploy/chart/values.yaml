@@ -22,6 +22,20 @@ generateSecrets: true
 auth:
   # Members create the users root and agent, and enable authentication, before they accept a client.
   enabled: true
+  # Pods log in as the user k8s, with a projected token of their service account as the password.
+  serviceAccounts:
+    enabled: false
+    # The field "issuer" of `kubectl get --raw /.well-known/openid-configuration`. Managed clusters have their own.
+    # The default is that of kubeadm: https://kubernetes.default.svc.CLUSTER_DOMAIN.
+    issuer: ""
+    # Give each installation its own, so that one cannot use the tokens that it receives at another.
+    audience: folkmoot
+    # For example: [{ claims: { sub: "system:serviceaccount:shop:*" }, roles: [shop] }]
+    rules: []
+    # The agents log in this way, too. The chart adds their rule.
+    agent: true
+  # More issuers, as in the file of docs/logins.md. Mount the files that they name with extraVolumes.
+  issuers: []
 
 # More flags of `folkmoot serve`, without the dashes.
 settings:

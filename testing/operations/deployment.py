@@ -45,7 +45,8 @@ class Machine:
         return run(*self.enter, *words, stdin=stdin, env=self.site.env, cwd=self.site.folder)
 
     def spawn(self, program, *words):
-        self.site.spawn(*self.enter, program, *words, log=self.site.folder / f"{os.path.basename(program)}.log")
+        log = self.site.folder / f"{os.path.basename(program)}.log"
+        return self.site.spawn(*self.enter, program, *words, log=log)
 
     def write(self, path, content):
         text = content if isinstance(content, str) else json.dumps(content)
@@ -74,12 +75,15 @@ class Kubernetes:
         machine.write("tokens.csv", "token,admin,1,system:masters")
         # Pods reach the API server only on a machine with a network of its own.
         bind = "0.0.0.0" if machine.enter else HOST
-        flags = f"""--etcd-servers={store.url} --bind-address={bind} --secure-port={port} --advertise-address={NODE}
-            --cert-dir=. --token-auth-file=tokens.csv --service-cluster-ip-range=10.78.0.0/24
-            --service-account-key-file=accounts.key --service-account-signing-key-file=accounts.key
-            --service-account-issuer=test --kubelet-preferred-address-types=InternalIP --authorization-mode=RBAC"""
-        machine.spawn(tool("kube-apiserver"), *flags.split())
-        cluster = {"server": f"https://{HOST}:{port}", "insecure-skip-tls-verify": True}
+        self.url = f"https://{HOST}:{port}"
+        self.flags = f"""--etcd-servers={store.url} --bind-address={bind} --secure-port={port}
+            --advertise-address={NODE} --cert-dir=. --token-auth-file=tokens.csv --service-cluster-ip-range=10.78.0.0/24
+            --service-account-jwks-uri={self.url}/openid/v1/jwks
+            --kubelet-preferred-address-types=InternalIP --authorization-mode=RBAC""".split()
+        self.api_server = None
+        self.start_api_server("https://kubernetes.default.svc.cluster.local", ["accounts.key"])
+
+        cluster = {"server": self.url, "insecure-skip-tls-verify": True}
         config = {
             "clusters": [{"name": "test", "cluster": cluster}],
             "users": [{"name": "test", "user": {"token": "token"}}],
@@ -87,10 +91,20 @@ class Kubernetes:
             "current-context": "test",
         }
         machine.write(".kube/config", config)
-        retry = "--retry 300 --retry-delay 1 --retry-all-errors --oauth2-bearer token".split()
-        machine.run("curl", "-fsSk", *retry, f"{cluster['server']}/readyz")
         labels = [f"pod-security.kubernetes.io/{mode}=restricted" for mode in ("enforce", "warn")]
         until(lambda: self.kubectl("label", "namespace", "default", *labels))
+
+    def start_api_server(self, issuer, keys):
+        """Starts or restarts the API server. It signs tokens with the first of the key files, and publishes all."""
+        if self.api_server:
+            self.api_server.kill()
+            self.api_server.wait()
+
+        accounts = [f"--service-account-issuer={issuer}", f"--service-account-signing-key-file={keys[0]}"]
+        accounts += [f"--service-account-key-file={key}" for key in keys]
+        self.api_server = self.machine.spawn(tool("kube-apiserver"), *self.flags, *accounts)
+        retry = "--retry 300 --retry-delay 1 --retry-all-errors --oauth2-bearer token".split()
+        self.machine.run("curl", "-fsSk", *retry, f"{self.url}/readyz")
 
     def kubectl(self, *words, stdin=""):
         return self.machine.run(tool("kubectl"), *words, stdin=stdin)

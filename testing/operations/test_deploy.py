@@ -11,9 +11,16 @@ from deployment import CHART, Kubernetes, Machine, release, run, tool
 
 FEATURES = (
     "--set=agent.enabled=true,agent.tokenSecret=tokens,monitoring.dashboard=true,importArgs={--follow},"
-    "backup.restoreIfEmpty=true,backup.abandonHistory=old,"
+    "backup.restoreIfEmpty=true,backup.abandonHistory=old,auth.serviceAccounts.enabled=true,"
     "backup.to=s3://b/p,backup.credentialsSecret=s3,backup.keySecret=key,backup.claim=backups,storage.className=fast"
 )
+STAFF = {
+    "name": "staff",
+    "issuer": "https://127.0.0.1:1",
+    "client-id": "console",
+    "max-users": 2000,
+    "rules": [{"claims": {"groups": 'a: "b" & $(c)'}, "roles": ["root"]}],
+}
 
 
 def render(*flags):
@@ -55,11 +62,52 @@ def test_the_binary_has_every_setting_that_a_deployment_uses(site):
         ("backup.too=s3://b", "too"),
         ("backup.to=file:///var/backups/folkmoot", "set backup.claim"),
         ("agent.enabled=true", "tokenSecret is required"),
+        ("auth.serviceAccounts.enabled=true", "set auth.serviceAccounts.rules"),
+        ("auth.serviceAccounts.rules[0].roles={root}", "claims"),
+        ("auth.issuers[0].clientId=console", "clientId"),
     ],
 )
 def test_the_chart_refuses_wrong_values(value, error):
     with pytest.raises(OSError, match=f"(?s)Error: .*{error}"):
         render("--set", value)
+
+
+def with_issuers(*issuers):
+    return f"--set-json=auth.issuers={json.dumps(issuers)}"
+
+
+def annotation(text, name):
+    return json.JSONDecoder().raw_decode(text.partition(f'"folkmoot/{name}":')[2])[0]
+
+
+def test_issuers_reach_the_member_unchanged_and_a_change_starts_a_rollout(site):
+    text = render(with_issuers(STAFF))
+    assert json.loads(annotation(text, "issuers")) == {"issuers": [STAFF]}
+    (site.folder / "issuers.json").write_text(annotation(text, "issuers"))
+    member = site.member().start("--issuers-file=issuers.json")
+    assert member.call("folkmoot/logins/issuers")["issuers"][0]["name"] == "staff"
+
+    assert annotation(text, "members") != annotation(render(with_issuers(STAFF | {"max-users": 1})), "members")
+    with pytest.raises(OSError, match="set auth.enabled"):
+        render(with_issuers(STAFF), "--set=auth.enabled=false")
+    with pytest.raises(OSError, match="name=k8s"):
+        render(FEATURES, with_issuers(STAFF | {"name": "k8s"}))
+
+
+def test_the_defaults_and_the_values_of_an_older_chart_trust_no_issuer():
+    agents = "--set=agent.enabled=true,agent.tokenSecret=tokens,generateSecrets=false"
+    text = render(agents)
+    assert "issuers" not in text and "serviceAccountToken" not in text
+    assert render(agents, "--set=auth.issuers=null,auth.serviceAccounts=null") == text
+
+
+def test_an_agent_with_a_service_account_holds_no_other_login():
+    agents = [FEATURES, "--set=tls.clients=server", "--show-only=templates/agents.yaml"]
+    other_logins = ["store-folkmoot-passwords", "secretName: store-folkmoot-agent,"]
+    text = render(*agents)
+    assert "serviceAccountToken" in text and not any(login in text for login in other_logins)
+    text = render(*agents, "--set=auth.serviceAccounts.agent=false")
+    assert "serviceAccountToken" not in text and all(login in text for login in other_logins)
 
 
 def test_large_numbers_reach_the_member_unchanged():

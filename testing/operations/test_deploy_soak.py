@@ -301,6 +301,46 @@ def test_the_chart_moves_in_from_etcd_and_returns_from_one_member_with_passwords
     assert all(until(lambda: in_pod(cluster, number, *get_all)).count("kept") == 2 for number in range(3))
 
 
+def test_agents_log_in_by_their_service_account_and_a_new_rule_reaches_all_members(machine, image):
+    cluster = Kubernetes(machine)
+    cluster.start_node(image, QUICK_DNS_SECONDS)
+    for number in range(3):
+        cluster.add_volume(f"data-folkmoot-{number}")
+    old, new = (f"{name}-0123456789abcdef" for name in ("old", "new"))
+    cluster.create("Secret", "tokens", stringData={"tokens": f"{old} register:*"})
+    agents = "--set=agent.enabled=true,agent.register=true,agent.tokenSecret=tokens"
+    cluster.helm("install", *QUICK, agents, "--set=auth.serviceAccounts.enabled=true", *WAIT)
+    certificate = credentials(cluster, "anonymous-agent")
+
+    def register(token, name):
+        url = "https://folkmoot-agent.default.svc.cluster.local:8500/v1/agent/service/register"
+        body = json.dumps({"Name": name, "Address": "10.1.2.3"})
+        machine.run("curl", "-fsS", "-m20", "-XPUT", *certificate, "--oauth2-bearer", token, "--json", body, url)
+        return in_pod(cluster, 0, "get", "--prefix", "--keys-only", f"services/default/{name}/").strip()
+
+    def get(number, *login):
+        return machine.run(FOLKMOOT, f"--endpoints=folkmoot-{number}.{MEMBERS}:2379", *certificate, *login, "get", key)
+
+    key = until(lambda: register(old, "api"), WAIT_SECONDS)
+    assert "k8s:system:serviceaccount:default:folkmoot-agent" in in_pod(cluster, 0, "history", key)
+    with pytest.raises(OSError, match="permission denied"):
+        get(0)
+
+    login = "--user=k8s:" + cluster.kubectl("create", "token", "default", "--audience=folkmoot").strip()
+    with pytest.raises(OSError, match=" rule"):
+        get(0, login)
+    cluster.kubectl("patch", "secret/tokens", "--patch", json.dumps({"stringData": {"tokens": f"{new} register:*"}}))
+    rules = json.dumps([{"claims": {"sub": "system:serviceaccount:default:default"}, "roles": ["root"]}])
+    cluster.helm("upgrade", "--reuse-values", f"--set-json=auth.serviceAccounts.rules={rules}", *WAIT)
+    for number in range(3):
+        until(lambda: "10.1.2.3" in get(number, login))
+
+    wait_for_log(cluster, "daemonset/folkmoot-agent", "reloaded the token file")
+    until(lambda: register(new, "web"))
+    with pytest.raises(OSError, match="403"):
+        register(old, "web")
+
+
 def test_the_chart_survives_the_loss_of_one_volume_and_then_of_all(machine, image):
     cluster = Kubernetes(machine)
     cluster.start_node(image)

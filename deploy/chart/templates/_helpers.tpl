@@ -65,7 +65,7 @@ securityContext:
   capabilities: { drop: [ALL] }
 {{- end }}
 
-{{/* Variables with which commands in a pod connect. Takes a dictionary with "root" and "user". */}}
+{{/* Variables with which commands in a pod connect. Takes a dictionary with "root", "user" and optionally "usesAccount". */}}
 {{- define "folkmoot.client" -}}
 {{- $values := .root.Values -}}
 - { name: FOLKMOOT_ENDPOINTS, value: {{ include "folkmoot.endpoints" .root | quote }} }
@@ -74,7 +74,10 @@ securityContext:
 - { name: FOLKMOOT_CERT, value: /etc/folkmoot/client/tls.crt }
 - { name: FOLKMOOT_KEY, value: /etc/folkmoot/client/tls.key }
 {{- end }}
-{{- if and $values.auth.enabled (ne $values.tls.clients "mutual") }}
+{{- if .usesAccount }}
+- { name: FOLKMOOT_USER, value: k8s }
+- { name: FOLKMOOT_PASSWORD_FILE, value: /etc/folkmoot/account/token }
+{{- else if and $values.auth.enabled (ne $values.tls.clients "mutual") }}
 - { name: FOLKMOOT_USER, value: {{ .user }} }
 - { name: FOLKMOOT_PASSWORD_FILE, value: /etc/folkmoot/passwords/{{ .user }} }
 {{- end }}

@@ -2,6 +2,16 @@
 {{- $name := print (include "folkmoot.name" .) "-agent" }}
 {{- $labels := include "folkmoot.agents" . }}
 {{- $tokens := required "agent.tokenSecret is required: see docs/chart.md" .Values.agent.tokenSecret }}
+{{- $certificate := print (include "folkmoot.name" .) "-" (include "folkmoot.agentCertificate" .) }}
+{{- $usesAccount := include "folkmoot.agentUsesAccount" . }}
+{{- if $usesAccount }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}
+  {{- include "folkmoot.metadata" (dict "root" $ "component" "agent") | nindent 2 }}
+---
+{{- end }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -15,6 +25,9 @@ spec:
       {{- include "folkmoot.metadata" (dict "root" $ "component" "agent" "labels" .Values.agent.podLabels "annotations" .Values.agent.podAnnotations) | nindent 6 }}
     spec:
       {{- include "folkmoot.pod" . | nindent 6 }}
+      {{- if $usesAccount }}
+      serviceAccountName: {{ $name }}
+      {{- end }}
       automountServiceAccountToken: false
       affinity: {{ toJson .Values.agent.affinity }}
       nodeSelector: {{ toJson .Values.agent.nodeSelector }}
@@ -25,7 +38,7 @@ spec:
           resources: {{ toJson .Values.agent.resources }}
           env:
             - { name: NODE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
-            {{- include "folkmoot.client" (dict "root" $ "user" "agent") | nindent 12 }}
+            {{- include "folkmoot.client" (dict "root" $ "user" "agent" "usesAccount" $usesAccount) | nindent 12 }}
             {{- with .Values.agent.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           args:
             - agent
@@ -62,15 +75,24 @@ spec:
             - { name: data, mountPath: /var/lib/folkmoot }
             - { name: client, mountPath: /etc/folkmoot/client }
             - { name: tokens, mountPath: /etc/folkmoot/http }
-            {{- if .Values.auth.enabled }}
+            {{- if $usesAccount }}
+            - { name: account, mountPath: /etc/folkmoot/account }
+            {{- else if .Values.auth.enabled }}
             - { name: passwords, mountPath: /etc/folkmoot/passwords }
             {{- end }}
             {{- with .Values.agent.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - { name: data, emptyDir: {} }
-        - { name: client, secret: { secretName: {{ $name }}, defaultMode: 0440 } }
+        - { name: client, secret: { secretName: {{ $certificate }}, defaultMode: 0440 } }
         - { name: tokens, secret: { secretName: {{ quote $tokens }}, defaultMode: 0440 } }
-        {{- if .Values.auth.enabled }}
+        {{- if $usesAccount }}
+        - name: account
+          projected:
+            sources:
+              - serviceAccountToken:
+                  path: token
+                  audience: {{ (include "folkmoot.serviceAccounts" . | fromJson).audience | quote }}
+        {{- else if .Values.auth.enabled }}
         - name: passwords
           secret:
             secretName: {{ include "folkmoot.name" . }}-passwords

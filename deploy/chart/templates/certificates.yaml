@@ -13,7 +13,7 @@ member.
   {{- $agent = append $agent (print $name "-agent" .) }}
 {{- end }}
 {{- $clients := dict "server" $server "root" list }}
-{{- if .Values.agent.enabled }}{{ $_ := set $clients "agent" $agent }}{{ end }}
+{{- if .Values.agent.enabled }}{{ $_ := set $clients (include "folkmoot.agentCertificate" .) $agent }}{{ end }}
 
 {{- $secrets := dict }}
 {{- $hostsOf := dict }}

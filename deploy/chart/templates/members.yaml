@@ -25,8 +25,11 @@
 
 {{- $annotations := dict "folkmoot/cluster" (include "folkmoot.cluster" .) "folkmoot/storage" $storage }}
 {{- $podAnnotations := deepCopy .Values.podAnnotations }}
-{{- /* A member reads its users at its start. As an annotation, they change together with the pod. */}}
+{{- /* A member reads its users and issuers at its start. As annotations, they change together with the pod. */}}
 {{- if .Values.auth.enabled }}{{ $_ := set $podAnnotations "folkmoot/users" (include "folkmoot.users" .) }}{{ end }}
+{{- $issuers := include "folkmoot.issuers" . }}
+{{- if $issuers }}{{ $_ := set $podAnnotations "folkmoot/issuers" $issuers }}{{ end }}
+{{- $accounts := include "folkmoot.serviceAccounts" . | fromJson }}
 
 {{- $affinity := deepCopy .Values.affinity }}
 {{- if .Values.oneMemberPerNode }}
@@ -116,6 +119,9 @@ spec:
             - { name: auth, mountPath: /etc/folkmoot/auth }
             - { name: passwords, mountPath: /etc/folkmoot/passwords }
             {{- end }}
+            {{- if $accounts.enabled }}
+            - { name: kubernetes, mountPath: /etc/folkmoot/kubernetes }
+            {{- end }}
             {{- if .Values.backup.keySecret }}
             - { name: backup-key, mountPath: /etc/folkmoot/backup }
             {{- end }}
@@ -131,6 +137,9 @@ spec:
             - --max-learners=6
             {{- if .Values.auth.enabled }}
             - --auth-file=/etc/folkmoot/auth/users.json
+            {{- end }}
+            {{- if $issuers }}
+            - --issuers-file=/etc/folkmoot/auth/issuers.json
             {{- end }}
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --listen-peer-urls=https://0.0.0.0:2380
@@ -190,8 +199,20 @@ spec:
         {{- if .Values.auth.enabled }}
         - name: auth
           downwardAPI:
-            items: [{ path: users.json, fieldRef: { apiVersion: v1, fieldPath: "metadata.annotations['folkmoot/users']" } }]
+            items:
+              - { path: users.json, fieldRef: { apiVersion: v1, fieldPath: "metadata.annotations['folkmoot/users']" } }
+              {{- if $issuers }}
+              - { path: issuers.json, fieldRef: { apiVersion: v1, fieldPath: "metadata.annotations['folkmoot/issuers']" } }
+              {{- end }}
         - { name: passwords, secret: { secretName: {{ $name }}-passwords, defaultMode: 0440 } }
+        {{- end }}
+        {{- if $accounts.enabled }}
+        # Every service account may read the public keys of the API server, so the members need no role.
+        - name: kubernetes
+          projected:
+            sources:
+              - serviceAccountToken: { path: token }
+              - configMap: { name: kube-root-ca.crt, items: [{ key: ca.crt, path: ca.crt }] }
         {{- end }}
         {{- with .Values.backup.keySecret }}
         - { name: backup-key, secret: { secretName: {{ quote . }}, defaultMode: 0440 } }
