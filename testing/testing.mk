@@ -197,6 +197,10 @@ IN_OPERATIONS = FOLKMOOT_BINARY=$(abspath $(FOLKMOOT)) PATH="$$PATH:/usr/sbin" \
 operations: setup-test tools $(DISCOVERY)/ready ## test moves from and to etcd, backups, lost members and deploy/
 	$(IN_OPERATIONS) -q -m 'not soak' --durations=5 $(ARGS)
 
+.PHONY: logins-bench
+logins-bench: build $(DISCOVERY)/ready ## measure puts during a flood of forged tokens
+	FOLKMOOT_BINARY=$(abspath $(FOLKMOOT)) $(DISCOVERY)/bin/python testing/operations/bench_logins.py
+
 # These tests run one after another and mostly wait, so the gate gives them four lanes. A new file belongs to the rest.
 FILES_founding := founding auto cluster_slips
 FILES_backups := backups restores networks
@@ -209,16 +213,17 @@ operations-founding operations-backups operations-moves: operations-%:
 operations-rest:
 	$(MAKE) operations ARGS='$(patsubst %,--ignore=testing/operations/test_%.py,$(FILES_APART))'
 
-operations-soak: setup-test programs $(DISCOVERY)/ready ## also with large stores, S3, an upgrade, the image and a kubelet
-	$(IN_OPERATIONS) -v -s -m soak $(ARGS)
+operations-soak: setup-test programs python-dev $(DISCOVERY)/ready ## also with large stores, S3, an upgrade, the image and a kubelet
+	SDK_PYTHON=$(PYTHON_ENV)/bin/python $(IN_OPERATIONS) -v -s -m soak $(ARGS)
 
 # The soak has a part for each of these groups, so that a failure repeats only its own. A new file belongs to the rest.
 SOAK_backups := backups_soak buckets_soak
 SOAK_deploy := deploy_soak resize_soak
 SOAK_migration := migration
 SOAK_scrub := damage_soak scrub_soak
+SOAK_service-accounts := service_accounts_soak
 SOAK_upgrades := upgrades
-SOAK_GROUPS := backups deploy migration scrub upgrades
+SOAK_GROUPS := backups deploy migration scrub service-accounts upgrades
 SOAK_APART := $(foreach group,$(SOAK_GROUPS),$(SOAK_$(group)))
 .PHONY: $(SOAK_GROUPS:%=operations-soak-%) operations-soak-rest
 $(SOAK_GROUPS:%=operations-soak-%): operations-soak-%:
