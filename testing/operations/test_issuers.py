@@ -131,7 +131,8 @@ def test_a_user_has_one_subject_and_one_set_of_roles(site):
     log_in(member, issuer.token())
     assert member.call("auth/status")["authRevision"] == revision
 
-    strong = member.call(WHO_AM_I, log_in(member, issuer.token(realm={"groups": ["a", "platform"]})))
+    strong_login = log_in(member, issuer.token(realm={"groups": ["a", "platform"]}))
+    strong = member.call(WHO_AM_I, strong_login)
     assert strong["roles"] == ["root", "shop"]
     assert member.call(WHO_AM_I, plain)["roles"] == ["shop"]
     imitator = member.call(WHO_AM_I, log_in(member, issuer.token(sub=strong["user"].removeprefix("k8s:"))))
@@ -145,7 +146,7 @@ def test_a_user_has_one_subject_and_one_set_of_roles(site):
     watch = open_watch(members[1], plain)
     member.call("folkmoot/logins/logout", plain)
     assert b"has ended" in watch.readline()
-    assert all(refusal(each, WHO_AM_I, plain) for each in members)
+    assert all(refusal(each, WHO_AM_I, login) for each in members for login in (plain, strong_login))
 
     member.call("auth/user/add", root, name="second", password="p")
     member.call("auth/user/delete", root, name=USER)

@@ -123,17 +123,27 @@ impl pb::logins_server::Logins for Logins {
         let caller = caller_of(&request);
         let state = self.state("LogOut", &caller, &Call::Inspect).await?;
         let Caller::User(identity) = caller else { return Err(status(Error::AuthNotEnabled)) };
-        let Some(origin) = state.user(&identity.name).and_then(Origin::of) else {
+        if !managed::is_managed(&state, &identity.name) {
             return Err(Status::failed_precondition(
                 "folkmoot: this login ends with a change of the password",
             ));
-        };
+        }
 
-        let _turn = self.node.authenticator().turn_for_logout(&identity.name).await;
-        // An earlier logout may have ended this login during the wait, and the user may have been replaced.
-        self.node.authenticator().check_user(&Caller::User(identity.clone())).map_err(status)?;
-        user_changes::propose(&self.node, &Caller::Member, user_changes::end_logins(&identity.name, &origin))
-            .await?;
+        let authenticator = self.node.authenticator();
+        let _turn = authenticator.turn_for_logout(&identity.name).await;
+        // An earlier logout may have ended this login during the wait.
+        authenticator.check_user(&Caller::User(identity.clone())).map_err(status)?;
+
+        let first_name = identity.name.split('#').next().unwrap_or_default();
+        let mut users = managed::second_users(&authenticator.load(), first_name);
+        users.push(first_name.into());
+        // The caller's own user comes last, so that it can repeat a logout that was interrupted.
+        users.sort_by_key(|user| *user == identity.name);
+        for user in users {
+            let Some(origin) = authenticator.load().user(&user).and_then(Origin::of) else { continue };
+            user_changes::propose(&self.node, &Caller::Member, user_changes::end_logins(&user, &origin))
+                .await?;
+        }
         Ok(Response::new(pb::LogOutResponse {}))
     }
 

@@ -331,7 +331,7 @@ mod tests {
             lost.await.expect("leader loss is signalled");
             Status::unavailable("etcdserver: no leader")
         };
-        let mut body = ResponseBody::until(tonic::body::Body::new(Silent), lost);
+        let mut body = ResponseBody::until(ResponseBody::Tonic(tonic::body::Body::new(Silent)), lost);
         let waits =
             std::future::poll_fn(|cx| Poll::Ready(Pin::new(&mut body).poll_frame(cx).is_pending())).await;
         assert!(waits);
