@@ -3,13 +3,15 @@
 import base64
 import gzip
 import hashlib
+import itertools
 import json
+import random
 import subprocess
 from pathlib import Path
 
 import pytest
 from stage import FOLKMOOT, until
-from test_configuration import both_stores, read, refusal, start, until_current
+from test_configuration import read, refusal, start, until_current
 
 MARK = "Zq7-marked-Xw3"
 SECRET = {"writeOnly": True, "type": "string", "maxLength": 40}
@@ -20,6 +22,11 @@ SCHEMA = {
         "db": {"anyOf": [{"type": "null"}, {"properties": {"password": SECRET, "port": {"type": "integer"}}}]},
     }
 }
+
+both_stores = pytest.mark.parametrize(
+    "stage", ["folkmoot", pytest.param("etcd", marks=pytest.mark.soak)], indirect=True
+)
+rounds = pytest.mark.parametrize("rounds", [1, pytest.param(12, marks=pytest.mark.soak)])
 
 
 class Key:
@@ -93,7 +100,9 @@ def any_file_has_mark(folder, pattern):
 
 
 @both_stores
-@pytest.mark.parametrize("is_encrypted", [True, False], ids=["encrypted", "control"])
+@pytest.mark.parametrize(
+    "is_encrypted", [True, pytest.param(False, marks=pytest.mark.soak)], ids=["encrypted", "control"]
+)
 def test_cf_24_a_marked_secret_is_in_no_disk_backup_log_cache_or_error(stage, is_encrypted):
     has_backups = stage.store.program == FOLKMOOT
     stage.store.stop()
@@ -173,6 +182,92 @@ def test_cf_24_a_secret_that_is_not_supplied_again_keeps_its_ciphertext(stage):
     assert "ambiguous" in shop.refuses("set shop spares.json", '["***"]')
 
 
+def documents(passwords):
+    """Returns YAML with a document for each profile. The empty name stands for all profiles."""
+    texts = []
+    for profile, password in passwords.items():
+        condition = f"spring.config.activate.on-profile: {profile}\n" if profile else ""
+        texts.append(f'{condition}db: {{password: "{password}"}}')
+    return "\n---\n".join(texts)
+
+
+@rounds
+def test_cf_24_a_profile_neither_receives_the_secret_of_another_nor_loses_its_own(stage, rounds):
+    shop = Shop(stage)
+    ciphertexts = {profile: shop.run("encrypt shop", text="x").strip() for profile in ["", "dev", "prod"]}
+    orders = [order for count in (1, 2, 3) for order in itertools.permutations(ciphertexts, count)]
+    cases = [(["prod", "dev"], ["dev"]), (["prod"], ["dev"]), (["", "prod"], [""])]
+    cases += random.Random(1).sample(list(itertools.product(orders, orders)), 3 * rounds)
+
+    for old, new in cases:
+        shop.run("set shop _.yaml", documents({profile: ciphertexts[profile] for profile in old}))
+        file = stage.write("shop/_.yaml", documents(dict.fromkeys(new, "***")))
+        shop.run("apply", stage.folder / "shop", succeeds=set(new) == set(old))
+        is_known = set(new) <= set(old)
+        shop.run("set shop _.yaml --file", file, succeeds=is_known)
+        expected = {profile: ciphertexts[profile] for profile in (new if is_known else old)}
+        assert shop.stored("_.yaml") == documents(expected)
+
+
+def test_cf_25_a_rollback_to_a_purged_release_keeps_the_secret_of_the_same_profile(stage):
+    shop = Shop(stage)
+    shop.run("set shop _.yaml", documents({"dev": "old"}))
+    shop.run("set shop _.yaml", documents({"prod": "theirs", "dev": "ours"}))
+    shop.run("purge shop")
+    shop.run("rollback shop --release=3")
+    assert shop.run("get shop _.yaml --show-secrets", shop.key.flag).strip() == documents({"dev": "ours"})
+
+
+@rounds
+def test_cf_24_each_spelling_of_a_marked_name_is_encrypted_and_no_other_name(stage, rounds):
+    secret = {"writeOnly": True}
+    login = {"properties": {"apiKey": secret}}
+    marks = {"pw": secret, "db": login, "hosts": {"items": login}, "spares": {"items": secret}}
+    marks["users"] = {"additionalProperties": login}
+    schema = stage.write("marks.json", {"properties": marks})
+    key = Key(stage, "first")
+    choose = random.Random(1).choice
+
+    def spell(name, separators):
+        name = name.replace("+", choose(["", "-", "_"])).replace(" 2", choose([" 2", "[2]"]))
+        return choose([str.lower, str.upper, str.title])(name.replace(" ", choose(separators)))
+
+    values = dict.fromkeys(["pw", "db api+key", "hosts 2 api+key", "spares", "users ann api+key"], MARK)
+    values |= dict.fromkeys(["pw+ttl", "db api", "hosts 2 name", "users ann key"], "public")
+    for number, suffix in enumerate(["env", "properties", "yaml", None] * rounds):
+        # Releases remember the names of secrets, so each case has its own namespace.
+        namespace = f"case{number}"
+        if suffix:
+            sign = ": " if suffix == "yaml" else "="
+            lines = [spell(name, "._") + sign + value for name, value in values.items()]
+            stage.write(f"{namespace}/_.{suffix}", "\n".join(lines))
+        else:
+            for name, value in values.items():
+                stage.write(f"{namespace}/{spell(name, '/')}", value)
+
+        stage.cli("config", "apply", stage.folder / namespace, "--schema", schema, "--recipients", key.public)
+        stored = stage.cli("get", f"config/{namespace}/items/", "--prefix")
+        assert MARK not in stored and stored.count("public") == list(values.values()).count("public"), stored
+
+
+def test_cf_24_text_that_would_escape_the_encryption_or_the_decryption_is_refused(stage):
+    shop = Shop(stage, is_encrypted=False)
+    shop.run("schema set shop", stage.write("any.json", {"properties": {"token": {"writeOnly": True}}}))
+    shop.run("set shop _.yaml", f"other: &a {MARK}\ntoken: *a")
+    shop.run("set shop _.yaml", "<<: {token: new}", "--recipients", shop.key.public)
+    shop.run("diff shop")
+
+    for text in "<<: {token: @}\ntoken: b", "a: &a {token: @}\n<<: [{token: b}, *a]", "token: &@", "token: {@}":
+        assert "stay in the clear" in shop.refuses("set shop _.yaml", text.replace("@", MARK))
+    assert MARK not in shop.output
+
+    ciphertext = shop.run("encrypt shop", text="a long password").strip()
+    for text in f"token: ' {ciphertext}'", f"url: pg://u:{ciphertext}@h":
+        assert "part of a value" in shop.refuses("set shop _.yaml", text)
+    assert "damaged" in shop.refuses("set shop _.yaml", f"token: {ciphertext[:-28]}")
+    assert "damaged" in shop.refuses("set shop _.yaml", f"token: {ciphertext[:-4]}", shop.key.flag)
+
+
 @both_stores
 def test_cf_24_other_recipients_need_a_key_and_a_reader_recovers_when_its_key_arrives(stage):
     shop = Shop(stage, is_encrypted=False)
@@ -187,8 +282,10 @@ def test_cf_24_other_recipients_need_a_key_and_a_reader_recovers_when_its_key_ar
     second = Key(stage, "second")
     retired = stage.write("retired.key", shop.key.file.read_text())
     assert "needs a key" in shop.refuses("recipients set shop", second.public)
-    error = shop.run("recipients set shop --rollback-on-reject", second.public, shop.key.flag, succeeds=False)
-    assert "encrypted to other keys" in error and "does not take back" in error
+    assert "not take back" in shop.refuses("recipients set shop --rollback-on-reject", second.public, shop.key.flag)
+    error = shop.run("recipients set shop --wait", second.public, shop.key.flag, succeeds=False)
+    assert "encrypted to other keys" in error
+    assert "not take back" in shop.refuses("rollback shop")
     shop.key.file.write_text(second.file.read_text())
     until_current(stage, "shop")
     assert shop.tokens() == [MARK]
@@ -224,6 +321,8 @@ def test_cf_24_nothing_is_encrypted_to_unexpected_recipients(stage, monkeypatch)
     assert "expected" in shop.refuses("set shop token x", pin)
     stage.cli("put", "config/shop/items/token", ciphertext)
     assert "other recipients" in shop.refuses("set shop rps 1", shop.key.flag)
+    monkeypatch.setenv("FOLKMOOT_EXPECT_RECIPIENTS", "")
+    assert "is empty" in shop.refuses("set shop token x")
     monkeypatch.setenv("FOLKMOOT_EXPECT_RECIPIENTS", shop.key.public)
     assert "expected" in shop.refuses("set shop token x")
     monkeypatch.setenv("FOLKMOOT_EXPECT_RECIPIENTS", f"{intruder.public},{shop.key.public}")
@@ -282,6 +381,7 @@ def test_cf_25_a_purge_removes_replaced_secrets_and_their_digests_and_keeps_the_
     assert shop.tree() == {"token": "newer", "db": {"password": "new", "port": 1}}
 
 
+@pytest.mark.soak
 def test_a_purge_names_its_user_keeps_the_author_and_is_no_new_release(stage):
     stage.cli("user", "add", "root:pw")
     stage.cli("auth", "enable")

@@ -34,6 +34,8 @@ const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
 /// The library parses a header again for each line. A recipient takes two lines, and at most 1.6 KiB.
 const HEADER_LINES_MAX: usize = 2 * RECIPIENTS_MAX + 8;
 const HEADER_BYTES_MAX: usize = 32 << 10;
+/// The last line of the header, the nonce, and the tag of an empty value.
+const TAIL_BYTES_MIN: usize = 48 + 16 + 16;
 
 const DAMAGED: &str = "ciphertext of a secret is damaged, publish the secret again";
 
@@ -45,6 +47,16 @@ pub(super) fn may_have_ciphertext(item: &[u8]) -> bool {
 /// Returns whether a value claims to be a ciphertext. It may still be damaged.
 pub(super) fn is_ciphertext(text: &str) -> bool {
     text.starts_with(TEXT_PREFIX) || text.starts_with(LITERAL_PREFIX)
+}
+
+/// Returns whether a ciphertext follows other text within a value. No reader would decrypt it.
+pub(super) fn embeds_ciphertext(text: &str) -> bool {
+    text.match_indices(MARK).any(|(start, _)| {
+        let rest = &text[start..];
+        start > 0
+            && is_ciphertext(rest)
+            && rest.split(':').nth(1).is_some_and(|part| part.len() == FINGERPRINT_CHARS)
+    })
 }
 
 /// An encrypted value with a valid header.
@@ -64,9 +76,10 @@ impl<'a> Ciphertext<'a> {
         let file = STANDARD.decode(encoded).map_err(|_| DAMAGED)?;
 
         let start = &file[..file.len().min(HEADER_BYTES_MAX)];
-        let mut lines = start.split(|byte| *byte == b'\n').take(HEADER_LINES_MAX);
-        let header_ends_in_time = lines.any(|line| line.starts_with(b"--- "));
-        if !header_ends_in_time {
+        let lines = start.split_inclusive(|byte| *byte == b'\n').take(HEADER_LINES_MAX - 1);
+        let tail: usize = lines.take_while(|line| !line.starts_with(b"--- ")).map(<[u8]>::len).sum();
+        let header_ends_in_time = start[tail..].starts_with(b"--- ");
+        if !header_ends_in_time || file.len() < tail + TAIL_BYTES_MIN {
             return Err(DAMAGED);
         }
 
@@ -203,6 +216,14 @@ impl Keyring {
     /// Fails if the key file is missing or invalid.
     pub fn check(&self) -> Result<(), String> {
         self.keys.as_ref().map(drop).map_err(String::clone)
+    }
+
+    /// Fails if a ciphertext is damaged. Without its key, only the header can be checked.
+    pub fn check_intact(&self, ciphertext: &str) -> Result<(), String> {
+        match self.decrypt(ciphertext) {
+            Err(why) if why == DAMAGED => Err(why),
+            _ => Ok(()),
+        }
     }
 
     pub fn decrypt(&self, ciphertext: &str) -> Result<Scalar, String> {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::cipher::{Ciphertext, Keyring, Recipients, is_ciphertext, may_have_ciphertext};
+use super::cipher::{Ciphertext, Keyring, Recipients, embeds_ciphertext, is_ciphertext, may_have_ciphertext};
 use super::secrets::{Leaf, MASK, Place, Secrets};
 use super::slots::{self, ItemText, Replacements, Scalar};
 use super::tree::Items;
@@ -31,14 +31,22 @@ pub(super) fn has_ciphertext(items: &Items) -> bool {
     items.values().any(|value| may_have_ciphertext(value))
 }
 
+/// Returns the encrypted values of an item; none if it cannot be parsed.
+fn encrypted_leaves(path: &str, value: &[u8]) -> Vec<Leaf> {
+    if !may_have_ciphertext(value) {
+        return Vec::new();
+    }
+    Secrets::default().leaves(path, value).unwrap_or_default()
+}
+
 /// Returns the ciphertexts of an item, if it exists.
 pub(super) fn ciphertexts(path: &str, value: Option<&[u8]>) -> BTreeMap<Place, String> {
-    let Some(value) = value.filter(|value| may_have_ciphertext(value)) else { return BTreeMap::new() };
-    let leaves = Secrets::default().leaves(path, value).unwrap_or_default();
+    let leaves = encrypted_leaves(path, value.unwrap_or_default());
     leaves.into_iter().map(|leaf| (leaf.place, leaf.text)).collect()
 }
 
-/// Returns the secrets of each item that are not ciphertexts for `recipients`.
+/// Returns the secrets of each item that are not ciphertexts for `recipients`. Fails for one that no encryption
+/// would reach.
 pub(super) fn violations(
     items: &Items,
     secrets: &Secrets,
@@ -62,6 +70,8 @@ pub(super) fn violations(
         leaves.retain(|leaf| !obeys(leaf));
         if !leaves.is_empty() {
             found.insert(path.clone(), leaves);
+        } else if !recipients.is_empty() {
+            secrets.check_no_remains(path, value)?;
         }
     }
     Ok(found)
@@ -83,7 +93,12 @@ pub(super) struct Encryption<'a> {
 impl Encryption<'_> {
     /// Returns `items` without [`violations`].
     pub fn apply(&self, mut items: Items, secrets: &Secrets) -> Result<Items> {
-        for (path, leaves) in violations(&items, secrets, self.recipients)? {
+        let violations = violations(&items, secrets, self.recipients)?;
+        for (path, value) in items.iter().filter(|(path, value)| self.stored.get(*path) != Some(*value)) {
+            self.check_supplied(path, value).map_err(|why| refuse(&why, path))?;
+        }
+
+        for (path, leaves) in violations {
             if leaves.iter().any(|leaf| leaf.has_secret_name) && !self.recipients.is_empty() {
                 tracing::warn!(
                     item = path,
@@ -98,6 +113,24 @@ impl Encryption<'_> {
             items.insert(path, value);
         }
         Ok(items)
+    }
+
+    /// Fails if an item has a ciphertext that its readers could not decrypt.
+    fn check_supplied(&self, path: &str, value: &[u8]) -> Result<(), String> {
+        if !may_have_ciphertext(value) {
+            return Ok(());
+        }
+        let slots = ItemText::new(path, value).map(|item| item.slots).unwrap_or_default();
+        if slots.iter().any(|slot| embeds_ciphertext(&slot.value.text)) {
+            let why =
+                "ciphertext is only a part of a value; remove the text around it, or encrypt the whole value";
+            return Err(why.to_owned());
+        }
+
+        for leaf in encrypted_leaves(path, value) {
+            self.keyring.check_intact(&leaf.text).map_err(|why| leaf.error(&why))?;
+        }
+        Ok(())
     }
 
     /// Returns the form in which a value is stored. `stored` is the ciphertext that it replaces.
@@ -143,33 +176,50 @@ impl Encryption<'_> {
                     .to_owned(),
             );
         }
-        self.keyring
-            .decrypt(ciphertext)
-            .map_err(|why| format!("recipients of a secret change, which needs a key: {why}"))
+
+        let advice = if self.sets_recipients {
+            "recipients of a secret change, which needs a key"
+        } else {
+            "ciphertext is for other recipients, so it needs a key, or a new one from `config encrypt` in its place"
+        };
+        self.keyring.decrypt(ciphertext).map_err(|why| format!("{advice}: {why}"))
     }
 }
 
-/// Replaces each mask by the ciphertext that is `stored` at its place, if there is one.
+/// Replaces each mask by the `stored` ciphertext with its [identity](Leaf::identity), if there is one.
 pub(super) fn fill_masks(items: &mut Items, stored: &Items, secrets: &Secrets) -> Result<()> {
     for (path, value) in items {
         let Some(old) = stored.get(path).filter(|old| *old != value) else { continue };
-        let known = ciphertexts(path, Some(old));
-        if known.is_empty() {
+        let old_leaves = encrypted_leaves(path, old);
+        if old_leaves.is_empty() {
             continue;
         }
+        let mut known: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for leaf in &old_leaves {
+            known.entry(leaf.identity()).or_default().push(leaf);
+        }
+        let ciphertext_for = |mask: &Leaf| {
+            let candidates = &known[&mask.identity()];
+            &candidates.iter().find(|leaf| leaf.place == mask.place).unwrap_or(&candidates[0]).text
+        };
 
         let mut masks = secrets.leaves(path, value)?;
-        masks.retain(|leaf| leaf.is_mask() && known.contains_key(&leaf.place));
-        let fill = |leaf: &Leaf, _: &Scalar| Ok(Scalar::text(&known[&leaf.place]));
+        masks.retain(|leaf| leaf.is_mask() && known.contains_key(&leaf.identity()));
+        let fill = |mask: &Leaf, _: &Scalar| Ok(Scalar::text(ciphertext_for(mask)));
         *value = slots::rewrite(path, value, &masks, fill).map_err(|why| refuse(&why, path))?;
 
-        // After a change of the order, one host or profile would receive the password of another.
-        if let Some(leaf) = masks.iter().find(|leaf| leaf.is_positional)
+        // After a change of the order, or through an alias, one host would receive the password of another.
+        let filled = ciphertexts(path, Some(value));
+        let is_ambiguous = |mask: &&Leaf| {
+            let depends_on_order = mask.is_in_list() || known[&mask.identity()].len() > 1;
+            depends_on_order || filled.get(&mask.place) != Some(ciphertext_for(mask))
+        };
+        if let Some(mask) = masks.iter().find(is_ambiguous)
             && !slots::means_the_same(path, value, old)
         {
-            let why = "*** is ambiguous within a list or several documents when the item changes, write the secret \
-                       or its ciphertext";
-            return Err(refuse(&leaf.error(why), path));
+            let why = "secret is *** or was purged, which is ambiguous in a list, an alias or a repeated document \
+                       when the item changes; publish the item with the secret or its ciphertext";
+            return Err(refuse(&mask.error(why), path));
         }
     }
     Ok(())
@@ -178,21 +228,22 @@ pub(super) fn fill_masks(items: &mut Items, stored: &Items, secrets: &Secrets) -
 /// Adds the `stored` items that consist of ciphertexts, and that a replacement of all items has left out. Fails if it
 /// would drop another ciphertext, of which there may be no other copy.
 pub(super) fn keep_omitted(items: &mut Items, stored: &Items, secrets: &Secrets) -> Result<()> {
-    let mut supplied = BTreeSet::new();
+    let mut leaves = Vec::new();
     for (path, value) in &*items {
-        supplied.extend(secrets.leaves(path, value)?.into_iter().map(|leaf| leaf.place.pointer));
+        leaves.extend(secrets.leaves(path, value)?);
     }
+    let supplied: BTreeSet<_> = leaves.iter().map(Leaf::identity).collect();
 
     for (path, value) in stored {
-        let known = ciphertexts(path, Some(value));
-        let Some(omitted) = known.keys().find(|place| !supplied.contains(&place.pointer)) else { continue };
+        let known = encrypted_leaves(path, value);
+        let Some(omitted) = known.iter().find(|leaf| !supplied.contains(&leaf.identity())) else { continue };
 
         let has_only_ciphertexts = ItemText::new(path, value)
             .is_some_and(|item| item.slots.iter().all(|slot| is_ciphertext(&slot.value.text)));
         if items.contains_key(path) || !has_only_ciphertexts {
             let why = "publication omits an encrypted secret; write \"***\" in its place to keep it, or remove it \
                        with `config set` or `config delete`";
-            return Err(refuse(&format!("{why} path={:?}", omitted.pointer.trim_start_matches('/')), path));
+            return Err(refuse(&omitted.error(why), path));
         }
         items.insert(path.clone(), value.clone());
     }
@@ -246,7 +297,7 @@ pub fn check_round_trip(
     recipient: &str,
 ) -> Result<Bytes> {
     let schema = Bytes::from_static(br#"{"properties": {"secret": {"writeOnly": true}}}"#);
-    let secrets = Secrets::new([&schema], BTreeSet::new());
+    let secrets = Secrets::new([&schema], BTreeSet::new()).strict(true);
     let recipients = &Recipients::parse([recipient])?;
     let keyring = &Keyring::load(Some(&key_file.to_owned()));
 

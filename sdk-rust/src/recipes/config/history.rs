@@ -147,6 +147,7 @@ impl Snapshot {
     /// Returns the secrets of the stored schema, of `new_schema`, and of the kept releases.
     pub fn secrets(&self, new_schema: Option<&Bytes>) -> Secrets {
         Secrets::new(self.schema.iter().chain(new_schema), self.secret_places().collect())
+            .strict(self.recipients.is_some())
     }
 
     /// Returns the JSON pointers that the kept releases have recorded as secrets, and those of the ciphertexts in use.
@@ -159,22 +160,10 @@ impl Snapshot {
         let records = self.ledger.0.range(self.head.oldest..);
         records.flat_map(|(_, record)| record.secrets.iter().cloned()).chain(encrypted)
     }
-
-    /// Returns the differences, without the secrets of this namespace's schemas and of `new_schema`.
-    pub fn describe(
-        &self,
-        old: &Items,
-        new: &Items,
-        new_schema: Option<&Bytes>,
-        show_secrets: bool,
-    ) -> Vec<ItemChange> {
-        let secrets = if show_secrets { Secrets::default() } else { self.secrets(new_schema) };
-        item_changes(old, new, &secrets)
-    }
 }
 
 /// Returns the items that differ, with their `secrets` hidden.
-fn item_changes(old: &Items, new: &Items, secrets: &Secrets) -> Vec<ItemChange> {
+pub(super) fn item_changes(old: &Items, new: &Items, secrets: &Secrets) -> Vec<ItemChange> {
     let mut changes = Vec::new();
     for path in ledger::difference(old, new).into_keys() {
         let before = old.get(&path).map(Bytes::as_ref);
@@ -296,7 +285,8 @@ impl Config {
 
         let old = self.values(&snapshot, old).await?;
         let new = self.values(&snapshot, new).await?;
-        Ok(snapshot.describe(&old, &new, None, show_secrets))
+        let secrets = if show_secrets { Secrets::default() } else { snapshot.secrets(None) };
+        Ok(item_changes(&old, &new, &secrets))
     }
 
     /// Returns the items that differ from those of `base`, without the staged values of rollouts. A value that is a
@@ -324,6 +314,7 @@ impl Config {
         } else {
             let places = old.secret_places().chain(new.secret_places());
             Secrets::new(old.schema.iter().chain(&new.schema), places.collect())
+                .strict(old.recipients.is_some() || new.recipients.is_some())
         };
         Ok(item_changes(&old.items, &new.items, &secrets))
     }

@@ -48,6 +48,7 @@ mod scalars;
 mod schema;
 mod secrets;
 mod slots;
+mod spellings;
 mod spring;
 mod start_turn;
 pub(super) mod state;

@@ -129,6 +129,8 @@ impl Expression {
 pub(super) struct Settings {
     /// The document applies if one of these matches, or if there are none.
     conditions: Vec<Expression>,
+    /// Those conditions as they are written, sorted and with commas.
+    pub on_profile: String,
     active: Option<Vec<String>>,
     default: Option<Vec<String>>,
     include: Vec<String>,
@@ -178,6 +180,8 @@ impl Settings {
         }
 
         settings.conditions = parse_conditions(&conditions)?;
+        conditions.sort();
+        settings.on_profile = conditions.join(",");
         if settings.activates_profiles() && settings.is_conditional() {
             let why = "a document with on-profile cannot activate profiles; move spring.profiles.* to a document \
                        without it, and write an include as spring.profiles.group.PROFILE";

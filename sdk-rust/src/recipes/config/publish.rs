@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::cipher::{Keyring, Recipients, is_ciphertext};
 use super::encryption::{self, Encryption};
-use super::history::{ItemChange, Release, ReleaseKind, Snapshot};
+use super::history::{self, ItemChange, Release, ReleaseKind, Snapshot};
 use super::ledger::{
     self, Changes, HEAD, Head, Ledger, RECIPIENTS, RECORDS, Record, Rollout, SCHEMA, STAGED, VALUES,
 };
@@ -418,6 +418,16 @@ impl Publish {
         Ok((revision, Some(release)))
     }
 
+    /// Fails if no rollback could take this publication back, because it changes the recipients.
+    #[doc(hidden)]
+    pub async fn check_revertible(&self) -> Result<()> {
+        if self.new_recipients().is_some() && self.changes_recipients(&self.config.snapshot().await?) {
+            let why = "a rollback does not take back a change of the recipients, only wait for the readers";
+            return Err(self.config.refusal(why));
+        }
+        Ok(())
+    }
+
     /// Makes all checks of [`Publish::commit`], and returns the items that would change. Writes nothing.
     pub async fn preview(&self, show_secrets: bool) -> Result<Vec<ItemChange>> {
         self.check_arguments()?;
@@ -429,7 +439,8 @@ impl Publish {
             ReleaseKind::Abort => snapshot.items_with_staged(),
             _ => snapshot.items.clone(),
         };
-        Ok(snapshot.describe(&old, &plan.items, self.schema_after(&snapshot), show_secrets))
+        let secrets = if show_secrets { Secrets::default() } else { self.secrets(&snapshot) };
+        Ok(history::item_changes(&old, &plan.items, &secrets))
     }
 
     /// Publishes an action other than a change of items, and returns its release.
@@ -542,7 +553,9 @@ impl Publish {
 
     /// Returns the secrets before and after this publication. Each result has its own budget of work.
     fn secrets(&self, snapshot: &Snapshot) -> Secrets {
-        snapshot.secrets(self.schema.as_ref().and_then(Option::as_ref))
+        snapshot
+            .secrets(self.schema.as_ref().and_then(Option::as_ref))
+            .strict(self.recipients_after(snapshot).is_some())
     }
 
     fn new_recipients(&self) -> Option<&Recipients> {
@@ -728,7 +741,8 @@ impl Publish {
         {
             if let Some(leaf) = secrets.leaves(path, value)?.iter().find(|leaf| leaf.is_mask()) {
                 let why = leaf.error(
-                    "secret is *** or was purged, and no ciphertext is stored in its place; pass its value",
+                    "secret is *** or was purged, and no ciphertext is stored in its place; publish the item with \
+                     the secret",
                 );
                 return Err(Error::new(ErrorKind::InvalidConfig, format!("{why} item={path:?}")));
             }
@@ -865,7 +879,8 @@ impl Publish {
 
         snapshot.secrets(schema).check_unmasked(&changes)?;
         let old_and_new_schema = snapshot.schema.iter().chain(self.schema.iter().flatten());
-        let secrets = Secrets::new(old_and_new_schema, BTreeSet::new());
+        let secrets = Secrets::new(old_and_new_schema, BTreeSet::new())
+            .strict(self.recipients_after(snapshot).is_some());
         Ok(secrets.places(snapshot.items.iter().chain(&plan.items)))
     }
 

@@ -81,7 +81,7 @@ impl Config {
     /// Replaces each secret that is no longer in use by `***`, in all stored releases. Needs no key.
     ///
     /// The history of the store holds the old values until a compaction, and backups until they are deleted. A rollback
-    /// to a purged release keeps the current secret if that is encrypted, and fails otherwise.
+    /// to a purged release keeps the current secret as `***` in a publication does, or fails.
     ///
     /// # Errors
     /// [`NotFound`](ErrorKind::NotFound) if the namespace does not exist;
@@ -95,7 +95,7 @@ impl Config {
         // An expired release may still be stored, so its marks count too.
         let known: BTreeSet<_> =
             snapshot.ledger.0.values().flat_map(|record| record.secrets.clone()).collect();
-        let secrets = || Secrets::new(&snapshot.schema, known.clone());
+        let secrets = || Secrets::new(&snapshot.schema, known.clone()).strict(snapshot.recipients.is_some());
         if secrets().is_empty() {
             return Err(
                 self.refusal("no value is a secret, mark it with \"writeOnly\": true in the schema first")

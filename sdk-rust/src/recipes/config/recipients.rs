@@ -39,9 +39,14 @@ impl KeyOptions {
 
     /// Returns the pinned recipients of the option or of the environment.
     fn pin(&self) -> Result<Option<Recipients>> {
-        let pin = match (&self.expected_recipients, environment::variable("EXPECT_RECIPIENTS")) {
+        // An empty variable does not count as unset here, because a failed `$(cat FILE)` leaves one.
+        let variable = std::env::var_os("FOLKMOOT_EXPECT_RECIPIENTS");
+        let pin = match (&self.expected_recipients, variable) {
             (Some(list), _) => Recipients::parse(list),
-            (None, Some(list)) => Recipients::parse(list.trim().split([',', '\n'])),
+            (None, Some(list)) if list.is_empty() => Err(Error::invalid(
+                "FOLKMOOT_EXPECT_RECIPIENTS is empty, set it to the public keys or unset it",
+            )),
+            (None, Some(list)) => Recipients::parse(list.to_string_lossy().trim().split([',', '\n'])),
             (None, None) => return Ok(None),
         };
         pin.map(Some)
@@ -144,7 +149,7 @@ impl Config {
         if self.keys.pin()?.is_some_and(|pin| pin != recipients) {
             return Err(self.refusal(
                 "recipients differ from the expected ones, and nothing was encrypted; check `config recipients get` \
-                 and `config history`",
+                 and `config history`, and update the expected ones if the change is yours",
             ));
         }
         let released = &snapshot.head.recipients;

@@ -307,7 +307,7 @@ impl Walk {
         Ok(std::mem::take(&mut self.found))
     }
 
-    fn step(&mut self) -> Result<()> {
+    pub fn step(&mut self) -> Result<()> {
         self.steps += 1;
         if self.steps > STEPS_MAX { Err(too_slow()) } else { Ok(()) }
     }
@@ -354,7 +354,7 @@ impl Walk {
     }
 
     /// Returns the subschemas that may apply to the property `name` of an object.
-    fn subschemas_of_property<'a>(
+    pub fn subschemas_of_property<'a>(
         &mut self,
         root: &Value,
         schema: &'a Value,
@@ -390,7 +390,7 @@ fn present<'a>(schema: &'a Value, keywords: &'static [&'static str]) -> impl Ite
 }
 
 /// Returns the subschemas of a keyword that apply to the same value as the keyword's schema.
-fn subschemas_in_place<'a>(root: &'a Value, keyword: &str, argument: &'a Value) -> Vec<&'a Value> {
+pub(super) fn subschemas_in_place<'a>(root: &'a Value, keyword: &str, argument: &'a Value) -> Vec<&'a Value> {
     match (keyword, argument) {
         ("$ref", Value::String(to)) => Vec::from_iter(resolve(root, to)),
         ("allOf" | "anyOf" | "oneOf", Value::Array(branches)) => branches.iter().collect(),
@@ -401,7 +401,7 @@ fn subschemas_in_place<'a>(root: &'a Value, keyword: &str, argument: &'a Value) 
 }
 
 /// Returns the subschemas that may apply to the element at `index` of a list.
-fn subschemas_of_element(schema: &Value, index: usize) -> impl Iterator<Item = &Value> {
+pub(super) fn subschemas_of_element(schema: &Value, index: usize) -> impl Iterator<Item = &Value> {
     let by_position = schema["prefixItems"].get(index).or(schema["items"].get(index));
     let for_the_rest =
         || present(schema, &["items", "additionalItems", "unevaluatedItems"]).find(|inner| inner.is_object());

@@ -11,7 +11,8 @@ use super::formats::{self, Reading};
 use super::history::ItemChange;
 use super::ledger::Changes;
 use super::schema::{self, Walk};
-use super::{Config, encryption, is_plain, slots, spring};
+use super::spellings::Spellings;
+use super::{Config, encryption, is_plain, slots, spring, yaml};
 use crate::error::{Error, ErrorKind, Result};
 
 pub(super) const MASK: &str = "***";
@@ -29,6 +30,8 @@ pub struct Secrets {
     known: BTreeSet<String>,
     /// The [`uniform`] names of those.
     known_names: BTreeSet<String>,
+    /// Whether all [`Spellings`] and aliases of a secret count, as they do in a namespace with recipients.
+    is_strict: bool,
     walk: Mutex<Walk>,
 }
 
@@ -45,13 +48,23 @@ pub(super) struct Place {
 pub(super) struct Leaf {
     pub place: Place,
     pub text: String,
-    /// Whether its place depends on the order of a list or of documents.
-    pub is_positional: bool,
+    /// The condition of its document; empty if that applies to all profiles.
+    pub on_profile: String,
     /// Whether it lies within an object that is secret as a whole.
     pub has_secret_name: bool,
 }
 
 impl Leaf {
+    /// Returns the profiles and the pointer, which identify a secret across releases. The index of its document does not.
+    pub fn identity(&self) -> (&str, &str) {
+        (&self.on_profile, &self.place.pointer)
+    }
+
+    /// Returns whether its name has an index, in any spelling.
+    pub fn is_in_list(&self) -> bool {
+        self.place.pointer.split(['/', '.', '[', ']', '_']).any(|level| level.parse::<usize>().is_ok())
+    }
+
     pub fn is_mask(&self) -> bool {
         self.text.trim_end() == MASK
     }
@@ -61,7 +74,8 @@ impl Leaf {
         if self.has_secret_name {
             return why.to_owned();
         }
-        format!("{why} path={:?}", self.place.pointer.trim_start_matches('/'))
+        let text = format!("{why} path={:?}", self.place.pointer.trim_start_matches('/'));
+        if self.on_profile.is_empty() { text } else { format!("{text} on-profile={:?}", self.on_profile) }
     }
 }
 
@@ -69,13 +83,14 @@ impl Leaf {
 #[derive(Clone, Copy, Default)]
 struct Surroundings {
     is_secret: bool,
-    is_positional: bool,
     has_secret_name: bool,
 }
 
 /// The documents of an item for all profiles, each alone in a tree.
 pub(super) struct Placed {
     trees: Vec<Value>,
+    /// The condition of each document.
+    on_profiles: Vec<String>,
     pointer: String,
 }
 
@@ -87,6 +102,7 @@ impl Placed {
 
     fn parse(path: &str, bytes: &[u8]) -> Result<Self> {
         let mut item = formats::parse(path, bytes, Reading::Written)?;
+        let on_profiles = item.settings().map(|settings| settings.on_profile.clone()).collect();
         let mut values: Vec<_> = item.documents.drain(..).map(|document| document.value).collect();
         // An item without content may have a secret in a comment.
         if values.is_empty() {
@@ -98,6 +114,7 @@ impl Placed {
         let place = |value| names.iter().rfold(value, |value, name| json!({ *name: value }));
         Ok(Self {
             trees: values.into_iter().map(place).collect(),
+            on_profiles,
             pointer: names.iter().fold(String::new(), |parent, name| schema::pointer(&parent, name)),
         })
     }
@@ -108,10 +125,9 @@ impl Placed {
 
     /// Returns the ciphertexts, and the single values at or below the `secrets`. Nulls and empty texts hide nothing.
     fn leaves(&self, secrets: &BTreeSet<String>) -> Vec<Leaf> {
-        let root = Surroundings { is_positional: self.trees.len() > 1, ..Surroundings::default() };
         let mut pending = Vec::new();
         for (document, tree) in self.trees.iter().enumerate() {
-            pending.push((Place { document, pointer: String::new() }, tree, root));
+            pending.push((Place { document, pointer: String::new() }, tree, Surroundings::default()));
         }
 
         let mut leaves = Vec::new();
@@ -126,16 +142,16 @@ impl Placed {
                     pending.extend(map.iter().map(|(key, inner)| (below(key), inner, around)));
                 }
                 Value::Array(list) => {
-                    around.is_positional = true;
                     pending.extend(
                         list.iter().enumerate().map(|(at, inner)| (below(&at.to_string()), inner, around)),
                     );
                 }
                 _ => {
-                    let Surroundings { is_secret, is_positional, has_secret_name } = around;
+                    let Surroundings { is_secret, has_secret_name } = around;
                     let text = slots::written_text(value);
                     if is_ciphertext(&text) || (is_secret && !text.is_empty()) {
-                        leaves.push(Leaf { place, text, is_positional, has_secret_name });
+                        let on_profile = self.on_profiles[place.document].clone();
+                        leaves.push(Leaf { place, text, on_profile, has_secret_name });
                     }
                 }
             }
@@ -155,13 +171,22 @@ impl Placed {
 }
 
 /// Returns the keys in a JSON pointer.
-fn keys(pointer: &str) -> impl Iterator<Item = String> {
+pub(super) fn keys(pointer: &str) -> impl Iterator<Item = String> {
     pointer.split('/').skip(1).map(|key| key.replace("~1", "/").replace("~0", "~"))
 }
 
 /// Returns the form in which the pointers to all spellings of a property are equal.
 fn uniform(pointer: &str) -> String {
     keys(pointer).map(|key| spring::uniform(&key)).collect()
+}
+
+fn is_yaml(path: &str) -> bool {
+    path.rsplit_once('.').is_some_and(|(_, suffix)| matches!(&*suffix.to_ascii_lowercase(), "yaml" | "yml"))
+}
+
+fn undetermined(path: &str) -> Error {
+    let text = "secrets cannot be found, because the schema is invalid or takes too long; simplify it";
+    Error::invalid(format!("{text} item={path:?}"))
 }
 
 /// Returns whether any part of a schema marks a secret.
@@ -204,7 +229,26 @@ impl Secrets {
             schemas: schemas.filter(|schema| schema.as_ref().is_none_or(marks_any)).collect(),
             known_names: known.iter().map(|at| uniform(at)).collect(),
             known,
-            walk: Mutex::default(),
+            ..Self::default()
+        }
+    }
+
+    /// Applies the wider rules of a namespace with recipients, if it has any.
+    pub(super) fn strict(mut self, has_recipients: bool) -> Self {
+        self.is_strict |= has_recipients;
+        self
+    }
+
+    /// Returns a test of whether a pointer spells a marked name. Its result is `None` if a schema cannot be evaluated.
+    fn spelling_test(&self) -> impl FnMut(&str) -> Option<bool> {
+        let mut schemas = Vec::from_iter(self.schemas.iter().flatten().map(Spellings::new));
+        move |pointer| {
+            for schema in &mut schemas {
+                if schema.is_secret(&mut self.walk.lock(), pointer).ok()? {
+                    return Some(true);
+                }
+            }
+            Some(false)
         }
     }
 
@@ -235,6 +279,7 @@ impl Secrets {
 
         let names: BTreeSet<_> = found.iter().map(|at| uniform(at)).collect();
         let is_secret = |name: &str| names.contains(name) || self.known_names.contains(name);
+        let mut spells_secret = self.spelling_test();
 
         // Find the other spellings. Each entry holds a JSON pointer, Spring's name for it, and the value.
         let mut pending: Vec<_> = trees.iter().map(|tree| (String::new(), String::new(), tree)).collect();
@@ -246,6 +291,13 @@ impl Secrets {
             // The schema describes nested keys, so it has not yet been applied to a key such as `a.b[0]`.
             let has_compound_key = at.contains(['.', '[']);
             if is_within_secret || (has_compound_key && self.marks_name(&name)?) {
+                found.insert(at);
+                continue;
+            }
+
+            // A single value also stands for the elements of a list, which Spring reads from `a,b`.
+            let is_single = !value.is_object() && !value.is_array() && !value.is_null();
+            if self.is_strict && is_single && spells_secret(&format!("{at}/0"))? {
                 found.insert(at);
                 continue;
             }
@@ -299,7 +351,15 @@ impl Secrets {
         if self.is_empty() {
             return None;
         }
-        let Some(mut item) = Placed::new(path, value) else { return Some(MASK.to_owned()) };
+
+        // A mask in the text also reaches the aliases of a secret.
+        let item = if self.is_strict && is_yaml(path) && value.contains(&b'&') {
+            let masked = encryption::masked(path, &Bytes::copy_from_slice(value), self, |_| true);
+            masked.and_then(|masked| Placed::new(path, &masked))
+        } else {
+            Placed::new(path, value)
+        };
+        let Some(mut item) = item else { return Some(MASK.to_owned()) };
         self.hide_trees(&mut item.trees).then(|| item.text())
     }
 
@@ -363,9 +423,33 @@ impl Secrets {
     pub(super) fn leaves(&self, path: &str, value: &[u8]) -> Result<Vec<Leaf>> {
         let item = Placed::parse(path, value)?;
         let found = if self.is_empty() { Some(BTreeSet::new()) } else { self.find(&item.trees) };
-        let text = "secrets cannot be found, because the schema is invalid or takes too long; simplify it";
-        let found = found.ok_or_else(|| Error::invalid(format!("{text} item={path:?}")))?;
-        Ok(item.leaves(&found))
+        Ok(item.leaves(&found.ok_or_else(|| undetermined(path))?))
+    }
+
+    /// Fails if an encrypted item still has text at the place of a secret. YAML can hold text that is not a value.
+    pub(super) fn check_no_remains(&self, path: &str, value: &[u8]) -> Result<()> {
+        if !is_yaml(path) {
+            return Ok(());
+        }
+
+        let root = Placed::parse(path, value)?.pointer;
+        let mut spells_secret = self.spelling_test();
+        let is_exposed = |at: &str, text: &str| {
+            let is_harmless = text.is_empty() || text == MASK || is_ciphertext(text);
+            !is_harmless && (self.known.contains(at) || spells_secret(at).unwrap_or(true))
+        };
+        let text = String::from_utf8_lossy(value);
+        let Some(at) = yaml::find_written(text.trim_start_matches('\u{feff}'), &root, is_exposed) else {
+            return Ok(());
+        };
+
+        // The names within a secret are secret too.
+        let mut parents = at.match_indices('/').map(|(end, _)| &at[..end]);
+        let secret = parents.find(|parent| spells_secret(parent).unwrap_or(true)).unwrap_or(&at);
+        let why = "secret would stay in the clear, because YAML does not read it as a value; quote a text that \
+                   begins with & or {, and remove a secret from the source of a << that overrides it";
+        let text = format!("{why} path={:?} item={path:?}", secret.trim_start_matches('/'));
+        Err(Error::new(ErrorKind::InvalidConfig, text))
     }
 
     /// Returns the JSON pointers of the secrets in items.

@@ -201,7 +201,11 @@ impl Wait {
         }
         match self.config.revert(self.revision).await {
             Ok(release) => format!("release {} has rolled it back", release.number),
-            Err(error) => format!("its rollback failed: {}", error.message()),
+            Err(error) => {
+                // The caller names the namespace.
+                let namespace = format!(" namespace={:?}", self.config.namespace);
+                format!("its rollback failed: {}", error.message().trim_end_matches(&namespace))
+            }
         }
     }
 

@@ -9,7 +9,7 @@ use serde_saphyr::granit_parser::{Event, Options, Parser, ScalarStyle, StrInput,
 use super::formats::{Content, Reading};
 use super::limits::{TREE_BYTES_MAX, YAML_NODES_MAX, check_document_count};
 use super::slots::{self, Slot};
-use super::{profiles, scalars};
+use super::{profiles, scalars, schema};
 
 /// Most levels of a document, with its aliases expanded.
 const LEVELS_MAX: usize = 64;
@@ -50,6 +50,10 @@ impl Scalar {
 }
 
 impl Node {
+    fn is_null(&self) -> bool {
+        matches!(self, Self::Scalar(_)) && self.read(Reading::Default).is_ok_and(|value| value.is_null())
+    }
+
     fn read(&self, reading: Reading) -> Result<Value, String> {
         match self {
             Self::Scalar(Scalar { text, is_plain: true }) => Ok(scalars::yaml(text, reading)?),
@@ -153,7 +157,7 @@ fn whole_block(text: &str, from: usize, end: usize) -> Option<std::ops::Range<us
 
 /// Returns the documents that have content.
 pub(super) fn parse(text: &str, reading: Reading) -> Result<Vec<Content>, String> {
-    let mut loader = Loader { parser: parser(text), anchors: HashMap::new(), nodes: 0, bytes: 0, line: 1 };
+    let mut loader = Loader::new(text);
 
     let mut documents = Vec::new();
     while let Some(root) = loader.node(0).map_err(|why| format!("{why} line={}", loader.line))? {
@@ -169,7 +173,41 @@ pub(super) fn parse(text: &str, reading: Reading) -> Result<Vec<Content>, String
     Ok(documents)
 }
 
+/// Returns the first written text that `is_wanted`, as a JSON pointer below `root`.
+///
+/// This includes texts that no reader receives as a value: an overridden value of a merge, and the unquoted
+/// `&text` and `{text}`, which YAML takes for an anchor and a key. These two are passed as their punctuation.
+pub(super) fn find_written(
+    text: &str,
+    root: &str,
+    mut is_wanted: impl FnMut(&str, &str) -> bool,
+) -> Option<String> {
+    let mut loader = Loader { keeps_written: true, ..Loader::new(text) };
+    std::iter::from_fn(|| loader.node(0).ok()?).find_map(|node| find_in(&node, root, &mut is_wanted))
+}
+
+fn find_in(node: &Node, at: &str, is_wanted: &mut impl FnMut(&str, &str) -> bool) -> Option<String> {
+    match node {
+        Node::Scalar(scalar) => (!node.is_null() && is_wanted(at, &scalar.text)).then(|| at.to_owned()),
+        Node::Sequence(nodes) => nodes
+            .iter()
+            .enumerate()
+            .find_map(|(index, node)| find_in(node, &format!("{at}/{index}"), is_wanted)),
+        Node::Mapping(entries) if entries.iter().all(|(_, node)| node.is_null()) => {
+            (!entries.is_empty() && is_wanted(at, "{}")).then(|| at.to_owned())
+        }
+        Node::Mapping(entries) => entries.iter().find_map(|(key, node)| {
+            if key.is_merge_key() {
+                return merge_sources(node).iter().find_map(|source| find_in(source, at, is_wanted));
+            }
+            find_in(node, &schema::pointer(at, &key.text), is_wanted)
+        }),
+    }
+}
+
 struct Loader<'a> {
+    /// Whether merge keys stay as they are, and an anchor without a value is a text.
+    keeps_written: bool,
     parser: Parser<'a, StrInput<'a>>,
     anchors: HashMap<usize, Rc<Node>>,
     /// Number and size of the nodes so far. The content of an anchor counts again for each alias.
@@ -179,6 +217,17 @@ struct Loader<'a> {
 }
 
 impl<'a> Loader<'a> {
+    fn new(text: &'a str) -> Self {
+        Self {
+            keeps_written: false,
+            parser: parser(text),
+            anchors: HashMap::new(),
+            nodes: 0,
+            bytes: 0,
+            line: 1,
+        }
+    }
+
     /// Returns the parser's next event, and records its line for errors.
     fn event(&mut self) -> Result<Event<'a>, String> {
         match self.parser.next_event() {
@@ -225,6 +274,9 @@ impl<'a> Loader<'a> {
         let node = Rc::new(node);
         if anchor != NO_ANCHOR {
             self.anchors.insert(anchor, node.clone());
+            if self.keeps_written && node.is_null() {
+                return Ok(Some(Rc::new(Node::Scalar(Scalar { text: "&".into(), is_plain: false }))));
+            }
         }
         Ok(Some(node))
     }
@@ -263,7 +315,7 @@ impl<'a> Loader<'a> {
             let value = self.value(level + 1)?.ok_or("key has no value")?;
             entries.push((key.clone(), value));
         }
-        merge(entries).map(Node::Mapping)
+        Ok(Node::Mapping(if self.keeps_written { entries } else { merge(entries)? }))
     }
 
     /// Counts one node with this text. Fails if the document becomes too large or too deep.
@@ -293,6 +345,14 @@ impl<'a> Loader<'a> {
     }
 }
 
+/// Returns the mappings that the value of a key `<<` names.
+fn merge_sources(node: &Rc<Node>) -> &[Rc<Node>] {
+    match &**node {
+        Node::Sequence(sources) => sources,
+        _ => std::slice::from_ref(node),
+    }
+}
+
 /// Expands the key `<<`. A mapping's own values take precedence, and then those of earlier sources. A key keeps the
 /// position at which it first occurs.
 fn merge(entries: Entries) -> Result<Entries, String> {
@@ -313,11 +373,7 @@ fn merge(entries: Entries) -> Result<Entries, String> {
             continue;
         }
 
-        let sources = match &**node {
-            Node::Sequence(sources) => sources.as_slice(),
-            _ => std::slice::from_ref(node),
-        };
-        for source in sources {
+        for source in merge_sources(node) {
             let Node::Mapping(inherited) = &**source else {
                 return Err("key << needs a mapping or a list of mappings".into());
             };

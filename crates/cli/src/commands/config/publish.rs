@@ -385,6 +385,9 @@ impl ReleaseArgs {
     /// Publishes, prints the result, and waits for the readers if requested. A publication that changes nothing makes
     /// no release.
     pub async fn run(&self, context: &Context, config: &Config, publish: Publish) -> Result<()> {
+        if self.wait.rollback_on_reject {
+            publish.check_revertible().await?;
+        }
         let (revision, release) = publish.message(&self.message).revision_and_release().await?;
         if let Some(release) = release {
             return self.finish(context, config, release).await;

@@ -22,7 +22,7 @@ pub(super) struct WaitArgs {
     wait: bool,
     /// Wait, and take the release back if a reader rejects it
     #[arg(long)]
-    rollback_on_reject: bool,
+    pub rollback_on_reject: bool,
     /// Limit of the whole wait [default: 30s and two turns of restarts for each confirmation]
     #[arg(long, value_name = "DURATION", value_parser = duration, requires = "waits")]
     timeout: Option<Duration>,
