@@ -218,6 +218,19 @@ class ClientTest < Minitest::Test
     assert_predicate Process.wait2(child).last, :success?
   end
 
+  def test_a_reader_decrypts_a_secret_only_with_the_key
+    ciphertext = "folkmoot-age:e58c3de565191792:YWdlLWVuY3J5cHRpb24ub3JnL3YxCi0+IFgyNTUxOSB0cmhzSU" \
+                 "VwT0FLTC9rRE9SaHBHKzBHRzlMa3UwQWtFdmNZVDI1VUJzMzIwCnVUMXZmelh6UStEaGJTZkliU1lkK2" \
+                 "d3NU9nTGYyWlFlczJZOWhKQUJ6U3MKLS0tIFQwemtEbUUrdmJJMVJwWkNnZjVqZzRZdFRhWWZjNzM1cT" \
+                 "NucGRqYVN3NFEKbf2HRiNg5ajvW7wXvF5/1RCIt2OYq/ESfPlx3RnX63PlevLiWGtY"
+    @client.put("config/c/items/password", ciphertext)
+    assert_match(/no key is set/, assert_raises(Folkmoot::InvalidConfig) { @client.config("c").typed }.message)
+    Dir.mktmpdir do |dir|
+      File.write("#{dir}/key", "AGE-SECRET-KEY-1XE02JNHV2X2C72AC4RRSYGXTQ0NNN4VLYWT2E09D77TNDYRCEJZQA0CV7Y")
+      assert_equal({ password: "hunter2" }, @client.config("c").typed(age_key_file: "#{dir}/key", &:current))
+    end
+  end
+
   def test_tokens_compare_and_results_enumerate
     first, second = Array.new(2) { @client.lock("m", &:token) }
     assert_operator first, :<, second

@@ -144,6 +144,21 @@ class JavaTest extends WithStore {
     }
 
     @Test
+    void readerDecryptsASecretOnlyWithTheKey(@TempDir Path folder) throws Exception {
+        var key = "AGE-SECRET-KEY-1XE02JNHV2X2C72AC4RRSYGXTQ0NNN4VLYWT2E09D77TNDYRCEJZQA0CV7Y";
+        var ciphertext = "folkmoot-age:e58c3de565191792:YWdlLWVuY3J5cHRpb24ub3JnL3YxCi0+IFgyNTUxOSB0cmhzSU"
+                + "VwT0FLTC9rRE9SaHBHKzBHRzlMa3UwQWtFdmNZVDI1VUJzMzIwCnVUMXZmelh6UStEaGJTZkliU1lkK2"
+                + "d3NU9nTGYyWlFlczJZOWhKQUJ6U3MKLS0tIFQwemtEbUUrdmJJMVJwWkNnZjVqZzRZdFRhWWZjNzM1cT"
+                + "NucGRqYVN3NFEKbf2HRiNg5ajvW7wXvF5/1RCIt2OYq/ESfPlx3RnX63PlevLiWGtY";
+        store.put("config/encrypted/items/password", ciphertext);
+        var builder = store.config("encrypted").typed(json -> json);
+        assertThrows(FolkmootException.InvalidConfig.class, builder::open);
+        try (var reader = builder.ageKeyFile(Files.writeString(folder.resolve("key"), key)).open()) {
+            assertEquals("{\"password\":\"hunter2\"}", reader.current());
+        }
+    }
+
+    @Test
     void callbacksThatThrowAreReported() throws Exception {
         var builder = store.config("c").typed(json -> json).validate((old, json) -> {
             throw new AssertionError("never valid");
