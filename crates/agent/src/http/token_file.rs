@@ -5,12 +5,13 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
-use std::io::Read as _;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use parking_lot::{Mutex, RwLock};
+use rustix::fs::{Mode, OFlags};
 use sha2::{Digest as _, Sha256};
 
 use super::scopes::Scopes;
@@ -28,6 +29,8 @@ type Content = std::result::Result<String, String>;
 
 pub struct TokenFile {
     path: PathBuf,
+    /// Whether the path was a regular file at the start, and not a pipe. It must then remain one.
+    is_regular: bool,
     /// By the hash of the token, so that the time of a lookup reveals nothing.
     tokens: RwLock<HashMap<Hash, Arc<Scopes>>>,
     /// Locked during a read, so that an older content never replaces a newer one.
@@ -46,7 +49,12 @@ struct Progress {
 impl TokenFile {
     /// Reads the file, and fails unless it is valid.
     pub fn open(path: &Path) -> Result<Arc<Self>> {
-        let file = Self { path: path.into(), tokens: RwLock::default(), progress: Mutex::default() };
+        let file = Self {
+            path: path.into(),
+            is_regular: path.is_file(),
+            tokens: RwLock::default(),
+            progress: Mutex::default(),
+        };
         file.reload()?;
         Ok(Arc::new(file))
     }
@@ -60,13 +68,13 @@ impl TokenFile {
     /// Reads the file, and applies it at once.
     pub fn reload(&self) -> Result<()> {
         let mut progress = self.progress.lock();
-        self.apply(read(&self.path), &mut progress)
+        self.apply(self.read(), &mut progress)
     }
 
     /// Applies each change of the file. Ends only after a panic.
     pub async fn follow(self: Arc<Self>) {
         // A second read of a pipe would block, or find no tokens.
-        if self.path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+        if !self.is_regular {
             tracing::info!("--http-token-file is no regular file, so the agent does not follow its changes");
             return std::future::pending().await;
         }
@@ -93,7 +101,7 @@ impl TokenFile {
     /// A half-written file can be valid. It would lack tokens, and a prefix that is cut short covers more services.
     fn poll(&self) -> Option<Result<()>> {
         let mut progress = self.progress.lock();
-        let content = read(&self.path);
+        let content = self.read();
         if progress.content.as_ref() != Some(&content) {
             progress.content = Some(content);
             progress.is_applied = false;
@@ -134,17 +142,30 @@ impl TokenFile {
         }
         Err(error)
     }
+
+    fn read(&self) -> Content {
+        let file = if self.is_regular { open_regular(&self.path) } else { File::open(&self.path) };
+        let mut bytes = Vec::new();
+        let length = file
+            .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+            .map_err(|error| error.to_string())?;
+        if length as u64 > FILE_BYTES_MAX {
+            return Err(format!("the file exceeds {FILE_BYTES_MAX} bytes"));
+        }
+
+        // An invalid byte affects only its own line.
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    }
 }
 
-fn read(path: &Path) -> Content {
-    let mut text = String::new();
-    let length = File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
-        .map_err(|error| error.to_string())?;
-    if length as u64 > FILE_BYTES_MAX {
-        return Err(format!("the file exceeds {FILE_BYTES_MAX} bytes"));
+/// Opens a regular file. Fails for a pipe, for which a plain `open` would wait until it has a writer.
+fn open_regular(path: &Path) -> io::Result<File> {
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
+    if !file.metadata()?.is_file() {
+        return Err(io::Error::other("no longer a regular file"));
     }
-    Ok(text)
+    Ok(file)
 }
 
 /// The parsed lines of a file.
@@ -172,6 +193,7 @@ impl Listing {
     /// Adds a line. The error repeats no part of it.
     fn add(&mut self, line: &str) -> std::result::Result<(), &'static str> {
         let mut words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
+        let is_utf8 = words.clone().all(|word| !word.contains(char::REPLACEMENT_CHARACTER));
         let Some(token) = words.next() else { return Ok(()) };
 
         // A line whose token was an unset variable begins with a scope.
@@ -179,6 +201,9 @@ impl Listing {
         let hash: Hash = Sha256::digest(token).into();
         if is_weak || !self.named.insert(hash) {
             return Err("a token must be unique and have at least 16 characters");
+        }
+        if !is_utf8 {
+            return Err("a token and its scopes must be UTF-8");
         }
 
         let owner = hash.first_chunk().map(|start| Owner::Token(u32::from_be_bytes(*start)));
@@ -222,6 +247,32 @@ mod tests {
 
         file.poll().unwrap().unwrap();
         assert_eq!(accepted(&file), [KEPT, NEW]);
+    }
+
+    #[test]
+    fn no_invalid_byte_in_another_line_delays_a_revocation() {
+        let line = format!("{NEW} register:shop # comment");
+        for position in 0..=line.len() {
+            let (disk, file) = opened();
+            let mut bytes = format!("{line}\n{KEPT} read").into_bytes();
+            bytes.insert(position, 0xff);
+            std::fs::write(&disk, bytes).unwrap();
+
+            let is_in_comment = line[..position].contains('#');
+            assert_eq!(file.reload().is_ok(), is_in_comment);
+            assert_eq!(accepted(&file), if is_in_comment { vec![KEPT, NEW] } else { vec![KEPT] });
+        }
+    }
+
+    #[test]
+    fn a_pipe_in_place_of_the_file_is_reported() {
+        let (disk, file) = opened();
+        std::fs::remove_file(&disk).unwrap();
+        assert!(std::process::Command::new("mkfifo").arg(disk.path()).status().unwrap().success());
+
+        assert!(file.poll().is_none());
+        assert!(file.poll().unwrap().unwrap_err().to_string().contains("regular file"));
+        assert_eq!(accepted(&file), [KEPT, OLD]);
     }
 
     #[test]
