@@ -33,8 +33,9 @@ impl Permits {
     }
 
     /// Takes a permit from the share of the address, and then from the total. Returns `None` if none becomes free in
-    /// time.
+    /// time. Waiters are served in order, and the addresses of an IPv6 network have one share.
     pub async fn acquire(&self, address: Option<IpAddr>, timeout: Duration) -> Option<Permit> {
+        let address = address.map(folkmoot_shares::network_of);
         let share = {
             let mut shares = self.shares.lock();
             // Each holder and each waiter has a reference to the share of its address.
@@ -63,5 +64,15 @@ mod tests {
             held.push(permits.acquire(Some([10, 0, 0, last].into()), Duration::ZERO).await);
         }
         assert_eq!(Vec::from_iter(held.iter().map(Option::is_some)), [true, true, false, true, false]);
+    }
+
+    #[tokio::test]
+    async fn an_ipv6_network_has_one_share() {
+        let permits = Permits::new(Quota { total: 3, per_address: 1 });
+        let mut held = Vec::new();
+        for address in ["2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"] {
+            held.push(permits.acquire(address.parse().ok(), Duration::ZERO).await);
+        }
+        assert_eq!(Vec::from_iter(held.iter().map(Option::is_some)), [true, false, true]);
     }
 }
