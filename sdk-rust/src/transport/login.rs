@@ -98,6 +98,11 @@ impl Connections {
                 }
                 text => {
                     let message = pb::AuthenticateRequest { name: name.clone(), password: text? };
+                    // A slow source of the password must not use up the time of the members.
+                    let until = match password {
+                        Password::Source(_) => Instant::now() + self.options.request_timeout,
+                        _ => until,
+                    };
                     self.request_token(message, until).await?
                 }
             };
