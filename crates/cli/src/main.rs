@@ -103,6 +103,9 @@ fn run_command(cli: Cli) -> Result<()> {
                 commands::ClientCommand::Import(_) => cli.globals.unnamed_context()?,
                 _ => cli.globals.context()?,
             };
+            if let Some(name) = cli.globals.context_name() {
+                child::pass_on_context(name);
+            }
             let _renewer =
                 context.connect.login.clone().map(|login| login.keep_fresh(output::note)).transpose()?;
             let runtime = runtime()?;

@@ -14,6 +14,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,6 +31,7 @@ use self::watchdog::Watchdog;
 use crate::client::ConnectOptions;
 use crate::conventions::conventions;
 use crate::failure::{EXIT_FAILURE, Failure, Result};
+use crate::named_contexts::NAME_VARIABLE;
 use crate::os;
 use crate::output::note;
 use crate::values::duration;
@@ -42,6 +44,14 @@ const EXIT_BY_SIGNAL: i32 = 128;
 const GRACE_TTL_DIVISOR: u32 = 10;
 /// The remaining time of a session is checked again after this fraction of it.
 const RECHECK_DIVISOR: u32 = 8;
+
+/// The name from [`pass_on_context`].
+static CONTEXT_NAME: OnceLock<String> = OnceLock::new();
+
+/// Selects a named context for all children of this process, so that they write to the cluster that holds their lock.
+pub fn pass_on_context(name: String) {
+    CONTEXT_NAME.get_or_init(|| name);
+}
 
 /// Options of commands that run a child process.
 #[derive(Args, Clone, Debug)]
@@ -151,6 +161,7 @@ impl Running {
         for name in withheld {
             command.env_remove(name);
         }
+        command.envs(CONTEXT_NAME.get().map(|name| (NAME_VARIABLE, name)));
         command.args(arguments).envs(variables).stdin(stdin);
 
         let mut watchdog = Watchdog::guard(command.as_std_mut(), held).map_err(failed)?;

@@ -99,7 +99,7 @@ impl Globals {
     /// # Errors
     /// Fails if a variable holds an invalid value, or if flags and variables contradict each other.
     pub fn context(&self) -> Result<Context> {
-        self.context_in(self.selection()?.as_ref())
+        self.context_in(self.selection_with_warnings()?.as_ref())
     }
 
     /// Like [`Globals::context`], but ignores the named contexts. A server must not act as the person who has started

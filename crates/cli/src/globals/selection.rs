@@ -6,7 +6,8 @@ use super::Globals;
 use crate::client::{ConnectOptions, split_endpoints};
 use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
-use crate::named_contexts::{ContextsFile, LoginHandle, NamedContext};
+use crate::named_contexts::{ContextsFile, LoginHandle, NAME_VARIABLE, NamedContext};
+use crate::output::note;
 use crate::variables::from_environment;
 
 /// The variables that still apply with `--context`. The others describe a cluster, which may be a different one.
@@ -50,6 +51,33 @@ impl Globals {
              context={name:?} endpoints={}",
             context.endpoints.join(",")
         )))
+    }
+
+    /// Like [`Globals::selection`], but warns of a file that is unsafe, or that is damaged and not needed.
+    pub(super) fn selection_with_warnings(&self) -> Result<Option<Selection>> {
+        let selection = match self.selection() {
+            Err(failure) if !failure.is_usage() && self.is_explicit() => {
+                note(&format!("continuing without a context: {}", failure.message()));
+                None
+            }
+            selection => selection?,
+        };
+        if let Some(warning) = selection.as_ref().and_then(|selection| selection.file.mode_warning()) {
+            note(&warning);
+        }
+        Ok(selection)
+    }
+
+    /// Returns whether the command itself names its endpoints and their use of TLS. A bare `HOST:PORT` may rely on a
+    /// context for TLS, and must not receive a password in the clear.
+    fn is_explicit(&self) -> bool {
+        let given = split_endpoints(&self.given_endpoints(from_environment).unwrap_or_default());
+        let has_scheme = |endpoint: &String| {
+            ["http:", "https:", "unix:", "unixs:"].iter().any(|scheme| endpoint.starts_with(scheme))
+        };
+        let has_authority = self.cacert.is_some() || from_environment("CACERT").is_some();
+        let decides_tls = has_authority || given.iter().all(has_scheme);
+        self.context_name().is_none() && !given.is_empty() && decides_tls
     }
 
     /// Returns the connection options. The context supplies those that no flag and no variable sets.
@@ -169,8 +197,7 @@ pub fn overriding_variables(name: &str, context: &NamedContext) -> Vec<&'static 
     options.into_iter().filter_map(|(option, overrides)| overrides.then_some(option)).collect()
 }
 
-/// Unlike the other variables, this one has no form for etcdctl.
 fn context_variable() -> Option<String> {
-    let name = std::env::var("FOLKMOOT_CONTEXT").ok();
+    let name = std::env::var(NAME_VARIABLE).ok();
     name.filter(|name| !name.is_empty() && conventions().has_named_contexts)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{env, thread};
@@ -17,10 +17,14 @@ use crate::failure::{Failure, Result};
 
 mod login;
 
+/// Selects a context. Unlike the other variables, it has no form for etcdctl.
+pub const NAME_VARIABLE: &str = "FOLKMOOT_CONTEXT";
 /// Selects another file.
 pub const PATH_VARIABLE: &str = "FOLKMOOT_CONTEXTS_FILE";
 const FILE_BYTES_MAX: u64 = 16 << 20;
 const FILE_MODE: u32 = 0o600;
+/// The rights to read and to write of the group and of other accounts.
+const SHARED_MODE_BITS: u32 = 0o066;
 const FOLDER_MODE: u32 = 0o700;
 /// Longer than the two requests of a renewal can take.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -98,12 +102,21 @@ impl ContextsFile {
         let mut json = Vec::new();
         let read = File::open(&self.0).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut json));
         read.map_err(|error| self.failure("read", error))?;
-        if json.is_empty() {
+        // `/dev/null` turns contexts off. An empty file is damaged, because no command writes one.
+        if json.is_empty() && !self.0.is_file() {
             return Ok(NamedContexts::default());
         }
         // The parser's text may quote a token.
         serde_json::from_slice(&json).map_err(|error| {
             self.failure("read", format!("line {} is invalid, correct it or delete the file", error.line()))
+        })
+    }
+
+    /// Returns a warning if other accounts can read the tokens, or change the endpoints.
+    pub fn mode_warning(&self) -> Option<String> {
+        let is_shared = self.0.metadata().ok()?.permissions().mode() & SHARED_MODE_BITS != 0;
+        is_shared.then(|| {
+            format!("other accounts have access to the contexts, run `chmod 600 {}`", self.0.display())
         })
     }
 

@@ -1,6 +1,7 @@
 //! Named contexts. `console/tests/single-sign-on.test.ts` covers their logins, which need a browser.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
@@ -50,6 +51,51 @@ fn a_context_applies_only_to_its_own_endpoints() {
     let mut etcdctl = command(home, &format!("get a --endpoints {own}"));
     let output = run(etcdctl.arg0("etcdctl").env("FOLKMOOT_CONTEXT", "prod"), "");
     assert!(failure(&output, 1).contains("user name is empty"));
+}
+
+#[test]
+fn a_child_inherits_the_context() {
+    let home = tempfile::tempdir().unwrap();
+    let output = |line: &str| run(&mut command(home.path(), line), "");
+    let server = Server::start();
+    text(&output(&format!("context set prod --endpoints {}", server.endpoint())));
+    text(&output("context set other --endpoints 127.0.0.1:1"));
+    text(&output("context use other"));
+
+    let mut lock = command(home.path(), "--context prod lock z --");
+    let program = lock.get_program().to_owned();
+    text(&run(lock.arg(program).args(["put", "a", "1"]), ""));
+    assert_eq!(server.text(["get", "a"]), "a\n1\n");
+}
+
+#[test]
+fn an_unsafe_or_damaged_file_is_reported_and_stops_no_explicit_command() {
+    let home = tempfile::tempdir().unwrap();
+    let path = home.path().join(".config/folkmoot/contexts.json");
+    let output = |line: &str| run(&mut command(home.path(), line), "");
+    let warning = |line: &str| {
+        let output = output(line);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let server = Server::start();
+    let address = server.endpoint().trim_start_matches("http://");
+
+    text(&output(&format!("context set prod --endpoints {address}")));
+    for mode in [0o666, 0o640, 0o602, 0o600] {
+        fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+        assert_eq!(warning("get a --context prod").contains("chmod 600"), mode != 0o600);
+    }
+
+    let explicit = format!("get a --endpoints http://{address}");
+    for damaged in ["", "{"] {
+        fs::write(&path, damaged).unwrap();
+        assert!(warning(&explicit).contains("continuing without a context"));
+        for line in ["get a", &format!("get a --endpoints {address}"), &format!("{explicit} --context prod")]
+        {
+            assert!(failure(&output(line), 1).contains("cannot read the contexts"));
+        }
+    }
 }
 
 #[test]
