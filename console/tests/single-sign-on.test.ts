@@ -6,6 +6,10 @@ import { expect, type Stage, test } from './stage'
 
 test.use({ ignoreHTTPSErrors: true })
 
+/** The limits of a console for its requests to one issuer. */
+const PERMITS_PER_ADDRESS = 8
+const TURN_MS_MIN = 250
+
 /** Starts a member that trusts two issuers. At both, `ada` may use the keys below `team/` and `config/`. */
 async function cluster(stage: Stage, address = stage.origin) {
   const staff = new Issuer('staff')
@@ -184,7 +188,7 @@ test('a hostile or silent issuer affects only its own logins', async ({ stage })
   const held: ServerResponse[] = []
   guests.fault = (_, response) => held.push(response)
   const flood = Array.from({ length: 20 }, () => start('guests'))
-  expect((await Promise.race(flood)).text).toContain('too many logins')
+  await expect.poll(() => held.length).toBe(PERMITS_PER_ADDRESS)
   expect((await start('staff')).ok).toBe(true)
   expect((await call(stage, 'login', { user: 'kim', password: 'kim' })).ok).toBe(true)
 
@@ -195,22 +199,56 @@ test('a hostile or silent issuer affects only its own logins', async ({ stage })
   expect((await start('guests')).text).toContain('invalid authorization_endpoint')
 })
 
+test('forged codes are throttled, and a login from the same address gets its turn', async ({ stage, page, ui }) => {
+  const { staff } = await cluster(stage)
+  await stage.open('keys?key=team/a')
+  const { text, cookie } = await call(stage, 'login-start', { issuer: 'staff', folder: '/console/' })
+  const query = `code=forged&state=${new URL(JSON.parse(text)).searchParams.get('state')}`
+
+  const start = performance.now()
+  let isFlooding = true
+  const flood = Array.from({ length: 3 * PERMITS_PER_ADDRESS }, async () => {
+    while (isFlooding) {
+      expect((await call(stage, 'login-finish', { issuer: 'staff', query }, cookie)).text).toContain('invalid_grant')
+    }
+  })
+  await ui.button('Continue with staff').click()
+  await ui.button('ada').click()
+  await expect(page.getByRole('banner')).toContainText('staff:ada')
+  isFlooding = false
+  await Promise.all(flood)
+
+  const turns = Math.ceil((performance.now() - start) / TURN_MS_MIN)
+  expect(staff.invalidGrants).toBeLessThanOrEqual(turns * PERMITS_PER_ADDRESS)
+})
+
 /** Runs `folkmoot login` as `ada`, and returns the path of the contexts. Later commands have only that login. */
 async function logInDevice(stage: Stage, page: Page) {
   Object.assign(stage.env, { HOME: stage.folder, FOLKMOOT_USER: undefined, FOLKMOOT_ENDPOINTS: undefined })
   const line = `login --context prod --endpoints ${stage.url(1)}`
   await expect(stage.run(line)).rejects.toThrow('issuers=staff,guests')
 
-  const login = stage.start(`${line} --issuer staff`.split(' '))
-  await expect.poll(() => login.output).toMatch(/https:\S+\n/)
-  await page.goto(login.output.match(/https:\S+/)![0])
-  for (const name of ['Confirm', 'ada']) await page.getByRole('button', { name }).click()
-  await expect.poll(() => login.output).toContain('Logged in as staff:ada')
+  await confirmDevice(stage, page, line, 'staff')
   return `${stage.folder}/.config/folkmoot/contexts.json`
 }
 
+async function confirmDevice(stage: Stage, page: Page, line: string, issuer: string) {
+  const login = stage.start(`${line} --issuer ${issuer}`.split(' '))
+  await expect.poll(() => login.output).toMatch(/https:\S+\n/)
+  await page.goto(login.output.match(/https:\S+/)![0])
+  for (const name of ['Confirm', 'ada']) await page.getByRole('button', { name }).click()
+  await expect.poll(() => login.output).toContain(`Logged in as ${issuer}:ada`)
+}
+
+/** Changes fields of the saved login. */
+function edit(path: string, fields: object) {
+  const file = JSON.parse(readFileSync(path, 'utf8'))
+  Object.assign(file.contexts.prod.login, fields)
+  writeFileSync(path, JSON.stringify(file))
+}
+
 function expire(path: string) {
-  writeFileSync(path, readFileSync(path, 'utf8').replace(/"received_at": \d+/, '"received_at": 0'))
+  edit(path, { received_at: 0 })
 }
 
 test('concurrent commands share one login by the device flow, until the logout', async ({ stage, page }) => {
@@ -243,11 +281,56 @@ test('concurrent commands share one login by the device flow, until the logout',
   await stage.run('logout')
   await expect.poll(() => watch.output).toContain('login has ended')
   expect(readFileSync(path, 'utf8')).not.toContain('_token')
+  await expect(stage.run('whoami')).rejects.toThrow('run `folkmoot login`')
 
   // The copy gets the newest refresh token, so only a revocation can stop it.
   writeFileSync(path, copy.replace(staff.grants[1]!.refresh_token!, staff.grants[2]!.refresh_token!))
   expire(path)
   await expect(stage.run('get team/a')).rejects.toThrow(/folkmoot login --context prod.*invalid_grant/)
+})
+
+test('a login keeps its issuer and its person, and survives faulty renewals', async ({ stage, page }) => {
+  const { staff, guests } = await cluster(stage)
+  const path = await logInDevice(stage, page)
+
+  const saved = readFileSync(path)
+  for (const field of ['issuer_url', 'client_id']) {
+    edit(path, { [field]: 'https://earlier.example' })
+    for (const line of ['login', 'login --issuer staff']) await expect(stage.run(line)).rejects.toThrow('has changed')
+    writeFileSync(path, saved)
+  }
+
+  // A response without an ID token still rotates the refresh token, and continues the outage of an earlier command.
+  edit(path, { received_at: 0, outage: { since: '2020-01-01T00:00:00Z', reason: 'earlier' } })
+  staff.provider.once('grant.success', (context) => Object.assign(context.body!, { id_token: undefined }))
+  await expect(stage.run('whoami')).rejects.toThrow(/no ID token.* since=2020/)
+  expect(await stage.run('whoami')).toContain('staff:ada')
+  expect(readFileSync(path, 'utf8')).not.toContain('since')
+
+  const replaced = staff.grants.at(-1)!.refresh_token!
+  expect(await staff.provider.RefreshToken.find(replaced)).toBeDefined()
+  await confirmDevice(stage, page, 'login', 'guests')
+  expect(await staff.provider.RefreshToken.find(replaced)).toBeUndefined()
+
+  edit(path, { received_at: 0, subject: 'earlier' })
+  await expect(stage.run('whoami')).rejects.toThrow(/login has ended.*another person/)
+  expect(readFileSync(path, 'utf8')).not.toContain(guests.grants.at(-1)!.id_token)
+})
+
+test('a slow issuer fails no command, and each command reports a silent one @soak', async ({ stage, page }) => {
+  const { staff } = await cluster(stage)
+  staff.idTokenSeconds = 10
+  expire(await logInDevice(stage, page))
+
+  // A renewal has two requests.
+  staff.fault = (request, response) => setTimeout(() => staff.provider.callback()(request, response), 3000)
+  expect(await stage.run('whoami --command-timeout 5s')).toContain('staff:ada')
+
+  staff.fault = () => {}
+  const watches = Array.from({ length: 2 }, () => stage.start('watch team/a'.split(' ')))
+  const starts = () => watches.map(({ output }) => output.match(/no complete response.* since=(\S+Z)/)?.[1])
+  await expect.poll(starts).not.toContain(undefined)
+  expect(new Set(starts()).size).toBe(1)
 })
 
 test('a lock and a watch outlast several ID tokens and an outage of the issuer @soak', async ({ stage, page }) => {

@@ -122,6 +122,6 @@ impl Provider {
             .set_pkce_verifier(PkceCodeVerifier::new(attempt.verifier));
         let response = request.request_async(&self.transport).await;
         let response = response.map_err(|error| Error::of_request(error, Some(&code)))?;
-        Ok(self.tokens(&response, client_id, Some(&attempt.nonce))?.id)
+        self.id_token(&response, client_id, Some(&attempt.nonce))
     }
 }

@@ -7,7 +7,7 @@ use oauth2::{AsyncHttpClient as _, DeviceAuthorizationUrl, Scope, StandardDevice
 
 use crate::discovery::parse_url;
 use crate::error::printable;
-use crate::tokens::Client;
+use crate::tokens::{Client, refresh_token_of};
 use crate::{Error, Provider, Tokens};
 
 const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -66,6 +66,7 @@ impl DeviceLogin<'_> {
         let response = request.request_async(&send, sleep, Some(timeout)).await;
         let device_code = self.response.device_code().secret();
         let response = response.map_err(|error| Error::of_request(error, Some(device_code)))?;
-        self.provider.tokens(&response, self.client.client_id(), None)
+        let id = self.provider.id_token(&response, self.client.client_id(), None)?;
+        Ok(Tokens { id, refresh: refresh_token_of(&response) })
     }
 }

@@ -19,7 +19,7 @@ pub use crate::code::{Attempt, Code, redirect_url};
 pub use crate::device::DeviceLogin;
 pub use crate::discovery::{Discovery, check_url};
 pub use crate::error::Error;
-pub use crate::tokens::{IdToken, Tokens};
+pub use crate::tokens::{IdToken, Renewal, Tokens};
 use crate::transport::Transport;
 
 /// Logins reuse a discovery document for this long, because any stranger can start one.

@@ -44,7 +44,15 @@ pub(crate) type Client = oauth2::Client<
 pub struct Tokens {
     /// The password for a member.
     pub id: IdToken,
-    /// The token for [`Provider::refresh`], if the provider has granted a new one.
+    /// The token for [`Provider::refresh`], if the provider has granted one.
+    pub refresh: Option<String>,
+}
+
+/// The provider's response to a refresh token.
+pub struct Renewal {
+    /// The new ID token, or the reason why the response has no usable one.
+    pub id: Result<IdToken, Error>,
+    /// The successor of the refresh token, if any. The caller must store it even without an ID token.
     pub refresh: Option<String>,
 }
 
@@ -52,6 +60,8 @@ pub struct Tokens {
 pub struct IdToken {
     /// The JWT.
     pub text: String,
+    /// The provider's permanent name for the person: the claim `sub`.
+    pub subject: String,
     /// The time from its issue to its end. Unlike either, it does not depend on the local clock.
     pub lifetime: Duration,
 }
@@ -82,7 +92,8 @@ impl IdToken {
         let start = claims["iat"].as_f64().ok_or_else(|| wrong("iat"))?;
         let end = claims["exp"].as_f64().ok_or_else(|| wrong("exp"))?;
         let lifetime = Duration::try_from_secs_f64(end - start).map_err(|_| wrong("exp"))?;
-        Ok(Self { text: text.into(), lifetime })
+        let subject = claims["sub"].as_str().unwrap_or_default().into();
+        Ok(Self { text: text.into(), subject, lifetime })
     }
 }
 
@@ -92,14 +103,18 @@ fn claims(token: &str) -> Option<Value> {
     serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(payload).ok()?).ok()
 }
 
+pub(crate) fn refresh_token_of(response: &TokenResponse) -> Option<String> {
+    response.refresh_token().map(|token| token.secret().clone())
+}
+
 impl Provider {
-    /// Returns a new ID token. If the result has a refresh token, the given one must not be used again.
-    pub async fn refresh(&self, client_id: &str, refresh_token: &str) -> Result<Tokens, Error> {
+    /// Requests a new ID token. If the result has a refresh token, the given one must not be used again.
+    pub async fn refresh(&self, client_id: &str, refresh_token: &str) -> Result<Renewal, Error> {
         let client = self.client(client_id).await?;
         let token = RefreshToken::new(refresh_token.into());
         let response = client.exchange_refresh_token(&token).request_async(&self.transport).await;
         let response = response.map_err(|error| Error::of_request(error, Some(refresh_token)))?;
-        self.tokens(&response, client_id, None)
+        Ok(Renewal { id: self.id_token(&response, client_id, None), refresh: refresh_token_of(&response) })
     }
 
     /// Revokes a refresh token. Returns `false` if the provider offers no revocation.
@@ -121,16 +136,15 @@ impl Provider {
         Ok(oauth2::Client::new(ClientId::new(client_id.into())).set_token_uri(TokenUrl::from_url(url)))
     }
 
-    pub(crate) fn tokens(
+    pub(crate) fn id_token(
         &self,
         response: &TokenResponse,
         client_id: &str,
         nonce: Option<&str>,
-    ) -> Result<Tokens, Error> {
+    ) -> Result<IdToken, Error> {
         let Some(text) = &response.extra_fields().id_token else {
             return Err(Error::new("issuer returns no ID token, allow the scope openid for this client"));
         };
-        let id = IdToken::parse(text, &self.issuer, client_id, nonce)?;
-        Ok(Tokens { id, refresh: response.refresh_token().map(|token| token.secret().clone()) })
+        IdToken::parse(text, &self.issuer, client_id, nonce)
     }
 }

@@ -11,7 +11,7 @@ use crate::client::ConnectOptions;
 use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::globals::{Globals, Selection, named_context};
-use crate::named_contexts::{ContextsFile, IssuerLogin, LoginHandle, NamedContexts};
+use crate::named_contexts::{ContextsFile, IssuerLogin, LoginHandle, NamedContext, NamedContexts};
 use crate::output::list::{self, printable};
 use crate::output::{note, plain};
 
@@ -55,6 +55,13 @@ impl LoginArgs {
 
         let previous = contexts.contexts.get(&name).and_then(|context| context.login.as_ref());
         let issuer = self.choose(issuers(&connect).await?, previous)?;
+        // Only the person may select another issuer. A cluster could otherwise obtain a token for another one's client.
+        if let Some(previous) = previous
+            && self.issuer.as_ref().is_none_or(|name| *name == previous.issuer)
+        {
+            previous.check_unchanged(&issuer, &name)?;
+        }
+
         // A file that cannot be written is reported before the person has done any work.
         file.update(|_| Ok(()))?;
         let tokens = device_flow(&issuer).await?;
@@ -71,13 +78,9 @@ impl LoginArgs {
             ));
         }
 
-        context.login = Some(IssuerLogin::new(&issuer, caller.user.clone(), tokens));
+        let login = IssuerLogin::new(&issuer, caller.user.clone(), tokens);
         note_overrides(&name, &context);
-        file.update(|contexts| {
-            contexts.contexts.insert(name.clone(), context);
-            contexts.current = Some(name.clone());
-            Ok(())
-        })?;
+        save(&file, &name, context, login).await?;
         printer.print(
             || plain::lines([printable(&format!("Logged in as {}; context {name} is current", caller.user))]),
             || json!({ "context": name, "user": caller.user, "roles": caller.roles }),
@@ -104,6 +107,23 @@ impl LoginArgs {
             ))
         })
     }
+}
+
+/// Stores a context with its new login, makes it the current one, and revokes the replaced login of another account.
+async fn save(file: &ContextsFile, name: &str, mut context: NamedContext, login: IssuerLogin) -> Result<()> {
+    context.login = Some(login.clone());
+    let replaced = file.update(|contexts| {
+        contexts.current = Some(name.into());
+        Ok(contexts.contexts.insert(name.into(), context).and_then(|old| old.login))
+    })?;
+
+    // Some providers revoke all tokens of an account together, which would end the new login.
+    if let Some(old) = replaced.filter(|old| !old.is_same_account(&login))
+        && let Err(failure) = revoke(&old).await
+    {
+        note(&format!("The previous refresh token is not revoked: {}", failure.message()));
+    }
+    Ok(())
 }
 
 /// Returns the name for a context with these endpoints: the first one, unless another cluster has that name.

@@ -3,6 +3,7 @@
 //! A provider may accept each refresh token only once, and end the login at a second use. All commands therefore share
 //! the tokens through the file, and renew them under a lock.
 
+use std::fmt::{self, Display};
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
@@ -38,13 +39,36 @@ pub struct IssuerLogin {
     pub client_id: String,
     /// The name of the user in the store.
     pub user: String,
+    /// The name of the person at the issuer.
+    subject: String,
     pub id_token: String,
     /// Arrival of the ID token by the local clock, in seconds since 1970.
     received_at: u64,
     lifetime_seconds: u64,
     pub refresh_token: Option<String>,
-    /// The issuer's reason for ending the refresh token.
+    /// The reason why the refresh token has ended.
     refusal: Option<String>,
+    /// Set while renewals fail. It is in the file, because only the command with the lock receives the error.
+    outage: Option<Outage>,
+}
+
+/// A series of failed renewals, with the time of the first and the reason of the latest.
+#[derive(Clone, Serialize, Deserialize)]
+struct Outage {
+    since: String,
+    reason: String,
+}
+
+impl Outage {
+    fn starting_now(reason: &str) -> Self {
+        Self { since: format!("{:.0}", jiff::Timestamp::now()), reason: reason.into() }
+    }
+}
+
+impl Display for Outage {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} since={}", self.reason, self.since)
+    }
 }
 
 impl IssuerLogin {
@@ -55,12 +79,30 @@ impl IssuerLogin {
             authorities_pem: String::from_utf8_lossy(&issuer.authorities_pem).into_owned(),
             client_id: issuer.client_id.clone(),
             user,
+            subject: tokens.id.subject,
             id_token: tokens.id.text,
             received_at: now().as_secs(),
             lifetime_seconds: tokens.id.lifetime.as_secs(),
             refresh_token: tokens.refresh,
             refusal: None,
+            outage: None,
         }
+    }
+
+    /// Fails if the cluster now names another provider or client than at this login.
+    pub fn check_unchanged(&self, issuer: &Issuer, context: &str) -> Result<()> {
+        if issuer.url == self.issuer_url && issuer.client_id == self.client_id {
+            return Ok(());
+        }
+        Err(Failure::new(format!(
+            "the cluster's issuer has changed; if you expect that, first run `folkmoot logout --context {context}`; \
+             old_url={:?} old_client={:?} new_url={:?} new_client={:?}",
+            self.issuer_url, self.client_id, issuer.url, issuer.client_id
+        )))
+    }
+
+    pub fn is_same_account(&self, other: &Self) -> bool {
+        self.issuer_url == other.issuer_url && self.subject == other.subject
     }
 
     pub fn provider(&self) -> Result<Provider> {
@@ -81,25 +123,44 @@ impl IssuerLogin {
         self.refresh_token.is_some() && self.has_used(share)
     }
 
-    /// Returns the login with new tokens, or with the issuer's refusal. Blocks.
+    /// Returns the login with new tokens, with a refusal, or with an outage. Blocks.
     fn refreshed(mut self) -> Result<Self> {
-        let Some(refresh_token) = self.refresh_token.take() else { return Ok(self) };
+        let Some(refresh_token) = self.refresh_token.clone() else { return Ok(self) };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let response = runtime.block_on(self.provider()?.refresh(&self.client_id, &refresh_token));
         // A drop would wait for a name lookup that hangs.
         runtime.shutdown_background();
 
-        match response {
-            Ok(tokens) => Ok(Self {
-                id_token: tokens.id.text,
+        let id_token = response.and_then(|renewal| {
+            self.refresh_token = renewal.refresh.or(Some(refresh_token));
+            renewal.id
+        });
+        Ok(match id_token {
+            Ok(token) if token.subject != self.subject => {
+                self.ended("issuer has renewed it for another person")
+            }
+            Ok(token) => Self {
+                id_token: token.text,
                 received_at: now().as_secs(),
-                lifetime_seconds: tokens.id.lifetime.as_secs(),
-                refresh_token: tokens.refresh.or(Some(refresh_token)),
+                lifetime_seconds: token.lifetime.as_secs(),
+                outage: None,
                 ..self
-            }),
-            Err(error) if error.is_refusal() => Ok(Self { refusal: Some(error.to_string()), ..self }),
-            Err(error) => Err(error.into()),
-        }
+            },
+            Err(error) if error.is_refusal() => self.ended(&error.to_string()),
+            Err(error) => self.failing(&error.to_string()),
+        })
+    }
+
+    fn ended(self, reason: &str) -> Self {
+        Self { refresh_token: None, refusal: Some(reason.into()), outage: None, ..self }
+    }
+
+    fn failing(self, reason: &str) -> Self {
+        let outage = match self.outage {
+            Some(outage) => Outage { reason: reason.into(), ..outage },
+            None => Outage::starting_now(reason),
+        };
+        Self { outage: Some(outage), ..self }
     }
 }
 
@@ -149,17 +210,17 @@ impl LoginHandle {
         let thread = thread::Builder::new().name("login".into()).spawn(move || {
             let mut is_failing = false;
             while stopped.recv_timeout(self.check_interval) == Err(RecvTimeoutError::Timeout) {
-                let failure = self.renew(BACKGROUND_RENEWAL_SHARE, Duration::ZERO).err();
-                if let Some(failure) = &failure
+                let outage =
+                    match self.renew(BACKGROUND_RENEWAL_SHARE, Duration::ZERO).and_then(|()| self.read()) {
+                        Ok(login) => login.and_then(|login| login.outage),
+                        Err(failure) => Some(Outage::starting_now(failure.message())),
+                    };
+                if let Some(outage) = &outage
                     && !is_failing
                 {
-                    let since = jiff::Timestamp::now();
-                    report(&format!(
-                        "cannot renew the login, retrying: {} since={since:.0}",
-                        failure.message()
-                    ));
+                    report(&format!("cannot renew the login, retrying: {outage}"));
                 }
-                is_failing = failure.is_some();
+                is_failing = outage.is_some();
             }
         })?;
         Ok(Renewer { stop, thread: Some(thread) })
@@ -182,11 +243,15 @@ impl LoginHandle {
             Some(IssuerLogin { refresh_token: None, refusal, .. }) => {
                 Err(ended(refusal.as_deref().unwrap_or("the ID token has expired")))
             }
+            Some(IssuerLogin { outage: Some(outage), .. }) if renewal.is_ok() => {
+                Err(unavailable(Failure::new(outage.to_string())))
+            }
             Some(_) => Err(unavailable(renewal.err().unwrap_or_else(|| self.file.busy()))),
         }
     }
 
     /// Renews a login that has used `share` of its lifetime, unless another command is at it for longer than `patience`.
+    /// A failure of the issuer is stored in the login, and is not returned.
     fn renew(&self, share: f64, patience: Duration) -> Result<()> {
         if !self.read()?.is_some_and(|login| login.is_due(share)) {
             return Ok(());
