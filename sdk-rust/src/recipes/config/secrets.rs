@@ -65,8 +65,9 @@ impl Leaf {
         self.place.pointer.split(['/', '.', '[', ']', '_']).any(|level| level.parse::<usize>().is_ok())
     }
 
+    /// Returns whether it is a placeholder for a secret. Quotes count too, because some formats keep them in the value.
     pub fn is_mask(&self) -> bool {
-        self.text.trim_end() == MASK
+        matches!(self.text.trim().trim_matches(['"', '\'']), MASK | CHANGED)
     }
 
     /// Adds the path to the text of an error, unless that is secret too.
@@ -233,9 +234,9 @@ impl Secrets {
         }
     }
 
-    /// Applies the wider rules of a namespace with recipients, if it has any.
-    pub(super) fn strict(mut self, has_recipients: bool) -> Self {
-        self.is_strict |= has_recipients;
+    /// Applies the wider rules of a namespace with recipients, or of a purge.
+    pub(super) fn strict(mut self, is_strict: bool) -> Self {
+        self.is_strict |= is_strict;
         self
     }
 
@@ -435,7 +436,7 @@ impl Secrets {
         let root = Placed::parse(path, value)?.pointer;
         let mut spells_secret = self.spelling_test();
         let is_exposed = |at: &str, text: &str| {
-            let is_harmless = text.is_empty() || text == MASK || is_ciphertext(text);
+            let is_harmless = text.is_empty() || text == MASK || text == CHANGED || is_ciphertext(text);
             !is_harmless && (self.known.contains(at) || spells_secret(at).unwrap_or(true))
         };
         let text = String::from_utf8_lossy(value);
