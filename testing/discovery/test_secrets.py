@@ -409,3 +409,25 @@ def test_keys_and_ciphertexts_work_with_the_program_age(stage):
     shop.run("set shop db.yaml", f"password: folkmoot-age:{fingerprint}:{base64.b64encode(theirs).decode()}")
     assert shop.tree()["db"] == {"password": 'a: "b" #'}
     assert shop.run("get shop token --show-secrets --age-key-file", their_file) == "ours"
+
+
+def test_no_way_of_writing_the_mask_replaces_a_secret(stage):
+    shop = Shop(stage)
+    for path, name in ("db.properties", "password="), ("token", ""):
+        shop.run(f"set shop {path}", f"{name}kept")
+        for mask, quote in itertools.product(["***", "*** (changed)"], ["", "'", '"']):
+            shop.run(f"set shop {path}", f"{name}{quote}{mask}{quote} ")
+    assert shop.tree() == {"token": "kept", "db": {"password": "kept"}}
+
+
+@pytest.mark.parametrize(
+    ("path", "text"), [("_.env", f"DB_PASSWORD={MARK}"), ("db.yaml", f"<<: {{password: {MARK}}}\npassword: b")]
+)
+def test_a_purge_finds_all_that_an_encryption_would(stage, path, text):
+    shop = Shop(stage, is_encrypted=False)
+    shop.run(f"set shop {path}", text)
+    shop.run(f"delete shop {path}")
+    assert has_mark(shop.all_keys())
+    shop.run("purge shop")
+    assert not has_mark(shop.all_keys())
+    assert "purge" in shop.refuses("rollback shop --release=2")

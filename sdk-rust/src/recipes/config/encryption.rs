@@ -258,8 +258,13 @@ pub(super) fn masked(
     is_unwanted: impl Fn(&Leaf) -> bool,
 ) -> Option<Bytes> {
     let mut leaves = secrets.leaves(path, value).ok()?;
-    leaves.retain(|leaf| !leaf.is_mask() && is_unwanted(leaf));
-    slots::rewrite(path, value, &leaves, |_, _| Ok(Scalar::text(MASK))).ok()
+    leaves.retain(|leaf| !leaf.is_mask());
+    let mask = |leaves: &[Leaf]| slots::rewrite(path, value, leaves, |_, _| Ok(Scalar::text(MASK))).ok();
+
+    // No mask reaches a secret that YAML does not read as a value.
+    secrets.check_no_remains(path, &mask(&leaves)?).ok()?;
+    leaves.retain(is_unwanted);
+    mask(&leaves)
 }
 
 /// Replaces each ciphertext in the items of a namespace by its value, and returns those values.

@@ -451,7 +451,7 @@ impl Config {
 
             let Some(value) = current.or_else(|| stored.get(path)?.as_ref().filter(matches)) else {
                 let text = format!(
-                    "value is no longer kept, or was too large for a release release={number} path={path:?}"
+                    "value is no longer kept, was purged, or was too large for a release release={number} path={path:?}"
                 );
                 return Err(Error::new(ErrorKind::NotFound, text));
             };

@@ -735,7 +735,8 @@ impl Publish {
 
     /// Fails if a changed item has a mask in place of any part of a secret.
     fn refuse_masks(&self, snapshot: &Snapshot, plan: &Plan) -> Result<()> {
-        let secrets = self.secrets(snapshot);
+        // A purge masks all spellings, also in a namespace without recipients.
+        let secrets = self.secrets(snapshot).strict(true);
         for (path, value) in
             plan.items.iter().filter(|(path, value)| snapshot.items.get(*path) != Some(*value))
         {

@@ -62,7 +62,7 @@ impl InUse {
     fn of(snapshot: &Snapshot) -> Result<Self> {
         let mut in_use = Self::default();
         for items in [&snapshot.items, &snapshot.items_with_staged()] {
-            let secrets = snapshot.secrets(None);
+            let secrets = snapshot.secrets(None).strict(true);
             for (path, value) in items {
                 in_use.items.insert((path.clone(), ledger::digest(value)));
                 for leaf in secrets.leaves(path, value)? {
@@ -95,7 +95,7 @@ impl Config {
         // An expired release may still be stored, so its marks count too.
         let known: BTreeSet<_> =
             snapshot.ledger.0.values().flat_map(|record| record.secrets.clone()).collect();
-        let secrets = || Secrets::new(&snapshot.schema, known.clone()).strict(snapshot.recipients.is_some());
+        let secrets = || Secrets::new(&snapshot.schema, known.clone()).strict(true);
         if secrets().is_empty() {
             return Err(
                 self.refusal("no value is a secret, mark it with \"writeOnly\": true in the schema first")

@@ -149,7 +149,7 @@ impl Config {
         if self.keys.pin()?.is_some_and(|pin| pin != recipients) {
             return Err(self.refusal(
                 "recipients differ from the expected ones, and nothing was encrypted; check `config recipients get` \
-                 and `config history`, and update the expected ones if the change is yours",
+                 and `config history`, and update or unset the expected ones if the change is yours",
             ));
         }
         let released = &snapshot.head.recipients;
