@@ -180,7 +180,9 @@ pub struct LoginHandle {
     file: ContextsFile,
     context: String,
     endpoints: Vec<String>,
-    pub user: String,
+    /// These identify the person. The user in the store does not, because its name can change with its roles.
+    issuer_url: String,
+    subject: String,
     check_interval: Duration,
 }
 
@@ -193,7 +195,8 @@ impl LoginHandle {
             file: file.clone(),
             context: name.into(),
             endpoints: context.endpoints.clone(),
-            user: login.user.clone(),
+            issuer_url: login.issuer_url.clone(),
+            subject: login.subject.clone(),
             check_interval: check_interval.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX),
         })
     }
@@ -280,7 +283,10 @@ impl LoginHandle {
     fn find<'a>(&self, contexts: &'a mut NamedContexts) -> Option<&'a mut IssuerLogin> {
         let context =
             contexts.contexts.get_mut(&self.context).filter(|context| context.covers(&self.endpoints))?;
-        context.login.as_mut().filter(|login| login.user == self.user)
+        context
+            .login
+            .as_mut()
+            .filter(|login| login.issuer_url == self.issuer_url && login.subject == self.subject)
     }
 }
 
