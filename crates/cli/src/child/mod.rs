@@ -45,12 +45,18 @@ const GRACE_TTL_DIVISOR: u32 = 10;
 /// The remaining time of a session is checked again after this fraction of it.
 const RECHECK_DIVISOR: u32 = 8;
 
-/// The name from [`pass_on_context`].
-static CONTEXT_NAME: OnceLock<String> = OnceLock::new();
+/// The arguments of [`pass_on_context`].
+static CONTEXT: OnceLock<InheritedContext> = OnceLock::new();
+
+struct InheritedContext {
+    name: String,
+    withheld: Vec<String>,
+}
 
 /// Selects a named context for all children of this process, so that they write to the cluster that holds their lock.
-pub fn pass_on_context(name: String) {
-    CONTEXT_NAME.get_or_init(|| name);
+/// They do not receive the variables `withheld`, whose credentials may be those of another cluster.
+pub fn pass_on_context(name: String, withheld: Vec<String>) {
+    CONTEXT.get_or_init(|| InheritedContext { name, withheld });
 }
 
 /// Options of commands that run a child process.
@@ -161,7 +167,12 @@ impl Running {
         for name in withheld {
             command.env_remove(name);
         }
-        command.envs(CONTEXT_NAME.get().map(|name| (NAME_VARIABLE, name)));
+        if let Some(context) = CONTEXT.get() {
+            command.env(NAME_VARIABLE, &context.name);
+            for name in &context.withheld {
+                command.env_remove(name);
+            }
+        }
         command.args(arguments).envs(variables).stdin(stdin);
 
         let mut watchdog = Watchdog::guard(command.as_std_mut(), held).map_err(failed)?;

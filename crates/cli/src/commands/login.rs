@@ -190,7 +190,10 @@ impl LogoutArgs {
 
         let mut failures = Vec::new();
         if let Err(failure) = end_in_cluster(connect, login).await {
-            failures.push(format!("the cluster has not ended the login: {}", failure.message()));
+            failures.push(format!(
+                "the cluster has not ended the login, so log in and out again: {}",
+                failure.message()
+            ));
         }
         if let Err(failure) = revoke(login).await {
             failures.push(format!("the refresh token is not revoked: {}", failure.message()));

@@ -8,7 +8,7 @@ use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
 use crate::named_contexts::{ContextsFile, LoginHandle, NAME_VARIABLE, NamedContext};
 use crate::output::note;
-use crate::variables::from_environment;
+use crate::variables::{VARIABLE_PREFIXES, from_environment};
 
 /// The variables that still apply with `--context`. The others describe a cluster, which may be a different one.
 const NEUTRAL_VARIABLES: [&str; 2] = ["COMMAND_TIMEOUT", "DIAL_TIMEOUT"];
@@ -25,6 +25,15 @@ impl Globals {
     /// Returns the name in `--context` or in its variable.
     pub fn context_name(&self) -> Option<String> {
         self.context.clone().or_else(context_variable)
+    }
+
+    /// Returns the full names of the variables with credentials that `--context` overrides.
+    pub fn overridden_credentials(&self) -> Vec<String> {
+        if self.context.is_none() {
+            return Vec::new();
+        }
+        let names = CREDENTIAL_VARIABLES.into_iter().chain(["CERT", "KEY"]);
+        names.flat_map(|name| VARIABLE_PREFIXES.map(|prefix| format!("{prefix}{name}"))).collect()
     }
 
     /// Returns the named context, or else the current one. A context never applies to endpoints that it lacks.

@@ -66,6 +66,10 @@ fn a_child_inherits_the_context() {
     let program = lock.get_program().to_owned();
     text(&run(lock.arg(program).args(["put", "a", "1"]), ""));
     assert_eq!(server.text(["get", "a"]), "a\n1\n");
+
+    let mut lock = command(home.path(), "--context prod lock z -- env");
+    let variables = text(&run(lock.env("ETCDCTL_USER", "a:canary").env("FOLKMOOT_PASSWORD", "canary"), ""));
+    assert!(variables.contains("FOLKMOOT_CONTEXT=prod") && !variables.contains("canary"));
 }
 
 #[test]
