@@ -431,3 +431,5 @@ def test_a_purge_finds_all_that_an_encryption_would(stage, path, text):
     shop.run("purge shop")
     assert not has_mark(shop.all_keys())
     assert "purge" in shop.refuses("rollback shop --release=2")
+    shop.run("schema set shop", stage.write("unmarked.json", {"type": "object"}))
+    assert "purge" in shop.refuses("rollback shop --release=2")

@@ -250,6 +250,21 @@ pub(super) fn keep_omitted(items: &mut Items, stored: &Items, secrets: &Secrets)
     Ok(())
 }
 
+/// Fails if a rollback to a purged release would bring any mask into use. The schema cannot decide that, because the
+/// mark that the purge has followed may be gone.
+pub(super) fn refuse_purged(items: &Items, stored: &Items) -> Result<()> {
+    for (path, value) in items.iter().filter(|(path, value)| stored.get(*path) != Some(*value)) {
+        let slots = ItemText::new(path, value).map(|item| item.slots).unwrap_or_default();
+        if slots.iter().any(|slot| slot.value.text == MASK) {
+            return Err(refuse(
+                "secret was purged from that release; publish the item with the secret",
+                path,
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Returns an item with a mask in place of each secret that `is_unwanted`; `None` if they cannot be found or replaced.
 pub(super) fn masked(
     path: &str,

@@ -651,6 +651,7 @@ impl Publish {
         };
         if let Some(release) = plan.restored.filter(|release| snapshot.ledger.is_purged(*release)) {
             self.refuse_masks(snapshot, &plan)?;
+            encryption::refuse_purged(&plan.items, &snapshot.items)?;
             tracing::warn!(
                 release,
                 "secrets of the release were purged, the rollback keeps the current ones"
@@ -735,8 +736,7 @@ impl Publish {
 
     /// Fails if a changed item has a mask in place of any part of a secret.
     fn refuse_masks(&self, snapshot: &Snapshot, plan: &Plan) -> Result<()> {
-        // A purge masks all spellings, also in a namespace without recipients.
-        let secrets = self.secrets(snapshot).strict(true);
+        let secrets = self.secrets(snapshot);
         for (path, value) in
             plan.items.iter().filter(|(path, value)| snapshot.items.get(*path) != Some(*value))
         {
