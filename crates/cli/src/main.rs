@@ -104,7 +104,7 @@ fn run_command(cli: Cli) -> Result<()> {
                 _ => cli.globals.context()?,
             };
             if let Some(name) = cli.globals.context_name() {
-                child::pass_on_context(name, cli.globals.overridden_credentials());
+                child::pass_on_context(name, cli.globals.overridden_variables());
             }
             let _renewer =
                 context.connect.login.clone().map(|login| login.keep_fresh(output::note)).transpose()?;

@@ -54,7 +54,7 @@ struct InheritedContext {
 }
 
 /// Selects a named context for all children of this process, so that they write to the cluster that holds their lock.
-/// They do not receive the variables `withheld`, whose credentials may be those of another cluster.
+/// They do not receive the variables `withheld`, which may describe another cluster.
 pub fn pass_on_context(name: String, withheld: Vec<String>) {
     CONTEXT.get_or_init(|| InheritedContext { name, withheld });
 }

@@ -13,6 +13,17 @@ use crate::variables::{VARIABLE_PREFIXES, from_environment};
 /// The variables that still apply with `--context`. The others describe a cluster, which may be a different one.
 const NEUTRAL_VARIABLES: [&str; 2] = ["COMMAND_TIMEOUT", "DIAL_TIMEOUT"];
 const CREDENTIAL_VARIABLES: [&str; 4] = ["USER", "PASSWORD", "PASSWORD_FILE", "AUTH_JWT_TOKEN"];
+const CONNECTION_VARIABLES: [&str; 9] = [
+    "ENDPOINTS",
+    "DISCOVERY_SRV",
+    "DISCOVERY_SRV_NAME",
+    "INSECURE_DISCOVERY",
+    "CACERT",
+    "CERT",
+    "KEY",
+    "INSECURE_TRANSPORT",
+    "INSECURE_SKIP_TLS_VERIFY",
+];
 
 /// The context that applies to a command.
 pub struct Selection {
@@ -27,12 +38,12 @@ impl Globals {
         self.context.clone().or_else(context_variable)
     }
 
-    /// Returns the full names of the variables with credentials that `--context` overrides.
-    pub fn overridden_credentials(&self) -> Vec<String> {
+    /// Returns the full names of the variables that `--context` overrides.
+    pub fn overridden_variables(&self) -> Vec<String> {
         if self.context.is_none() {
             return Vec::new();
         }
-        let names = CREDENTIAL_VARIABLES.into_iter().chain(["CERT", "KEY"]);
+        let names = CREDENTIAL_VARIABLES.into_iter().chain(CONNECTION_VARIABLES);
         names.flat_map(|name| VARIABLE_PREFIXES.map(|prefix| format!("{prefix}{name}"))).collect()
     }
 

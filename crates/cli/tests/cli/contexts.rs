@@ -68,7 +68,10 @@ fn a_child_inherits_the_context() {
     assert_eq!(server.text(["get", "a"]), "a\n1\n");
 
     let mut lock = command(home.path(), "--context prod lock z -- env");
-    let variables = text(&run(lock.env("ETCDCTL_USER", "a:canary").env("FOLKMOOT_PASSWORD", "canary"), ""));
+    for name in ["USER", "PASSWORD", "ENDPOINTS", "CACERT", "INSECURE_SKIP_TLS_VERIFY"] {
+        lock.env(format!("FOLKMOOT_{name}"), "canary").env(format!("ETCDCTL_{name}"), "canary");
+    }
+    let variables = text(&run(&mut lock, ""));
     assert!(variables.contains("FOLKMOOT_CONTEXT=prod") && !variables.contains("canary"));
 }
 
