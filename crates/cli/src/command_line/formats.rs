@@ -7,7 +7,7 @@ use clap::ArgMatches;
 use clap::error::ErrorKind;
 
 /// The commands whose results have columns.
-const WITH_TABLE: [&str; 22] = [
+const WITH_TABLE: [&str; 23] = [
     "alarm list",
     "backup list",
     "config history",
@@ -28,6 +28,7 @@ const WITH_TABLE: [&str; 22] = [
     "registry list",
     "role list",
     "snapshot status",
+    "token list",
     "top",
     "user list",
 ];
