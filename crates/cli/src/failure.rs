@@ -105,8 +105,6 @@ impl From<folkmoot_client::Error> for Failure {
         let mut message = error.message().to_owned();
         if conventions().has_etcd_error_texts {
             reword_like_etcdctl(&mut message, error.kind());
-        } else if message.ends_with("user name is empty") {
-            message.push_str("; pass --user, or run `folkmoot login`");
         }
 
         let Some(endpoint) = error.endpoint() else {

@@ -233,7 +233,16 @@ pub struct WhoamiArgs {}
 impl WhoamiArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         const MS_PER_SECOND: i64 = 1000;
-        let caller = match context.store().await?.logins().who_am_i().await {
+        let store = match context.store().await {
+            Err(failure) if failure.message().ends_with("user name is empty") => {
+                return Err(Failure::new(format!(
+                    "{}; pass --user, or run `folkmoot login`",
+                    failure.message()
+                )));
+            }
+            store => store?,
+        };
+        let caller = match store.logins().who_am_i().await {
             Err(error) if error.kind() == ErrorKind::FailedPrecondition => {
                 return Err(Failure::new(
                     "this store does not report its caller, use `folkmoot user get NAME`",
