@@ -1,4 +1,4 @@
-//! Runs password hashes on otherwise idle processors.
+//! Runs password hashes, and the signature checks of logins, on otherwise idle processors.
 //!
 //! A hash takes tens of milliseconds. Even at a low priority, a hashing thread makes other threads wait until its time
 //! slice ends. A `SCHED_IDLE` thread is preempted immediately, but gets almost no CPU time on a busy machine. So each

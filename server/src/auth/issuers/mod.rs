@@ -21,6 +21,7 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 
 use super::Secret;
+use super::idle::preferably_when_idle;
 use super::login_queue::LoginQueue;
 use crate::config::{Config, ConfigError};
 
@@ -33,6 +34,8 @@ pub use token::{Refusal, Subject, verify_token};
 const NEW_KEYS_WITHIN: Duration = Duration::from_secs(1);
 /// Threads that check the signatures of one issuer.
 const THREADS: usize = 1;
+/// Time for a check at idle priority. One on the curve P-521 takes milliseconds, for which a write would wait.
+const IDLE_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// A trusted issuer.
 pub struct Issuer {
@@ -106,7 +109,7 @@ impl Issuer {
         let settings = Arc::clone(&self.settings);
         let verify =
             move || verify_token(&settings, &keys, token.expose(), jiff::Timestamp::now().as_second());
-        self.queue.run(verify).await
+        self.queue.run(move || preferably_when_idle(IDLE_TIMEOUT, verify)).await
     }
 }
 
