@@ -7,6 +7,7 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::compare::Group;
 use crate::load::{Spec, Workload};
+use crate::scenario::observers::ObserversArgs;
 use crate::wire::Access;
 
 /// Load generator for etcd v3 servers, and comparison of Folkmoot with etcd.
@@ -49,6 +50,9 @@ pub enum Command {
     Kubernetes(KubernetesArgs),
     /// Fill a store, and measure gets, memory, a restart, and puts during a compaction.
     Large(LargeArgs),
+    /// Measure the leader's CPU time for a linearizable get, without observers and with them.
+    #[command(after_help = "Example:\n  folkmoot-bench observers --folkmoot target/package/folkmoot")]
+    Observers(ObserversArgs),
 }
 
 /// Settings of the Kubernetes load.
@@ -345,7 +349,7 @@ fn parse_members(text: &str) -> Result<usize, String> {
 }
 
 /// Parses a number with the unit `ms`, `s` or `m`, up to one day.
-fn parse_duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let bad = || format!("expected a duration such as 5s, 500ms or 2m text={text}");
     let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let number: f64 = digits.parse().map_err(|_| bad())?;

@@ -159,7 +159,8 @@ impl Cluster {
         member.process.settings.joins = true;
         let learner = role == Role::Learner;
         let peer_urls = vec![member.process.settings.peer_url()];
-        let request = pb::MemberAddRequest { peer_urls, is_learner: learner, ..Default::default() };
+        let is_observer = role == Role::Observer;
+        let request = pb::MemberAddRequest { peer_urls, is_learner: learner || is_observer, is_observer };
         let response: pb::MemberAddResponse =
             self.members[through].call("/etcdserverpb.Cluster/MemberAdd", &request).await?;
         let id = response.member.map_or(0, |member| member.id);
@@ -215,6 +216,8 @@ pub enum Role {
     Voter,
     /// Votes after its promotion.
     Learner,
+    /// Serves requests, and never votes. Only Folkmoot has this role.
+    Observer,
 }
 
 /// The leader of a cluster.

@@ -62,6 +62,7 @@ async fn command(command: Command) -> Result<ExitCode, String> {
         Command::CatchUp(args) => scenario::catch_up::catch_up(&args).await,
         Command::Kubernetes(args) => scenario::kubernetes::kubernetes(&args).await,
         Command::Large(args) => scenario::large::large(&args).await,
+        Command::Observers(args) => scenario::observers::observers(&args).await,
     }
 }
 

@@ -9,6 +9,7 @@ pub mod catch_up;
 pub mod kubernetes;
 pub mod large;
 pub mod leases;
+pub mod observers;
 
 use std::path::Path;
 use std::process::ExitCode;
