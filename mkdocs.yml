@@ -101,6 +101,7 @@ nav:
           - Limits: limits.md
           - Compatibility with etcd: compatibility.md
           - Performance: performance.md
+          - Latency against other stores: latency.md
       - Details of the guides:
           - Jobs and locks: jobs-reference.md
           - Releases: releases-reference.md

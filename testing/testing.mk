@@ -392,11 +392,24 @@ BENCH_OUT ?= docs
 BENCH_BUILD ?= dist
 BUILD_NAME_run := binary of `make run`, which is less optimised than the release binary
 BUILD_NAME_dist = release binary $(if $(filter no,$(PGO)),without,with) profile-guided optimisation
-bench: setup-test tools python-optimised ### compare Folkmoot with etcd, ZooKeeper and Redis, and write docs/performance.md
+build_bench_binary = $(if $(filter run,$(BENCH_BUILD)),cp $(FOLKMOOT) $(BENCH_DIR),$(call build_dist,$(BENCH_DIR)/folkmoot))
+bench: setup-test tools python-optimised $(CONSUL) ### compare Folkmoot with etcd, ZooKeeper, Consul and Redis, and write the results to docs/
 	scripts/setup zookeeper
 	CGO_ENABLED=0 go build -C testing/bench/etcd-benchmark -trimpath -o $(BENCH_DIR)/etcd-benchmark \
 		go.etcd.io/etcd/v3/tools/benchmark
-	$(if $(filter run,$(BENCH_BUILD)),cp $(FOLKMOOT) $(BENCH_DIR),$(call build_dist,$(BENCH_DIR)/folkmoot))
+	$(build_bench_binary)
 	$(IN_PYTHON_ENV) $(BENCH) compare --folkmoot $(BENCH_DIR)/folkmoot --etcd "$$(scripts/setup which-etcd)" \
 		--etcd-benchmark $(BENCH_DIR)/etcd-benchmark --members 1,3 --spread --out-dir $(BENCH_OUT) \
 		--coordination testing/bench/coordination.py --build '$(BUILD_NAME_$(BENCH_BUILD))' $(ARGS)
+	$(MAKE) bench-peers PEERS_BINARY=$(BENCH_DIR)/folkmoot
+
+# PEERS_BINARY=PATH measures an existing binary, which the page describes by BENCH_BUILD. PEERS_ARGS passes options.
+.PHONY: bench-peers
+bench-peers: setup-test $(if $(PEERS_BINARY),,tools) $(CONSUL) ## compare the latency of three members 2 ms apart, and write docs/latency.md
+	scripts/setup zookeeper
+	mkdir -p $(BENCH_DIR) $(BENCH_OUT)
+	CGO_ENABLED=0 go test -C testing/bench/peers -trimpath -vet=off .
+	CGO_ENABLED=0 go build -C testing/bench/peers -trimpath -o $(BENCH_DIR)/peers .
+	$(if $(PEERS_BINARY),,$(build_bench_binary))
+	$(BENCH_DIR)/peers --folkmoot $(or $(PEERS_BINARY),$(BENCH_DIR)/folkmoot) --etcd "$$(scripts/setup which-etcd)" \
+		--consul $(CONSUL) --build '$(BUILD_NAME_$(BENCH_BUILD))' --out $(BENCH_OUT)/latency.md $(PEERS_ARGS)
