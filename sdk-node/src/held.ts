@@ -85,7 +85,7 @@ export function acquireIn(
 /** Base class of locks, leaderships, ticks, partitions and messages. */
 export abstract class Held implements AsyncDisposable {
   readonly #held: native.Held
-  readonly #token: FencingToken
+  #token: FencingToken | undefined
   #lost: AbortController | undefined
   /** @internal Whether the caller has aborted `lostSignal`, rather than a loss. */
   isStopped = false
@@ -93,16 +93,17 @@ export abstract class Held implements AsyncDisposable {
   /** @internal */
   constructor(held: native.Held) {
     this.#held = held
-    this.#token = tokenOf(held.token())
     held.handOver()
   }
 
   /** The number of the fencing token. Send it to other resources, which must then reject older tokens. */
   get token(): number {
-    return this.#token.valueOf()
+    return this.fencingToken.valueOf()
   }
   /** The fencing token, with the cluster and the key. */
   get fencingToken(): FencingToken {
+    // Only on demand: once the token is read, the lease serves no further lock (M-13).
+    this.#token ??= tokenOf(this.#held.token())
     return this.#token
   }
   /** Throws if the resource was released or the session is lost. Sends no request. */

@@ -113,7 +113,11 @@ calls! { Held {
     }
 
     fn token(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        self.0.token().raise(py)?.to_py(py)
+        self.0.peek_token().raise(py)?.to_py(py)
+    }
+
+    fn expose_lease(&self) {
+        self.0.expose_lease();
     }
 
     fn check(&self, py: Python<'_>) -> PyResult<()> {

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
 use crate::lease_keeper::Keeper;
+use crate::lease_keeper::spares::Spares;
 use crate::namespace::Namespace;
 use crate::transport::endpoint::{ConfiguredEndpoint, check_no_credentials};
 use crate::transport::options::{BindLeases, Options, Password, PasswordSource};
@@ -31,6 +32,7 @@ const ENDPOINTS_VARIABLE: &str = "FOLKMOOT_ENDPOINTS";
 pub(crate) struct ProcessState {
     pub connections: Arc<Connections>,
     pub keeper: Arc<Keeper>,
+    pub spares: Arc<Spares>,
     pub hub: Arc<Hub>,
     /// Records in the catalog of recipes that this client need not write again.
     pub catalogued: Mutex<BTreeSet<Bytes>>,
@@ -41,6 +43,7 @@ impl ProcessState {
         let connections = Connections::start(options)?;
         Ok(Arc::new(Self {
             keeper: Keeper::new(connections.clone()),
+            spares: Spares::new(connections.clone()),
             hub: Hub::new(connections.clone()),
             connections,
             catalogued: Mutex::default(),

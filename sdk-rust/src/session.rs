@@ -14,6 +14,7 @@
 //! A [bound](BindLeases) lease can end while [`Session::check`] still succeeds.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -30,6 +31,7 @@ use crate::lease_deadline::LeaseDeadline;
 pub use crate::lease_deadline::{LostReason, SessionState};
 use crate::lease_keeper::KeepAliveGuard;
 use crate::lease_keeper::calls::revoke;
+use crate::lease_keeper::spares::{KeptLease, Origin};
 use crate::metrics::{Probe, meters};
 use crate::trace;
 use crate::transport::Connections;
@@ -65,6 +67,7 @@ pub struct SessionBuilder {
     bind: Option<bool>,
     is_private: bool,
     is_internal: bool,
+    takes_spare: bool,
 }
 
 impl Client {
@@ -77,6 +80,7 @@ impl Client {
             bind: None,
             is_private: false,
             is_internal: false,
+            takes_spare: false,
         }
     }
 }
@@ -130,9 +134,24 @@ impl SessionBuilder {
         self
     }
 
+    /// Lets [`Self::open_or_revoke`] use the lease of a released lock, which an operator may have revoked since.
+    pub(crate) fn or_spare(mut self) -> Self {
+        self.takes_spare = true;
+        self
+    }
+
     /// Opens the session on a task of its own, which revokes the lease if the future was dropped meanwhile.
     pub(crate) async fn open_or_revoke(self) -> Result<Session> {
-        let task = self.client.connections()?.handle.spawn(trace::inherit(self.open()));
+        let state = self.client.process_state()?;
+        let ttl = self.options.ttl.unwrap_or(Session::DEFAULT_TTL);
+        if self.takes_spare
+            && let Some(spare) = state.spares.take(ttl)
+        {
+            let inner = Inner::new(self.client, state.connections.clone(), spare, self.is_private);
+            return Ok(Session { inner: Arc::new(inner) });
+        }
+
+        let task = state.connections.handle.spawn(trace::inherit(self.open()));
         task.await.map_err(|error| Error::internal(format!("session task failed: {error}")))?
     }
 
@@ -144,7 +163,7 @@ impl SessionBuilder {
     /// # Cancel safety
     /// If the future is dropped, a lease may remain until it expires.
     pub async fn open(self) -> Result<Session> {
-        let Self { client, options, revoke_on_loss, bind, is_private, is_internal } = self;
+        let Self { client, options, revoke_on_loss, bind, is_private, is_internal, .. } = self;
         let ttl = options.ttl.unwrap_or(Session::DEFAULT_TTL);
         if ttl < TTL_MIN && !options.allow_short_ttl {
             return Err(Error::invalid(format!(
@@ -157,6 +176,7 @@ impl SessionBuilder {
 
         let state = client.process_state()?;
         let connections = state.connections.clone();
+        let origin = Origin::now(&connections, ttl);
         let (mut lease, mut sent) = lease::grant(&connections, ttl, 0).await?;
         // The TTL counts from `sent`. If the request has waited through an outage, little of it is left, so request a
         // second lease. The first one expires unused.
@@ -173,23 +193,7 @@ impl SessionBuilder {
         let deadline = Arc::new(deadline);
 
         let kept = state.keeper.keep(&deadline);
-        let is_in = |wanted| {
-            let deadline = deadline.clone();
-            move || deadline.state() == wanted
-        };
-        let probes = meters::session(is_in(SessionState::Active), is_in(SessionState::Suspended));
-        let inner = Inner {
-            client,
-            connections,
-            deadline,
-            is_private,
-            kept: Mutex::new(Some(kept)),
-            gates: Mutex::default(),
-            forgotten: Mutex::default(),
-            withdrawals: Mutex::default(),
-            orphan_cleanups: Mutex::default(),
-            probes: Mutex::new(probes),
-        };
+        let inner = Inner::new(client, connections, KeptLease { deadline, kept, origin }, is_private);
 
         if inner.deadline.is_bound {
             // A keepalive binds the lease to its connection, which should happen before the lease has keys. So wait
@@ -208,6 +212,9 @@ struct Inner {
     connections: Arc<Connections>,
     deadline: Arc<LeaseDeadline>,
     is_private: bool,
+    origin: Origin,
+    /// See [`Session::allow_reuse`].
+    may_pass_lease_on: AtomicBool,
     kept: Mutex<Option<KeepAliveGuard>>,
     /// One local mutex ("gate") per lock name, held by the task that waits for or holds that lock. All tasks in a
     /// session use the same key in the lock's queue, so without the gate they would all hold the lock at once.
@@ -223,6 +230,31 @@ struct Inner {
     probes: Mutex<Vec<Probe>>,
 }
 
+impl Inner {
+    fn new(client: Client, connections: Arc<Connections>, lease: KeptLease, is_private: bool) -> Self {
+        let KeptLease { deadline, kept, origin } = lease;
+        let is_in = |wanted| {
+            let deadline = deadline.clone();
+            move || deadline.state() == wanted
+        };
+        let probes = meters::session(is_in(SessionState::Active), is_in(SessionState::Suspended));
+        Self {
+            client,
+            connections,
+            deadline,
+            is_private,
+            origin,
+            may_pass_lease_on: AtomicBool::new(false),
+            kept: Mutex::new(Some(kept)),
+            gates: Mutex::default(),
+            forgotten: Mutex::default(),
+            withdrawals: Mutex::default(),
+            orphan_cleanups: Mutex::default(),
+            probes: Mutex::new(probes),
+        }
+    }
+}
+
 impl Drop for Inner {
     fn drop(&mut self) {
         // A forked child must not end the session of its parent.
@@ -231,7 +263,7 @@ impl Drop for Inner {
         }
 
         let was_kept = self.kept.lock().take().is_some();
-        // `close` or `detach` has ended the session already.
+        // `close`, `detach` or `pass_lease_on` has ended the session already.
         if !was_kept {
             return;
         }
@@ -360,6 +392,30 @@ impl Session {
     /// See [`SessionBuilder::private`].
     pub(crate) fn is_private(&self) -> bool {
         self.inner.is_private
+    }
+
+    /// Lets the lease of this private session serve another lock, after its own lock is released.
+    pub(crate) fn allow_reuse(&self) {
+        self.inner.may_pass_lease_on.store(true, Ordering::Release);
+    }
+
+    /// Records that the caller has the lease id. It may attach keys to the lease, which must end with this session.
+    pub(crate) fn expose_lease(&self) {
+        self.inner.may_pass_lease_on.store(false, Ordering::Release);
+    }
+
+    /// Offers the lease, which must have no keys, to the client's next lock. If the client keeps it, closing or dropping
+    /// this session has no effect.
+    pub(crate) fn pass_lease_on(&self) {
+        if !self.inner.may_pass_lease_on.load(Ordering::Acquire) {
+            return;
+        }
+        let Ok(state) = self.inner.client.process_state() else { return };
+
+        let mut owned = self.inner.kept.lock();
+        let Some(kept) = owned.take() else { return };
+        let lease = KeptLease { deadline: self.inner.deadline.clone(), kept, origin: self.inner.origin };
+        *owned = state.spares.offer(lease).map(|refused| refused.kept);
     }
 
     pub(crate) fn connections(&self) -> &Arc<Connections> {

@@ -43,6 +43,14 @@ impl Resource {
         }
     }
 
+    fn peek_token(&self) -> sdk::FencingToken {
+        match self {
+            Self::Lock(guard) => guard.peek_token(),
+            Self::Leadership(leadership) => leadership.token(),
+            Self::Claim(claim) => claim.token(),
+        }
+    }
+
     fn check(&self) -> sdk::Result<()> {
         each!(self, inner => inner.check())
     }
@@ -255,7 +263,7 @@ impl Held {
         };
 
         Self(Arc::new(OwnedByProcess::new(State {
-            token: each!(&resource, inner => inner.token()),
+            token: resource.peek_token(),
             info: claim.map(|claim| claim.info().clone()),
             working: Lock::new(claim.and_then(|claim| claim.working())),
             leader_run,
@@ -290,7 +298,24 @@ impl Held {
     }
 
     /// Returns the fencing token, which is greater than those of all earlier holders.
+    ///
+    /// Its key contains the lease id, so the lease then serves no further lock (M-13). Call it only on demand.
     pub fn token(&self) -> Result<sdk::FencingToken, BridgeError> {
+        self.expose_lease();
+        self.peek_token()
+    }
+
+    /// Records that the caller has read the token. Has no effect after the release, or in a forked child.
+    pub fn expose_lease(&self) {
+        if let Ok(state) = self.0.get()
+            && let Ok(Some(Resource::Lock(guard))) = state.resource.try_read().as_deref()
+        {
+            guard.expose_lease();
+        }
+    }
+
+    /// Returns the token to a binding, which must call [`Held::expose_lease`] before its caller reads it.
+    pub fn peek_token(&self) -> Result<sdk::FencingToken, BridgeError> {
         Ok(self.0.get()?.token.clone())
     }
 

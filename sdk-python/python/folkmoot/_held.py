@@ -48,17 +48,19 @@ class Fenced:
         held.hand_over()
 
     def __repr__(self) -> str:
-        return f"{type(self).__name__}(key={self.key!r}, token={self._token.revision})"
+        return f"{type(self).__name__}(key={self._token.key!r}, token={self._token.revision})"
 
     @property
     def token(self) -> FencingToken:
         """The fencing token, a number that grows with every holder."""
+        # Its key contains the lease id, so the lease must not serve another lock (M-13).
+        self._native.expose_lease()
         return self._token
 
     @property
     def key(self) -> bytes:
         """The key of this holder in the store."""
-        return self._token.key
+        return self.token.key
 
     def check(self) -> None:
         """Raise an error if the resource was released or is known to be lost. Sends no request."""

@@ -34,6 +34,13 @@ pub(crate) async fn revoke(connections: &Connections, lease: i64, timeout: Optio
     }
 }
 
+/// Revokes a lease, also after the client was closed. Fails if the lease does not exist.
+pub(super) async fn revoke_even_if_closed(connections: &Connections, lease: i64) -> Result<()> {
+    let rpc = |channel, request| async move { stub(channel).lease_revoke(request).await };
+    let call = CallOptions { outlives_client: true, ..CallOptions::idempotent() };
+    connections.unary(call, pb::LeaseRevokeRequest { id: lease }, rpc).await.map(drop)
+}
+
 /// Sends one keepalive on a new stream, and returns its response; `None` if the member ends the stream without one.
 pub(crate) async fn keep_alive_once(
     connections: &Connections,

@@ -7,6 +7,7 @@
 //! Bound leases have their own streams, each on a connection of its own (decision 44).
 
 pub(crate) mod calls;
+pub(crate) mod spares;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;

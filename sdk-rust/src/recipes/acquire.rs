@@ -1,7 +1,7 @@
 //! Locks that need no session from the caller (M-13), and the wait that they share with other recipes.
 //!
 //! Each acquisition has a private session, which ends with it. So a loss leaves no dead session behind, and a forked
-//! child inherits none.
+//! child inherits none. Only its lease may serve the next lock: see [`spares`](crate::lease_keeper::spares).
 
 use std::time::Duration;
 
@@ -36,7 +36,8 @@ pub struct AcquireOptions {
 impl Client {
     /// Waits for the lock with this name, also through outages of the store.
     ///
-    /// The lock has a session of its own, which costs two writes. A [`Mutex`](crate::Mutex) saves them.
+    /// The lock has a session of its own, which costs two writes. Locks in quick succession save them by reusing a
+    /// lease, unless the caller reads [`Guard::token`] or [`Guard::key`]. A [`Mutex`](crate::Mutex) always saves them.
     ///
     /// # Errors
     /// [`Conflict`](ErrorKind::Conflict) if a key without a lease blocks the lock;
@@ -61,12 +62,14 @@ impl Client {
         let attempt = |session| async move {
             wait_queue::acquire_as(&session, name, mode, WhenTaken::WaitAndRecord, waiter.clone()).await
         };
-        let open = self.session_with_ttl(options.ttl);
+        let open = self.session_with_ttl(options.ttl).or_spare();
 
         // One wait, however many sessions it takes.
         let wait = Timer::lock_wait(name);
         let held = in_private_session(open, name, options.timeout, "lock not acquired", attempt).await?;
         wait.end(ACQUIRED);
+        // Only now, so that a wait that fails or is cancelled revokes its lease.
+        held.waiter().session.allow_reuse();
         Ok(Guard(held))
     }
 
@@ -85,14 +88,14 @@ impl Client {
     pub async fn try_lock_with(&self, name: &str, options: AcquireOptions) -> Result<Guard> {
         check_name(name)?;
 
+        let open = self.session_with_ttl(options.ttl).private();
+        let owner = owner_or_default(options.value);
         let attempt = async {
-            // A private session ends with its lock. If the lock is not acquired, the session must be closed here.
-            let session = self.session_with_ttl(options.ttl).private().open_or_revoke().await?;
-            let guard = session.mutex(name).owner(owner_or_default(options.value)).try_lock().await;
-            if guard.is_err() {
-                close_in_time(session).await;
+            match try_lock_in(open.clone().or_spare(), name, &owner).await {
+                // An operator may have revoked the spare lease, which says nothing about the lock.
+                Err(error) if error.kind() == ErrorKind::SessionLost => try_lock_in(open, name, &owner).await,
+                result => result,
             }
-            guard
         };
 
         let attempt = in_time(options.timeout, "lock not acquired", attempt);
@@ -113,10 +116,14 @@ impl Client {
 
     /// Waits briefly until cancelled calls have deleted their keys, which a close of the client would prevent (M-4).
     ///
-    /// A binding's cancellation takes effect on another thread, so a call that still waits counts too.
+    /// A binding's cancellation takes effect on another thread, so a call that still waits counts too. Also revokes
+    /// the spare leases, because the process may exit right after the close.
     #[doc(hidden)]
     pub async fn finish_cleanups(&self) -> Result<()> {
-        let connections = self.connections()?;
+        let state = self.process_state()?;
+        let connections = &state.connections;
+        state.spares.revoke_all();
+
         let cleaned_up = async { tokio::time::timeout(WITHDRAWAL_MAX, connections.cleaned_up()).await };
         // After the timeout, the keys expire with their leases.
         let _ = runtime::within(&connections.handle, cleaned_up).await;
@@ -127,6 +134,18 @@ impl Client {
     pub(super) fn session_with_ttl(&self, ttl: Option<Duration>) -> SessionBuilder {
         self.session().options(SessionOptions { ttl, allow_short_ttl: false }).internal()
     }
+}
+
+/// Opens a private session, and acquires the lock if it is free.
+async fn try_lock_in(open: SessionBuilder, name: &str, owner: &Bytes) -> Result<Guard> {
+    let session = open.open_or_revoke().await?;
+    let guard = session.mutex(name).owner(owner).try_lock().await;
+    match guard {
+        Ok(_) => session.allow_reuse(),
+        // A private session ends with its lock. Without one, it must be closed here.
+        Err(_) => close_in_time(session).await,
+    }
+    guard
 }
 
 /// Runs `attempt` in a private session, and again in a new one after each loss or outage, for at most `timeout`.

@@ -296,11 +296,25 @@ impl Guard {
 
     /// Returns the fencing token, which is greater than those of all earlier holders.
     pub fn token(&self) -> FencingToken {
+        self.expose_lease();
+        self.peek_token()
+    }
+
+    /// Records that the caller has read the key, which contains the lease id (M-13).
+    #[doc(hidden)]
+    pub fn expose_lease(&self) {
+        self.0.waiter().session.expose_lease();
+    }
+
+    /// Returns the token to a binding, which must call [`Guard::expose_lease`] before its caller reads it.
+    #[doc(hidden)]
+    pub fn peek_token(&self) -> FencingToken {
         self.0.waiter().token()
     }
 
     /// Returns the key of the holder in the store.
     pub fn key(&self) -> &Bytes {
+        self.expose_lease();
         &self.0.waiter().key
     }
 

@@ -246,6 +246,9 @@ async fn leave(waiter: Waiter, gate: Option<Gate>, last_put: Option<Box<Put>>) -
 
     let left = waiter.leave().await;
     drop(gate);
+    if matches!(left, Ok(true)) {
+        waiter.session.pass_lease_on();
+    }
     close_if_private(waiter.session).await;
     left
 }

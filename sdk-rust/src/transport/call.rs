@@ -26,13 +26,15 @@ pub(crate) struct CallOptions {
     pub timeout: Option<Duration>,
     /// If set, the call is sent only to the member with this index.
     pub only: Option<usize>,
+    /// Whether a background task may send the call after the client was closed.
+    pub outlives_client: bool,
     /// The TTL of the lease that this call grants, which shortens the pauses between attempts.
     pub ttl: Option<Duration>,
 }
 
 impl CallOptions {
     pub fn new(safety: Safety, consistency: Consistency) -> Self {
-        Self { safety, consistency, timeout: None, only: None, ttl: None }
+        Self { safety, consistency, timeout: None, only: None, outlives_client: false, ttl: None }
     }
 
     pub fn read() -> Self {

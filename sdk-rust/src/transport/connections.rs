@@ -417,7 +417,9 @@ impl Connections {
         R: HasHeader,
         F: Future<Output = Result<Response<R>, Status>>,
     {
-        self.check()?;
+        if !call.outlives_client {
+            self.check()?;
+        }
 
         let send = |link: Arc<Link>, token: UsedToken, attempt_timeout| {
             let mut request = Request::new(message.clone());

@@ -5,6 +5,7 @@
 mod metrics;
 mod observability;
 mod outages;
+mod spares;
 mod work;
 
 use std::cell::Cell;
