@@ -25,6 +25,10 @@ use crate::watch::{Delivery, WatchBatch, Watcher};
 pub(crate) const REREAD_PAUSE: Duration = Duration::from_secs(2);
 /// A view waits this many times the duration of a snapshot, before it reads another one for displaced records.
 const REREAD_FACTOR: u32 = 10;
+/// A compaction ends the watches of many clients at once. So a view reads again after a random pause, of up to this
+/// much for each watch of its client.
+const SPREAD_PER_WATCH: Duration = Duration::from_millis(250);
+const SPREAD_MAX: Duration = Duration::from_secs(5);
 /// A view yields after this much work. With a backlog of events, it would otherwise keep its thread from all other tasks.
 const BUSY_MAX: Duration = Duration::from_millis(2);
 
@@ -50,6 +54,8 @@ pub struct PrefixView {
     table: Table,
     /// Earliest time of a snapshot that brings displaced records back.
     reread_at: Instant,
+    /// End of the pause after a compaction.
+    paused_until: Option<Instant>,
     /// The last revision, while the writers of a full table are requested.
     unsettled: Option<Unsettled>,
     /// Time spent on changes since the view last yielded to other tasks.
@@ -95,6 +101,7 @@ impl PrefixView {
             keys,
             table: Table::new(selection, 0),
             reread_at: Instant::now(),
+            paused_until: None,
             unsettled: None,
             busy: Duration::ZERO,
             watcher: None,
@@ -193,6 +200,11 @@ impl PrefixView {
             }
 
             let Some(watcher) = &mut self.watcher else {
+                if let Some(end) = self.paused_until {
+                    let handle = self.client.connections()?.handle.clone();
+                    runtime::within(&handle, async { tokio::time::sleep_until(end).await }).await;
+                    self.paused_until = None;
+                }
                 self.resync().await?;
                 continue;
             };
@@ -253,7 +265,11 @@ impl PrefixView {
         self.watcher = None;
         match error.kind() {
             // The next snapshot covers the changes that were missed.
-            ErrorKind::Compacted { .. } => {}
+            ErrorKind::Compacted { .. } => {
+                let watches = self.client.process_state()?.hub.watch_count_max();
+                let spread = SPREAD_PER_WATCH.mul_f64(watches as f64).min(SPREAD_MAX);
+                self.paused_until = Some(Instant::now() + Backoff::new(spread, spread).next());
+            }
             ErrorKind::ClusterReset => self.ready.push_back(ViewEvent::Reset),
             _ => return Err(error),
         }

@@ -1,11 +1,12 @@
 //! Multiplexes watches onto gRPC streams. A stream carries up to 200 watches, and ends when it has none.
 
 mod cursor;
+mod progress;
 pub(crate) mod queue;
 mod stream;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -63,6 +64,7 @@ pub(crate) struct Hub {
     connections: Arc<Connections>,
     streams: Mutex<Vec<StreamHandle>>,
     ids: AtomicU64,
+    watch_count_max: AtomicUsize,
 }
 
 /// The consumer's side of a watch. Dropping it ends the watch.
@@ -100,7 +102,12 @@ impl Drop for Subscription {
 
 impl Hub {
     pub fn new(connections: Arc<Connections>) -> Arc<Self> {
-        Arc::new(Self { connections, streams: Mutex::default(), ids: AtomicU64::new(0) })
+        Arc::new(Self {
+            connections,
+            streams: Mutex::default(),
+            ids: AtomicU64::new(0),
+            watch_count_max: AtomicUsize::new(0),
+        })
     }
 
     /// Starts a watch at revision `next`, on a stream that has room for it.
@@ -110,6 +117,9 @@ impl Hub {
         let entry = Entry { spec, cursor: Cursor::new(next), queue: queue.clone() };
 
         let mut streams = self.streams.lock();
+        let others: usize = streams.iter().map(|handle| handle.count).sum();
+        self.watch_count_max.fetch_max(others + 1, Ordering::Relaxed);
+
         let handle = match streams.iter().position(|handle| handle.count < WATCHES_MAX) {
             Some(position) => &mut streams[position],
             None => {
@@ -148,6 +158,11 @@ impl Hub {
         }
         streams.retain(|handle| handle.id != stream);
         None
+    }
+
+    /// Returns the most watches that were open at once. Unlike their number, it stays while a compaction ends them.
+    pub fn watch_count_max(&self) -> usize {
+        self.watch_count_max.load(Ordering::Relaxed)
     }
 
     /// Returns the number of open streams.

@@ -10,13 +10,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::kv_client::KvClient;
+use folkmoot_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use folkmoot_proto::etcdserverpb::watch_client::WatchClient;
 use folkmoot_proto::etcdserverpb::watch_create_request::FilterType;
 use folkmoot_proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use super::{Command, Entry, Hub};
+use super::{Command, Entry, Hub, progress};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind};
 use crate::transport::denial::right;
@@ -25,6 +26,9 @@ use crate::transport::{CallOptions, Connections, Consistency, Freshness, Mark, R
 
 /// How long the stream can be silent before the client sends a progress request.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// Interval of the progress requests that keep quiet watches ahead of compactions. It is shorter than [`SILENCE_MAX`],
+/// so that an idle stream sends no requests of both kinds.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(25);
 /// Timeout for the response to a progress request.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -44,6 +48,19 @@ struct Watch {
     /// The store state that the client had seen when it sent this watch's create request. The response is checked
     /// against this state rather than the current one, because other calls may since have returned newer revisions.
     mark_at_create: Option<Mark>,
+    /// Revision of the member when it confirmed the latest create request; `None` until then.
+    confirmed_at: Option<i64>,
+}
+
+impl Watch {
+    /// Records that the member has sent all events up to the revision of `header`.
+    fn advance(&mut self, header: pb::ResponseHeader) {
+        self.reached = self.reached.max(header.revision);
+        let has_moved = self.entry.cursor.on_progress(header.revision);
+        if has_moved && self.entry.spec.progress {
+            self.entry.queue.push_progress(header);
+        }
+    }
 }
 
 /// The action to take after handling a message.
@@ -79,6 +96,8 @@ struct Stream {
     member: usize,
     /// Whether the member has answered a progress request since the last watch was added.
     has_responded: bool,
+    /// The result of [`progress::is_ordered`] for this connection, once it has arrived.
+    is_progress_ordered: Option<bool>,
 }
 
 /// Runs a stream until it has no watches.
@@ -105,6 +124,7 @@ pub(crate) async fn run(
         avoid: None,
         member: 0,
         has_responded: false,
+        is_progress_ordered: None,
     };
     // The client may have been closed before this task started.
     if *stream.closing.borrow() {
@@ -204,7 +224,7 @@ impl Stream {
             }
         };
 
-        self.receive(responses, mark).await
+        self.receive(responses, mark, link.channel.clone()).await
     }
 
     /// Handles the responses of an open connection. Returns why it ended.
@@ -212,6 +232,7 @@ impl Stream {
         &mut self,
         mut responses: tonic::Streaming<pb::WatchResponse>,
         mark: Mark,
+        channel: tonic::transport::Channel,
     ) -> &'static str {
         let connections = self.connections.clone();
         let index = self.member;
@@ -219,16 +240,26 @@ impl Stream {
         tokio::pin!(silence);
         let mut is_progress_requested = false;
 
+        // The check waits, so that it adds no request to a failover or to a short watch.
+        let order_check = async {
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            progress::is_ordered(&connections, MaintenanceClient::new(channel)).await
+        };
+        let progress_due = tokio::time::sleep(PROGRESS_INTERVAL);
+        tokio::pin!(order_check, progress_due);
+        self.is_progress_ordered = None;
+
         loop {
             tokio::select! {
                 message = responses.message() => match message {
                     Ok(Some(response)) => {
                         connections.succeeded(index);
                         connections.outage_log.served();
-                        self.backoff.reset();
                         is_progress_requested = false;
                         silence.as_mut().reset(Instant::now() + SILENCE_MAX);
                         match self.on_response(response, mark) {
+                            // A member at its limit of watches responds too, and must not be retried at once.
+                            Next::GoOn if self.unanswered.is_empty() => self.backoff.reset(),
                             Next::GoOn => {}
                             Next::Reopen(why) => {
                                 self.avoid = Some(index);
@@ -249,6 +280,13 @@ impl Stream {
                     }
                     Err(status) => return self.broken(index, status).await,
                 },
+                is_ordered = &mut order_check, if self.is_progress_ordered.is_none() => {
+                    self.is_progress_ordered = Some(is_ordered);
+                }
+                () = &mut progress_due, if self.is_progress_ordered == Some(true) => {
+                    self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+                    progress_due.as_mut().reset(Instant::now() + PROGRESS_INTERVAL);
+                }
                 () = &mut silence => {
                     // After a silence, request progress as a sign of life. The timer fires again if no response
                     // arrives.
@@ -337,6 +375,7 @@ impl Stream {
         let wire_id = self.next_wire_id;
         self.next_wire_id += 1;
         watch.wire_id = Some(wire_id);
+        watch.confirmed_at = None;
         // The member may ignore progress requests until this watch has caught up, so reset the evidence that it
         // answers them: `has_event` and `has_responded`.
         watch.has_event = false;
@@ -393,6 +432,7 @@ impl Stream {
                     renewals: 0,
                     reached: 0,
                     mark_at_create: None,
+                    confirmed_at: None,
                 };
                 self.watches.insert(id, watch);
                 if self.out.is_some() {
@@ -500,14 +540,28 @@ impl Stream {
         }
         // A negative id marks the response to a progress request.
         if response.watch_id < 0 {
-            // Old etcd versions can send this progress response ahead of pending events, so use it only as a sign of
-            // life.
-            self.has_responded = true;
+            self.on_stream_progress(response.header.unwrap_or_default());
             return Next::GoOn;
         }
 
         self.on_events(response);
         Next::GoOn
+    }
+
+    /// Handles the response to a progress request, which stands for all watches of the stream.
+    fn on_stream_progress(&mut self, header: pb::ResponseHeader) {
+        self.has_responded = true;
+        if self.is_progress_ordered != Some(true) {
+            return;
+        }
+
+        for watch in self.watches.values_mut().filter(|watch| watch.wire_id.is_some()) {
+            // On etcd, a confirmation can overtake this response. Only a newer revision proves that the member had the
+            // watch when it responded.
+            if watch.confirmed_at.is_some_and(|revision| revision < header.revision) {
+                watch.advance(header);
+            }
+        }
     }
 
     /// Handles the confirmation of a watch. If the member is behind this client, checks whether the store was restored.
@@ -520,6 +574,7 @@ impl Stream {
         watch.entry.queue.push_connected(true);
 
         let revision = response.header.map_or(0, |header| header.revision);
+        watch.confirmed_at = Some(revision);
         if let Some(mark) = watch.mark_at_create
             && mark.is_after(revision)
         {
@@ -539,11 +594,7 @@ impl Stream {
 
         let is_progress = response.events.is_empty() && !response.fragment;
         if is_progress {
-            watch.reached = watch.reached.max(header.revision);
-            let has_moved = watch.entry.cursor.on_progress(header.revision);
-            if has_moved && watch.entry.spec.progress {
-                watch.entry.queue.push_progress(header);
-            }
+            watch.advance(header);
             return;
         }
 
