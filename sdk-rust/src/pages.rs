@@ -105,6 +105,11 @@ impl<'a> Pages<'a> {
         self.options.revision = 0;
     }
 
+    /// Returns the keys that are still unread; `None` after the last page.
+    pub fn rest(&self) -> Option<&Keys> {
+        self.rest.as_ref()
+    }
+
     /// Returns the next page, or `None` after the last. An empty range has one empty page.
     pub async fn next(&mut self) -> Result<Option<GetResponse>> {
         let Some(rest) = &mut self.rest else { return Ok(None) };

@@ -213,6 +213,7 @@ async fn serve(
         for watch in &mut watches {
             let events = with(|model| model.events_for(watch));
             if !events.is_empty() {
+                with(|model| model.events_sent += events.len());
                 let header = with(|model| model.header());
                 send(frame(&pb::WatchResponse {
                     header,
@@ -245,7 +246,11 @@ fn answer(
         ..Default::default()
     };
     Ok(match method {
-        "Range" => frame(&model.range(&Message::decode(request).unwrap())),
+        "Range" => {
+            let range = pb::RangeRequest::decode(request).unwrap();
+            model.ranges_read += usize::from(!range.range_end.is_empty());
+            frame(&model.range(&range))
+        }
         "Txn" => frame(&model.commit(Message::decode(request).unwrap())?),
         "Put" => {
             let response = model.commit(alone(Request::RequestPut(Message::decode(request).unwrap())))?;
@@ -271,6 +276,19 @@ fn answer(
             frame(&pb::LeaseKeepAliveResponse { header, id, ttl })
         }
         "Watch" => match pb::WatchRequest::decode(request).unwrap().request_union.unwrap() {
+            RequestUnion::CreateRequest(watch)
+                if model.refuses_watches || watch.start_revision < model.compact_revision =>
+            {
+                let watch_id = watch.watch_id;
+                let compact_revision = model.compact_revision;
+                frame(&pb::WatchResponse {
+                    header,
+                    watch_id,
+                    canceled: true,
+                    compact_revision,
+                    ..Default::default()
+                })
+            }
             RequestUnion::CreateRequest(watch) => {
                 let watch_id = watch.watch_id;
                 watches.push(watch);
@@ -280,8 +298,16 @@ fn answer(
                 watches.retain(|watch| watch.watch_id != watch_id);
                 frame(&pb::WatchResponse { header, watch_id, canceled: true, ..Default::default() })
             }
-            RequestUnion::ProgressRequest(_) => Bytes::new(),
+            RequestUnion::ProgressRequest(_) if model.version.is_empty() => Bytes::new(),
+            RequestUnion::ProgressRequest(_) => {
+                let sent = watches.iter().map(|watch| watch.start_revision - 1).min().unwrap_or(0);
+                let header = header.map(|header| pb::ResponseHeader { revision: sent, ..header });
+                frame(&pb::WatchResponse { header, watch_id: -1, ..Default::default() })
+            }
         },
+        "Status" => {
+            frame(&pb::StatusResponse { header, version: model.version.into(), ..Default::default() })
+        }
         // Probes need only a header, which is the first field of all responses.
         _ => frame(&pb::LeaseRevokeResponse { header }),
     })

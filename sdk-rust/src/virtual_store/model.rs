@@ -33,6 +33,15 @@ pub struct Model {
     pub deleted: Vec<KeyValue>,
     /// Whether puts and grants are refused.
     pub is_full: bool,
+    /// The version of etcd in the status. Without one, progress requests get no response.
+    pub version: &'static str,
+    /// A watch cannot start before this revision.
+    pub compact_revision: i64,
+    /// Whether new watches are cancelled, as at the limit of a member.
+    pub refuses_watches: bool,
+    pub events_sent: usize,
+    /// Number of reads of more than one key. Probes are not among them.
+    pub ranges_read: usize,
     /// The method of each call, in order.
     pub calls: Vec<String>,
     /// The methods of the calls that had a `traceparent`.

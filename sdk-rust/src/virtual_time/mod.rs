@@ -6,6 +6,7 @@ mod metrics;
 mod observability;
 mod outages;
 mod spares;
+mod stampede;
 mod work;
 
 use std::cell::Cell;

@@ -1,13 +1,13 @@
 //! Many registrations on one lease, for a process that registers other programs.
 //!
-//! The caller states which instances should exist. One task makes the store match, with one session and one watch.
+//! The caller states which instances should exist. One task makes the store match, with one session and a watch
+//! for each record.
 
 use std::collections::{BTreeSet, HashMap};
 use std::future::pending;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use serde_json::json;
 use tokio::sync::{mpsc, oneshot};
@@ -15,20 +15,23 @@ use tokio::time::{Instant, sleep_until};
 
 use super::instance::{Health, Instance, unique};
 use super::reason::{HealthReport, HealthSetter};
+use super::record_watches::RecordWatches;
 use super::{Registry, WRITE_ATTEMPTS_MAX, limits, segment};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::clock::now_ms;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Compare, Delete, Get, Is, Keys, Op, Put, Txn};
+use crate::kv::{Compare, Delete, Get, Is, Op, Put, Txn};
 use crate::outage::RetryLog;
 use crate::recipes::retry::or_lost;
 use crate::runtime;
 use crate::session::Session;
-use crate::watch::{WatchBatch, Watcher};
+use crate::watch::WatchBatch;
 
 /// Number of records that are written at a time.
 const WRITES_MAX: usize = 128;
+/// No record has this revision, so a write that requires it reads the record instead.
+const UNKNOWN_REVISION: i64 = -1;
 
 /// Instances that stay registered on one lease. It needs the right to read the whole namespace.
 ///
@@ -53,6 +56,8 @@ struct Change {
 enum Wanted {
     Present(Record),
     Removed(Ending),
+    /// Only tests whether the key is written.
+    Unchanged,
 }
 
 /// An encoded instance, without the start of its health.
@@ -76,7 +81,7 @@ impl RegistrationGroup {
             prefix: registry.layout.writable_prefix()?.to_owned(),
             ttl,
             session: None,
-            watcher: None,
+            watches: RecordWatches::default(),
             leases: Vec::new(),
             entries: HashMap::new(),
             dirty: BTreeSet::new(),
@@ -123,6 +128,12 @@ impl RegistrationGroup {
     /// orderly if the instance is draining or in maintenance.
     pub fn fail(&self, service: &str, id: &str) -> impl Future<Output = Result<()>> + Send + use<> {
         self.queue(self.key(service, id), Wanted::Removed(Ending::Failed))
+    }
+
+    /// Returns a future that fails if a write of this instance is outstanding. Sends no request.
+    #[doc(hidden)]
+    pub fn confirm(&self, service: &str, id: &str) -> impl Future<Output = Result<()>> + Send + use<> {
+        self.queue(self.key(service, id), Wanted::Unchanged)
     }
 
     /// Returns the key of an instance. Fails if a name is invalid, or in a forked child.
@@ -318,7 +329,7 @@ struct GroupTask {
     prefix: String,
     ttl: Duration,
     session: Option<Session>,
-    watcher: Option<Watcher>,
+    watches: RecordWatches,
     /// The leases that records may have, newest last. Old ones expire, because revoking them could remove a record.
     leases: Vec<i64>,
     entries: HashMap<Bytes, Entry>,
@@ -342,10 +353,6 @@ impl GroupTask {
                 let Some(session) = &self.session else { return pending().await };
                 session.lost().await
             };
-            let batch = async {
-                let Some(watcher) = &mut self.watcher else { return pending().await };
-                watcher.next().await
-            };
             let mut is_due = false;
             tokio::select! {
                 count = changes.recv_many(&mut received, usize::MAX) => match count {
@@ -354,7 +361,7 @@ impl GroupTask {
                     _ => received.drain(..).for_each(|change| self.accept(change)),
                 },
                 _ = lost => self.forget_session(),
-                batch = batch => self.observe(batch.and_then(Result::ok)),
+                (key, batch) = self.watches.next() => self.observe(key, batch),
                 () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {
                     self.dirty.append(&mut self.failed);
                     retry_at = None;
@@ -394,11 +401,16 @@ impl GroupTask {
     /// Records the caller's change, and marks its key for a write. Responds at once if the store has that state
     /// already.
     fn accept(&mut self, Change { key, wanted, outcome }: Change) {
+        let is_pending = self.dirty.contains(&key) || self.failed.contains(&key);
         let (record, ending) = match wanted {
             Wanted::Present(record) => (Some(record), None),
             Wanted::Removed(ending) => (None, Some(ending)),
+            Wanted::Unchanged => {
+                let unwritten = Error::new(ErrorKind::FailedPrecondition, "record is not written yet");
+                let _ = outcome.send(if is_pending { Err(unwritten) } else { Ok(()) });
+                return;
+            }
         };
-        let is_pending = self.dirty.contains(&key) || self.failed.contains(&key);
         let wanted = self.entries.get(&key).and_then(|entry| entry.record.as_ref());
         if !is_pending && wanted == record.as_ref() {
             let _ = outcome.send(Ok(()));
@@ -422,12 +434,14 @@ impl GroupTask {
         self.dirty.insert(key);
     }
 
-    /// Marks the records that another client has changed. `None` is the end of the watch.
-    fn observe(&mut self, batch: Option<WatchBatch>) {
+    /// Marks a record that another client has changed. `None` is the end of its watch.
+    fn observe(&mut self, key: Bytes, batch: Option<WatchBatch>) {
         let Some(batch) = batch else {
-            // Changes may be missed from now on, so write all records after a pause. That also opens a new watch.
-            self.watcher = None;
-            self.failed.extend(self.entries.keys().cloned());
+            // Changes may be missed from now on, so compare the record after a pause. That also opens a new watch.
+            if let Some(entry) = self.entries.get_mut(&key) {
+                entry.revision = if entry.revision == 0 { 0 } else { UNKNOWN_REVISION };
+                self.failed.insert(key);
+            }
             return;
         };
 
@@ -445,11 +459,15 @@ impl GroupTask {
         }
     }
 
-    /// Opens the watch and the session, unless they are open, and returns the session.
+    /// Opens the watches of the next writes and the session, unless they are open, and returns the session.
     async fn connect(&mut self) -> Result<Session> {
-        if self.watcher.is_none() {
+        let next_writes = self.dirty.iter().take(WRITES_MAX);
+        let unwatched: Vec<_> = next_writes.filter(|key| !self.watches.contains(key)).cloned().collect();
+        if !unwatched.is_empty() {
             let revision = self.client.get(Get::new(&self.prefix)).await?.header.revision;
-            self.watcher = Some(self.client.watch(Keys::prefix(&self.prefix)).open_at(revision + 1)?);
+            for key in unwatched {
+                self.watches.open(&self.client, key, revision + 1)?;
+            }
         }
 
         if let Some(session) = &self.session {
@@ -520,6 +538,8 @@ impl GroupTask {
 
         if must_retry || entry.record.is_some() {
             self.entries.insert(key, entry);
+        } else {
+            self.watches.retire(&key);
         }
     }
 }

@@ -56,6 +56,11 @@ impl Layout {
         &self.namespace
     }
 
+    /// Returns the part of each key before the service.
+    pub fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
     /// Returns whether a framework owns the records.
     pub fn is_foreign(&self) -> bool {
         self.format != Format::Native
@@ -81,7 +86,7 @@ impl Layout {
     }
 
     /// Returns the range that contains the records of one service, or of all.
-    fn keys(&self, service: Option<&str>) -> Result<Keys> {
+    pub(super) fn keys(&self, service: Option<&str>) -> Result<Keys> {
         self.check()?;
         Ok(match service {
             Some(service) => Keys::prefix(format!("{}{}/", self.prefix, segment("service", service)?)),

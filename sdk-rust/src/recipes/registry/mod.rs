@@ -25,6 +25,7 @@ mod instance;
 mod layout;
 mod limits;
 mod reason;
+mod record_watches;
 mod registration;
 mod registration_task;
 mod subscribe;
@@ -48,10 +49,10 @@ pub use subscribe::{Balancer, Pick, ServiceEvent, Subscription};
 #[doc(hidden)]
 pub use summary::{HealthCounts, ServiceSummary};
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use self::reason::HealthSetter;
+use self::summary::Detail;
 use crate::client::Client;
 use crate::clock::now_ms;
 use crate::error::{Error, ErrorKind, Result};
@@ -139,10 +140,8 @@ impl Registry {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn services(&self) -> Result<Vec<String>> {
-        let all = self.layout.get(&self.client, None).await?;
-        let instances = all.into_iter().filter(|instance| self.accepts(instance));
-        let names: BTreeSet<_> = instances.map(|instance| instance.service).collect();
-        Ok(names.into_iter().collect())
+        let summaries = self.summarize(Detail::Names).await?;
+        Ok(summaries.into_iter().map(|summary| summary.name).collect())
     }
 
     /// Returns the registered instances of a service.

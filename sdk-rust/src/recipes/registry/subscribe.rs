@@ -114,6 +114,12 @@ impl Subscription {
         self.view.skipped()
     }
 
+    /// Returns whether valid instances may be missing for lack of room.
+    #[doc(hidden)]
+    pub fn is_partial(&self) -> bool {
+        self.view.is_partial()
+    }
+
     /// Returns the revision of the store that this subscription has reached.
     pub fn revision(&self) -> i64 {
         self.view.revision()

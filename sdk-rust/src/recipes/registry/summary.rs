@@ -6,12 +6,24 @@ use serde::Serialize;
 
 use super::{Health, Instance, Layout, Registry};
 use crate::client::Client;
-use crate::error::Result;
-use crate::pages::too_large;
+use crate::error::{ErrorKind, Result};
+use crate::kv::GetOptions;
+use crate::pages::{Pages, short, too_large};
 use crate::table::ENTRY_BYTES;
 
 /// The prefix of all namespaces, except those of frameworks.
 const ROOT: &str = "services/";
+/// Memory of a version or a zone, without its text.
+const LABEL_BYTES: usize = 64;
+
+/// The part of the summaries that a caller needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Detail {
+    /// The names at one revision. One instance proves a service, so the others are not decoded.
+    Names,
+    /// All fields. The pages come from successive revisions, which a store reads faster.
+    All,
+}
 
 /// The number of instances in each state of health.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -53,21 +65,45 @@ pub struct ServiceSummary {
 }
 
 impl ServiceSummary {
-    fn add(&mut self, instance: Instance) {
+    /// Counts an instance. Returns the memory of its new labels.
+    fn add(&mut self, instance: Instance) -> usize {
         self.instances += 1;
         self.health.add(instance.health);
-        if !instance.version.is_empty() {
-            self.versions.insert(instance.version);
+
+        let mut bytes = 0;
+        for (labels, label) in [(&mut self.versions, instance.version), (&mut self.zones, instance.zone)] {
+            let label_bytes = LABEL_BYTES + label.len();
+            if !label.is_empty() && labels.insert(label) {
+                bytes += label_bytes;
+            }
         }
-        if !instance.zone.is_empty() {
-            self.zones.insert(instance.zone);
-        }
+        bytes
     }
 
     /// Estimates the memory of this summary.
     fn size_bytes(&self) -> usize {
-        let texts = [&self.namespace, &self.name].into_iter().chain(&self.versions).chain(&self.zones);
-        texts.map(|text| ENTRY_BYTES + text.len()).sum()
+        let names = [&self.namespace, &self.name].map(|name| ENTRY_BYTES + name.len());
+        let labels = self.versions.iter().chain(&self.zones).map(|label| LABEL_BYTES + label.len());
+        labels.chain(names).sum()
+    }
+}
+
+/// The summaries of one namespace, and their memory.
+#[derive(Default)]
+struct Summaries {
+    by_name: BTreeMap<String, ServiceSummary>,
+    bytes: usize,
+}
+
+impl Summaries {
+    fn add(&mut self, instance: Instance) {
+        let summary = self.by_name.entry(instance.service.clone()).or_default();
+        if summary.instances == 0 {
+            summary.namespace.clone_from(&instance.namespace);
+            summary.name.clone_from(&instance.service);
+            self.bytes += summary.size_bytes();
+        }
+        self.bytes += summary.add(instance);
     }
 }
 
@@ -75,24 +111,75 @@ impl Registry {
     /// Returns a summary of each service that has an instance, sorted by name.
     #[doc(hidden)]
     pub async fn summaries(&self) -> Result<Vec<ServiceSummary>> {
-        let all = self.layout.get(&self.client, None).await?;
-        let mut summaries = BTreeMap::new();
-        for instance in all.into_iter().filter(|instance| self.accepts(instance)) {
-            let summary = summaries.entry(instance.service.clone()).or_insert_with(|| ServiceSummary {
-                namespace: self.layout.namespace().to_owned(),
-                name: instance.service.clone(),
-                ..ServiceSummary::default()
-            });
-            summary.add(instance);
+        self.summarize(Detail::All).await
+    }
+
+    pub(super) async fn summarize(&self, detail: Detail) -> Result<Vec<ServiceSummary>> {
+        if !self.layout.is_foreign()
+            && let Some(summaries) = self.summarize_pages(detail).await?
+        {
+            return Ok(summaries.by_name.into_values().collect());
         }
-        Ok(summaries.into_values().collect())
+
+        // A table finds the records of a framework among other keys. In a flood of names, it drops those of the heaviest
+        // writer, with a warning.
+        let mut summaries = Summaries::default();
+        let all = self.layout.get(&self.client, None).await?;
+        all.into_iter()
+            .filter(|instance| self.accepts(instance))
+            .for_each(|instance| summaries.add(instance));
+        Ok(summaries.by_name.into_values().collect())
+    }
+
+    /// Counts the instances without keeping them. Returns `None` if the summaries exceed half the limit of a view.
+    async fn summarize_pages(&self, detail: Detail) -> Result<Option<Summaries>> {
+        let bytes_max = self.client.view_bytes_max()? / 2;
+        let keys = self.layout.keys(None)?;
+        let from_start = || Pages::new(&self.client, keys.clone(), GetOptions::default());
+        let mut pages = from_start();
+        let mut summaries = Summaries::default();
+        let mut has_warned = false;
+
+        while summaries.bytes <= bytes_max {
+            let page = match pages.next().await {
+                Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => {
+                    pages = from_start();
+                    summaries = Summaries::default();
+                    continue;
+                }
+                page => page?,
+            };
+            let Some(page) = page else { return Ok(Some(summaries)) };
+            if detail == Detail::All {
+                pages.unpin();
+            }
+
+            for kv in &page.kvs {
+                let service = self.layout.names(&kv.key).map_or("", |(service, _)| service);
+                if detail == Detail::Names && summaries.by_name.contains_key(service) {
+                    continue;
+                }
+                match self.layout.read(kv) {
+                    Some(instance) if self.accepts(&instance) => summaries.add(instance),
+                    None if !has_warned => {
+                        has_warned = true;
+                        tracing::warn!(
+                            key = &*short(&kv.key),
+                            "record skipped because it is invalid or too large"
+                        );
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Ok(None)
     }
 }
 
 impl Client {
     /// Returns the summaries of all namespaces except those of frameworks, sorted by namespace and name.
     ///
-    /// Holds the instances of one namespace at a time. Fails if the summaries exceed the limit of a view.
+    /// Fails if the summaries exceed the limit of a view.
     #[doc(hidden)]
     pub async fn service_summaries(&self) -> Result<Vec<ServiceSummary>> {
         let bytes_max = self.view_bytes_max()?;
