@@ -19,6 +19,8 @@ use crate::units::parse_duration;
 const TITLES: [&str; 5] = ["SUBJECT", "PROBLEM", "SINCE", "CAUSE", "COMMAND"];
 /// Similarity, from 0 to 1, at which a word is taken for a misspelled kind. `clock` stays below it.
 const MISSPELLING_SIMILARITY: f32 = 0.9;
+/// Most rounds for the read of a large registry. Each takes up to `--command-timeout`.
+const ROUNDS_MAX: usize = 24;
 
 /// List and dismiss the problems of applications
 ///
@@ -145,21 +147,23 @@ fn threshold(text: &str) -> std::result::Result<Threshold, &'static str> {
 impl ProblemArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let store = context.store().await?.namespace(&self.key_prefix);
-        let deadline = Instant::now() + context.connect.command_timeout;
 
         match self.command {
             ProblemCommand::List { subject, all } => {
-                print_list(context, survey(&store, deadline).await?, subject.as_deref(), all)
+                let problems = survey_in_rounds(context, &store, subject.as_deref()).await?;
+                print_list(context, problems, subject.as_deref(), all)
             }
             ProblemCommand::Dismiss(selection) => {
-                for problem in selection.select(survey(&store, deadline).await?)? {
+                let problems = survey_in_rounds(context, &store, Some(&selection.subject)).await?;
+                for problem in selection.select(problems)? {
                     notes::dismiss(&store, &problem).await?;
                     print_change(context, &Problem { is_dismissed: true, ..problem })?;
                 }
                 Ok(())
             }
             ProblemCommand::Restore(selection) => {
-                for problem in selection.select(survey(&store, deadline).await?)? {
+                let problems = survey_in_rounds(context, &store, Some(&selection.subject)).await?;
+                for problem in selection.select(problems)? {
                     notes::restore(&store, &problem).await?;
                     print_change(context, &Problem { is_dismissed: false, ..problem })?;
                 }
@@ -172,9 +176,48 @@ impl ProblemArgs {
 
 /// Returns the problems that the user may see, also the dismissed ones. Ends at `deadline`.
 pub(super) async fn survey(store: &Client, deadline: Instant) -> Result<Vec<Problem>> {
+    Ok(new_survey(store, deadline).await?.problems_until(deadline).await?)
+}
+
+async fn new_survey(store: &Client, deadline: Instant) -> Result<Survey> {
     let scope = tokio::time::timeout_at(deadline, Scope::of(store)).await;
     let scope = scope.map_err(|_| Failure::new("no response from the store in time"))??;
-    Ok(Survey::new(store.clone(), scope).problems_until(deadline).await?)
+    Ok(Survey::new(store.clone(), scope))
+}
+
+/// As [`survey`], but continues while the read of a large registry makes progress. The problems of other subjects than
+/// `selector` may be missing.
+async fn survey_in_rounds(context: &Context, store: &Client, selector: Option<&str>) -> Result<Vec<Problem>> {
+    let next_deadline = || Instant::now() + context.connect.command_timeout;
+    let deadline = next_deadline();
+    let mut survey = new_survey(store, deadline).await?;
+    if let Some(services) = selector.and_then(selected_services) {
+        survey = survey.only_services(&services);
+    }
+
+    let mut problems = survey.problems_until(deadline).await?;
+    if survey.is_reading() {
+        note("still reading a large registry; folkmoot problems NAMESPACE/SERVICE reads only one service");
+    }
+    for _ in 1..ROUNDS_MAX {
+        if !survey.is_reading() {
+            break;
+        }
+        problems = survey.problems_until(next_deadline()).await?;
+    }
+    Ok(problems)
+}
+
+/// Returns the services that a selector names; `None` if they may be in any namespace.
+fn selected_services(selector: &str) -> Option<Vec<Subject>> {
+    let after = |kind: SubjectKind| selector.strip_prefix(kind.name())?.strip_prefix(':');
+    let name = match after(SubjectKind::Service) {
+        Some(name) => name,
+        None if SubjectKind::ALL.into_iter().any(|kind| after(kind).is_some()) => return Some(Vec::new()),
+        None => selector,
+    };
+    let (namespace, service) = name.split_once('/')?;
+    Some(vec![Subject::service(namespace, service)])
 }
 
 fn print_list(

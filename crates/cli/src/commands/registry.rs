@@ -433,7 +433,11 @@ async fn expect(context: &Context, service: &Subject, minimum: u32) -> Result<()
 /// Returns the number of invalid records so far, and prints it if it exceeds `reported`.
 fn note_skipped(subscription: &Subscription, reported: u64) -> u64 {
     let skipped = subscription.skipped();
-    if skipped > reported {
+    if skipped > reported && subscription.is_partial() {
+        note(&format!(
+            "instances are missing for lack of room, raise FOLKMOOT_MAX_VIEW_BYTES; count={skipped}"
+        ));
+    } else if skipped > reported {
         note(&format!("invalid instance records skipped; count={skipped}"));
     }
     skipped
@@ -512,9 +516,12 @@ async fn list(context: &Context, registry: &Registry, namespace: &str, service: 
     note_skipped(&subscription, already_reported);
 
     if instances.is_empty() {
-        match registry.services().await {
-            Ok(names) if names.is_empty() => note_no_services(context, namespace).await?,
-            names => note_empty(&format!("no instances of {service:?}"), "services", names),
+        // The names are only a hint, and take long in a large registry.
+        let fact = format!("no instances of {service:?}");
+        match tokio::time::timeout(context.connect.command_timeout, registry.services()).await {
+            Ok(Ok(names)) if names.is_empty() => note_no_services(context, namespace).await?,
+            Ok(names) => note_empty(&fact, "services", names),
+            Err(_) => note(&fact),
         }
         note("the argument is a service; -n NAMESPACE selects a namespace, and -A lists all");
     }

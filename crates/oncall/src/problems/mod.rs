@@ -6,7 +6,7 @@
 //! Invariants:
 //! - A round at an unchanged revision sends a few requests, and looks up only what has newly passed a threshold.
 //! - A source that fails or hangs becomes a problem of the kind `unchecked`, and hides no other source.
-//! - A round may be cancelled at any point. The next one then reads again.
+//! - A round may be cancelled at any point. The next one then continues, or reads again.
 
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use crate::notes::Notes;
 use crate::scope::Scope;
+use crate::subject::Subject;
 
 mod elections;
 mod horizon;
@@ -31,6 +32,7 @@ mod shards;
 mod tracked;
 
 pub use kind::{Problem, ProblemKind};
+pub use services::Services;
 
 /// Longest round of [`Survey::problems`].
 const ROUND_TIME_MAX: Duration = Duration::from_secs(20);
@@ -87,6 +89,9 @@ impl Round<'_> {
 pub struct Survey {
     client: Client,
     scope: Scope,
+    /// The part of `scope` whose services are checked.
+    service_scope: Scope,
+    services: Services,
     cache: Cache,
 }
 
@@ -98,7 +103,6 @@ struct Cache {
     is_complete: bool,
     horizon: horizon::Horizon,
     index: index::Index,
-    services: services::Services,
     elections: elections::Elections,
     jobs: jobs::Jobs,
     releases: releases::Releases,
@@ -110,7 +114,26 @@ struct Cache {
 impl Survey {
     /// Creates a survey of the keys in `scope`. Sends no request.
     pub fn new(client: Client, scope: Scope) -> Self {
-        Self { client, scope, cache: Cache::default() }
+        Self {
+            client,
+            service_scope: scope.clone(),
+            scope,
+            services: Services::default(),
+            cache: Cache::default(),
+        }
+    }
+
+    /// Checks no services except these, so that a large registry is not read.
+    #[must_use]
+    pub fn only_services(mut self, services: &[Subject]) -> Self {
+        let prefixes = services.iter().filter_map(Subject::prefix);
+        self.service_scope = Scope::from_ranges(prefixes.flat_map(|prefix| self.scope.within(&prefix)));
+        self
+    }
+
+    /// See [`Services::is_reading`].
+    pub fn is_reading(&self) -> bool {
+        self.services.is_reading()
     }
 
     /// As [`Survey::problems_until`], within 20 s.
@@ -125,21 +148,36 @@ impl Survey {
     /// # Errors
     /// Fails only if the store is unreachable, or rejects the login.
     pub async fn problems_until(&mut self, deadline: Instant) -> Result<Vec<Problem>> {
-        let outcome = self.run_round(deadline).await;
+        let mut services = std::mem::take(&mut self.services);
+        let outcome = self.problems_with(&mut services, deadline).await;
+        self.services = services;
+        outcome
+    }
+
+    /// As [`Survey::problems_until`], with facts that outlive this survey. All their surveys must cover the same services.
+    ///
+    /// # Errors
+    /// As [`Survey::problems_until`].
+    pub async fn problems_with(
+        &mut self,
+        services: &mut Services,
+        deadline: Instant,
+    ) -> Result<Vec<Problem>> {
+        let outcome = self.run_round(services, deadline).await;
         if outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::ClusterReset) {
             self.cache = Cache::default();
+            *services = Services::default();
         }
         outcome
     }
 
     /// Estimates the memory that the survey holds between rounds.
     pub fn bytes_held(&self) -> usize {
-        let Cache { horizon, index, services, elections, jobs, releases, locks, shards, queues, .. } =
-            &self.cache;
+        let Cache { horizon, index, elections, jobs, releases, locks, shards, queues, .. } = &self.cache;
         let parts = [
             horizon.bytes_held(),
             index.bytes_held(),
-            services.bytes_held(),
+            self.services.bytes_held(),
             elections.bytes_held(),
             jobs.bytes_held(),
             releases.bytes_held(),
@@ -150,8 +188,8 @@ impl Survey {
         parts.iter().sum()
     }
 
-    async fn run_round(&mut self, deadline: Instant) -> Result<Vec<Problem>> {
-        let Self { client, scope, cache } = self;
+    async fn run_round(&mut self, registry: &mut Services, deadline: Instant) -> Result<Vec<Problem>> {
+        let Self { client, scope, service_scope, cache, .. } = self;
         let Some(key) = scope.any_key() else { return Ok(Vec::new()) };
         let revision = match current_revision(client, &key, deadline).await {
             // The scope of a certificate or a token is a guess.
@@ -194,12 +232,13 @@ impl Survey {
             is_unchanged,
             recipes,
         };
+        let service_round = Round { scope: service_scope, ..round };
 
         // The sources overlap, so that a slow one takes no time from the others.
         let mut lists: [Vec<Problem>; 7] = Default::default();
         let [services, elections, jobs, releases, locks, shards, queues] = &mut lists;
-        let outcomes = tokio::try_join!(
-            attempt("services", deadline, cache.services.survey(&round, services)),
+        let mut outcomes = tokio::try_join!(
+            attempt("services", deadline, registry.survey(&service_round, services)),
             attempt("elections", deadline, cache.elections.survey(&round, elections)),
             attempt("jobs", deadline, cache.jobs.survey(&round, jobs)),
             attempt("configurations", deadline, cache.releases.survey(&round, releases)),
@@ -207,6 +246,11 @@ impl Survey {
             attempt("shards", deadline, cache.shards.survey(&round, shards)),
             attempt("queues", deadline, cache.queues.survey(&round, queues)),
         )?;
+        if registry.is_reading() {
+            outcomes.0 = Some(Problem::unchecked(
+                "Cannot check services yet: the registry is large, and only a part is read.",
+            ));
+        }
         failures.extend(<[Option<Problem>; 7]>::from(outcomes).into_iter().flatten());
         cache.is_complete = failures.is_empty();
 
@@ -307,7 +351,7 @@ fn is_remembered(time_ms: Option<i64>, now_ms: i64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::subject::{Subject, SubjectKind};
+    use crate::subject::SubjectKind;
 
     fn problem(kind: ProblemKind, name: &str) -> Problem {
         Problem::new(kind, Subject::new(SubjectKind::Job, name), 5, None, "cause")

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use folkmoot_client::KeyChange;
-use folkmoot_client::recipes::registry::{Health, Instance};
+use folkmoot_client::recipes::registry::{Health, HealthCounts, Instance};
 
 use crate::ending::{self, Ending};
 
@@ -54,7 +54,7 @@ impl Moment {
     }
 }
 
-/// A registered instance.
+/// An instance that is not up.
 #[derive(Debug)]
 pub(super) struct Record {
     pub state: State,
@@ -86,8 +86,10 @@ pub(super) struct Step {
 
 #[derive(Debug, Default)]
 pub(super) struct Service {
-    /// By id.
-    pub instances: BTreeMap<String, Record>,
+    /// Number of the instances that are up. No verdict needs more of them, so they take no memory.
+    up: usize,
+    /// The other instances, by id.
+    pub others: BTreeMap<String, Record>,
     /// The ids of the records that are no instances, with their revisions.
     pub damaged: BTreeMap<String, i64>,
     /// The newest deletion.
@@ -97,55 +99,75 @@ pub(super) struct Service {
 }
 
 impl Service {
-    /// Sets the current record of an id. `None` is a damaged one.
-    pub fn set(&mut self, id: &str, revision: i64, instance: Option<Instance>) {
-        let former = self.instances.remove(id);
+    /// Adds the record of an id that has none. `None` is a damaged one.
+    pub fn add(&mut self, id: &str, revision: i64, instance: Option<Instance>) {
         let Some(instance) = instance else {
             self.damaged.insert(id.to_owned(), revision);
             return;
         };
-        self.damaged.remove(id);
+        if instance.health == Health::Up {
+            self.up += 1;
+            return;
+        }
 
-        let state = State::of(&instance);
-        let since = match former {
-            // A new reason or weight rewrites the record, but does not restart its state.
-            Some(former) if former.state == state => former.since,
-            _ => Moment { revision, time_ms: Some(instance.since_ms).filter(|time_ms| *time_ms > 0) },
-        };
-        self.instances.insert(id.to_owned(), Record { state, since, reason: instance.reason });
+        let since = Moment { revision, time_ms: Some(instance.since_ms).filter(|time_ms| *time_ms > 0) };
+        self.others
+            .insert(id.to_owned(), Record { state: State::of(&instance), since, reason: instance.reason });
     }
 
-    /// Applies a change that is newer than all facts.
+    /// Applies a change that is newer than all facts. Each change must be applied exactly once.
     pub fn apply(&mut self, id: &str, change: &KeyChange) {
-        self.remember(id, change);
+        let current = ending::instance_after(change);
+        self.add_step(id, change, current.as_ref());
+
+        let former = self.others.remove(id);
+        let was_damaged = self.damaged.remove(id).is_some();
+        if former.is_none() && !was_damaged && !is_creation(change) {
+            self.up = self.up.saturating_sub(1);
+        }
         if change.value.is_some() {
-            self.set(id, change.revision, ending::instance_after(change));
-        } else {
-            self.instances.remove(id);
-            self.damaged.remove(id);
+            self.add(id, change.revision, current);
+        }
+
+        // A new reason or weight rewrites the record, but does not restart its state.
+        if let Some((former, record)) = former.zip(self.others.get_mut(id))
+            && former.state == record.state
+        {
+            record.since = former.since;
+        }
+    }
+
+    /// As [`Self::remember`], for the history before a first read. It does not decode the leading registrations of a
+    /// service that is wholly up: they begin no trouble, and a fleet that has just started has a million of them.
+    pub fn recall(&mut self, id: &str, change: &KeyChange) {
+        let is_wholly_up = self.up > 0 && self.others.is_empty();
+        if !(is_wholly_up && self.steps.is_empty() && is_creation(change)) {
+            self.remember(id, change);
         }
     }
 
     /// Adds a change to the history, and leaves the instances as they are.
     pub fn remember(&mut self, id: &str, change: &KeyChange) {
+        self.add_step(id, change, ending::instance_after(change).as_ref());
+    }
+
+    fn add_step(&mut self, id: &str, change: &KeyChange, current: Option<&Instance>) {
         let is_deletion = change.value.is_none();
         if is_deletion {
             self.add_departure(id, change);
         }
         // The record before this change is compacted, so the step is unknown.
-        let is_creation = change.create_revision == change.revision;
-        if change.previous.is_none() && !is_creation {
+        if change.previous.is_none() && !is_creation(change) {
             return;
         }
 
         let former = ending::instance_before(change);
-        let current = ending::instance_after(change);
         let before = former.as_ref().map(State::of);
-        let after = current.as_ref().map(State::of);
+        let after = current.map(State::of);
         if before == after {
             return;
         }
-        let Some(instance) = current.or(former) else { return };
+        let Some(instance) = current.or(former.as_ref()) else { return };
 
         let failure = match (before, after) {
             _ if is_deletion => describe(id, &ending::of_instance(change)),
@@ -157,7 +179,13 @@ impl Service {
         if self.steps.len() == STEPS_MAX {
             self.steps.pop_front();
         }
-        self.steps.push_back(Step { at: Moment::of(change), host: instance.host, before, after, failure });
+        self.steps.push_back(Step {
+            at: Moment::of(change),
+            host: instance.host.clone(),
+            before,
+            after,
+            failure,
+        });
     }
 
     /// Keeps a deletion if it is the newest one of an instance.
@@ -178,14 +206,36 @@ impl Service {
         }
     }
 
+    pub fn forget_steps(&mut self) {
+        self.steps = VecDeque::new();
+    }
+
+    /// Returns whether an instance is up, and none has failed recently.
+    pub fn is_calm(&self) -> bool {
+        self.up > 0 && self.steps.iter().all(|step| step.failure.is_none())
+    }
+
+    pub fn instances(&self) -> usize {
+        self.up + self.others.len()
+    }
+
+    pub fn health(&self) -> HealthCounts {
+        HealthCounts {
+            up: self.up,
+            degraded: self.count(State::Healthy) - self.up,
+            down: self.count(State::Down) + self.count(State::Starting),
+            paused: self.count(State::Draining) + self.count(State::Maintenance),
+        }
+    }
+
     /// Returns whether the service has no key.
     pub fn is_vacant(&self) -> bool {
-        self.instances.is_empty() && self.damaged.is_empty()
+        self.instances() == 0 && self.damaged.is_empty()
     }
 
     /// Returns whether the service has at no time since `revision` had more healthy instances than now.
     pub fn is_at_its_best_since(&self, revision: i64) -> bool {
-        let is_all_healthy = self.damaged.is_empty() && self.count(State::Healthy) == self.instances.len();
+        let is_all_healthy = self.damaged.is_empty() && self.count(State::Healthy) == self.instances();
         is_all_healthy && self.departure.as_ref().is_none_or(|departure| departure.at.revision < revision)
     }
 
@@ -194,11 +244,12 @@ impl Service {
     }
 
     pub fn count(&self, state: State) -> usize {
-        self.instances.values().filter(|record| record.state == state).count()
+        let up = if state == State::Healthy { self.up } else { 0 };
+        up + self.others.values().filter(|record| record.state == state).count()
     }
 
     pub fn bytes_held(&self) -> usize {
-        let instances = self.instances.iter().map(|(id, record)| id.len() + record.reason.len());
+        let instances = self.others.iter().map(|(id, record)| id.len() + record.reason.len());
         let damaged = self.damaged.keys().map(String::len);
         let steps =
             self.steps.iter().map(|step| step.host.len() + step.failure.as_ref().map_or(0, String::len));
@@ -207,6 +258,10 @@ impl Service {
         let texts = instances.chain(damaged).chain(steps).chain(departure);
         SERVICE_BYTES + texts.map(|bytes| ENTRY_BYTES + bytes).sum::<usize>()
     }
+}
+
+fn is_creation(change: &KeyChange) -> bool {
+    change.value.is_some() && change.create_revision == change.revision
 }
 
 /// Returns the account of a bad ending; `None` for an orderly one.

@@ -92,17 +92,17 @@ impl Case<'_> {
 
     /// Returns the start and the cause, if a service without working instances has not stopped in order.
     fn loss(&self) -> Option<(Moment, String)> {
-        let Service { instances, departure, .. } = self.service;
+        let Service { others, departure, .. } = self.service;
         let is_declared = self.minimum > 0;
         let Some(departure) = departure else {
             // The history is compacted, or the store has none.
             let cause = || format!("No instance is registered, and the minimum is {}.", self.minimum);
-            return (is_declared && instances.is_empty()).then(|| (Moment::default(), cause()));
+            return (is_declared && others.is_empty()).then(|| (Moment::default(), cause()));
         };
 
         let crash = describe(&departure.id, &departure.ending)?;
         // Only paused instances are left. One that was paused after the crash has survived it.
-        let is_last_event = instances.values().all(|paused| paused.since.revision < departure.at.revision);
+        let is_last_event = others.values().all(|paused| paused.since.revision < departure.at.revision);
         let is_current = is_declared || is_remembered(departure.at.time_ms, self.now_ms);
         (is_last_event && is_current).then(|| (departure.at, format!("The last instance is gone: {crash}.")))
     }
@@ -187,7 +187,7 @@ impl Case<'_> {
             })
         };
 
-        let unhealthy = self.service.instances.values().filter(|record| record.state != State::Healthy);
+        let unhealthy = self.service.others.values().filter(|record| record.state != State::Healthy);
         let departure = self.service.departure.as_ref().map(|last| last.at);
         let losses = unhealthy.map(|record| record.since).chain(departure);
         losses.filter(is_older).max_by_key(|moment| (moment.time_ms, moment.revision)).unwrap_or_default()
@@ -202,7 +202,7 @@ impl Case<'_> {
             (State::Maintenance, "in maintenance"),
         ];
         let account = |(state, word): (State, &str)| {
-            let records = self.service.instances.values().filter(|record| record.state == state);
+            let records = self.service.others.values().filter(|record| record.state == state);
             let newest = records.max_by_key(|record| (!record.reason.is_empty(), record.since.revision))?;
             Some(with_reason(format!("{} {word}", self.service.count(state)), &newest.reason))
         };
@@ -223,7 +223,7 @@ impl Case<'_> {
         }
 
         // Among many instances, failures on different hosts are routine.
-        let concerns_all = of_service.failures.len() >= self.service.instances.len();
+        let concerns_all = of_service.failures.len() >= self.service.instances();
         let groups = by_host.into_values().chain(concerns_all.then_some(of_service));
         let worst = groups.map(|flaps| flaps.failures).max_by_key(Vec::len)?;
         if worst.len() < FLAPS_MIN {

@@ -123,7 +123,7 @@ impl Story {
     fn instances_alone(&self) -> Service {
         let mut service = Service::default();
         for (id, put) in &self.records {
-            service.set(id, put.revision, ending::instance_after(put));
+            service.add(id, put.revision, ending::instance_after(put));
         }
         service
     }
@@ -134,7 +134,7 @@ impl Story {
         for change in &self.history {
             let (_, id) = parse_key(&change.key).expect("is the key of an instance");
             if change.stamp.time_ms >= Some(self.window_begins_ms()) {
-                service.remember(id, change);
+                service.recall(id, change);
             } else if change.value.is_none() {
                 service.add_departure(id, change);
             }
@@ -282,6 +282,16 @@ fn a_damaged_record_is_reported_and_its_end_is_no_loss() {
     assert_eq!(story.crash("a").wait(20).shown, []);
 }
 
+#[test]
+fn instances_that_are_up_take_no_memory() {
+    let mut story = Story::default();
+    for number in 0..2000 {
+        story.set(&format!("a{number}"), "UP");
+    }
+    assert_eq!(story.fresh().instances(), 2000);
+    assert_eq!(story.fresh().bytes_held(), Service::default().bytes_held());
+}
+
 proptest! {
     #[test]
     fn a_new_survey_agrees_with_one_that_has_followed(
@@ -304,6 +314,8 @@ proptest! {
             let problems = story.skip(seconds).problems();
             prop_assert_eq!(&story.judge(&story.fresh()), &problems);
             let healthy = healths.iter().filter(|health| **health == Some("UP")).count();
+            prop_assert_eq!(story.followed.health().up, healthy);
+            prop_assert_eq!(story.followed.health(), story.fresh().health());
             if healthy >= minimum.max(1) {
                 prop_assert!(problems.iter().all(|problem| problem.kind == ServiceFlapping), "{:?}", problems);
             }
