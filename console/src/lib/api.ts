@@ -221,7 +221,7 @@ export type Publication = Audience & {
   message: string
 }
 
-type Rows<T> = { rows: T[]; unreadable: number; is_partial: boolean }
+type Rows<T> = { rows: T[]; unreadable: number; is_partial: boolean; is_loading: boolean; has_only_counts: boolean }
 /** The first names that match a filter, each with its state or the reason why that could not be read. */
 type States<T> = { rows: { name: string; state: T | null; error: string | null }[]; omitted: number }
 type Action = { action: string } & Record<string, string | boolean>
@@ -276,7 +276,10 @@ export type Calls = {
   'keys/write': [{ key: Key; based_on: number; change: 'delete' | { put: string } | { restore: number } }, null]
   'locks/list': [{ prefix: string; each_partition: boolean }, { locks: Lock[]; is_partial: boolean }]
   'locks/release': [{ key: Key; token: number }, null]
-  'problems/list': [{ prefix: string }, { problems: Problem[]; omitted: number }]
+  'problems/list': [
+    { prefix: string; without_services: boolean },
+    { problems: Problem[]; omitted: number; is_loading: boolean },
+  ]
   'problems/change': [{ action: 'dismiss' | 'restore' } & Pick<Problem, 'kind' | 'subject' | 'revision'>, null]
   'queues/list': [{ filter: string }, States<QueueCounts>]
   'queues/get': [{ name: string }, { counts: QueueCounts; oldest: Message[] }]

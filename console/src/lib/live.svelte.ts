@@ -94,6 +94,8 @@ export class Live<N extends keyof Calls> {
           if (signal.aborted) return
           if (result instanceof Failure) this.error = result
           else [this.data, this.error] = [result, undefined]
+          // Each call continues the first read of a large registry, so a pause would save no work.
+          if ((result as { is_loading?: boolean } | null)?.is_loading) continue
           // Any call takes at most half of the backend's time.
           const end = performance.now()
           await sleep(Math.max(end - start, isHeavy && !this.error ? budget.spend(start, end) : 0))
@@ -105,10 +107,10 @@ export class Live<N extends keyof Calls> {
 }
 
 /** Follows the problems of the subjects below a prefix. It polls, because a problem can begin without any change. */
-export function problemsBelow(prefix: () => string | null) {
+export function problemsBelow(prefix: () => string | null, { withoutServices = false } = {}) {
   const args = () => {
     const current = prefix()
-    return current === null ? null : { prefix: current }
+    return current === null ? null : { prefix: current, without_services: withoutServices }
   }
   return new Live('problems/list', args, every(2000), { isHeavy: true })
 }

@@ -17,7 +17,7 @@
     () => ({ prefix: prefix.value, each_partition: app.params.has('partitions') }),
     every(700),
   )
-  const problems = problemsBelow(() => prefix.value)
+  const problems = problemsBelow(() => prefix.value, { withoutServices: true })
   const KINDS = ['election', 'lock', 'shards']
 
   function pageOf({ kind, name }: Lock) {

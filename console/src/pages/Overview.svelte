@@ -96,7 +96,7 @@
         `${count(
           registered.reduce((sum, { up }) => sum + up, 0),
           'instance',
-        )} up`,
+        )} up${services.data?.is_partial ? ', in a part of the registry' : ''}`,
         link('services'),
       ],
       [

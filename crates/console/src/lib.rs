@@ -9,6 +9,7 @@ mod caller;
 mod error;
 mod files;
 mod key;
+mod large_registry;
 mod listen;
 mod metrics;
 mod permits;
@@ -73,12 +74,18 @@ struct Shared {
     config: Config,
     permits: api::ClassPermits,
     issuers: api::single_sign_on::IssuerClients,
+    large_registry: large_registry::LargeRegistry,
 }
 
 impl Console {
     /// Creates a console.
     pub fn new(config: Config) -> Self {
-        Self(Arc::new(Shared { config, permits: api::ClassPermits::new(), issuers: Default::default() }))
+        Self(Arc::new(Shared {
+            config,
+            permits: api::ClassPermits::new(),
+            issuers: Default::default(),
+            large_registry: Default::default(),
+        }))
     }
 
     /// Answers a request of the browser at `address`. Inside a member, `connect` leads to that member. The caller must

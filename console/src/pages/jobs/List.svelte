@@ -13,7 +13,7 @@
 
   const filter = param('filter')
   const list = new Live('jobs/list', () => ({ filter: filter.value }), every(2000), { isHeavy: true })
-  const problems = problemsBelow(() => '')
+  const problems = problemsBelow(() => '', { withoutServices: true })
 </script>
 
 <div class="row">

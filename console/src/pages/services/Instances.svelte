@@ -84,7 +84,7 @@
           {/snippet}
         </Table>
         {#if is_partial}<footer>
-            The service has more instances. <code>folkmoot registry list</code> shows all.
+            The service has more instances. <code>folkmoot registry list</code> shows more.
           </footer>{/if}
       </section>
     {:else}

@@ -20,6 +20,7 @@
   // Both calls read the whole registry, and the rows matter more.
   const problems = problemsBelow(() => (services.data ? 'services/' : null))
   const worst = $derived(worstOf(problems.data?.problems))
+  const unchecked = $derived(problems.data?.problems.filter(({ kind }) => kind === 'unchecked') ?? [])
   const problemOf = ({ namespace, name }: Service) => worst.get(selectorOf(subjectOf(namespace, name)))
   /** A lost service has no key left, so only its problem names it. */
   const lost = $derived.by(() => {
@@ -60,7 +61,8 @@
   <input type="search" aria-label="Filter" placeholder="Filter" bind:value={filter.value} />
 </div>
 <Loaded from={services}>
-  {#snippet children({ unreadable, is_partial })}
+  {#snippet children({ unreadable, is_partial, is_loading, has_only_counts })}
+    {#if is_loading}<Status tone="warn" text="Reading a large registry. The list is not complete yet." />{/if}
     {#if all.length}
       <Tiles
         tiles={[
@@ -77,7 +79,7 @@
       <section class="card">
         <Table
           label="Services"
-          titles={['Service', 'Health', 'Instances', 'Namespace', 'Versions', 'Zones']}
+          titles={['Service', 'Health', 'Instances', 'Namespace', ...(has_only_counts ? [] : ['Versions', 'Zones'])]}
           {rows}
           id={({ namespace, name }) => `${namespace}/${name}`}
         >
@@ -92,7 +94,7 @@
               <Bar total={total(service)} parts={{ ok: up, warn: degraded, bad: down }} />{up} of {total(service)} up
             </td>
             <td>{namespace}</td>
-            {#each [service.versions, service.zones] as labels}<td>
+            {#each has_only_counts ? [] : [service.versions, service.zones] as labels}<td>
                 {#each labels.slice(0, 3) as label}<span class="tag">{label}</span>{/each}{labels.length > 3 ? '…' : ''}
               </td>{/each}
           {/snippet}
@@ -109,7 +111,11 @@
       />
     {/if}
     {#if problems.error}<Status tone="warn" text="Lost services may be missing: {problems.error.message}" />{/if}
-    {#if is_partial}<Status
+    {#each unchecked as { cause }}<Status tone="warn" text={cause} />{/each}
+    {#if has_only_counts}<p class="muted">
+        In a registry of this size, only the page of a service shows versions and zones.
+      </p>{/if}
+    {#if is_partial && !is_loading}<Status
         tone="warn"
         text="The registry is too large for the console. Some instances or services are missing."
       />{/if}

@@ -1,7 +1,5 @@
 //! The problems of the applications, as `folkmoot-oncall` finds them, and their dismissal.
 
-use std::time::Duration;
-
 use folkmoot_client::CATALOG_PREFIX;
 use folkmoot_oncall::problems::{Problem, ProblemKind, Survey};
 use folkmoot_oncall::{Scope, Subject, notes};
@@ -11,15 +9,16 @@ use tokio::time::Instant;
 use crate::caller::Caller;
 use crate::error::{Error, Result};
 use crate::key::Range;
+use crate::large_registry::SURVEY_TIMEOUT;
 use crate::scan::Readable;
 
 const PROBLEMS_MAX: usize = 2000;
-/// Shorter than the timeout of a call, so that a slow part of the store does not hide the problems of the others.
-const SURVEY_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Deserialize)]
 pub struct List {
     prefix: String,
+    #[serde(default)]
+    without_services: bool,
     #[serde(default)]
     readable: Readable,
 }
@@ -28,21 +27,33 @@ pub struct List {
 pub struct Problems {
     problems: Vec<Problem>,
     omitted: usize,
+    /// Whether the next call continues the first read of a large registry.
+    is_loading: bool,
 }
 
 /// Returns the problems of the subjects whose keys lie below a prefix, the most urgent first. So the page of one
 /// service does not read all the others.
-pub async fn list(caller: &Caller, List { prefix, readable }: List) -> Result<Problems> {
+pub async fn list(caller: &Caller, List { prefix, without_services, readable }: List) -> Result<Problems> {
     // The index holds the names of the recipes and the notes of operators, of which some apply to all subjects.
     let mut ranges = readable.within(CATALOG_PREFIX.as_bytes());
     ranges.extend(readable.within(prefix.as_bytes()));
     let scope = Scope::from_ranges(Range::union(ranges).iter().map(Range::keys));
 
+    let store = caller.store()?;
     let deadline = Instant::now() + SURVEY_TIMEOUT;
-    let mut problems = Survey::new(caller.store()?, scope).problems_until(deadline).await?;
+    let mut is_loading = false;
+    let mut problems = if without_services {
+        Survey::new(store, scope).only_services(&[]).problems_until(deadline).await?
+    } else if let Some((problems, services)) = caller.shared.large_registry.survey(&store, &scope).await? {
+        is_loading = services.is_reading();
+        problems
+    } else {
+        Survey::new(store, scope).problems_until(deadline).await?
+    };
+
     let omitted = problems.len().saturating_sub(PROBLEMS_MAX);
     problems.truncate(PROBLEMS_MAX);
-    Ok(Problems { problems, omitted })
+    Ok(Problems { problems, omitted, is_loading })
 }
 
 #[derive(Deserialize)]

@@ -2,13 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use folkmoot_client::CATALOG_PREFIX;
 use folkmoot_client::recipes::registry::{self, Health, HealthCounts, Instance};
+use folkmoot_oncall::Scope;
+use folkmoot_oncall::problems::Services;
 use serde::{Deserialize, Serialize};
 
 use super::short;
 use crate::caller::Caller;
 use crate::error::Result;
 use crate::key::Range;
+use crate::large_registry::ROOT;
 use crate::scan::{Content, Readable, Scan};
 
 /// A list ends after this many bytes of records.
@@ -21,6 +25,8 @@ const SERVICE_BYTES_MAX: usize = 8 << 20;
 const UNREADABLE_DIVISOR: usize = 16;
 const ROWS_MAX: usize = 10_000;
 const NAMES_BYTES_MAX: usize = 1 << 20;
+/// The same for a large registry, whose facts bound the number of rows.
+const COUNTED_NAMES_BYTES_MAX: usize = 4 << 20;
 /// Most versions and zones in the summary of a service.
 const LABELS_MAX: usize = 4;
 
@@ -30,6 +36,16 @@ pub struct Rows<T> {
     /// Keys that are no valid record.
     unreadable: usize,
     is_partial: bool,
+    /// Whether the next call continues the first read of a large registry.
+    is_loading: bool,
+    /// Whether the rows lack their versions and zones.
+    has_only_counts: bool,
+}
+
+impl<T> Default for Rows<T> {
+    fn default() -> Self {
+        Self { rows: Vec::new(), unreadable: 0, is_partial: false, is_loading: false, has_only_counts: false }
+    }
 }
 
 #[derive(Default, Serialize)]
@@ -72,7 +88,7 @@ async fn collect<T>(
     bytes_max: usize,
     mut add: impl FnMut(&mut Vec<T>, Instance) -> bool,
 ) -> Result<Rows<T>> {
-    let mut list = Rows { rows: Vec::new(), unreadable: 0, is_partial: false };
+    let mut list = Rows::default();
     let mut bytes = 0;
     let mut share = Share::default();
 
@@ -114,6 +130,26 @@ async fn collect<T>(
     Ok(list)
 }
 
+/// Returns the rows of a large registry.
+fn counted(services: &Services) -> Rows<Service> {
+    let is_loading = services.is_reading();
+    let mut list = Rows { is_partial: is_loading, is_loading, has_only_counts: true, ..Rows::default() };
+    let mut bytes = 0;
+
+    for (subject, health, damaged) in services.counts() {
+        bytes += subject.namespace.len() + subject.name.len();
+        if bytes > COUNTED_NAMES_BYTES_MAX {
+            return Rows { is_partial: true, ..list };
+        }
+        list.unreadable += damaged;
+        if health != HealthCounts::default() {
+            let namespace = subject.namespace.clone();
+            list.rows.push(Service { namespace, name: subject.name.clone(), health, ..Service::default() });
+        }
+    }
+    list
+}
+
 #[derive(Deserialize)]
 pub struct List {
     #[serde(default)]
@@ -123,6 +159,14 @@ pub struct List {
 /// Returns a summary of each readable service: its instances by health, and some of its versions and zones.
 pub async fn list(caller: &Caller, List { readable }: List) -> Result<Rows<Service>> {
     let store = caller.store()?;
+    let ranges = [CATALOG_PREFIX, ROOT].map(|prefix| readable.within(prefix.as_bytes()));
+    let scope = Scope::from_ranges(ranges.iter().flatten().map(Range::keys));
+    if let Some((_, services)) = caller.shared.large_registry.survey(&store, &scope).await?
+        && (services.is_current() || services.is_reading())
+    {
+        return Ok(counted(&services));
+    }
+
     let mut bytes = 0;
     let add = |services: &mut Vec<Service>, instance: Instance| {
         let Instance { namespace, service: name, health, version, zone, .. } = instance;
@@ -139,7 +183,7 @@ pub async fn list(caller: &Caller, List { readable }: List) -> Result<Rows<Servi
         bytes < NAMES_BYTES_MAX
     };
 
-    let scan = Scan::new(&store, readable.within(b"services/"), Content::KeysAndValues);
+    let scan = Scan::new(&store, readable.within(ROOT.as_bytes()), Content::KeysAndValues);
     collect(scan, SERVICES_BYTES_MAX, add).await
 }
 
