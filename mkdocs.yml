@@ -36,6 +36,7 @@ nav:
           - Register and call a service: discovery.md
           - Connect a gateway: gateways.md
           - The agent: agent.md
+          - An agent on each host: agent-on-demand.md
       - Configure services:
           - Read configuration in a program: typed-config.md
           - Write configuration items: config-items.md
@@ -62,6 +63,7 @@ nav:
           - Find silent damage: scrub.md
           - Be on call: on-call.md
           - Operate a cluster: operations.md
+          - Size a cluster for a fleet: sizing.md
           - Back up a cluster: backups.md
           - Recover and restore: restore.md
           - Upgrade and roll back: upgrades.md

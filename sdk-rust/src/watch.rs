@@ -187,6 +187,20 @@ impl WatchBuilder {
         self.start(next, revision_bytes_max)
     }
 
+    /// Waits for the first change after `revision`. Meanwhile calls `report` with each new state of the connection.
+    #[doc(hidden)]
+    pub async fn until_change(self, revision: i64, mut report: impl FnMut(bool)) -> Result<()> {
+        let mut watcher = self.report_connection().open_at(revision + 1)?;
+        while let Some(delivery) = std::future::poll_fn(|cx| watcher.poll_delivery(cx)).await {
+            match delivery? {
+                Delivery::Connected(is_connected) => report(is_connected),
+                Delivery::Batch(batch) if batch.events.is_empty() => {}
+                Delivery::Batch(_) => return Ok(()),
+            }
+        }
+        Err(Error::closed("the watch"))
+    }
+
     /// Starts the watch of a recipe. A huge revision counts as compacted, so that the recipe reads its keys again.
     pub(crate) fn open_at(self, next: i64) -> Result<Watcher> {
         self.buffer(BATCHES_MAX, RECIPE_BYTES_MAX).start(next, RECIPE_BYTES_MAX)

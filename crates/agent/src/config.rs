@@ -2,13 +2,14 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 use folkmoot_client::Session;
 use folkmoot_tls::{Acceptor, TlsOptions, TlsProtocol};
 use ipnet::IpNet;
 
-use crate::catalog::parse_namespace;
+use crate::catalog::{is_service_name, parse_namespace};
 use crate::limits::Budget;
 use crate::{Error, Result, dns};
 
@@ -33,6 +34,19 @@ pub struct Config {
     #[arg(long, value_name = "BYTES", default_value_t = 512 << 20,
         value_parser = clap::value_parser!(u64).range(MEMORY_BYTES_MIN..))]
     max_memory_bytes: u64,
+
+    /// Follow only the services that clients request; recommended for an agent on each host
+    ///
+    /// Requests for all services, and Envoy's wildcard for clusters, then get an error.
+    #[arg(long, help_heading = "On demand")]
+    pub(crate) on_demand: bool,
+    /// Service to keep ready without a request, as SERVICE or NAMESPACE/SERVICE; may be repeated
+    #[arg(long, help_heading = "On demand", value_name = "NAME", requires = "on_demand")]
+    pub(crate) follow: Vec<String>,
+    /// Time until an unused service is dropped: 30s, 1m, or seconds
+    #[arg(long, help_heading = "On demand", value_name = "TTL", default_value_t = 3600, requires = "on_demand",
+        value_parser = clap::value_parser!(u64).range(1..))]
+    idle_ttl: u64,
 
     /// Address for DNS over UDP and TCP, or off
     #[arg(long, help_heading = "DNS", value_name = "IP:PORT", default_value = "127.0.0.1:8600", value_parser = listen)]
@@ -186,6 +200,15 @@ impl Config {
             return Err(Error::invalid("--namespace must not be empty, contain a slash, or repeat a name"));
         }
 
+        for name in &self.follow {
+            let (namespace, service) = name.split_once('/').unwrap_or((names[0], name));
+            if !is_service_name(service) || !names.iter().any(|known| known.eq_ignore_ascii_case(namespace)) {
+                return Err(Error::invalid(format!(
+                    "--follow must be SERVICE, or NAMESPACE/SERVICE with a name of --namespace value={name:?}"
+                )));
+            }
+        }
+
         let domain = self.dns_domain.strip_suffix('.').unwrap_or(&self.dns_domain);
         if !is_dns_name(domain, DOMAIN_BYTES_MAX) {
             return Err(Error::invalid(
@@ -199,6 +222,11 @@ impl Config {
             return Err(Error::invalid("--kv-prefix must not be empty, which would publish all keys"));
         }
         Ok(())
+    }
+
+    /// Returns for how long an unused service is followed; `None` without `--on-demand`.
+    pub(crate) fn idle_max(&self) -> Option<Duration> {
+        self.on_demand.then(|| Duration::from_secs(self.idle_ttl))
     }
 
     pub(crate) fn budget(&self) -> Budget {

@@ -4,7 +4,7 @@
 //! It is an ordinary client of the store, so it works with etcd too.
 //!
 //! Invariants:
-//! - Without a view, every interface reports an error or waits. None reports an empty list.
+//! - Without a view of a service, every interface reports an error or waits. None reports an empty list.
 //! - The last view stays in use while the store is unreachable, also after a restart.
 //! - One bad record does not affect the other instances of its service.
 //! - Every listener and table has a limit, and one owner cannot use it up.
@@ -36,7 +36,7 @@ use std::time::Duration;
 use folkmoot_client::Client;
 use tokio::task::JoinSet;
 
-use self::catalog::Catalog;
+use self::catalog::{Catalog, Hold, Queue};
 use self::checks::Targets;
 pub use self::config::Config;
 use self::disk::DataDir;
@@ -57,6 +57,8 @@ pub struct Agent {
     api: Arc<http::Api>,
     disk: DataDir,
     tasks: JoinSet<()>,
+    /// The services of `--follow`.
+    _holds: Vec<Hold>,
 }
 
 impl Agent {
@@ -90,7 +92,11 @@ impl Agent {
         };
 
         let disk = DataDir::open(&config.data_dir)?;
-        let catalog = Catalog::within(&config.namespaces, budget.view_bytes);
+        let catalog = Catalog::within(&config.namespaces, budget.view_bytes, config.idle_max());
+        let followed = config.follow.iter().filter_map(|name| catalog.locate(name));
+        let holds = followed
+            .filter_map(|(namespace, name)| namespace.hold(name, |_| Queue::of_agent("flag")))
+            .collect();
         let local = LocalServices::new(&config, &client, &catalog, &disk, targets)?;
         let api = Arc::new(http::Api::new(config, client.clone(), catalog.clone(), local)?);
 
@@ -120,7 +126,7 @@ impl Agent {
             tasks.spawn(xds::serve(catalog, listener, xds_tls));
         }
 
-        Ok(Self { dns: dns_address, http: http_address, xds: xds_address, api, disk, tasks })
+        Ok(Self { dns: dns_address, http: http_address, xds: xds_address, api, disk, tasks, _holds: holds })
     }
 
     /// Reads the token file and the service files again. An invalid file adds no token and changes no service.

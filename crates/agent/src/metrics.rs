@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::catalog::{Catalog, View};
+use crate::catalog::{Catalog, Followed, View};
 
 /// Number of the first events of a metric that are all logged.
 const FULLY_LOGGED_EVENTS: u64 = 100;
@@ -54,7 +54,7 @@ macro_rules! metrics {
 metrics! {
     DNS_QUERIES "dns_queries_total" "DNS queries from allowed networks.";
     DNS_DROPPED "dns_dropped_total" "DNS queries and connections from other networks.";
-    DNS_SHED "dns_shed_total" "DNS queries for large services that were dropped, because too many waited.";
+    DNS_SHED "dns_shed_total" "DNS queries for large or unread services that were shed, because too many waited.";
     DNS_TRUNCATED "dns_truncated_total" "DNS answers that lacked instances.";
     CACHE_FAILURES "cache_failures_total" "Failed attempts to save a view in the data directory.";
     HTTP_REQUESTS "http_requests_total" "HTTP requests.";
@@ -76,16 +76,32 @@ metrics! {
     POSTPONED_PROBES "postponed_probes_total" "Probes without a result, because the agent lacked a turn, files or memory.";
     CHECK_CHANGES "check_changes_total" "Changes of the status of a health check.";
     INVALID_RECORDS "invalid_records_total" "Records of the registry that were skipped.";
+    NAME_SEARCHES "name_searches_total" "Searches in the store for the spellings of a name.";
+    SERVICE_READS "service_reads_total" "Reads with which the watch of a service began on demand.";
+    FAILED_READS "failed_reads_total" "Failed attempts to find, read or watch a service on demand.";
+    UNANSWERED_QUERIES "unanswered_queries_total" "Queries that failed, because their service was not read in time.";
+    EVICTED_SERVICES "evicted_services_total" "Services that were dropped for lack of room.";
     SKIPPED_KEYS "skipped_keys_total" "Keys below --kv-prefix that were skipped for their size or for lack of room.";
 }
 
 type Measure = fn(&View) -> u64;
 
-const OF_NAMESPACE: [(&str, &str, Measure); 6] = [
+const OF_NAMESPACE: [(&str, &str, Measure); 9] = [
     ("view_ready", "1 if the agent has a view to answer from.", |view| view.is_ready.into()),
-    ("view_stale", "1 while the view does not follow the store.", |view| view.stale_since.is_some().into()),
-    ("view_partial", "1 while valid records are skipped for lack of room.", |view| view.is_partial.into()),
-    ("view_age_seconds", "Time since the view last followed the store.", |view| view.age().as_secs()),
+    ("view_stale", "1 while the view does not follow the store.", |view| {
+        view.stale_since_for(None).is_some().into()
+    }),
+    ("view_partial", "1 while valid records are skipped for lack of room.", |view| {
+        (view.is_partial || view.followed.values().any(Followed::is_partial)).into()
+    }),
+    ("view_age_seconds", "Time since the view last followed the store.", |view| view.age(None).as_secs()),
+    ("followed_services", "Services in the view.", |view| view.services.len() as u64),
+    ("service_watches", "Watches of single services, which may not exist yet.", |view| {
+        view.followed.values().map(|followed| followed.sources.len() as u64).sum()
+    }),
+    ("failing_services", "Requested services that do not follow the store.", |view| {
+        view.followed.values().filter(|followed| followed.stale_since.is_some()).count() as u64
+    }),
     ("instances", "Instances in the view.", |view| view.entries().count() as u64),
     ("unresolved_instances", "Instances whose host name has no address.", |view| {
         view.entries().filter(|entry| entry.ip.is_none()).count() as u64

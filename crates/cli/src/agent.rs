@@ -39,7 +39,8 @@ Examples:
   curl '127.0.0.1:8500/v1/health/service/api?passing'
   folkmoot agent --services-dir /etc/folkmoot.d    registers local programs
   folkmoot agent --namespace go-zero:              exports services of go-zero
-  folkmoot agent --max-memory-bytes 2147483648     for a large fleet
+  folkmoot agent --on-demand --follow db           on each host of a fleet
+  folkmoot agent --max-memory-bytes 2147483648     for a large namespace
   folkmoot agent --dns-listen 10.0.0.7:53 --dns-allow 10.0.0.0/8
 
 docs/agent.md is the guide, and docs/gateways.md covers the consumers.")]

@@ -8,6 +8,8 @@ use std::time::{Instant, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
+use super::checkpoint::Checkpoint;
+use super::coverage::{Followed, Source};
 use super::{Entry, Namespace, Service, View};
 use crate::disk::DataDir;
 use crate::journal::{self, Batch, Extent};
@@ -20,6 +22,10 @@ const CACHE_GROWTH_MAX: usize = 3;
 const ENTRY_BYTES_MAX: usize = 4 << 20;
 
 type Services = BTreeMap<String, Arc<Service>>;
+/// The spellings of a name that is followed on demand.
+type Checkpoints = BTreeMap<String, Option<Checkpoint>>;
+/// By name in lower case.
+type Watched = BTreeMap<String, Checkpoints>;
 
 /// A line of the journal. `E` is an entry, or a reference to one.
 #[derive(Serialize, Deserialize)]
@@ -37,6 +43,11 @@ enum Record<E> {
         service: String,
         id: String,
     },
+    /// Without spellings, the name is no longer followed.
+    Watch {
+        name: String,
+        spellings: Checkpoints,
+    },
     Position(Position),
 }
 
@@ -52,13 +63,16 @@ struct Position {
 /// The content of the journal. It shares all unchanged services and entries with the view.
 pub(super) struct Saved {
     services: Services,
+    watched: Watched,
     position: Position,
     extent: Extent,
 }
 
 impl Namespace {
     pub(crate) fn cache_path(&self, disk: &DataDir) -> PathBuf {
-        disk.views.file(&format!("{}={}", self.name, self.layout.namespace())).with_extension("jsonl")
+        // An agent that follows all services must never take some of them for the whole. No name has a slash.
+        let mode = if self.demand.is_some() { "on-demand/" } else { "" };
+        disk.views.file(&format!("{mode}{}={}", self.name, self.layout.namespace())).with_extension("jsonl")
     }
 
     /// Fills the view from its cache. Without a usable one, the view waits for the store.
@@ -90,13 +104,27 @@ impl Namespace {
             absent_index: position.absent_index,
             stale_since: Some(position.current_at),
             is_ready: true,
+            is_on_demand: self.demand.is_some(),
             has_dotted_names: self.layout.is_foreign(),
             ..View::default()
         };
         let services = replay.services.into_iter().map(|(key, service)| (key, service.finish()));
         view.publish(services.collect());
+        for (name, spellings) in replay.watched.clone() {
+            let sources = spellings
+                .into_iter()
+                .map(|(spelling, checkpoint)| (spelling, Source { checkpoint, ..Source::default() }));
+            let followed = Followed {
+                is_read: true,
+                stale_since: view.stale_since,
+                sources: sources.collect(),
+                ..Followed::default()
+            };
+            view.followed.insert(name, followed);
+        }
 
-        *self.saved.lock() = Some(Saved { services: view.services.clone(), position, extent });
+        *self.saved.lock() =
+            Some(Saved { services: view.services.clone(), watched: replay.watched, position, extent });
         self.view.send_replace(view);
     }
 
@@ -121,8 +149,9 @@ impl Namespace {
         }
 
         let services = view.services.clone();
+        let watched = watched(&view);
         let position = Position {
-            current_at: view.stale_since.unwrap_or_else(SystemTime::now),
+            current_at: view.stale_since_for(None).unwrap_or_else(SystemTime::now),
             index: view.index,
             names_index: view.names_index,
             absent_index: view.absent_index,
@@ -132,17 +161,46 @@ impl Namespace {
 
         // After a failure the content of the file is unknown, so the next attempt replaces it.
         let extent = match saved.take().filter(|old| old.extent.can_append(path)) {
-            Some(old) if old.position == position && are_shared(&old.services, &services) => old.extent,
+            Some(old)
+                if old.position == position
+                    && old.watched == watched
+                    && are_shared(&old.services, &services) =>
+            {
+                old.extent
+            }
             Some(old) => journal::append(path, old.extent, |batch| {
+                write_watches(batch, &old.watched, &watched)?;
                 write_changes(batch, &old.services, &services, position)
             })?,
-            None => {
-                journal::replace(path, |batch| write_changes(batch, &Services::new(), &services, position))?
-            }
+            None => journal::replace(path, |batch| {
+                write_watches(batch, &Watched::new(), &watched)?;
+                write_changes(batch, &Services::new(), &services, position)
+            })?,
         };
-        *saved = Some(Saved { services, position, extent });
+        *saved = Some(Saved { services, watched, position, extent });
         Ok(())
     }
+}
+
+fn watched(view: &View) -> Watched {
+    let mut watched = Watched::new();
+    for (name, followed) in &view.followed {
+        for (spelling, source) in &followed.sources {
+            watched.entry(name.clone()).or_default().insert(spelling.clone(), source.checkpoint.clone());
+        }
+    }
+    watched
+}
+
+/// Writes the records that lead from `old` to `new`.
+fn write_watches(batch: &mut Batch, old: &Watched, new: &Watched) -> io::Result<()> {
+    let dropped = old.keys().filter(|name| !new.contains_key(*name));
+    let changed = new.keys().filter(|name| old.get(*name) != new.get(*name));
+    for name in dropped.chain(changed) {
+        let spellings = new.get(name).cloned().unwrap_or_default();
+        batch.push(&Record::<&Entry>::Watch { name: name.clone(), spellings })?;
+    }
+    Ok(())
 }
 
 /// Returns whether both maps hold the very same services. The view copies what it changes, so their content is then
@@ -190,6 +248,7 @@ fn unshared<'a>(entries: &'a [Arc<Entry>], others: &[Arc<Entry>]) -> impl Iterat
 struct Replay {
     /// By name in lower case.
     services: BTreeMap<String, ReplayedService>,
+    watched: Watched,
     position: Option<Position>,
     /// Length of the lines of the current entries.
     bytes: usize,
@@ -225,6 +284,12 @@ impl Replay {
             }
             Record::Put(entry) => self.put(*entry, line.len()),
             Record::Remove { service, id } => self.remove(&(service, id)),
+            Record::Watch { name, spellings } if spellings.is_empty() => {
+                self.watched.remove(&name);
+            }
+            Record::Watch { name, spellings } => {
+                self.watched.insert(name, spellings);
+            }
             Record::Position(position) => self.position = Some(position),
         }
 
@@ -282,7 +347,7 @@ mod tests {
     use super::*;
 
     fn restart(path: &Path, bytes_max: usize) -> Arc<Namespace> {
-        let namespace = Catalog::within(&["default".into()], bytes_max).default_namespace().clone();
+        let namespace = Catalog::within(&["default".into()], bytes_max, None).default_namespace().clone();
         namespace.load(path);
         namespace
     }

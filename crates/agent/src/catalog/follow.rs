@@ -12,18 +12,20 @@ use rand::seq::SliceRandom as _;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, sleep_until, timeout};
 
-use super::{Entry, Namespace, View};
+use super::checkpoint::Checkpoint;
+use super::coverage::Source;
+use super::{Entry, Namespace, View, spellings};
 use crate::Result;
 use crate::disk::DataDir;
 use crate::metrics::INVALID_RECORDS;
 
 /// Pause after a failed read of the registry.
-const FOLLOW_RETRY: Duration = Duration::from_secs(1);
+pub(super) const FOLLOW_RETRY: Duration = Duration::from_secs(1);
 const RESOLVE_EVERY: Duration = Duration::from_secs(10);
 /// Pause between two rounds of lookups for new entries.
 const RESOLVE_NEW_PAUSE: Duration = Duration::from_millis(100);
 /// Longest time for which a new view waits for its addresses before it is served.
-const FIRST_RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const FIRST_RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Concurrent lookups of one round, and of all views.
 const LOOKUPS_MAX: usize = 16;
 const ALL_LOOKUPS_MAX: usize = 4 * LOOKUPS_MAX;
@@ -46,6 +48,11 @@ const LARGE_SERVICE_DIVISOR: usize = 64;
 /// A host name, and the services that have an instance on it.
 type Host = (String, BTreeSet<String>);
 
+/// Returns a random time from half of `pause` to all of it, so that the agents of a fleet do not act together.
+pub(super) fn jittered(pause: Duration) -> Duration {
+    rand::random_range(pause / 2..=pause)
+}
+
 impl Namespace {
     /// Gives an instance the name under which its namespace is exported. Drops the reason and the start of its health,
     /// which no interface serves, so that they move no index.
@@ -60,6 +67,7 @@ impl Namespace {
     pub(crate) async fn maintain(self: Arc<Self>, client: Client, disk: DataDir) {
         tokio::join!(
             self.keep_following(&client),
+            self.serve_demand(&client),
             self.keep_saving(&disk),
             self.keep_refreshing(),
             self.resolve_new_entries()
@@ -70,13 +78,16 @@ impl Namespace {
     async fn keep_following(&self, client: &Client) {
         let mut last_kind = None;
         loop {
-            let Err(error) = self.follow(client).await;
-            let became_stale = self.set_stale(true);
+            let Err(error) = match self.demand {
+                Some(_) => self.follow_connection(client).await,
+                None => self.follow(client).await,
+            };
+            let became_stale = self.set_stale(None, true);
             if became_stale || last_kind != Some(error.kind()) {
                 tracing::warn!(%error, namespace = self.name, "cannot read the registry, will retry");
             }
             last_kind = Some(error.kind());
-            sleep(FOLLOW_RETRY).await;
+            sleep(jittered(FOLLOW_RETRY)).await;
         }
     }
 
@@ -111,11 +122,20 @@ impl Namespace {
     /// After each change of the view, looks up the hosts of the changed entries that have no address yet.
     async fn resolve_new_entries(&self) {
         let mut view = self.view.subscribe();
-        let mut resolved_index = 0;
+        let version =
+            |entry: &Entry| (entry.instance.service.clone(), entry.instance.host.clone(), entry.index);
+        let mut tried = BTreeSet::new();
         while view.changed().await.is_ok() {
-            let index = view.borrow().index;
-            self.resolve(|entry| entry.index > resolved_index && entry.ip.is_none()).await;
-            resolved_index = index;
+            let unresolved: BTreeSet<_> = view
+                .borrow()
+                .entries()
+                .filter(|entry| entry.ip.is_none())
+                .map(|entry| version(entry))
+                .collect();
+            if !unresolved.is_subset(&tried) {
+                self.resolve(|entry| entry.ip.is_none() && !tried.contains(&version(entry))).await;
+            }
+            tried = unresolved;
             sleep(RESOLVE_NEW_PAUSE).await;
         }
     }
@@ -125,13 +145,48 @@ impl Namespace {
     async fn follow(&self, client: &Client) -> folkmoot_client::Result<Infallible> {
         let mut keys = self.layout.view(&client.with_view_limit(self.bytes_max), None).await?;
         self.start_from(&keys).await;
-        self.follow_changes(&mut keys).await
+        self.follow_changes(&mut keys, None).await
+    }
+
+    /// Watches one key that is no record, so that the view reports an outage also while it follows no service.
+    async fn follow_connection(&self, client: &Client) -> folkmoot_client::Result<Infallible> {
+        let mut key = PrefixView::of_keys(client, format!("{}0", self.layout.prefix()).into()).await?;
+        self.view.send_modify(|view| {
+            // Any service outside the cache may have been deleted up to now. Its index must not go back.
+            view.absent_index = view.absent_index.max(key.revision().unsigned_abs());
+            view.is_ready = true;
+            view.stale_since = None;
+        });
+        loop {
+            self.note_connection(None, &key.next().await?);
+        }
+    }
+
+    /// Makes one spelling of a service in the view equal to its keys.
+    pub(super) fn copy(&self, view: &mut View, keys: &PrefixView, spelling: &str) {
+        INVALID_RECORDS.add(keys.skipped());
+        let (put, removed) = view.difference(Some(spelling), keys.values().filter_map(|kv| self.read(kv)));
+        view.apply(keys.revision(), put, &removed);
+        self.note_source(view, keys, spelling);
+    }
+
+    /// Records that the view has the current keys of a spelling.
+    fn note_source(&self, view: &mut View, keys: &PrefixView, spelling: &str) {
+        let source = Source {
+            revision: keys.revision(),
+            bytes: keys.values().map(|kv| kv.key.len() + kv.value.len()).sum(),
+            is_partial: keys.is_partial(),
+            // The prefix of a framework can have other keys, which would falsify the count.
+            checkpoint: Checkpoint::of(keys).filter(|_| !self.layout.is_foreign()),
+        };
+        view.followed_mut(spelling).sources.insert(spelling.into(), source);
     }
 
     /// Makes the view equal to the keys, and marks it as ready and current.
     async fn start_from(&self, keys: &PrefixView) {
         INVALID_RECORDS.add(keys.skipped());
-        let (put, removed) = self.view.borrow().difference(keys.values().filter_map(|kv| self.read(kv)));
+        let (put, removed) =
+            self.view.borrow().difference(None, keys.values().filter_map(|kv| self.read(kv)));
         self.view.send_modify(|view| {
             view.apply(keys.revision(), put, &removed);
             view.is_partial = keys.is_partial();
@@ -156,15 +211,19 @@ impl Namespace {
     }
 
     /// Applies the events of `keys` to the view until an error. After a slow change, collects the next ones into a
-    /// batch.
-    async fn follow_changes(&self, keys: &mut PrefixView) -> folkmoot_client::Result<Infallible> {
+    /// batch. The keys are those of one spelling of a service, or of all services.
+    pub(super) async fn follow_changes(
+        &self,
+        keys: &mut PrefixView,
+        spelling: Option<&str>,
+    ) -> folkmoot_client::Result<Infallible> {
         // A change costs time in proportion to its service, so a large and busy one would make the view fall behind.
         let mut changed = BTreeSet::new();
         let mut next_apply = Instant::now();
         loop {
             let start = Instant::now();
             if !changed.is_empty() && start >= next_apply {
-                self.apply(keys, std::mem::take(&mut changed));
+                self.apply(keys, spelling, std::mem::take(&mut changed));
                 // A pause as long as the change leaves half of the time for other work.
                 if start.elapsed() >= SLOW_CHANGE {
                     next_apply = Instant::now() + start.elapsed();
@@ -177,26 +236,40 @@ impl Namespace {
             };
             // Returning `false` sets the flag without waking the readers of the view.
             self.view.send_if_modified(|view| {
-                view.is_partial = keys.is_partial();
+                match spelling {
+                    Some(name) => {
+                        view.followed_mut(name).sources.entry(name.into()).or_default().is_partial =
+                            keys.is_partial()
+                    }
+                    None => view.is_partial = keys.is_partial(),
+                }
                 false
             });
 
-            match event {
-                ViewEvent::Change(change) => {
-                    INVALID_RECORDS.add(change.skipped);
-                    changed.extend(change.put.iter().chain(&change.gone).map(|kv| kv.key.to_vec()));
-                }
-                // A `Change` with the differences, if any, follows.
-                ViewEvent::Reset => {}
-                ViewEvent::Stale => {
-                    self.set_stale(true);
-                    tracing::warn!(namespace = self.name, "store unreachable, answering from the last view");
-                }
-                ViewEvent::Fresh => {
-                    self.set_stale(false);
-                    tracing::info!(namespace = self.name, "store reachable again");
-                }
+            self.note_connection(spelling, &event);
+            if let ViewEvent::Change(change) = event {
+                INVALID_RECORDS.add(change.skipped);
+                changed.extend(change.put.iter().chain(&change.gone).map(|kv| kv.key.to_vec()));
             }
+        }
+    }
+
+    /// Records an event about the connection of one service, or of the whole view. Logs only the latter.
+    fn note_connection(&self, service: Option<&str>, event: &ViewEvent) {
+        let is_stale = match event {
+            ViewEvent::Stale => true,
+            ViewEvent::Fresh => false,
+            // After a reset, a `Change` with the differences, if any, follows.
+            ViewEvent::Reset | ViewEvent::Change(_) => return,
+        };
+        self.set_stale(service, is_stale);
+
+        match service {
+            Some(_) => {}
+            None if is_stale => {
+                tracing::warn!(namespace = self.name, "store unreachable, answering from the last view")
+            }
+            None => tracing::info!(namespace = self.name, "store reachable again"),
         }
     }
 
@@ -206,7 +279,7 @@ impl Namespace {
     }
 
     /// Copies the current state of the changed keys into the view.
-    fn apply(&self, keys: &PrefixView, changed: BTreeSet<Vec<u8>>) {
+    fn apply(&self, keys: &PrefixView, spelling: Option<&str>, changed: BTreeSet<Vec<u8>>) {
         let mut put = Vec::new();
         let mut removed = Vec::new();
         for key in changed {
@@ -216,22 +289,31 @@ impl Namespace {
                 removed.push((service.into(), id.into()));
             }
         }
-        self.view.send_modify(|view| view.apply(keys.revision(), put, &removed));
+        self.view.send_modify(|view| {
+            view.apply(keys.revision(), put, &removed);
+            if let Some(spelling) = spelling {
+                self.note_source(view, keys, spelling);
+            }
+        });
     }
 
-    /// Marks the view as stale or as current. Returns whether this was a change.
-    fn set_stale(&self, is_stale: bool) -> bool {
+    /// Marks one service, or the whole view, as stale or as current. Returns whether this was a change.
+    pub(super) fn set_stale(&self, service: Option<&str>, is_stale: bool) -> bool {
         self.view.send_if_modified(|view| {
-            if view.stale_since.is_some() == is_stale {
+            let stale_since = match service {
+                Some(name) => &mut view.followed_mut(name).stale_since,
+                None => &mut view.stale_since,
+            };
+            if stale_since.is_some() == is_stale {
                 return false;
             }
-            view.stale_since = is_stale.then(SystemTime::now);
+            *stale_since = is_stale.then(SystemTime::now);
             true
         })
     }
 
     /// Looks up the hosts of the selected entries. A name keeps its last address if the lookup fails.
-    async fn resolve(&self, selects: impl Fn(&Entry) -> bool) {
+    pub(super) async fn resolve(&self, selects: impl Fn(&Entry) -> bool) {
         let mut services_by_host = BTreeMap::<String, BTreeSet<String>>::new();
         for entry in self.view.borrow().entries().filter(|entry| selects(entry)) {
             let Instance { host, service, .. } = &entry.instance;
@@ -261,6 +343,20 @@ impl Namespace {
 
     /// Waits until one service, or all, are at least as new in the view as they are in the store now.
     pub(crate) async fn catch_up(&self, client: &Client, service: Option<&str>) -> Result<()> {
+        if self.demand.is_some()
+            && let Some(name) = service
+        {
+            let found = spellings::search(client, self.layout.prefix(), &name.to_ascii_lowercase()).await?;
+            let mut spellings = found.names;
+            spellings
+                .extend(self.view.borrow().entries_of(service).map(|entry| entry.instance.service.clone()));
+            for spelling in spellings {
+                self.expect_spelling(&spelling);
+                self.catch_up_with(client, Some(spelling)).await?;
+            }
+            return Ok(());
+        }
+
         // A read of all services holds two more copies of the view, so only one runs at a time.
         static WHOLE_READS: Semaphore = Semaphore::const_new(1);
         let _permit = if service.is_none() { WHOLE_READS.acquire().await.ok() } else { None };
@@ -270,6 +366,11 @@ impl Namespace {
             Some(known) => known.name.clone(),
             None => name.to_owned(),
         });
+        self.catch_up_with(client, stored_name).await
+    }
+
+    /// Like [`Self::catch_up`], for one spelling of a service, or for all services.
+    async fn catch_up_with(&self, client: &Client, stored_name: Option<String>) -> Result<()> {
         let stored =
             self.layout.view(&client.with_view_limit(self.bytes_max), stored_name.as_deref()).await?;
         let revision = stored.revision();
@@ -285,10 +386,14 @@ impl Namespace {
             };
             let is_in_view =
                 |instance: &Instance| view.instance(&instance.service, &instance.id) == Some(instance);
-            let in_view = view.entries().map(|entry| &entry.instance).filter(is_compared);
+            let in_view =
+                view.entries_of(stored_name.as_deref()).map(|entry| &entry.instance).filter(is_compared);
             let in_store = instances.iter().filter(is_compared);
-            view.revision >= revision
-                || (in_store.clone().all(is_in_view) && in_view.count() == in_store.count())
+            let reached = match &stored_name {
+                Some(name) if view.is_on_demand => view.source(name).map_or(0, |source| source.revision),
+                _ => view.revision,
+            };
+            reached >= revision || (in_store.clone().all(is_in_view) && in_view.count() == in_store.count())
         };
         let _ = self.view.subscribe().wait_for(is_current).await;
         Ok(())

@@ -1,7 +1,12 @@
 //! The agent's copy of the registry. This file performs no I/O; `follow` keeps the copy current, and `cache` saves it.
 
 mod cache;
+mod checkpoint;
+mod coverage;
+mod demand;
 mod follow;
+mod follower;
+mod spellings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,6 +19,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+pub(crate) use self::coverage::{Followed, is_service_name};
+pub(crate) use self::demand::{Demand, FOLLOWER_BYTES, Hold, Queue};
 use crate::details::is_same_registration;
 use crate::limits::STRING_BYTES;
 use crate::metrics::UNNAMED_SERVICES;
@@ -36,6 +43,8 @@ pub struct Namespace {
     pub(crate) layout: Layout,
     /// Limit of the records, which the services share.
     bytes_max: usize,
+    /// `None` if the whole namespace is followed.
+    pub(crate) demand: Option<Demand>,
     /// The current state. Each change notifies the receivers.
     pub view: watch::Sender<View>,
     /// The content of the cache, if it is known. The lock also orders the writes.
@@ -63,15 +72,17 @@ pub(crate) fn parse_namespace(text: &str) -> (&str, Layout) {
 impl Catalog {
     /// Returns a catalog without views. There must be a namespace, and the first is the default.
     pub fn new(namespaces: &[String]) -> Self {
-        Self::within(namespaces, usize::MAX)
+        Self::within(namespaces, usize::MAX, None)
     }
 
-    /// Like [`Self::new`], with a limit for the records of each namespace.
-    pub(crate) fn within(namespaces: &[String], bytes_max: usize) -> Self {
+    /// Like [`Self::new`], with a limit for the records of each namespace. With `idle_max`, services are followed
+    /// on demand, until they have been unused for that long.
+    pub(crate) fn within(namespaces: &[String], bytes_max: usize, idle_max: Option<Duration>) -> Self {
         let namespace = |text: &String| {
             let (name, layout) = parse_namespace(text);
             let view = View {
                 has_dotted_names: layout.is_foreign(),
+                is_on_demand: idle_max.is_some(),
                 index: 1,
                 names_index: 1,
                 absent_index: 1,
@@ -82,6 +93,7 @@ impl Catalog {
                 name: name.to_owned(),
                 layout,
                 bytes_max,
+                demand: idle_max.map(Demand::new),
                 view: watch::Sender::new(view),
                 saved: Mutex::default(),
             })
@@ -96,6 +108,14 @@ impl Catalog {
 
     pub(crate) fn namespaces(&self) -> &[Arc<Namespace>] {
         &self.0
+    }
+
+    /// Splits `SERVICE` or `NAMESPACE/SERVICE`. Returns `None` if the namespace is not exported.
+    pub(crate) fn locate<'a>(&self, name: &'a str) -> Option<(&Arc<Namespace>, &'a str)> {
+        match name.split_once('/') {
+            Some((namespace, service)) => Some((self.find(namespace)?, service)),
+            None => Some((self.default_namespace(), name)),
+        }
     }
 
     /// Returns the namespace with this exported name, in any case.
@@ -220,6 +240,10 @@ pub struct View {
     pub(crate) has_dotted_names: bool,
     /// By name in lower case.
     pub(crate) services: BTreeMap<String, Arc<Service>>,
+    /// Whether `services` has only the names in `followed`.
+    pub(crate) is_on_demand: bool,
+    /// By name in lower case.
+    pub(crate) followed: BTreeMap<String, Followed>,
     /// Revision of the store at the last event.
     pub(crate) revision: i64,
     /// The revision of the last change, and at least the previous index plus 1, since a restored store goes back.
@@ -258,21 +282,41 @@ impl View {
         self.services.values().flat_map(|service| &service.entries)
     }
 
-    /// Returns for how long the view has been stale; zero while it is current.
-    pub(crate) fn age(&self) -> Duration {
-        self.stale_since.and_then(|since| since.elapsed().ok()).unwrap_or_default()
+    /// Returns the entries of one service, or of all.
+    fn entries_of(&self, name: Option<&str>) -> impl Iterator<Item = &Arc<Entry>> + use<'_> {
+        let services = match name.map(str::to_ascii_lowercase) {
+            Some(key) => self.services.range(key.clone()..=key),
+            None => self.services.range::<String, _>(..),
+        };
+        services.flat_map(|(_, service)| &service.entries)
+    }
+
+    /// Returns the index of a service, which may be unknown.
+    pub(crate) fn index_of(&self, name: &str) -> u64 {
+        self.service(name).map_or(self.absent_index, |service| service.index)
+    }
+
+    /// Returns for how long one service, or any, has been stale; zero while it is current.
+    pub(crate) fn age(&self, name: Option<&str>) -> Duration {
+        self.stale_since_for(name).and_then(|since| since.elapsed().ok()).unwrap_or_default()
     }
 
     /// Replaces all instances. Services that are unchanged keep their index.
     pub fn replace(&mut self, revision: i64, instances: Vec<Instance>) {
-        let (put, removed) = self.difference(instances.into_iter());
+        let (put, removed) = self.difference(None, instances.into_iter());
         self.apply(revision, put, &removed);
     }
 
     /// Returns the instances of a snapshot that are new or changed, and the service and id of those that it lacks.
-    fn difference(&self, snapshot: impl Iterator<Item = Instance>) -> (Vec<Instance>, Vec<(String, String)>) {
+    /// The snapshot covers one spelling of a service, or all services.
+    fn difference(
+        &self,
+        spelling: Option<&str>,
+        snapshot: impl Iterator<Item = Instance>,
+    ) -> (Vec<Instance>, Vec<(String, String)>) {
+        let known = self.entries_of(spelling).map(|entry| (&entry.instance.service, &entry.instance.id));
         let mut missing: BTreeSet<_> =
-            self.entries().map(|entry| (&entry.instance.service, &entry.instance.id)).collect();
+            known.filter(|(service, _)| spelling.is_none_or(|spelling| spelling == *service)).collect();
         let mut put = Vec::new();
 
         for new in snapshot {
@@ -298,7 +342,13 @@ impl View {
     ) {
         self.revision = revision;
         // The index must grow even if the store was restored to an older revision.
-        let index = revision.unsigned_abs().max(self.index + 1);
+        let last_index = self.index;
+        let next_index = |view: &Self, name: &str| {
+            // On demand, many services are read at one revision. A shared counter would run ahead of the store, and go
+            // back with the loss of the cache.
+            let previous = if view.is_on_demand { view.index_of(name) } else { last_index };
+            revision.unsigned_abs().max(previous + 1)
+        };
 
         let mut drafts = BTreeMap::new();
         for (name, id) in removed.iter().filter(|(name, id)| self.instance(name, id).is_some()) {
@@ -310,6 +360,7 @@ impl View {
         for instance in put.into_iter().filter(|new| self.instance(&new.service, &new.id) != Some(new)) {
             let service = self.draft(&mut drafts, &instance.service);
             let ip = self.known_ip(&instance);
+            let index = next_index(self, &instance.service);
             service.put(Entry::new(instance, index, ip));
         }
 
@@ -322,8 +373,9 @@ impl View {
                 None => service.emptied = Some(Instant::now()),
             }
 
+            let index = next_index(self, key);
             service.index = index;
-            self.index = index;
+            self.index = self.index.max(index);
             let has_same_registrations =
                 self.services.get(key).is_some_and(|old| old.has_same_registrations(service));
             if !has_same_registrations {

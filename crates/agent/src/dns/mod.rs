@@ -16,15 +16,17 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
+use self::zone::Subject;
 pub use self::zone::{Transport, Zone};
 use crate::Result;
+use crate::catalog::{Namespace, Queue};
 use crate::limits::{Account, Capacity, LIGHT_BYTES, Owner, Turns, Width};
 use crate::listener::{Listener, bind_error};
 use crate::metrics::{DNS_DROPPED, DNS_QUERIES, DNS_SHED};
 
 const LABEL_BYTES_MAX: usize = 63;
 const QUERY_BYTES_MAX: usize = 4096;
-/// Limit of the UDP queries for large services that wait. Those beyond their share are dropped.
+/// Limit of the UDP queries that wait for a turn, and of those that wait for a first read.
 const WAITING_MAX: usize = 256;
 /// Lets the kernel keep a burst of UDP queries. It may grant less.
 const UDP_BUFFER_BYTES: usize = 1 << 20;
@@ -54,7 +56,8 @@ pub(crate) fn serve(zone: Zone, networks: &[IpNet], tcp: Listener, udp: UdpSocke
         networks: networks.to_vec(),
         udp,
         turns: Turns::new(Width::ONE),
-        waiting: Mutex::default(),
+        waiting_for_turn: Arc::default(),
+        waiting_for_read: Arc::default(),
     });
 
     tasks.spawn(server.clone().serve_udp());
@@ -73,17 +76,18 @@ struct Server {
     udp: UdpSocket,
     /// For answers about large services, which take up to milliseconds.
     turns: Turns,
-    waiting: Mutex<Waiting>,
+    waiting_for_turn: Arc<Mutex<Waiting>>,
+    waiting_for_read: Arc<Mutex<Waiting>>,
 }
 
-/// The UDP queries that wait for a turn.
+/// UDP queries that wait.
 #[derive(Default)]
 struct Waiting {
     count: usize,
     shares: Shares<Flow>,
 }
 
-/// The queries of one client for one large service.
+/// The queries of one client for one large service, or in one queue of first reads.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Flow {
     owner: Owner,
@@ -96,9 +100,16 @@ impl Holder for Flow {
     }
 }
 
-enum Answer {
-    Ready(Option<Vec<u8>>),
-    NeedsTurn(Flow),
+struct Answer {
+    /// `SERVFAIL` if there is a delay.
+    response: Option<Vec<u8>>,
+    delay: Option<Delay>,
+}
+
+/// The step that must precede a response.
+enum Delay {
+    Turn(Flow),
+    Read { namespace: Arc<Namespace>, name: String, queue: Queue },
 }
 
 impl Server {
@@ -111,29 +122,42 @@ impl Server {
         is_allowed
     }
 
-    /// Answers a query at once, unless it is about a large service, which needs a turn.
+    /// Answers a query at once, unless it is about a large service, which needs a turn, or about an unread one.
     fn answer(&self, query: &[u8], client: IpAddr, transport: Transport) -> Answer {
-        DNS_QUERIES.add(1);
-        // The closure rejects a large service before its records are encoded. `response` is then an error, and unused.
-        let mut large_service = None;
-        let response = self.zone.respond_if(query, client, transport, &mut |service| {
-            large_service = (service.bytes > LIGHT_BYTES).then(|| service.name.clone());
-            large_service.is_none()
+        let owner = || Owner::Address(network_of(client));
+        // The closure rejects a large service before its records are encoded. `response` is then an error.
+        let mut delay = None;
+        let response = self.zone.respond_if(query, client, transport, &mut |subject| {
+            delay = match subject {
+                Subject::Known(service) => (service.bytes > LIGHT_BYTES)
+                    .then(|| Delay::Turn(Flow { owner: owner(), service: service.name.clone() })),
+                Subject::Unread(namespace, name) => namespace.demand.as_ref().map(|demand| Delay::Read {
+                    namespace: namespace.clone(),
+                    name: name.into(),
+                    queue: demand.queue(owner(), "dns", name),
+                }),
+            };
+            delay.is_none()
         });
-        match large_service {
-            Some(service) => Answer::NeedsTurn(Flow { owner: Owner::Address(network_of(client)), service }),
-            None => Answer::Ready(response),
-        }
+        Answer { response, delay }
     }
 
-    /// Waits for the turn of a flow, and answers its query on another thread.
-    async fn answer_in_turn(
+    /// Waits for the first read of a service, or for a turn, or for both. A turn runs on another thread.
+    async fn complete(
         self: &Arc<Self>,
-        flow: &Flow,
+        mut answer: Answer,
         query: Vec<u8>,
         client: IpAddr,
         transport: Transport,
     ) -> Option<Vec<u8>> {
+        if let Some(Delay::Read { namespace, name, queue }) = &answer.delay
+            && let Some(hold) = namespace.hold(name, |_| queue.clone())
+            && namespace.wait_for_read(&hold).await
+        {
+            answer = self.answer(&query, client, transport);
+        }
+
+        let Some(Delay::Turn(flow)) = answer.delay else { return answer.response };
         let server = self.clone();
         let respond = move || server.zone.respond(&query, client, transport);
         self.turns.run(&flow.owner, &flow.service, respond).await?
@@ -148,11 +172,8 @@ impl Server {
                 continue;
             }
 
-            let query = &buffer[..length];
-            match self.answer(query, client, Transport::Udp) {
-                Answer::Ready(response) => self.send(response, source).await,
-                Answer::NeedsTurn(flow) => self.defer(flow, query.to_vec(), source),
-            }
+            DNS_QUERIES.add(1);
+            self.send(self.answer_or_defer(&buffer[..length], source), source).await;
         }
     }
 
@@ -163,28 +184,44 @@ impl Server {
         }
     }
 
-    /// Answers a UDP query about a large service in a task of its own. Drops it if its flow has used up its share of
-    /// the queue.
-    fn defer(self: &Arc<Self>, flow: Flow, query: Vec<u8>, source: SocketAddr) {
+    /// Returns the response to a UDP query, or leaves it to a task if it must wait. If its flow has used up its share of
+    /// the queue, a query for a large service is dropped, and one for an unread service fails.
+    fn answer_or_defer(self: &Arc<Self>, query: &[u8], source: SocketAddr) -> Option<Vec<u8>> {
         let client = source.ip().to_canonical();
-        let Waiting { count, shares } = &mut *self.waiting.lock();
-        if !shares.take(&flow, *count, WAITING_MAX) {
-            if DNS_SHED.is_worth_a_log_line() {
-                tracing::warn!(%client, service = flow.service, "limit reached, DNS query dropped");
+        let answer = self.answer(query, client, Transport::Udp);
+        let (waiting, flow) = match &answer.delay {
+            None => return answer.response,
+            Some(Delay::Turn(flow)) => (&self.waiting_for_turn, flow.clone()),
+            Some(Delay::Read { queue, .. }) => {
+                (&self.waiting_for_read, Flow { owner: queue.owner.clone(), service: queue.subject.clone() })
             }
-            return;
+        };
+
+        let Waiting { count, shares } = &mut *waiting.lock();
+        if !shares.take(&flow, *count, WAITING_MAX) {
+            let (service, response) = match answer.delay {
+                Some(Delay::Read { name, .. }) => (name, answer.response),
+                _ => (flow.service, None),
+            };
+            if DNS_SHED.is_worth_a_log_line() {
+                tracing::warn!(%client, service, "limit reached, DNS query dropped");
+            }
+            return response;
         }
         *count += 1;
 
         let server = self.clone();
+        let waiting = waiting.clone();
+        let query = query.to_vec();
         tokio::spawn(async move {
-            let response = server.answer_in_turn(&flow, query, client, Transport::Udp).await;
+            let response = server.complete(answer, query, client, Transport::Udp).await;
             server.send(response, source).await;
 
-            let Waiting { count, shares } = &mut *server.waiting.lock();
+            let Waiting { count, shares } = &mut *waiting.lock();
             *count -= 1;
             shares.release(&flow);
         });
+        None
     }
 
     /// Reads one query from a TCP connection, and writes its response. After an error, the connection must end.
@@ -197,12 +234,9 @@ impl Server {
         stream.read_exact(&mut query).await?;
 
         let _keeps_connection_active = account.call();
-        let response = match self.answer(&query, account.address, Transport::Tcp) {
-            Answer::Ready(response) => response,
-            Answer::NeedsTurn(flow) => {
-                self.answer_in_turn(&flow, query, account.address, Transport::Tcp).await
-            }
-        };
+        DNS_QUERIES.add(1);
+        let answer = self.answer(&query, account.address, Transport::Tcp);
+        let response = self.complete(answer, query, account.address, Transport::Tcp).await;
 
         let mut response = response.ok_or(io::ErrorKind::InvalidData)?;
         let length_prefix = (response.len() as u16).to_be_bytes();

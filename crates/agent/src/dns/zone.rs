@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 
 use folkmoot_client::recipes::registry::Health;
 use hickory_proto::op::{Header, Message, MessageType, OpCode, Query, ResponseCode};
@@ -40,6 +41,13 @@ pub struct Zone {
     catalog: Catalog,
 }
 
+/// The service that a query names.
+pub(crate) enum Subject<'a> {
+    Known(&'a Service),
+    /// The view cannot answer for this name, so the response is `SERVFAIL` in any case.
+    Unread(&'a Arc<Namespace>, &'a str),
+}
+
 /// The meaning of a name in the domain.
 enum NameKind<'a> {
     /// The domain itself.
@@ -49,7 +57,7 @@ enum NameKind<'a> {
     /// `HEX.addr`, with its first label.
     Address(&'a str),
     /// A name below `service`, with its namespace and the labels that select the instances.
-    Service(&'a Namespace, &'a [&'a str]),
+    Service(&'a Arc<Namespace>, &'a [&'a str]),
     Unknown,
 }
 
@@ -83,7 +91,7 @@ impl Zone {
         request: &[u8],
         client: IpAddr,
         transport: Transport,
-        admits: &mut dyn FnMut(&Service) -> bool,
+        admits: &mut dyn FnMut(Subject) -> bool,
     ) -> Option<Vec<u8>> {
         let Header { metadata, counts } = Header::from_bytes(request).ok()?;
         if metadata.message_type != MessageType::Query {
@@ -133,7 +141,7 @@ impl Zone {
         query: &Query,
         client: IpAddr,
         response: &mut Response,
-        admits: &mut dyn FnMut(&Service) -> bool,
+        admits: &mut dyn FnMut(Subject) -> bool,
     ) -> ResponseCode {
         let name = query.name.to_lowercase();
         let kind = query.query_type;
@@ -197,12 +205,12 @@ impl Zone {
     /// served only if no healthy one has a record.
     fn answer_service(
         &self,
-        namespace: &Namespace,
+        namespace: &Arc<Namespace>,
         labels: &[&str],
         kind: RecordType,
         client: IpAddr,
         response: &mut Response,
-        admits: &mut dyn FnMut(&Service) -> bool,
+        admits: &mut dyn FnMut(Subject) -> bool,
     ) -> ResponseCode {
         let has_dotted_names = namespace.view.borrow().has_dotted_names;
         let dotted;
@@ -224,22 +232,30 @@ impl Zone {
             [ref tag @ .., service] => Selector { tag: Some(tag.join(".")), ..Selector::all(service) },
         };
 
+        namespace.touch(selector.service);
         let known_service = {
             let view = namespace.view.borrow();
+            let is_dns_name = view.is_dns_name(selector.service);
+            if is_dns_name && !view.can_answer(selector.service) {
+                admits(Subject::Unread(namespace, selector.service));
+                return ResponseCode::ServFail;
+            }
             if !view.is_ready {
                 return ResponseCode::ServFail;
             }
-            view.services.get(selector.service).filter(|_| view.is_dns_name(selector.service)).cloned()
+            view.services.get(selector.service).filter(|_| is_dns_name).cloned()
         };
         let Some(service) = known_service else {
             // A name that has names below it must not get NXDOMAIN: the end of a dotted name, or the `_TAG` of
             // `_SERVICE._TAG`.
             let is_below =
                 |name: &String| name.strip_suffix(selector.service).is_some_and(|rest| rest.ends_with('.'));
-            let is_parent = has_dotted_names && namespace.view.borrow().services.keys().any(is_below);
+            // On demand, the view cannot rule such names out.
+            let view = namespace.view.borrow();
+            let is_parent = has_dotted_names && (view.is_on_demand || view.services.keys().any(is_below));
             return exists(is_parent || matches!(labels, [tag] if has_underscore(tag)));
         };
-        if !admits(&service) {
+        if !admits(Subject::Known(&service)) {
             return ResponseCode::ServFail;
         }
 

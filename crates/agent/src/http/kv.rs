@@ -187,7 +187,7 @@ impl Api {
             // Some clients parse every body that has the type of JSON, even an empty one.
             response.headers_mut().remove(http::header::CONTENT_TYPE);
         }
-        Ok(indexed(response, index, self.catalog.default_namespace()))
+        Ok(indexed(response, index, self.catalog.default_namespace(), None))
     }
 }
 

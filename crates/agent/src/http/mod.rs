@@ -5,6 +5,7 @@ mod agent;
 mod bodies;
 mod keys;
 mod kv;
+mod on_demand;
 mod query;
 mod render;
 mod rows;
@@ -161,13 +162,13 @@ fn head_bytes(request: &Request<Incoming>) -> usize {
 }
 
 /// Adds the headers of a blocking query.
-fn indexed(mut response: Response, index: u64, namespace: &Namespace) -> Response {
+fn indexed(mut response: Response, index: u64, namespace: &Namespace, service: Option<&str>) -> Response {
     let view = namespace.view.borrow();
-    let knows_leader = if view.stale_since.is_none() { "true" } else { "false" };
+    let knows_leader = if view.stale_since_for(service).is_none() { "true" } else { "false" };
 
     let headers = response.headers_mut();
     headers.insert("x-consul-index", index.into());
-    headers.insert("x-consul-lastcontact", (view.age().as_millis() as u64).into());
+    headers.insert("x-consul-lastcontact", (view.age(service).as_millis() as u64).into());
     headers.insert("x-consul-knownleader", HeaderValue::from_static(knows_leader));
     response
 }
@@ -328,6 +329,11 @@ impl Api {
         for namespace in self.catalog.namespaces() {
             require_view(namespace)?;
         }
+        for (namespace, name) in self.config.follow.iter().filter_map(|name| self.catalog.locate(name)) {
+            if !namespace.view.borrow().has_read(name) {
+                return Err(namespace.unread(name));
+            }
+        }
         match params.get("exclude") {
             None => self.require_keys(),
             Some("keys") => Ok(()),
@@ -363,6 +369,7 @@ impl Api {
                 let page = account.charged(metrics::render(&self.catalog).into());
                 return Ok(respond(StatusCode::OK, METRICS_TEXT, page));
             }
+            ["followed"] => return Ok(document(&on_demand::describe(namespace)?, account)),
             ["prometheus", "targets"] => (
                 Format::Targets(params.get("port").map(String::from)),
                 params.get("service").map(String::from),
@@ -405,6 +412,7 @@ impl Api {
         blocking: Blocking,
         account: &Account,
     ) -> Result<Response> {
+        let _hold = Box::pin(on_demand::hold(namespace, read.service.as_deref(), account)).await?;
         require_view(namespace)?;
         let subject = read.service.as_deref().unwrap_or_default().to_ascii_lowercase();
         if blocking.is_consistent {
@@ -421,14 +429,20 @@ impl Api {
             let view = view.borrow();
             let index = read.index(&view);
             let services = read.select(&view);
+            // The service may have been dropped for lack of room during the wait.
+            let is_known = read.service.as_ref().is_none_or(|name| view.can_answer(name));
+            let status = if is_known { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
             // The borrow would block updates of the view during the encoding.
             drop(view);
-            (Head { status: StatusCode::OK, index }, read.encode(&services))
+            (Head { status, index }, read.encode(&services))
         };
         let encoded = Box::pin(self.bodies.encode(account, &subject, bytes, encode));
         let (Head { status, index }, body) = slot.body(index, encoded).await?;
+        if status != StatusCode::OK {
+            return Err(namespace.unread(&subject));
+        }
 
-        Ok(indexed(respond(status, JSON, account.send(body)), index, namespace))
+        Ok(indexed(respond(status, JSON, account.send(body)), index, namespace, Some(&subject)))
     }
 
     /// Runs a consistent read in its turn.

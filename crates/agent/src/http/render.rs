@@ -44,7 +44,7 @@ impl Read {
     /// Returns the index on which this read blocks.
     pub fn index(&self, view: &View) -> u64 {
         match &self.service {
-            Some(name) => view.service(name).map_or(view.absent_index, |service| service.index),
+            Some(name) => view.index_of(name),
             None if self.format == Format::Names => view.names_index,
             None => view.index,
         }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::connections::{Account, Buffer, Capacity, Charge, ConnectionTable};
 pub use self::processor::Processor;
-pub use self::turns::{Turns, Width};
+pub use self::turns::{Turn, Turns, Width};
 
 /// Work on at most this many bytes of records takes no turn.
 pub const LIGHT_BYTES: usize = 128 << 10;

@@ -368,6 +368,13 @@ impl LocalServices {
         let after = new.as_ref().map(instance);
         table.set(id, new, |check, definition, status| self.start_check(check, definition, status));
 
+        // Blocking reads of a registration wait on the view, which may not follow this service. They lock the table, so
+        // another task wakes them.
+        if self.namespace.demand.is_some() {
+            let namespace = self.namespace.clone();
+            tokio::spawn(async move { namespace.view.send_modify(|_| ()) });
+        }
+
         // The future watches this key in the view: that of the new record, or of the old one after a removal.
         let record = after.as_ref().or(before.as_ref());
         let key = record.map(|instance| (instance.service.clone(), instance.id.clone()));
@@ -396,8 +403,16 @@ impl LocalServices {
                     put.await?;
                 }
 
+                if let Some((service, _)) = &key {
+                    this.namespace.expect_spelling(service);
+                }
+
                 // Compares with the table as it is now, because a later change may have replaced this one.
                 let matches_table = |view: &View| {
+                    // A registration is no use of its service, which may have an instance on every host.
+                    if view.is_on_demand && key.as_ref().is_some_and(|(service, _)| !view.has_read(service)) {
+                        return true;
+                    }
                     let shown = key.as_ref().and_then(|(service, id)| view.instance(service, id));
                     let wanted = this.instance(&id);
                     shown.map(content) == wanted.as_ref().map(content)

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::{Instant, timeout_at};
+
 use super::{LocalServices, content};
 use crate::definition::{CheckKind, Definition};
 use crate::metrics::UNPUBLISHED_SERVICES;
@@ -52,8 +54,9 @@ impl LocalServices {
         loop {
             tokio::time::sleep(COMPARE_EVERY).await;
             let mut behind = BTreeSet::new();
+            let deadline = Instant::now() + COMPARE_EVERY;
             for id in self.ids() {
-                if !self.is_published(&id) {
+                if !self.is_published(&id, deadline).await {
                     behind.insert(id);
                 }
                 tokio::task::consume_budget().await;
@@ -80,9 +83,20 @@ impl LocalServices {
     }
 
     /// Returns whether the view shows an instance as it is registered. One that was deregistered meanwhile counts as
-    /// published.
-    fn is_published(&self, id: &str) -> bool {
+    /// published. On demand, the view may lack the service, so the group must confirm its write before `deadline`.
+    async fn is_published(&self, id: &str, deadline: Instant) -> bool {
         let Some(wanted) = self.instance(id) else { return true };
+        if self.namespace.demand.is_some()
+            && let Some(group) = &self.group
+        {
+            // During an outage, unanswered requests must not pile up in the group.
+            return Instant::now() < deadline
+                && matches!(
+                    timeout_at(deadline, group.confirm(&wanted.service, &wanted.id)).await,
+                    Ok(Ok(()))
+                );
+        }
+
         let view = self.namespace.view.borrow();
         view.instance(&wanted.service, &wanted.id).is_some_and(|shown| content(shown) == content(&wanted))
     }

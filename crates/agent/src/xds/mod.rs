@@ -125,6 +125,7 @@ impl Server {
                     call.get_or_insert_with(|| account.call());
                     check_names(&request.resource_names)?;
                     subscriptions.on_request(request);
+                    subscriptions.hold_services(&account.owner()).map_err(Status::failed_precondition)?;
                     names_charge.set(subscriptions.memory_bytes());
                     // A client that sends many requests at once must not delay the others.
                     tokio::task::yield_now().await;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use super::messages::{ASSIGNMENT, Any, CLUSTER, DiscoveryRequest, DiscoveryResponse, LISTENER};
 use super::resources;
-use crate::catalog::{Catalog, Service};
-use crate::limits::STRING_BYTES;
+use crate::catalog::{Catalog, FOLLOWER_BYTES, Hold, Service};
+use crate::limits::{Owner, STRING_BYTES};
 use crate::metrics::XDS_REJECTIONS;
 
 /// A stream with more names of one type is large.
@@ -108,11 +108,13 @@ pub struct Subscriptions {
     catalog: Catalog,
     /// By [`Kind`].
     by_type: [Subscription; 3],
+    /// With `--on-demand`, by the name of the resource.
+    holds: BTreeMap<String, Hold>,
 }
 
 impl Subscriptions {
     pub fn new(catalog: Catalog) -> Self {
-        Self { catalog, by_type: Default::default() }
+        Self { catalog, by_type: Default::default(), holds: BTreeMap::new() }
     }
 
     /// Records the names that a request subscribes to. If it has the newest nonce, its type may get the next response.
@@ -146,6 +148,32 @@ impl Subscriptions {
         subscription.is_wildcard = is_wildcard;
     }
 
+    /// With `--on-demand`, keeps exactly the subscribed services followed. Fails for a wildcard for clusters: all would
+    /// load the whole namespace, and a part would make Envoy delete the others.
+    pub fn hold_services(&mut self, owner: &Owner) -> Result<(), &'static str> {
+        if self.catalog.default_namespace().demand.is_none() {
+            return Ok(());
+        }
+        if self.by_type[Kind::Cluster as usize].is_wildcard {
+            return Err(
+                "an agent with --on-demand does not list all clusters, name them or use an agent without the flag",
+            );
+        }
+
+        self.holds
+            .retain(|name, _| self.by_type.iter().any(|subscription| subscription.names.contains(name)));
+        for name in self.by_type.iter().flat_map(|subscription| &subscription.names) {
+            if !self.holds.contains_key(name)
+                && let Some((namespace, service)) = self.catalog.locate(name)
+                && let Some(hold) =
+                    namespace.hold(service, |demand| demand.queue(owner.clone(), "xds", service))
+            {
+                self.holds.insert(name.clone(), hold);
+            }
+        }
+        Ok(())
+    }
+
     /// Records that a view has changed, so that all types are compared again.
     pub fn on_change(&mut self) {
         for subscription in &mut self.by_type {
@@ -171,7 +199,7 @@ impl Subscriptions {
             .by_type
             .iter()
             .flat_map(|subscription| subscription.names.iter().chain(subscription.sent.keys()));
-        names.map(|name| STRING_BYTES + name.len()).sum()
+        names.map(|name| STRING_BYTES + name.len()).sum::<usize>() + self.holds.len() * FOLLOWER_BYTES
     }
 
     /// Returns the response of the first type that is due; `None` if the client is up to date or has not acknowledged.
@@ -220,20 +248,22 @@ impl Subscriptions {
     }
 }
 
-/// Returns the services of a subscription. While a namespace has no view, its assignments are left out, and a wildcard
-/// for clusters gets `None`.
+/// Returns the services of a subscription. The assignment of an unread service is left out. While a namespace has no
+/// view, a wildcard for clusters gets `None`.
 fn select(catalog: &Catalog, kind: Kind, subscription: &Subscription) -> Option<Selection> {
     let mut services = Vec::new();
     for name in &subscription.names {
-        let (namespace, service) = match name.split_once('/') {
-            Some((namespace, service)) => (catalog.find(namespace), service),
-            None => (Some(catalog.default_namespace()), name.as_str()),
-        };
-        let view = namespace.map(|namespace| namespace.view.borrow());
-        if kind == Kind::Assignment && view.as_ref().is_some_and(|view| !view.is_ready) {
+        let Some((namespace, service)) = catalog.locate(name) else {
+            services.push((name.clone(), None));
             continue;
+        };
+        let view = namespace.view.borrow();
+        // A client that has an assignment already keeps it.
+        let may_send =
+            view.can_answer(service) || (view.has_read(service) && subscription.sent.contains_key(name));
+        if kind != Kind::Assignment || may_send {
+            services.push((name.clone(), view.service(service).cloned()));
         }
-        services.push((name.clone(), view.and_then(|view| view.service(service).cloned())));
     }
 
     // Envoy's listeners are its own, so their wildcard is empty.
