@@ -7,6 +7,7 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::compare::Group;
 use crate::load::{Spec, Workload};
+use crate::scenario::fleet::FleetArgs;
 use crate::scenario::observers::ObserversArgs;
 use crate::wire::Access;
 
@@ -53,6 +54,10 @@ pub enum Command {
     /// Measure the leader's CPU time for a linearizable get, without observers and with them.
     #[command(after_help = "Example:\n  folkmoot-bench observers --folkmoot target/package/folkmoot")]
     Observers(ObserversArgs),
+    /// Simulate a fleet with an agent on each host, kill members, and count the instances that vanish.
+    #[command(after_help = "Example:\n  \
+        folkmoot-bench fleet --folkmoot target/package/folkmoot --envoy /usr/bin/envoy --instances 100000")]
+    Fleet(FleetArgs),
 }
 
 /// Settings of the Kubernetes load.

@@ -26,6 +26,9 @@ const PROMOTE_POLL: Duration = Duration::from_millis(50);
 /// Storage quota of 8 GiB, the maximum that etcd recommends.
 const QUOTA_BYTES: u64 = 8 << 30;
 
+/// Lets a cluster accept a new member in its first seconds.
+pub const EARLY_JOIN_FLAG: &str = "--strict-reconfig-check=false";
+
 /// The programs that are compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]

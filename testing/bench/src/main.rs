@@ -63,6 +63,7 @@ async fn command(command: Command) -> Result<ExitCode, String> {
         Command::Kubernetes(args) => scenario::kubernetes::kubernetes(&args).await,
         Command::Large(args) => scenario::large::large(&args).await,
         Command::Observers(args) => scenario::observers::observers(&args).await,
+        Command::Fleet(args) => scenario::fleet::fleet(&args).await,
     }
 }
 

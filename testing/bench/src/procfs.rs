@@ -74,6 +74,13 @@ pub fn memory(pid: u32) -> Result<Memory, ProcError> {
     parse_memory(&read(&format!("/proc/{pid}/status"))?)
 }
 
+/// Returns the bytes that a process has caused to be written to disks so far.
+pub fn written_bytes(pid: u32) -> Result<u64, ProcError> {
+    let io = read(&format!("/proc/{pid}/io"))?;
+    let bytes = io.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok());
+    bytes.ok_or(ProcError::Shape { field: "write_bytes" })
+}
+
 /// Returns the first CPU's model name and the kernel release. Either is "unknown" if it cannot be read.
 pub fn machine() -> (String, String) {
     let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();

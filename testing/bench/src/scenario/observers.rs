@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::{Error, ScenarioResults, measure_each, require_success, still_leads};
 use crate::cli::{ClusterArgs, parse_duration};
-use crate::cluster::{Cluster, Role};
+use crate::cluster::{Cluster, EARLY_JOIN_FLAG, Role};
 use crate::load::{self, Spec, Workload};
 use crate::stats::median;
 
@@ -46,7 +46,7 @@ pub async fn observers(args: &ObserversArgs) -> Result<ExitCode, String> {
     if args.cluster.etcd.is_some() {
         return Err("etcd has no observers, remove --etcd".into());
     }
-    measure_each(&args.cluster, 0, &[], async |cluster| measure(args, cluster).await).await
+    measure_each(&args.cluster, 0, &[EARLY_JOIN_FLAG], async |cluster| measure(args, cluster).await).await
 }
 
 /// The leader's CPU time for a get. It includes the periodic heartbeats.

@@ -38,7 +38,8 @@ impl Access {
         Ok(Self { tls: Some(Arc::new(tls)), ..Self::default() })
     }
 
-    pub(super) async fn connect(&self, endpoint: &str) -> Result<Box<dyn Socket>, CallError> {
+    /// Opens a connection to `host:port`.
+    pub async fn connect(&self, endpoint: &str) -> Result<Box<dyn Socket>, CallError> {
         let socket = dial(endpoint).await?;
         let Some(tls) = &self.tls else {
             return Ok(Box::new(socket));
