@@ -60,7 +60,7 @@ pub struct FleetArgs {
     #[arg(long, default_value_t = 200)]
     watched_records: usize,
     /// Time in which Consul registers instances; its run continues with those that it has by then.
-    #[arg(long, default_value = "60s", value_parser = parse_duration)]
+    #[arg(long, default_value = "30s", value_parser = parse_duration)]
     consul_budget: Duration,
     /// Length of the steady load.
     #[arg(long, default_value = "60s", value_parser = parse_duration)]

@@ -3,6 +3,7 @@
 mod agent;
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -11,7 +12,7 @@ use bytes::Bytes;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::mvccpb::KeyValue;
 use prost::Message;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use self::agent::SimulatedAgent;
 use super::FleetArgs;
@@ -27,6 +28,7 @@ use crate::wire::{CallError, Channel, Incoming, Method, frame};
 /// The defaults of the SDK.
 const TTL: Duration = Duration::from_secs(15);
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(5);
+const KEEPALIVE_OVERDUE: Duration = Duration::from_millis(2500);
 const KEEPALIVE_JITTER: Duration = Duration::from_millis(500);
 const KEEPALIVE_BACKOFF_MAX: Duration = Duration::from_secs(1);
 const FIRST_PAGE_KEYS: i64 = 128;
@@ -34,6 +36,7 @@ const FIRST_PAGE_KEYS: i64 = 128;
 const PUTS_PER_TXN: usize = 100;
 const JOIN_MAX: Duration = Duration::from_secs(60);
 const NAMESPACE: &str = "services/default/";
+const KEEPALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
@@ -97,14 +100,32 @@ impl Folkmoot {
         Arc::clone(agents.entry(host).or_insert_with(create))
     }
 
+    /// Sends an overdue keepalive to another member too, as the SDK does.
+    async fn hedge(&self, slow_member: usize, host: usize) -> Infallible {
+        for member in members_for(slow_member, self.endpoints.len()).skip(1) {
+            sleep(KEEPALIVE_OVERDUE).await;
+            self.tally.counts().overdue_keepalives += 1;
+            let request = pb::LeaseKeepAliveRequest { id: lease(host) };
+            let call = async {
+                unary::<()>(Channel::connect(&self.endpoints[member]).await?, KEEPALIVE, request).await
+            };
+            if let Err(error) = call.await {
+                self.tally.failed(&error);
+            }
+        }
+        std::future::pending().await
+    }
+
     /// Renews the lease of a host at one member, until the lease is gone or the stream fails.
-    async fn renew(&self, endpoint: &str, host: usize, backoff: &mut Backoff) -> Result<(), Error> {
-        let mut channel = Channel::connect(endpoint).await?;
-        let (mut requests, mut responses) =
-            channel.stream(&Method::new("/etcdserverpb.Lease/LeaseKeepAlive")).await?;
+    async fn renew(&self, member: usize, host: usize, backoff: &mut Backoff) -> Result<(), Error> {
+        let mut channel = Channel::connect(&self.endpoints[member]).await?;
+        let (mut requests, mut responses) = channel.stream(&Method::new(KEEPALIVE)).await?;
         loop {
             requests.send(frame(&pb::LeaseKeepAliveRequest { id: lease(host) }))?;
-            let response: pb::LeaseKeepAliveResponse = within(KEEPALIVE_EVERY, next(&mut responses)).await?;
+            let response: pb::LeaseKeepAliveResponse = tokio::select! {
+                response = within(KEEPALIVE_EVERY, next(&mut responses)) => response?,
+                never = self.hedge(member, host) => match never {},
+            };
             // Unlike the SDK, the host does not register again, so that the final count finds each loss.
             if response.ttl <= 0 {
                 return Ok(());
@@ -163,7 +184,7 @@ impl Store for Folkmoot {
     async fn keep_host(&self, host: usize) {
         let mut backoff = Backoff::default();
         for member in members_for(host, self.endpoints.len()) {
-            let Err(error) = self.renew(&self.endpoints[member], host, &mut backoff).await else { return };
+            let Err(error) = self.renew(member, host, &mut backoff).await else { return };
             self.tally.failed(&error);
             backoff.wait_at_most(KEEPALIVE_BACKOFF_MAX).await;
         }

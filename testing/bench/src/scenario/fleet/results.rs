@@ -235,7 +235,10 @@ impl Results {
             ("hosts, each with a simulated agent", grouped(self.fleet.hosts())),
             ("changes a second, beside the probes", self.fleet.changes_per_s().to_string()),
             ("registration of all instances", time(Some(self.registration))),
-            ("first start of all agents", time(self.phase(Phase::Start).and_then(|start| start.recovery))),
+            (
+                "first start of all agents, in waves",
+                time(self.phase(Phase::Start).and_then(|start| start.recovery)),
+            ),
             ("a change until DNS has it, p99", time(dns_p99)),
             ("until Envoy has it, p99", time(envoy_p99)),
             ("instances that vanished in the store", if_measured(self.error.is_none(), store)),

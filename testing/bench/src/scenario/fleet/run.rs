@@ -1,5 +1,6 @@
 //! One run on one store: the registration, the start of the agents, the steady load, the faults and the final count.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -20,6 +21,8 @@ use super::tally::Tally;
 use crate::scenario::{Error, within};
 
 const REAL_AGENTS: usize = 3;
+/// Simulated agents that make their first start together.
+const WAVE_HOSTS: usize = 250;
 /// Longest wait for one block to be registered, for the leader, and for the final count.
 const STEP_MAX: Duration = Duration::from_secs(120);
 /// Longest wait until all simulated agents follow all their services.
@@ -169,24 +172,34 @@ impl<'a, S: Store> Run<'a, S> {
         let members = Usage::of(self.members.iter().flatten().copied())?;
         let agents = Usage::of(self.agents.iter().map(|agent| agent.process.pid()))?;
         let generator = Usage::of([std::process::id()])?;
-        if self.simulated.is_empty() {
-            self.start_simulated_agents();
-        }
 
+        let hosts = self.results.fleet.hosts();
         match phase {
-            Phase::Start => {}
+            Phase::Start => {
+                for first in (0..hosts).step_by(WAVE_HOSTS) {
+                    self.await_subscriptions(first * FOLLOWED, start).await;
+                    self.start_simulated_agents(first..hosts.min(first + WAVE_HOSTS));
+                }
+            }
             Phase::Steady => sleep(self.args.duration).await,
-            _ => sleep(self.args.fault_duration).await,
+            Phase::ObserverKilled | Phase::LeaderKilled => sleep(self.args.fault_duration).await,
+            Phase::AgentsRestarted => {
+                self.start_simulated_agents(0..hosts);
+                sleep(self.args.fault_duration).await;
+            }
         }
-        let expected = self.results.fleet.hosts() * FOLLOWED;
-        while self.tally.counts().subscriptions < expected && start.elapsed() < RECOVERY_MAX {
-            sleep(RECOVERY_POLL).await;
-        }
+        let expected = hosts * FOLLOWED;
+        self.await_subscriptions(expected, start).await;
 
         let mut counts = self.tally.counts();
         let retries = std::mem::take(&mut counts.retries);
         let last_error = counts.last_error.take().unwrap_or_default();
-        println!("  {}: {:.1?} retries={retries} last_error={last_error:?}", phase.name(), start.elapsed());
+        let overdue = std::mem::take(&mut counts.overdue_keepalives);
+        println!(
+            "  {}: {:.1?} overdue_keepalives={overdue} retries={retries} last_error={last_error:?}",
+            phase.name(),
+            start.elapsed()
+        );
 
         let missing = expected.saturating_sub(counts.subscriptions);
         let recovered = counts.last_subscribed.filter(|_| missing == 0);
@@ -207,11 +220,17 @@ impl<'a, S: Store> Run<'a, S> {
         Ok(())
     }
 
-    fn start_simulated_agents(&mut self) {
+    async fn await_subscriptions(&self, expected: usize, start: Instant) {
+        while self.tally.counts().subscriptions < expected && start.elapsed() < RECOVERY_MAX {
+            sleep(RECOVERY_POLL).await;
+        }
+    }
+
+    fn start_simulated_agents(&mut self, hosts: Range<usize>) {
         let fleet = self.results.fleet;
         // A busy runtime admits the tasks of another thread only slowly, which would spread the start.
-        let barrier = Arc::new(Barrier::new(fleet.hosts()));
-        for host in 0..fleet.hosts() {
+        let barrier = Arc::new(Barrier::new(hosts.len()));
+        for host in hosts {
             let agent = Arc::clone(&self.store).simulate_agent(host, fleet.followed_by(host));
             let barrier = Arc::clone(&barrier);
             let together = async move {

@@ -59,6 +59,7 @@ pub struct Counts {
     pub last_subscribed: Option<Instant>,
     /// Calls and streams that have failed.
     pub retries: usize,
+    pub overdue_keepalives: usize,
     pub last_error: Option<String>,
 }
 
