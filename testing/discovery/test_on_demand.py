@@ -5,6 +5,7 @@ import queue
 import random
 import re
 import shutil
+import signal
 import socket
 import string
 import struct
@@ -14,10 +15,11 @@ from pathlib import Path
 
 import grpc
 import pytest
-from harness import b64
 from stage import HERE, INSTALLED, PATIENCE, kill, request, until
 from test_cache import put as put_fleet
 from test_neighbours import ADS, SMALL, assignments, field
+
+from harness import b64
 
 ABSENT_WATCHES_MAX = 128
 STORES = ["folkmoot", pytest.param("etcd", marks=pytest.mark.soak)]
@@ -229,17 +231,80 @@ def test_a_flood_of_unknown_names_keeps_few_watches_and_displaces_no_service(sta
     until(lambda: len(followed(stage)) <= ABSENT_WATCHES_MAX + 3)
 
 
-def test_without_room_the_least_recently_used_service_is_dropped_and_read_again(stage):
-    for service in range(12):
+def test_without_room_newcomers_are_refused_and_not_read_again(stage):
+    def fill(name):
         for number in range(7):
-            put(stage, f"s{service}/{number}", padding="x" * 60_000)
-    stage.start_agent("--on-demand", "--follow=s0", SMALL)
-    for service in range(12):
-        assert stage.addresses(f"s{service}") == ["10.0.0.1"]
+            put(stage, f"{name}/{number}", padding="x" * 60_000)
 
-    until(lambda: "s1" not in followed(stage))
-    assert {"s0", "s11"} <= set(followed(stage))
-    assert len(stage.api("/v1/health/service/s1").body) == 7
+    names = [f"s{number}" for number in range(12)]
+    for name in "used", *names:
+        fill(name)
+    stage.start_agent("--on-demand", "--follow=pinned", SMALL)
+    until(lambda: "--follow is not registered" in stage.log("agent"))
+    assert stage.addresses("used") == ["10.0.0.1"]
+    stream = subscribe(stage, assignments(*(name.encode() for name in names)))
+    fill("pinned")
+    until(lambda: stage.metric("service_reads_total") >= len(["pinned", "used", *names]))
+    refused = until(lambda: [name for name, row in followed(stage).items() if row["error"]])
+    stream.cancel()
+
+    assert "no room" in stage.api(f"/v1/health/service/{refused[0]}").body
+    assert followed(stage)["pinned"]["instances"] == followed(stage)["used"]["instances"] == 7
+
+
+@pytest.mark.parametrize("ending", ["delete", "drain"])
+def test_a_service_that_moves_to_another_spelling_is_never_empty(stage, ending):
+    put(stage, "pay/1")
+    stage.start_agent("--on-demand")
+    path = "/v1/health/service/pay"
+    with ThreadPoolExecutor() as pool:
+        blocked = pool.submit(stage.api, f"{path}?index={index(stage.api(path))}")
+        until(lambda: stage.metric("blocking_queries") == 1)
+        put(stage, "Pay/2", "10.0.0.2")
+        if ending == "delete":
+            delete(stage, "pay/1")
+        else:
+            stage.cli("registry", "drain", "pay", "1")
+        assert [row["Service"]["Address"] for row in blocked.result().body] == ["10.0.0.2"]
+
+    put(stage, "PAY/3")
+    until(lambda: len(stage.api("/v1/health/service/PAY").body) == 2)
+
+
+def test_a_store_that_is_replaced_behind_a_running_agent_is_read_again(stage):
+    def replace_store(*hosts):
+        stage.store.kill()
+        shutil.rmtree(stage.store.data_dir)
+        stage.store.start()
+        for number, host in enumerate(hosts):
+            put(stage, f"web/{number}", host)
+        put(stage, "other/1")
+
+    put(stage, "web/0")
+    put(stage, "web/1")
+    stage.start_agent("--on-demand", "--follow=web")
+    stage.agent.send_signal(signal.SIGSTOP)
+    replace_store("10.0.0.2", "10.0.0.3")
+    stage.agent.send_signal(signal.SIGCONT)
+    until(lambda: stage.addresses("web") == ["10.0.0.2", "10.0.0.3"])
+    until(lambda: "rolled back" in stage.log("agent"))
+
+    # The newest record is the same, so the store confirms the checkpoint of the cache.
+    stage.stop_agent()
+    replace_store("10.0.0.4", "10.0.0.3")
+    stage.start_agent("--on-demand")
+    wait_until_current(stage)
+    assert stage.api("/v1/health/service/web?consistent").body[0]["Service"]["Address"] == "10.0.0.4"
+
+
+@pytest.mark.soak
+def test_a_service_is_kept_if_its_idle_time_ends_before_a_frozen_store_is_noticed(stage):
+    put(stage, "web/1")
+    stage.start_agent("--on-demand", "--idle-ttl=5s")
+    assert stage.addresses("web") == ["10.0.0.1"]
+    stage.store.pause()
+    until(lambda: stage.metric("view_stale") == 1)
+    assert stage.addresses("web") == ["10.0.0.1"]
 
 
 @pytest.mark.soak

@@ -36,7 +36,7 @@ use std::time::Duration;
 use folkmoot_client::Client;
 use tokio::task::JoinSet;
 
-use self::catalog::{Catalog, Hold, Queue};
+use self::catalog::{Catalog, Hold};
 use self::checks::Targets;
 pub use self::config::Config;
 use self::disk::DataDir;
@@ -94,9 +94,7 @@ impl Agent {
         let disk = DataDir::open(&config.data_dir)?;
         let catalog = Catalog::within(&config.namespaces, budget.view_bytes, config.idle_max());
         let followed = config.follow.iter().filter_map(|name| catalog.locate(name));
-        let holds = followed
-            .filter_map(|(namespace, name)| namespace.hold(name, |_| Queue::of_agent("flag")))
-            .collect();
+        let holds = followed.filter_map(|(namespace, name)| namespace.pin(name)).collect();
         let local = LocalServices::new(&config, &client, &catalog, &disk, targets)?;
         let api = Arc::new(http::Api::new(config, client.clone(), catalog.clone(), local)?);
 

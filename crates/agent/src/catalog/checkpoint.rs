@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub(super) struct Checkpoint {
     count: i64,
     key: String,
-    revision: i64,
+    pub revision: i64,
     /// Of the value and the lease.
     hash: u64,
 }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
+use folkmoot_client::recipes::registry::{Health, Instance};
+
 use super::View;
 use super::checkpoint::Checkpoint;
 
@@ -27,6 +29,7 @@ pub(crate) struct Followed {
 /// The watched records of one spelling, as of their last change in the view.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Source {
+    /// Zero while only a checkpoint vouches for the records.
     pub(super) revision: i64,
     /// Size of the keys and values.
     pub(super) bytes: usize,
@@ -45,7 +48,16 @@ pub(crate) fn is_service_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains('/')
 }
 
+/// Returns whether every interface sends calls to this instance.
+pub(super) fn is_usable(instance: &Instance) -> bool {
+    instance.health == Health::Up && instance.weight != 0
+}
+
 impl View {
+    pub(super) fn usable_instances(&self, name: &str) -> impl Iterator<Item = &Instance> + use<'_> {
+        self.entries_of(Some(name)).map(|entry| &entry.instance).filter(|instance| is_usable(instance))
+    }
+
     pub(crate) fn followed(&self, name: &str) -> Option<&Followed> {
         self.followed.get(&name.to_ascii_lowercase())
     }

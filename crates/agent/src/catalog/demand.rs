@@ -1,9 +1,9 @@
 //! The names that clients use, with `--on-demand`: starts a `follower` for each, and ends it (decision 68).
 
-use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use folkmoot_client::Client;
@@ -30,6 +30,12 @@ const ABSENT_IDLE_MAX: Duration = Duration::from_secs(60);
 /// Time for which a query waits for a first read, with a current view and with a stale one. Resolvers wait 5 s.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(4);
 const STALE_FIRST_READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// A service counts as in use for this long after a query.
+const IN_USE_TIME: Duration = Duration::from_secs(60);
+/// Limit of the services that wait for room between the requests for them.
+const REFUSALS_MAX: usize = 128;
+/// Shortest time between the searches that requests for unwatched spellings of a name cause.
+const HINT_PAUSE: Duration = Duration::from_secs(5);
 const SWEEP_EVERY: Duration = Duration::from_millis(250);
 /// Number of the queues among which the families of names are divided.
 const FAMILY_QUEUES: u64 = 8;
@@ -48,6 +54,9 @@ pub(crate) struct Demand {
     idle_max: Duration,
     pub(super) reads: Turns,
     pub(super) absent_watches: Semaphore,
+    pub(super) refusals: Semaphore,
+    /// The memory that the services in use have left at the last sweep.
+    room_bytes: AtomicUsize,
 }
 
 /// The use of one name.
@@ -60,6 +69,13 @@ pub(super) struct Interest {
     /// Each [`Hold`] has a receiver.
     pub holds: watch::Sender<()>,
     pub used_at: Mutex<Instant>,
+    created_at: Instant,
+    /// When the spelling of a request has last caused a search.
+    hinted_at: Mutex<Option<Instant>>,
+    /// Whether `--follow` names it.
+    is_pinned: AtomicBool,
+    /// Requests a new read, because the store has other records.
+    pub reread: Notify,
     /// Requests a search for new spellings.
     pub search: Notify,
     /// Requests the end of the task, for disuse or for lack of room.
@@ -98,6 +114,23 @@ impl Interest {
         *self.used_at.lock() = Instant::now();
     }
 
+    pub fn is_pinned(&self) -> bool {
+        self.is_pinned.load(Ordering::Relaxed)
+    }
+
+    pub fn is_in_use(&self) -> bool {
+        self.is_held() || self.used_at.lock().elapsed() < IN_USE_TIME
+    }
+
+    /// Requests a search, unless a client has just caused one.
+    fn hint(&self) {
+        let mut hinted_at = self.hinted_at.lock();
+        if hinted_at.is_none_or(|at| at.elapsed() >= HINT_PAUSE) {
+            *hinted_at = Some(Instant::now());
+            self.search.notify_one();
+        }
+    }
+
     pub fn is_held(&self) -> bool {
         !self.holds.is_closed()
     }
@@ -114,6 +147,8 @@ impl Demand {
             idle_max,
             reads: Turns::new(READS),
             absent_watches: Semaphore::new(ABSENT_WATCHES_MAX),
+            refusals: Semaphore::new(REFUSALS_MAX),
+            room_bytes: AtomicUsize::new(0),
         }
     }
 
@@ -129,6 +164,10 @@ impl Demand {
 
         let family = self.hasher.hash_one(family(name)) % FAMILY_QUEUES;
         Queue { owner, subject: format!("{protocol}/{attempt}/{family}") }
+    }
+
+    pub(super) fn has_room(&self, bytes: usize) -> bool {
+        bytes <= self.room_bytes.load(Ordering::Relaxed)
     }
 
     /// Removes an interest and calls `forget`, unless it is held. Returns whether it was removed.
@@ -149,6 +188,12 @@ impl Namespace {
     /// invalid name.
     pub(crate) fn hold(&self, spelling: &str, queue: impl FnOnce(&Demand) -> Queue) -> Option<Hold> {
         let demand = self.demand.as_ref().filter(|_| is_service_name(spelling))?;
+        let is_unwatched = self
+            .view
+            .borrow()
+            .followed(spelling)
+            .is_some_and(|one| !one.sources.is_empty() && !one.sources.contains_key(spelling));
+
         let mut interests = demand.interests.lock();
         let interest = interests.entry(spelling.to_ascii_lowercase()).or_insert_with_key(|name| {
             let interest = Arc::new(Interest {
@@ -157,6 +202,10 @@ impl Namespace {
                 queue: queue(demand),
                 holds: watch::Sender::new(()),
                 used_at: Mutex::new(Instant::now()),
+                created_at: Instant::now(),
+                hinted_at: Mutex::default(),
+                is_pinned: AtomicBool::new(false),
+                reread: Notify::new(),
                 search: Notify::new(),
                 expire: Notify::new(),
                 evict: Notify::new(),
@@ -165,10 +214,20 @@ impl Namespace {
             demand.has_unstarted.notify_one();
             interest
         });
+        if is_unwatched {
+            interest.hint();
+        }
         Some(Hold { interest: interest.clone(), _counted: interest.holds.subscribe() })
     }
 
-    fn interest(&self, name: &str) -> Option<Arc<Interest>> {
+    /// Like [`Self::hold`], for a service that has the first claim to memory.
+    pub(crate) fn pin(&self, spelling: &str) -> Option<Hold> {
+        let hold = self.hold(spelling, |_| Queue::of_agent("flag"))?;
+        hold.interest.is_pinned.store(true, Ordering::Relaxed);
+        Some(hold)
+    }
+
+    pub(super) fn interest(&self, name: &str) -> Option<Arc<Interest>> {
         self.demand.as_ref()?.interests.lock().get(&name.to_ascii_lowercase()).cloned()
     }
 
@@ -234,7 +293,8 @@ impl Namespace {
                     let interests: Vec<_> = demand.interests.lock().values().cloned().collect();
                     let view = self.view.borrow();
                     expire_unused(&view, &interests, demand.idle_max);
-                    evict_beyond(&view, &interests, self.bytes_max);
+                    let room_bytes = evict_beyond(&view, &interests, self.bytes_max);
+                    demand.room_bytes.store(room_bytes, Ordering::Relaxed);
                 }
             }
         }
@@ -256,7 +316,7 @@ fn expire_unused(view: &View, interests: &[Arc<Interest>], idle_max: Duration) {
 }
 
 /// Returns the memory that counts for a name; `None` if it does not exist, so that it displaces no service.
-fn charged_bytes(view: &View, name: &str) -> Option<usize> {
+pub(super) fn charged_bytes(view: &View, name: &str) -> Option<usize> {
     let followed = view.followed.get(name)?;
     let stored_bytes: usize = followed.sources.values().map(|source| source.bytes).sum();
     match view.services.get(name) {
@@ -265,30 +325,50 @@ fn charged_bytes(view: &View, name: &str) -> Option<usize> {
     }
 }
 
-/// Ends tasks until the rest fits: first of the least recently used services, and then of the largest held ones.
-fn evict_beyond(view: &View, interests: &[Arc<Interest>], bytes_max: usize) {
+/// The claim of a service to memory, from the strongest to the weakest.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Claim {
+    Pinned,
+    /// The older comes first, so that a newcomer displaces no service in use.
+    InUse,
+    /// In use, with over half of the memory. One service that grows must not displace all later ones.
+    Oversized,
+    Idle(Duration),
+}
+
+/// Gives out the memory by [`Claim`], and ends the tasks that get none. Returns what the services in use leave.
+fn evict_beyond(view: &View, interests: &[Arc<Interest>], bytes_max: usize) -> usize {
     let mut charged: Vec<_> = interests
         .iter()
         .filter_map(|interest| Some((interest, charged_bytes(view, &interest.name)?)))
         .collect();
-    let mut total_bytes: usize = charged.iter().map(|(_, bytes)| bytes).sum();
-    if total_bytes <= bytes_max {
-        return;
-    }
-
-    let now = Instant::now();
     charged.sort_by_cached_key(|&(interest, bytes)| {
-        let used_at = if interest.is_held() { now } else { *interest.used_at.lock() };
-        (used_at, Reverse(bytes))
+        let claim = if interest.is_pinned() {
+            Claim::Pinned
+        } else if !interest.is_in_use() {
+            Claim::Idle(interest.used_at.lock().elapsed())
+        } else if bytes > bytes_max / 2 {
+            Claim::Oversized
+        } else {
+            Claim::InUse
+        };
+        (claim, interest.created_at)
     });
+
+    let mut free_bytes = bytes_max;
+    let mut room_bytes = bytes_max;
     for (interest, bytes) in charged {
-        if total_bytes <= bytes_max {
-            break;
+        if bytes <= free_bytes {
+            free_bytes -= bytes;
+            if interest.is_in_use() {
+                room_bytes -= bytes;
+            }
+            continue;
         }
-        total_bytes -= bytes;
         interest.evict.notify_waiters();
         if EVICTED_SERVICES.is_worth_a_log_line() {
             tracing::warn!(service = ?interest.name, "service dropped for lack of room, raise --max-memory-bytes");
         }
     }
+    room_bytes
 }

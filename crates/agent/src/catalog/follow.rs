@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, sleep_until, timeout};
 
 use super::checkpoint::Checkpoint;
-use super::coverage::Source;
+use super::coverage::{Source, is_usable};
 use super::{Entry, Namespace, View, spellings};
 use crate::Result;
 use crate::disk::DataDir;
@@ -21,6 +21,8 @@ use crate::metrics::INVALID_RECORDS;
 
 /// Pause after a failed read of the registry.
 pub(super) const FOLLOW_RETRY: Duration = Duration::from_secs(1);
+/// A watch gets this long to deliver what a consistent read has seen. Then the service is read again.
+const CATCH_UP_TIME: Duration = Duration::from_secs(1);
 const RESOLVE_EVERY: Duration = Duration::from_secs(10);
 /// Pause between two rounds of lookups for new entries.
 const RESOLVE_NEW_PAUSE: Duration = Duration::from_millis(100);
@@ -143,9 +145,11 @@ impl Namespace {
     /// Loads the registry into the view, and applies its changes until an error. Uses the keys directly, because a
     /// subscription would keep a second copy of each instance.
     async fn follow(&self, client: &Client) -> folkmoot_client::Result<Infallible> {
-        let mut keys = self.layout.view(&client.with_view_limit(self.bytes_max), None).await?;
-        self.start_from(&keys).await;
-        self.follow_changes(&mut keys, None).await
+        loop {
+            let mut keys = self.layout.view(&client.with_view_limit(self.bytes_max), None).await?;
+            self.start_from(&keys).await;
+            self.follow_changes(&mut keys, None).await?;
+        }
     }
 
     /// Watches one key that is no record, so that the view reports an outage also while it follows no service.
@@ -166,8 +170,21 @@ impl Namespace {
     pub(super) fn copy(&self, view: &mut View, keys: &PrefixView, spelling: &str) {
         INVALID_RECORDS.add(keys.skipped());
         let (put, removed) = view.difference(Some(spelling), keys.values().filter_map(|kv| self.read(kv)));
+        if self.contradicts(view, keys, spelling) {
+            tracing::warn!(service = ?spelling, "store was rolled back or replaced, serving its records now");
+        }
         view.apply(keys.revision(), put, &removed);
         self.note_source(view, keys, spelling);
+    }
+
+    /// Returns whether no later changes can have led from the view to these keys.
+    fn contradicts(&self, view: &View, keys: &PrefixView, spelling: &str) -> bool {
+        let source = view.source(spelling).filter(|source| !source.is_partial);
+        let Some(checkpoint) = source.and_then(|source| source.checkpoint.as_ref()) else { return false };
+        let mut old =
+            keys.values().filter(|kv| kv.mod_revision <= checkpoint.revision).filter_map(|kv| self.read(kv));
+        keys.revision() < checkpoint.revision
+            || old.any(|one| view.instance(&one.service, &one.id) != Some(&one))
     }
 
     /// Records that the view has the current keys of a spelling.
@@ -212,17 +229,24 @@ impl Namespace {
 
     /// Applies the events of `keys` to the view until an error. After a slow change, collects the next ones into a
     /// batch. The keys are those of one spelling of a service, or of all services.
+    ///
+    /// For a spelling, returns when its watch is not enough: after an outage, in which the store may have been rolled
+    /// back, and instead of taking the last usable instance, whose successor may have another spelling.
     pub(super) async fn follow_changes(
         &self,
         keys: &mut PrefixView,
         spelling: Option<&str>,
-    ) -> folkmoot_client::Result<Infallible> {
+    ) -> folkmoot_client::Result<()> {
         // A change costs time in proportion to its service, so a large and busy one would make the view fall behind.
         let mut changed = BTreeSet::new();
         let mut next_apply = Instant::now();
+        let mut had_outage = false;
         loop {
             let start = Instant::now();
             if !changed.is_empty() && start >= next_apply {
+                if spelling.is_some_and(|spelling| self.takes_last_usable(keys, spelling)) {
+                    return Ok(());
+                }
                 self.apply(keys, spelling, std::mem::take(&mut changed));
                 // A pause as long as the change leaves half of the time for other work.
                 if start.elapsed() >= SLOW_CHANGE {
@@ -234,6 +258,11 @@ impl Namespace {
                 event = keys.next() => event?,
                 () = sleep_until(next_apply.into()), if !changed.is_empty() => continue,
             };
+            if had_outage && spelling.is_some() {
+                return Ok(());
+            }
+            had_outage = matches!(event, ViewEvent::Stale);
+
             // Returning `false` sets the flag without waking the readers of the view.
             self.view.send_if_modified(|view| {
                 match spelling {
@@ -252,6 +281,14 @@ impl Namespace {
                 changed.extend(change.put.iter().chain(&change.gone).map(|kv| kv.key.to_vec()));
             }
         }
+    }
+
+    /// Returns whether the service has a usable instance in the view, and would have none with these keys.
+    fn takes_last_usable(&self, keys: &PrefixView, spelling: &str) -> bool {
+        let view = self.view.borrow();
+        view.usable_instances(spelling).next().is_some()
+            && !keys.values().filter_map(|kv| self.read(kv)).any(|instance| is_usable(&instance))
+            && view.usable_instances(spelling).all(|instance| instance.service == spelling)
     }
 
     /// Records an event about the connection of one service, or of the whole view. Logs only the latter.
@@ -390,12 +427,19 @@ impl Namespace {
                 view.entries_of(stored_name.as_deref()).map(|entry| &entry.instance).filter(is_compared);
             let in_store = instances.iter().filter(is_compared);
             let reached = match &stored_name {
+                // A revision from before an outage may belong to another history.
+                Some(name) if view.followed(name).is_some_and(|one| one.stale_since.is_some()) => 0,
                 Some(name) if view.is_on_demand => view.source(name).map_or(0, |source| source.revision),
                 _ => view.revision,
             };
             reached >= revision || (in_store.clone().all(is_in_view) && in_view.count() == in_store.count())
         };
-        let _ = self.view.subscribe().wait_for(is_current).await;
+
+        while timeout(CATCH_UP_TIME, self.view.subscribe().wait_for(&is_current)).await.is_err() {
+            if let Some(interest) = stored_name.as_deref().and_then(|name| self.interest(name)) {
+                interest.reread.notify_waiters();
+            }
+        }
         Ok(())
     }
 

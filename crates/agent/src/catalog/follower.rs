@@ -1,16 +1,16 @@
 //! The task that keeps one name current, with `--on-demand`. Only this task changes the name's instances in the view.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use folkmoot_client::{Client, Keys, PrefixView};
-use futures_util::future::try_join_all;
-use tokio::sync::SemaphorePermit;
+use futures_util::future::select_all;
+use tokio::sync::{Notify, SemaphorePermit};
 use tokio::time::{sleep, timeout};
 
-use super::demand::{Demand, Interest, Queue};
+use super::checkpoint::Checkpoint;
+use super::demand::{Demand, Interest, Queue, charged_bytes};
 use super::follow::{FIRST_RESOLVE_TIMEOUT, FOLLOW_RETRY, jittered};
 use super::spellings::{self, Spellings};
 use super::{Entry, Namespace, View};
@@ -22,7 +22,7 @@ use crate::{Error, Result};
 const MISS_PAUSE: Duration = Duration::from_millis(10);
 /// Time for which such a search answers queries without a watch.
 const MISS_TIME: Duration = Duration::from_millis(250);
-/// First and longest pause between the searches for a name without instances.
+/// First and longest pause between the searches for a name without usable instances.
 const EMPTY_SEARCH_PAUSE_MIN: Duration = Duration::from_millis(500);
 const EMPTY_SEARCH_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Pause between the searches for further spellings of a service with instances.
@@ -30,8 +30,11 @@ const SEARCH_PAUSE: Duration = Duration::from_secs(300);
 /// A checkpoint does not compare every record, so a resumed service is read after about this time.
 const RESUMED_TIME: Duration = Duration::from_secs(600);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Pause before a held service that had no room is read again.
-const EVICTED_PAUSE: Duration = Duration::from_secs(30);
+/// A service without room looks for some at this interval. After the longer time it is read, since it may have shrunk.
+const ROOM_PAUSE: Duration = Duration::from_secs(5);
+const REFUSED_TIME: Duration = Duration::from_secs(300);
+/// A service up to this size is cheap enough to be read for single queries while it has no room.
+const SMALL_SERVICE_BYTES: usize = 64 << 10;
 
 pub(super) struct Follower<'a> {
     namespace: &'a Namespace,
@@ -49,7 +52,10 @@ enum Start {
 
 /// The step after an attempt to follow a name.
 enum Next {
+    /// Search, and read the spellings whose checkpoints the store does not confirm.
     Search,
+    /// Search, and read all spellings.
+    Read,
     End,
 }
 
@@ -63,16 +69,50 @@ impl Follower<'_> {
         loop {
             let is_evicted = tokio::select! {
                 () = follower.keep_following() => false,
-                () = interest.expire.notified() => false,
+                () = follower.expired() => false,
                 () = interest.evict.notified() => true,
             };
+            if is_evicted {
+                follower.wait_for_room().await;
+            }
             if demand.release(&interest, forget) {
                 return;
             }
-            if is_evicted {
-                forget();
-                follower.report(&Error::unavailable("no room for the service, raise --max-memory-bytes"));
-                let _ = timeout(jittered(EVICTED_PAUSE), interest.holds.closed()).await;
+        }
+    }
+
+    /// Waits until the name is unused and the store has answered since. A frozen store looks reachable for a while.
+    async fn expired(&self) {
+        loop {
+            self.interest.expire.notified().await;
+            let since = Instant::now();
+            let is_reachable = self.search(&Queue::of_agent("idle")).await.is_ok();
+            if is_reachable && !self.interest.is_held() && *self.interest.used_at.lock() < since {
+                return;
+            }
+        }
+    }
+
+    /// Drops the instances, and refuses the service while it is requested and would not fit.
+    async fn wait_for_room(&self) {
+        let name = &self.interest.name;
+        let bytes = charged_bytes(&self.namespace.view.borrow(), name).unwrap_or_default();
+        let refusal = self.demand.refusals.try_acquire().ok().filter(|_| bytes > SMALL_SERVICE_BYTES);
+        let is_requested = || self.interest.is_held() || (refusal.is_some() && self.interest.is_in_use());
+        if !is_requested() {
+            return;
+        }
+        self.namespace.view.send_modify(|view| view.forget(name));
+        self.report(&Error::unavailable("no room for the service, raise --max-memory-bytes"));
+
+        let end = Instant::now() + jittered(REFUSED_TIME);
+        while is_requested() && Instant::now() < end {
+            tokio::select! {
+                () = sleep(jittered(ROOM_PAUSE)) => {}
+                () = self.interest.holds.closed(), if refusal.is_none() => {}
+            }
+            if self.demand.has_room(bytes) {
+                return;
             }
         }
     }
@@ -81,10 +121,14 @@ impl Follower<'_> {
     async fn keep_following(&self) {
         let mut retry_pause = FOLLOW_RETRY;
         let mut is_first = true;
+        let mut may_resume = true;
         loop {
-            match self.attempt(is_first).await {
+            match self.attempt(is_first, may_resume).await {
                 Ok(Next::End) => return,
-                Ok(Next::Search) => retry_pause = FOLLOW_RETRY,
+                Ok(next) => {
+                    retry_pause = FOLLOW_RETRY;
+                    may_resume = matches!(next, Next::Search);
+                }
                 Err(error) => {
                     self.report(&error);
                     let _ = timeout(jittered(retry_pause), self.abandoned()).await;
@@ -95,9 +139,12 @@ impl Follower<'_> {
         }
     }
 
-    /// Searches for the spellings of the name, and follows them until there is another one.
-    async fn attempt(&self, is_first: bool) -> Result<Next> {
+    /// Searches for the spellings of the name, and follows them for as long as their watches are enough.
+    async fn attempt(&self, is_first: bool, may_resume: bool) -> Result<Next> {
         let Interest { name, spelling, queue, .. } = self.interest;
+        // A change of a served name may be waiting, which a flood of new names must not delay.
+        let is_served = self.namespace.view.borrow().service(name).is_some();
+        let queue = if is_served { &Queue::of_agent("served") } else { queue };
         let (found, turn) = tokio::select! {
             biased;
             () = self.abandoned() => return Ok(Next::End),
@@ -108,6 +155,9 @@ impl Follower<'_> {
         let is_absent = found.names.is_empty() && self.namespace.view.borrow().service(name).is_none();
         let mut permit = None;
         if is_absent {
+            if self.interest.is_pinned() && (is_first || !self.namespace.view.borrow().has_read(name)) {
+                tracing::warn!(service = ?name, "service of --follow is not registered, check its name");
+            }
             self.install(&found, &BTreeMap::new());
             self.set_current();
             sleep(MISS_PAUSE).await;
@@ -123,7 +173,7 @@ impl Follower<'_> {
         spellings.extend([name.clone(), spelling.clone()]);
         let mut starts = BTreeMap::new();
         for spelling in &spellings {
-            starts.insert(spelling.as_str(), Box::pin(self.start(spelling)).await?);
+            starts.insert(spelling.as_str(), Box::pin(self.start(spelling, may_resume)).await?);
         }
         self.install(&found, &starts);
         drop(turn);
@@ -137,11 +187,15 @@ impl Follower<'_> {
 
         let mut watches = Vec::new();
         for (spelling, start) in starts {
-            watches.push(self.watch(spelling, start));
+            watches.push(Box::pin(self.watch(spelling, start)));
         }
         tokio::select! {
-            Err(error) = try_join_all(watches) => Err(error),
-            outcome = self.wait_for_spelling(&spellings, permit) => outcome.map(|()| Next::Search),
+            (next, ..) = select_all(watches) => next,
+            () = self.interest.reread.notified() => {
+                tracing::info!(service = ?name, "service differs from the store, reading it again");
+                Ok(Next::Read)
+            }
+            outcome = self.wait_for_spelling(&spellings, permit) => outcome.map(|()| Next::Read),
         }
     }
 
@@ -206,19 +260,20 @@ impl Follower<'_> {
         watched: &BTreeSet<String>,
         mut permit: Option<SemaphorePermit<'_>>,
     ) -> Result<()> {
-        let is_empty =
-            |view: &View| view.services.get(&self.interest.name).is_none_or(|one| one.entries.is_empty());
+        let is_empty = |view: &View| view.usable_instances(&self.interest.name).next().is_none();
         let mut view = self.namespace.view.subscribe();
         let mut empty_pause = EMPTY_SEARCH_PAUSE_MIN;
         loop {
             // Searches for names that do not exist must not delay those for services.
             let exists = self.namespace.view.borrow().service(&self.interest.name).is_some();
+            if exists {
+                drop(permit.take());
+            }
             let is_due = async {
                 if is_empty(&self.namespace.view.borrow()) {
                     sleep(jittered(empty_pause)).await;
                     empty_pause = (empty_pause * 2).min(EMPTY_SEARCH_PAUSE_MAX);
                 } else {
-                    drop(permit.take());
                     empty_pause = EMPTY_SEARCH_PAUSE_MIN;
                     let _ = timeout(jittered(SEARCH_PAUSE), view.wait_for(is_empty)).await;
                 }
@@ -230,12 +285,30 @@ impl Follower<'_> {
 
             match self.search(&queue).await {
                 Ok((found, _)) if !found.names.is_subset(watched) => return Ok(()),
-                Ok((_, _turn)) => sleep(MISS_PAUSE).await,
+                Ok((_, _turn)) => {
+                    Box::pin(self.compare(watched)).await;
+                    sleep(MISS_PAUSE).await;
+                }
                 Err(error) if watched.is_empty() => return Err(error),
-                // The watches report an outage themselves, and must keep their revisions through it.
+                // The watches report an outage themselves.
                 Err(_) => FAILED_READS.add(1),
             }
         }
+    }
+
+    /// Requests a read if the store denies a checkpoint. A proxy can hide the outage in which a store was rolled back.
+    async fn compare(&self, watched: &BTreeSet<String>) {
+        for spelling in watched {
+            if let Some(checkpoint) = self.checkpoint(spelling)
+                && matches!(checkpoint.confirm(self.client, self.keys(spelling)).await, Ok(None))
+            {
+                self.interest.reread.notify_waiters();
+            }
+        }
+    }
+
+    fn checkpoint(&self, spelling: &str) -> Option<Checkpoint> {
+        self.namespace.view.borrow().source(spelling)?.checkpoint.clone()
     }
 
     fn keys(&self, spelling: &str) -> Keys {
@@ -243,21 +316,17 @@ impl Follower<'_> {
     }
 
     /// Reads the records of a spelling, unless the store confirms those in the view.
-    async fn start(&self, spelling: &str) -> Result<Start> {
-        let checkpoint =
-            self.namespace.view.borrow().source(spelling).and_then(|source| source.checkpoint.clone());
-        if let Some(checkpoint) = checkpoint
+    async fn start(&self, spelling: &str, may_resume: bool) -> Result<Start> {
+        if may_resume
+            && let Some(checkpoint) = self.checkpoint(spelling)
             && let Some(revision) = checkpoint.confirm(self.client, self.keys(spelling)).await?
         {
             return Ok(Start::Resumed(revision));
         }
-        self.read(spelling).await.map(Start::Read)
-    }
 
-    async fn read(&self, spelling: &str) -> Result<Box<PrefixView>> {
         let keys = Box::pin(self.namespace.layout.view(self.client, Some(spelling))).await?;
         SERVICE_READS.add(1);
-        Ok(Box::new(keys))
+        Ok(Start::Read(Box::new(keys)))
     }
 
     /// Replaces all spellings in one step, so that no reader sees a part of the service.
@@ -273,9 +342,9 @@ impl Follower<'_> {
             for (&spelling, start) in starts {
                 match start {
                     Start::Read(keys) => self.namespace.copy(view, keys, spelling),
-                    Start::Resumed(revision) => {
+                    Start::Resumed(_) => {
                         let source = view.followed_mut(name).sources.entry(spelling.into()).or_default();
-                        source.revision = *revision;
+                        source.revision = 0;
                     }
                 }
             }
@@ -289,27 +358,34 @@ impl Follower<'_> {
         });
     }
 
-    /// Applies the changes of a spelling until an error.
-    async fn watch(&self, spelling: &str, start: Start) -> Result<Infallible> {
-        let mut keys = match start {
-            Start::Read(keys) => keys,
+    /// Applies the changes of a spelling, until the store must be asked again.
+    async fn watch(&self, spelling: &str, start: Start) -> Result<Next> {
+        match start {
+            Start::Read(mut keys) => {
+                self.namespace.follow_changes(&mut keys, Some(spelling)).await?;
+                Ok(Next::Search)
+            }
             // The limits of a view need the stored form of all records, so the first change causes the read.
             Start::Resumed(revision) => {
+                let reconnected = Notify::new();
+                let mut had_outage = false;
                 let report = |is_connected: bool| {
-                    self.namespace.set_stale(Some(spelling), !is_connected);
+                    if !is_connected {
+                        had_outage = true;
+                        self.namespace.set_stale(Some(spelling), true);
+                    } else if had_outage {
+                        reconnected.notify_one();
+                    }
                 };
                 let changed = self.client.watch(self.keys(spelling)).until_change(revision, report);
-                // The read also covers a watch that has failed.
-                let _ = timeout(jittered(RESUMED_TIME), changed).await;
-
-                let _turn = self.turn(&Queue::of_agent("resumed")).await;
-                let keys = self.read(spelling).await?;
-                self.namespace.view.send_modify(|view| self.namespace.copy(view, &keys, spelling));
-                self.set_current();
-                keys
+                tokio::select! {
+                    // The read also covers a watch that has failed.
+                    _ = timeout(jittered(RESUMED_TIME), changed) => {}
+                    () = reconnected.notified() => {}
+                }
+                Ok(Next::Read)
             }
-        };
-        Ok(self.namespace.follow_changes(&mut keys, Some(spelling)).await?)
+        }
     }
 
     fn set_current(&self) {
