@@ -15,11 +15,10 @@ from pathlib import Path
 
 import grpc
 import pytest
+from harness import b64
 from stage import HERE, INSTALLED, PATIENCE, kill, request, until
 from test_cache import put as put_fleet
 from test_neighbours import ADS, SMALL, assignments, field
-
-from harness import b64
 
 ABSENT_WATCHES_MAX = 128
 STORES = ["folkmoot", pytest.param("etcd", marks=pytest.mark.soak)]
