@@ -230,27 +230,6 @@ impl RaftDriver {
         self.raw.raft.step(message).is_ok()
     }
 
-    /// Starts a read-index request, which confirms that the leader still leads. Returns false if `raft` silently
-    /// dropped the request, which it does if there is no leader or the leader has not yet committed an entry in its
-    /// term.
-    pub fn read_index(&mut self, round: ReadRound) -> bool {
-        let raft = &self.raw.raft;
-        let before = (raft.pending_read_count(), raft.ready_read_count(), raft.msgs.len());
-        let mut context = Vec::with_capacity(24);
-        for number in [self.config.id.0, self.config.generation, round.0] {
-            context.extend_from_slice(&number.to_be_bytes());
-        }
-        self.raw.read_index(context);
-        let raft = &self.raw.raft;
-        before != (raft.pending_read_count(), raft.ready_read_count(), raft.msgs.len())
-    }
-
-    fn read_round(&self, context: &[u8]) -> Option<ReadRound> {
-        let own = [self.config.id.0.to_be_bytes(), self.config.generation.to_be_bytes()].concat();
-        let round = context.strip_prefix(own.as_slice())?;
-        Some(ReadRound(u64::from_be_bytes(round.try_into().ok()?)))
-    }
-
     /// Passes a message from another member to `raft`. Drops leadership transfers and appends that `readiness` does not
     /// allow. Returns whether the message shows that its sender is following this leader.
     pub fn peer_message(
@@ -269,6 +248,10 @@ impl RaftDriver {
         let too_much = message.msg_type == MessageType::MsgAppend && !readiness.to_append;
         if self.installing.is_some() || is_transfer && must_not || too_much {
             // Dropping the message has the same effect as losing it in the network.
+            return Ok(false);
+        }
+        if message.msg_type == MessageType::MsgReadIndex {
+            self.read_index_requested(message);
             return Ok(false);
         }
         self.end_requests_of_earlier_terms(message.term);

@@ -14,9 +14,9 @@ use crate::wal::{Chain, HardState, LogPoint, Recovered};
 
 const ME: MemberId = MemberId(1);
 const PEER: MemberId = MemberId(2);
-const READINESS: Readiness = Readiness { to_lead: true, to_append: true };
+pub(super) const READINESS: Readiness = Readiness { to_lead: true, to_append: true };
 
-fn driver(voters: &[u64]) -> RaftDriver {
+pub(super) fn driver(voters: &[u64]) -> RaftDriver {
     driver_from(LogPoint { index: LogIndex(1), term: Term(1) }, voters)
 }
 
@@ -36,11 +36,11 @@ fn driver_from(start: LogPoint, voters: &[u64]) -> RaftDriver {
     RaftDriver::new(config, &point, recovered).unwrap()
 }
 
-fn conf(voters: &[u64]) -> ConfState {
+pub(super) fn conf(voters: &[u64]) -> ConfState {
     ConfState { voters: voters.iter().copied().map(MemberId).collect(), learners: vec![] }
 }
 
-fn message(kind: MessageType) -> Message {
+pub(super) fn message(kind: MessageType) -> Message {
     Message { msg_type: kind as i32, from: PEER.0, to: ME.0, term: 2, ..Message::default() }
 }
 
@@ -57,7 +57,7 @@ fn receive(driver: &mut RaftDriver, message: &Message) -> Result<bool, Refused> 
 }
 
 /// Drains the driver, and returns its output and the log write's number. The write is not reported as durable.
-fn drain(driver: &mut RaftDriver) -> (Ready, u64) {
+pub(super) fn drain(driver: &mut RaftDriver) -> (Ready, u64) {
     let mut out = Ready::default();
     driver.drain(&mut out).unwrap();
     let number = out.wal.as_ref().map_or(0, |wal| wal.0);
@@ -179,7 +179,7 @@ fn leader() -> RaftDriver {
 }
 
 /// Like [`leader`], for two or three voters.
-fn leader_of(voters: &[u64]) -> RaftDriver {
+pub(super) fn leader_of(voters: &[u64]) -> RaftDriver {
     let mut driver = driver(voters);
     while driver.role() != Role::Candidate {
         driver.tick();

@@ -16,6 +16,9 @@ mod driver_tests;
 mod election;
 mod ingress;
 mod membership;
+mod read_index;
+#[cfg(test)]
+pub(crate) mod read_index_tests;
 mod snapshot;
 mod start;
 mod status;

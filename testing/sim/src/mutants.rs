@@ -37,6 +37,12 @@ const GENERAL: &[Mutant] = mutants! {
     "votes_and_acks_are_sent_before_the_sync": "votes and append responses are sent before the state they assert is synced (Raft §5.2)";
     "hard_state_is_not_logged": "term and vote are lost in a restart (Raft §5.2)";
     "late_responses_confirm_later_rounds": "a late response to an old read-index round confirms a newer one (etcd #20418 family)";
+    "a_former_leader_confirms_a_read": "a member that no longer leads responds to the read-index request of a follower";
+    "a_reader_of_any_term_counts": "a follower's read-index request counts towards the quorum without the leader's term";
+    "a_reading_observer_counts": "an observer's read-index request counts towards the quorum";
+    "two_voters_confirm_any_read": "the leader and the reading follower confirm a read among four or more voters";
+    "a_reader_counts_during_a_membership_change": "a follower's read-index request counts while the voters may have changed";
+    "a_new_leader_confirms_a_read_at_once": "a leader confirms a read before it has committed an entry of its term (Raft thesis §6.4)";
     "reads_do_not_wait_for_apply": "a linearizable read runs before its index is applied";
     "forwards_are_not_bound_to_a_term": "a later leader proposes a forwarded command again, and it takes effect twice";
     "retry_before_the_term_is_settled": "a command in flight is sent again while the first attempt can still succeed (jetcd, etcd #14092)";
@@ -155,7 +161,13 @@ pub fn choose(name: Option<&str>) -> bool {
 
 /// Mutants that almost no seed detects. Tests in the core crate cover them, so the simulator runs them only if they are
 /// named on the command line.
-const LEFT_TO_THE_CORE: [&str; 7] = [
+const LEFT_TO_THE_CORE: [&str; 13] = [
+    "a_former_leader_confirms_a_read",
+    "a_reader_of_any_term_counts",
+    "a_reading_observer_counts",
+    "two_voters_confirm_any_read",
+    "a_reader_counts_during_a_membership_change",
+    "a_new_leader_confirms_a_read_at_once",
     "a_grace_ends_without_a_quorum",
     "a_dropped_snapshot_is_sent",
     "an_impossible_snapshot_is_requested",
