@@ -642,3 +642,28 @@ fn repeated_heartbeats_keep_a_busy_leader_in_office() {
     ok(cluster.reply(leader, slot));
     assert!(cluster.hosts.iter().all(|host| host.node().status().term == term));
 }
+
+#[test]
+fn a_read_behind_a_round_needs_no_further_input() {
+    let mut cluster = TestCluster::new(3);
+    let leader = cluster.elect();
+    let follower = (leader + 1) % 3;
+    let now = cluster.now;
+    let step = |cluster: &mut TestCluster, at: usize, input| {
+        cluster.hosts[at].node.as_mut().unwrap().step(now, input);
+        cluster.drain(at);
+    };
+
+    for slot in [Slot(1), Slot(2)] {
+        step(&mut cluster, follower, Input::ReadIndex { slot });
+    }
+    for (sender, receiver) in [(follower, leader), (leader, follower)] {
+        let from = cluster.hosts[sender].id;
+        let (_, message) = cluster.hosts[sender].outbox.pop().unwrap();
+        step(&mut cluster, receiver, Input::Peer { from, message });
+    }
+
+    assert!(cluster.reply(follower, Slot(1)).is_some());
+    assert!(cluster.reply(follower, Slot(2)).is_none());
+    assert_eq!(cluster.hosts[follower].node().next_wakeup(now), now);
+}

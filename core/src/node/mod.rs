@@ -394,6 +394,8 @@ impl Node {
             self.install_snapshot(point, out)?;
         }
         self.serve_waiters();
+        // A round may just have ended. The requests behind it must not wait for another input.
+        self.reads.start(now, |round| self.raft.read_index(round));
         self.list_leases();
         self.send_lease_replies(out);
         self.plan_snapshots(out);
