@@ -11,6 +11,7 @@ use std::vec;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::index::Live;
+use super::page_counts::Page;
 use super::range;
 use super::reader::{Reader, Snapshot};
 use super::request::{RangeRequest, RangeResponse, sort_target};
@@ -40,6 +41,18 @@ enum Source {
     Records(vec::IntoIter<Live>),
 }
 
+impl Source {
+    /// Returns the key of the last record, and the number of records.
+    fn last_key_and_length(&self) -> Option<(&[u8], usize)> {
+        match self {
+            Self::Interval(snapshot, keys, left) => {
+                Some((snapshot.tree().range(keys).take(*left).last()?.key(), *left))
+            }
+            Self::Records(records) => Some((records.as_slice().last()?.key(), records.len())),
+        }
+    }
+}
+
 impl Reader {
     /// Starts the listing of a range. Returns `None` if the caller must use [`Reader::range`] instead. That happens if
     /// the request is count-only, or keys-only and sorted by value, or if a compaction or a snapshot install removed
@@ -59,6 +72,10 @@ impl Reader {
         let snapshot = if at < revision { Snapshot::of_past(&view) } else { Snapshot::of(&view, at) };
         drop(state);
 
+        let page =
+            Page { epoch, revision: at, key: request.key.clone(), range_end: request.range_end.clone() };
+        let known_count = self.shared.page_counts.lock().take(&page);
+
         let (source, count, more) = if at == revision && request.is_in_key_order() {
             let keys = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
             let count = snapshot.tree().count(&keys);
@@ -66,7 +83,7 @@ impl Reader {
             (Source::Interval(snapshot, keys, count.min(limit)), count, count > limit)
         } else {
             let engine = self.engine.as_ref();
-            let selected = snapshot.view(engine).select(request);
+            let selected = snapshot.view(engine).select_counted(request, known_count);
             let selected = selected.and_then(|selected| range::arrange_by_value(engine, request, selected));
             if self.state()?.epoch != epoch {
                 return Ok(None);
@@ -84,6 +101,14 @@ impl Reader {
             let (records, count, more) = selected.into_parts();
             (Source::Records(records.into_iter()), count, more)
         };
+
+        if more
+            && request.is_in_key_order()
+            && let Some((last_key, listed)) = source.last_key_and_length()
+        {
+            self.shared.page_counts.lock().expect_after(&page, last_key, count.saturating_sub(listed));
+        }
+
         let count = i64::try_from(count).unwrap_or(i64::MAX);
         let keys_only = request.keys_only;
         Ok(Some(Listing { epoch, keys_only, source, revision, count, more }))

@@ -30,6 +30,7 @@ mod index;
 mod listing;
 mod load;
 mod node;
+mod page_counts;
 mod past;
 mod pieces;
 pub mod quota;

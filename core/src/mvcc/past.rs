@@ -32,7 +32,9 @@ impl Past {
 impl View<'_> {
     /// Counts the keys in a range at main revision `at`, and returns the records of the first `wanted` of them. The
     /// caller must check afterwards that `at` was not compacted meanwhile.
-    pub fn past(&self, keys: &KeyRange, at: i64, wanted: usize) -> Result<Past, Fatal> {
+    ///
+    /// If the caller has the `count` already, the scan ends after the wanted keys.
+    pub fn past(&self, keys: &KeyRange, at: i64, wanted: usize, count: Option<usize>) -> Result<Past, Fatal> {
         let mut newer = self.unstored_versions(keys, at).into_iter().peekable();
         let mut past = Past { count: 0, records: Vec::new() };
         rows::newest_versions(self.engine, keys, at, &mut |key, row| {
@@ -44,11 +46,13 @@ impl View<'_> {
                 None if row.tombstone => {}
                 None => past.push(wanted, || stored(key, row)),
             }
-            ControlFlow::Continue(())
+            let is_complete = count.is_some() && past.records.len() == wanted;
+            if is_complete { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
         for (_, version) in newer {
             push_unstored(&mut past, wanted, version);
         }
+        past.count = count.unwrap_or(past.count);
         Ok(past)
     }
 

@@ -89,6 +89,11 @@ impl View<'_> {
 
     /// Selects the records of a range. Reads from the engine only for past revisions.
     pub fn select(&self, request: &RangeRequest) -> Result<Selected, Miss> {
+        self.select_counted(request, None)
+    }
+
+    /// Like [`Self::select`]. With the `count` of the range's keys, a past revision is read only up to the limit.
+    pub fn select_counted(&self, request: &RangeRequest, count: Option<usize>) -> Result<Selected, Miss> {
         let at = self.resolve(request.revision)?;
         let wanted = keys_wanted(request);
         if request.range_end.is_empty() && at == self.current() {
@@ -104,7 +109,7 @@ impl View<'_> {
             records.extend(self.tree.range(&keys).take(size));
             Ok(self.selected(request, count, records))
         } else {
-            let past = self.past(&keys, at, wanted)?;
+            let past = self.past(&keys, at, wanted, count)?;
             Ok(self.selected(request, past.count, past.records.iter().collect()))
         }
     }

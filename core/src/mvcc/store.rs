@@ -10,6 +10,7 @@ use super::ages::Ages;
 use super::gc;
 use super::index::{Live, Tree};
 use super::load::{Loaded, load};
+use super::page_counts::PageCounts;
 use super::pieces::{Deferred, Rows};
 use super::quota::Quotas;
 use super::range::View;
@@ -135,6 +136,7 @@ impl State {
 }
 
 pub(super) struct Shared {
+    pub page_counts: Mutex<PageCounts>,
     pub engine: Arc<dyn Engine>,
     pub state: RwLock<State>,
     pub turnover: TurnoverCounter,
@@ -190,8 +192,12 @@ impl Store {
             quotas: Mutex::default(),
             operations: StoreCounts::default(),
         };
-        let shared =
-            Arc::new(Shared { engine, state: RwLock::new(state), turnover: TurnoverCounter::default() });
+        let shared = Arc::new(Shared {
+            page_counts: Mutex::default(),
+            engine,
+            state: RwLock::new(state),
+            turnover: TurnoverCounter::default(),
+        });
         Ok(Self {
             shared,
             scratch: Vec::new(),

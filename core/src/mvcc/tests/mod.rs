@@ -6,6 +6,7 @@ mod history;
 mod index;
 mod model;
 mod model_tests;
+mod pages;
 mod quota;
 mod range;
 mod response;
