@@ -298,6 +298,13 @@ pub fn add_time(payload: &mut Vec<u8>, time_ms: u64) {
     }
 }
 
+/// Copies a payload into a buffer in which [`add_time`] need not move it.
+pub fn copy_with_room_for_time(payload: &[u8]) -> Vec<u8> {
+    let mut copy = Vec::with_capacity(payload.len() + TIME_BYTES);
+    copy.extend_from_slice(payload);
+    copy
+}
+
 /// A decoded log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {

@@ -223,6 +223,22 @@ impl Machine {
         self.store.complete_rows(std::mem::take(&mut self.rows))
     }
 
+    /// Allocates the memory for the rows of entries with these payloads, up to the size at which the rows are taken.
+    /// Large values are then not copied again while the batch grows.
+    pub fn reserve_rows(&mut self, payload_sizes: impl Iterator<Item = usize>) {
+        /// Room for the index rows and the applied position.
+        const MARGIN_BYTES: usize = 512;
+
+        let mut bytes = 0;
+        for payload_bytes in payload_sizes {
+            bytes += payload_bytes + payload_bytes / 16 + MARGIN_BYTES;
+            if bytes > crate::limits::APPLY_BYTES_BUDGET + crate::limits::ENTRY_BYTES_TARGET {
+                break;
+            }
+        }
+        self.rows.reserve(bytes);
+    }
+
     /// Returns the size in bytes of the row changes that [`Self::take_rows`] would return, without deferred ones.
     pub fn rows_bytes(&self) -> usize {
         self.rows.size_bytes()
@@ -243,11 +259,6 @@ impl Machine {
         }
         let rows_before = self.rows.size_bytes();
         let revision_before = self.applied.revision;
-        if rows_before == 0 && entry.data.len() > crate::limits::ENTRY_BYTES_TARGET / 2 {
-            // A large entry is usually followed by more. Reserve the space now, so that the batch is not reallocated
-            // and copied several times as it grows.
-            self.rows.reserve(crate::limits::APPLY_BYTES_BUDGET + 2 * crate::limits::ENTRY_BYTES_TARGET);
-        }
         let mut hash = self.applied.chain_hash;
         fold(&mut hash, &[entry.index.0.to_le_bytes(), entry.term.0.to_le_bytes()].concat());
         let data = match entry.conf_change {

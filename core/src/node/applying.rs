@@ -62,6 +62,11 @@ impl Node {
             && self.applying.watch_bytes + self.applying.output_bytes <= self.config.backlog_bytes_max
             && let Some(entry) = committed.next()
         {
+            if self.machine.rows_bytes() == 0 {
+                let entries = std::iter::once(&entry).chain(committed.as_slice());
+                self.machine.reserve_rows(entries.map(|entry| entry.data.len()));
+            }
+
             let index = *last.insert(entry.index);
             let awaited =
                 |origin, generation, request| self.proposals.is_awaited(origin, generation, request);

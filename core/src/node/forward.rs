@@ -11,7 +11,7 @@ use super::proposals::INTERNAL_REQUEST;
 use super::{Node, Output, Slot};
 use crate::auth::Caller;
 use crate::codec;
-use crate::command::{Command, Entry, EntryBuilder, Kind};
+use crate::command::{Command, Entry, EntryBuilder, Kind, copy_with_room_for_time};
 use crate::error::Error;
 use crate::lease;
 use crate::limits;
@@ -110,7 +110,7 @@ impl Node {
         if !self.forwarding.entries.is_empty() {
             self.forwarding.bytes = 0;
             let entries = std::mem::take(&mut self.forwarding.entries);
-            let payloads = entries.iter().map(|entry| entry.to_vec()).collect();
+            let payloads = entries.iter().map(|entry| copy_with_room_for_time(entry)).collect();
             if !self.append(payloads) {
                 entries.into_iter().for_each(|entry| self.refuse_entry(entry, Error::TooManyRequests));
             }

@@ -102,7 +102,8 @@ impl Proposals {
                 let commands =
                     std::iter::once(&waiting).chain(&self.waiting).take(limits::ENTRY_COMMANDS_MAX);
                 let bytes: usize = commands.map(|waiting| waiting.command.body.len()).sum();
-                builder.reserve(bytes.min(limits::ENTRY_BYTES_TARGET));
+                let bytes_max = limits::ENTRY_BYTES_TARGET.max(waiting.command.body.len());
+                builder.reserve(bytes.min(bytes_max));
             }
             builder.push(self.first_request + self.in_flight.len() as u64, &waiting.command);
             self.in_flight.push_back(Some(InFlight { waiting, term, copies: false }));

@@ -133,7 +133,9 @@ impl FrameReader {
             }
             // Space for a large frame is reserved as it arrives, not when its header announces it.
             let missing = self.decoder.missing(self.buffer.len());
-            self.buffer.reserve(missing.clamp(READ_BYTES_MIN, READ_BYTES_MAX));
+            // More space than a large frame needs would move all that has arrived of it.
+            let read_ahead = READ_BYTES_MIN.saturating_sub(self.buffer.len());
+            self.buffer.reserve(missing.clamp(read_ahead, READ_BYTES_MAX));
             let read = timeout(self.read_timeout, self.half.read_buf(&mut self.buffer)).await;
             if read.map_err(|_| ConnectionError::TimedOut(self.read_timeout))?? == 0 {
                 return Err(ConnectionError::Closed);

@@ -42,6 +42,9 @@ const GATHER_TIME: Duration = Duration::from_millis(8);
 const GATHER_TIME_DURING_COPY: Duration = Duration::from_millis(200);
 /// Once the collected batches reach this size, they are written without further waiting.
 const GATHER_BYTES: usize = 256 * 1024;
+/// A batch of this size waits for no others, because joining them costs more than a write. Only the B-tree has
+/// expensive writes.
+const ALONE_BYTES_MIN: usize = 32 * 1024;
 /// Disk space that garbage collection may need for each removed revision: the B-tree may copy two pages of 4 KiB.
 const GC_ROW_DISK_BYTES: u64 = 8 << 10;
 /// Default pause between two steps of garbage collection.
@@ -447,7 +450,9 @@ impl StorageThread {
         // While it is being copied, a B-tree reuses no pages, and every write grows its file.
         let retains_pages = engine.kind() == EngineKind::Btree && engine.view_count() > 0;
         let gather_time = if retains_pages { GATHER_TIME_DURING_COPY } else { GATHER_TIME };
-        let next = self.gather(&mut write, gather_time);
+        let is_written_alone =
+            write.batch.size_bytes() >= ALONE_BYTES_MIN && engine.kind() != EngineKind::Btree;
+        let next = if is_written_alone { None } else { self.gather(&mut write, gather_time) };
         let StoreWrite { index, revision, batch } = write;
 
         let start = Instant::now();
