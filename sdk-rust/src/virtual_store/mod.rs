@@ -16,7 +16,7 @@ use prost::Message;
 use tokio::io::DuplexStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use self::model::{Model, Status};
 
@@ -201,6 +201,11 @@ async fn serve(
         }
 
         while let Some(request) = next_message(&mut input) {
+            if method == "Txn"
+                && let Some(end) = with(|model| model.queue_write(&Message::decode(request.clone()).unwrap()))
+            {
+                sleep_until(end).await;
+            }
             match with(|model| answer(model, method, request, &mut watches)) {
                 Ok(response) => send(response)?,
                 Err(status) => break 'call status,

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use bytes::Bytes;
 use folkmoot_proto::etcdserverpb as pb;
@@ -19,6 +20,7 @@ pub type Status = (&'static str, &'static str);
 
 pub const NO_LEASE: Status = ("5", "etcdserver: requested lease not found");
 pub const NO_SPACE: Status = ("8", "etcdserver: mvcc: database space exceeded");
+const DENIED: Status = ("7", "etcdserver: permission denied");
 
 #[derive(Default)]
 pub struct Model {
@@ -33,6 +35,12 @@ pub struct Model {
     pub deleted: Vec<KeyValue>,
     /// Whether puts and grants are refused.
     pub is_full: bool,
+    pub denies_puts: bool,
+    /// Number of transactions with a put, whether they succeed or not.
+    pub writes: usize,
+    /// The time that each of them takes, one after another.
+    pub write_time: Duration,
+    busy_until: Option<Instant>,
     /// The version of etcd in the status. Without one, progress requests get no response.
     pub version: &'static str,
     /// A watch cannot start before this revision.
@@ -83,6 +91,18 @@ impl Model {
         self.delete(|kv| kv.lease == id);
         self.end_revision();
         Ok(())
+    }
+
+    /// Counts a transaction with a put. Returns the end of its wait, if writes are slow.
+    pub fn queue_write(&mut self, txn: &pb::TxnRequest) -> Option<Instant> {
+        let has_put = txn.success.iter().any(|op| matches!(op.request, Some(Request::RequestPut(_))));
+        self.writes += usize::from(has_put);
+        if !has_put || self.write_time.is_zero() {
+            return None;
+        }
+        let start = self.busy_until.unwrap_or_else(Instant::now).max(Instant::now());
+        self.busy_until = Some(start + self.write_time);
+        self.busy_until
     }
 
     /// Applies a transaction as one revision, or not at all.
@@ -165,6 +185,7 @@ impl Model {
         let ops = if succeeds { &txn.success } else { &txn.failure };
         ops.iter().flat_map(|op| &op.request).try_for_each(|request| match request {
             Request::RequestPut(_) if self.is_full => Err(NO_SPACE),
+            Request::RequestPut(_) if self.denies_puts => Err(DENIED),
             Request::RequestPut(put) if put.lease != 0 && !self.leases.contains_key(&put.lease) => {
                 Err(NO_LEASE)
             }

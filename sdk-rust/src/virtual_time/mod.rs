@@ -7,6 +7,7 @@ mod observability;
 mod outages;
 mod spares;
 mod stampede;
+mod takeover;
 mod work;
 
 use std::cell::Cell;

@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::future::pending;
+use std::ops::Bound;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +15,7 @@ use serde_json::json;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
+use super::earlier_leases::{EarlierLeases, Renewal};
 use super::instance::{Health, Instance, unique};
 use super::reason::{HealthReport, HealthSetter};
 use super::record_watches::RecordWatches;
@@ -21,22 +24,29 @@ use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::clock::now_ms;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Compare, Delete, Get, Is, Op, Put, Txn};
+use crate::kv::{Compare, Delete, Get, Is, KeyValue, Op, Put, Txn};
 use crate::outage::RetryLog;
 use crate::recipes::retry::or_lost;
 use crate::runtime;
 use crate::session::Session;
 use crate::watch::WatchBatch;
 
-/// Number of records that are written at a time.
+/// Bounds of the number of records that are written at a time. A session starts low, because a whole fleet may start
+/// with it.
+const WRITES_MIN: usize = 2;
 const WRITES_MAX: usize = 128;
+/// A slower round of writes halves that number, and a quicker one doubles it.
+const SLOW_ROUND: Duration = Duration::from_millis(500);
+/// Records in one read. It is small, so that each group of a fleet finds its earlier lease soon.
+const READS_MAX: usize = 16;
 /// No record has this revision, so a write that requires it reads the record instead.
 const UNKNOWN_REVISION: i64 = -1;
 
 /// Instances that stay registered on one lease. It needs the right to read the whole namespace.
 ///
 /// A new instance replaces an existing record of its id without a gap, and keeps an operator's drain. Dropping the group
-/// leaves the records until the TTL ends, so a process that restarts within that time is not noticed.
+/// leaves the records until the TTL ends, so a process that restarts within that time is not noticed. Its new group
+/// renews the earlier lease until the records have moved.
 #[derive(Debug)]
 pub struct RegistrationGroup {
     registry: Registry,
@@ -83,7 +93,11 @@ impl RegistrationGroup {
             session: None,
             watches: RecordWatches::default(),
             leases: Vec::new(),
+            earlier_leases: EarlierLeases::default(),
+            writes_max: WRITES_MIN,
+            last_written: Bytes::new(),
             entries: HashMap::new(),
+            unread: BTreeSet::new(),
             dirty: BTreeSet::new(),
             failed: BTreeSet::new(),
         };
@@ -178,6 +192,8 @@ struct Entry {
     revision: i64,
     /// Whether the group still has to take the key over from an earlier process.
     is_new: bool,
+    /// Keeps the stored record alive until it has the lease of the current session.
+    renewal: Option<Arc<Renewal>>,
     /// `Draining` or `Maintenance`, if an operator has set it.
     operator_health: Option<Health>,
     waiters: Vec<oneshot::Sender<Result<()>>>,
@@ -324,6 +340,17 @@ fn operator_health(record: &[u8]) -> Option<Health> {
     (is_edited && matches!(stated, Health::Draining | Health::Maintenance)).then_some(stated)
 }
 
+/// Returns whether a retry would fail too, however long the group waits for the store.
+fn is_permanent(error: &Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::AuthFailed
+            | ErrorKind::PermissionDenied
+            | ErrorKind::InvalidArgument
+            | ErrorKind::TooManyOps
+    )
+}
+
 struct GroupTask {
     client: Client,
     prefix: String,
@@ -332,7 +359,14 @@ struct GroupTask {
     watches: RecordWatches,
     /// The leases that records may have, newest last. Old ones expire, because revoking them could remove a record.
     leases: Vec<i64>,
+    earlier_leases: EarlierLeases,
+    /// Number of records in the next round of writes.
+    writes_max: usize,
+    /// The next round continues after this key, so that keys that fail or change often cannot starve the others.
+    last_written: Bytes,
     entries: HashMap<Bytes, Entry>,
+    /// Keys to read before the next write, because they may have a record on an earlier lease.
+    unread: BTreeSet<Bytes>,
     /// Keys to write now.
     dirty: BTreeSet<Bytes>,
     /// Keys to write after a pause.
@@ -390,10 +424,16 @@ impl GroupTask {
 
     /// Marks all records for a write with the next session.
     fn forget_session(&mut self) {
-        self.session = None;
+        // The lease outlives the session if the store was down.
+        let lost = self.session.take();
+        let renewal = lost.and_then(|lost| self.earlier_leases.keep(&self.client, lost.lease(), self.ttl));
+        self.writes_max = WRITES_MIN;
+
         // A restored store has records with the leases of any earlier time.
-        for entry in self.entries.values_mut() {
-            entry.is_new |= entry.record.is_some();
+        for (key, entry) in self.entries.iter_mut().filter(|(_, entry)| entry.record.is_some()) {
+            entry.is_new = true;
+            entry.renewal = entry.renewal.take().or_else(|| renewal.clone());
+            self.unread.insert(key.clone());
         }
         self.dirty.extend(self.entries.keys().cloned());
     }
@@ -419,7 +459,10 @@ impl GroupTask {
 
         let entry = self.entries.entry(key.clone()).or_default();
         // An added instance may take its key over from an earlier process. An update gains no such right.
-        entry.is_new |= entry.record.is_none() && record.is_some();
+        if entry.record.is_none() && record.is_some() {
+            entry.is_new = true;
+            self.unread.insert(key.clone());
+        }
         let earlier = std::mem::replace(&mut entry.record, record);
         // A repeated removal keeps the ending of the first.
         if earlier.is_some() || entry.record.is_some() {
@@ -459,10 +502,68 @@ impl GroupTask {
         }
     }
 
-    /// Opens the watches of the next writes and the session, unless they are open, and returns the session.
-    async fn connect(&mut self) -> Result<Session> {
-        let next_writes = self.dirty.iter().take(WRITES_MAX);
-        let unwatched: Vec<_> = next_writes.filter(|key| !self.watches.contains(key)).cloned().collect();
+    /// Reads the records that the group is about to take over.
+    async fn read_earlier_records(&mut self) -> Result<()> {
+        while !self.unread.is_empty() {
+            // An interrupted takeover leaves the first and the last keys on different leases.
+            let mut unread = self.unread.iter().cloned();
+            let mut keys: Vec<_> = unread.by_ref().take(READS_MAX / 2).collect();
+            keys.extend(unread.rev().take(READS_MAX / 2));
+
+            let txn = keys.iter().fold(Txn::new(), |txn, key| txn.and_then(Get::new(key.clone())));
+            let response = match self.client.commit_idempotent(txn).await {
+                Ok(response) => Some(response),
+                // One key must not block the others. Each write reads its record too, and reports its own error.
+                Err(error) if is_permanent(&error) => None,
+                Err(error) => return Err(error),
+            };
+            for (index, key) in keys.iter().enumerate() {
+                self.unread.remove(key);
+                if let Some(get) = response.as_ref().and_then(|response| response.get(index)) {
+                    self.prepare_takeover(key, get.first());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the next write replace `stored`, and keeps that record alive until then.
+    fn prepare_takeover(&mut self, key: &Bytes, stored: Option<&KeyValue>) {
+        let Some(entry) = self.entries.get_mut(key) else { return };
+        let Some(kv) = stored else {
+            entry.revision = 0;
+            entry.stored_health = None;
+            entry.renewal = None;
+            return;
+        };
+        if entry.revision != kv.mod_revision {
+            entry.revision = kv.mod_revision;
+            entry.adopt(&kv.value);
+        }
+
+        let is_earlier = kv.lease != 0 && Some(kv.lease) != self.session.as_ref().map(Session::lease);
+        // The lease of any other writer may also hold the locks of a dead process.
+        let is_of_group = reported_health(&kv.value).is_some();
+        entry.renewal = if is_earlier && is_of_group {
+            self.earlier_leases.keep(&self.client, kv.lease, self.ttl)
+        } else {
+            None
+        };
+    }
+
+    /// Returns the keys of the next round of writes.
+    fn next_writes(&self) -> Vec<Bytes> {
+        let later = self.dirty.range::<Bytes, _>((Bound::Excluded(&self.last_written), Bound::Unbounded));
+        let earlier = self.dirty.range::<Bytes, _>(..=&self.last_written);
+        later.chain(earlier).take(self.writes_max).cloned().collect()
+    }
+
+    /// Prepares the writes of `keys`: opens their watches and the session, unless they are open. Returns the session.
+    async fn connect(&mut self, keys: &[Bytes]) -> Result<Session> {
+        // This comes first, because the grant of a lease waits behind the writes of all other groups.
+        self.read_earlier_records().await?;
+
+        let unwatched: Vec<_> = keys.iter().filter(|key| !self.watches.contains(key)).cloned().collect();
         if !unwatched.is_empty() {
             let revision = self.client.get(Get::new(&self.prefix)).await?.header.revision;
             for key in unwatched {
@@ -484,16 +585,19 @@ impl GroupTask {
 
     /// Writes some of the dirty records. Returns the first error.
     async fn write(&mut self) -> Result<()> {
-        let session = self.connect().await;
+        let mut keys = self.next_writes();
+        let session = self.connect(&keys).await;
         // Without a session nothing is sent, so all dirty keys fail at once.
-        let writes_max = if session.is_ok() { WRITES_MAX } else { usize::MAX };
+        if session.is_err() {
+            keys = self.dirty.iter().cloned().collect();
+        }
         let session = &session;
         let leases = &self.leases;
 
         let mut writes = Vec::new();
-        while writes.len() < writes_max
-            && let Some(key) = self.dirty.pop_first()
-        {
+        for key in keys {
+            self.dirty.remove(&key);
+            self.last_written.clone_from(&key);
             let mut entry = self.entries.remove(&key).unwrap_or_default();
             writes.push(async move {
                 let outcome = match session {
@@ -505,12 +609,22 @@ impl GroupTask {
                 (key, entry, outcome)
             });
         }
+        let start = Instant::now();
         let written = join_all(writes).await;
+        let is_slow = start.elapsed() > SLOW_ROUND;
+        let is_full = written.len() == self.writes_max;
 
         let mut first_failure = Ok(());
         for (key, entry, outcome) in written {
             self.settle(key, entry, &outcome);
             first_failure = first_failure.and(outcome);
+        }
+
+        let has_failed = first_failure.as_ref().is_err_and(|error| !is_permanent(error));
+        if is_slow || has_failed {
+            self.writes_max = WRITES_MIN.max(self.writes_max / 2);
+        } else if is_full {
+            self.writes_max = WRITES_MAX.min(self.writes_max * 2);
         }
         first_failure
     }
@@ -523,6 +637,10 @@ impl GroupTask {
         }
         if outcome.is_ok() {
             entry.is_new = false;
+        }
+        // A record that the group may never write must expire, because its health would stay as it is.
+        if outcome.as_ref().err().is_none_or(is_permanent) {
+            entry.renewal = None;
         }
 
         // A denied removal of a record that was never written needs no retry, because there is nothing to remove.

@@ -18,6 +18,7 @@
 
 mod address;
 mod balance;
+mod earlier_leases;
 mod filter;
 mod group;
 mod health;
