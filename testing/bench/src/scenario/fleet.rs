@@ -88,6 +88,21 @@ fn parse_fleet(text: &str) -> Result<Fleet, String> {
     }
 }
 
+/// The threads of the simulated hosts. The backlog of one delays neither the other nor the probes.
+struct Simulation {
+    /// Follows services.
+    agents: Handle,
+    /// Moves records and renews leases after the restart.
+    groups: Handle,
+}
+
+fn start_thread() -> Result<Handle, String> {
+    let runtime = Builder::new_current_thread().enable_all().build().map_err(text)?;
+    let handle = runtime.handle().clone();
+    std::thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
+    Ok(handle)
+}
+
 /// Runs the scenario at each size, and prints the tables.
 pub async fn fleet(args: &FleetArgs) -> Result<ExitCode, String> {
     // These fail now rather than after minutes.
@@ -95,10 +110,7 @@ pub async fn fleet(args: &FleetArgs) -> Result<ExitCode, String> {
     let conditions = conditions(args)?;
     args.page.as_deref().map(|page| with_results(page, "")).transpose()?;
 
-    // The simulated agents have their own thread, so that their backlog delays neither probes nor keepalives.
-    let runtime = Builder::new_current_thread().enable_all().build().map_err(text)?;
-    let simulation = runtime.handle().clone();
-    std::thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
+    let simulation = Simulation { agents: start_thread()?, groups: start_thread()? };
 
     let mut own = Vec::new();
     for fleet in &args.instances {
@@ -130,7 +142,7 @@ pub async fn fleet(args: &FleetArgs) -> Result<ExitCode, String> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn on_folkmoot(args: &FleetArgs, simulation: &Handle, fleet: Fleet) -> Result<Results, Error> {
+async fn on_folkmoot(args: &FleetArgs, simulation: &Simulation, fleet: Fleet) -> Result<Results, Error> {
     let tally = Arc::new(Tally::new());
     let (store, cluster) = Folkmoot::start(args, Arc::clone(&tally)).await?;
     let pids = cluster.members().iter().map(Member::pid).collect();
@@ -139,7 +151,7 @@ async fn on_folkmoot(args: &FleetArgs, simulation: &Handle, fleet: Fleet) -> Res
 
 async fn on_consul(
     args: &FleetArgs,
-    simulation: &Handle,
+    simulation: &Simulation,
     fleet: Fleet,
     program: &Path,
 ) -> Result<Results, Error> {

@@ -170,6 +170,11 @@ impl Store for Consul {
     /// Entries of the catalog do not expire. Real hosts would add gossip and periodic syncs, which Consul is spared.
     async fn keep_host(&self, _host: usize) {}
 
+    async fn restart_host(self: Arc<Self>, _host: usize) {
+        // An agent of Consul writes only the instances that differ from the catalog.
+        self.tally.counts().restarted_hosts += 1;
+    }
+
     async fn remove_host(&self, host: usize) -> Result<(), Error> {
         self.put("/v1/catalog/deregister", json!({"Node": host_name(host)})).await
     }

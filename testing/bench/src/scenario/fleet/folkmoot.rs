@@ -1,6 +1,7 @@
 //! The fleet on Folkmoot: its members, records and leases.
 
 mod agent;
+mod group;
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -12,9 +13,11 @@ use bytes::Bytes;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::mvccpb::KeyValue;
 use prost::Message;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use self::agent::SimulatedAgent;
+use self::group::{Progress, SimulatedGroup};
 use super::FleetArgs;
 use super::model::{Change, Id, Instance, PORT, host_name, residents_of_host, service_name};
 use super::programs::{Agent, Process, reserve};
@@ -37,6 +40,7 @@ const PUTS_PER_TXN: usize = 100;
 const JOIN_MAX: Duration = Duration::from_secs(60);
 const NAMESPACE: &str = "services/default/";
 const KEEPALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
@@ -49,6 +53,7 @@ pub struct Folkmoot {
     voters: Connections<Channel>,
     /// The state of each simulated agent by its host, which outlives a restart.
     agents: Mutex<HashMap<usize, SharedAgent>>,
+    progress: Mutex<HashMap<usize, watch::Sender<Progress>>>,
     watched_records: usize,
     tally: Arc<Tally>,
 }
@@ -76,6 +81,7 @@ impl Folkmoot {
             endpoints,
             voters,
             agents: Mutex::default(),
+            progress: Mutex::default(),
             watched_records: args.watched_records,
             tally,
         };
@@ -90,11 +96,17 @@ impl Folkmoot {
         self.voters.call(|channel| unary(channel, method, request)).await
     }
 
+    fn progress(&self, host: usize) -> watch::Sender<Progress> {
+        let registered = Progress { lease: lease(host), watched: self.watched_records, revision: 0 };
+        let mut hosts = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        hosts.entry(host).or_insert_with(|| watch::Sender::new(registered)).clone()
+    }
+
     fn agent(&self, host: usize, services: &[usize]) -> SharedAgent {
         let create = || {
             let mut records = residents_of_host(host);
             records.truncate(self.watched_records);
-            Arc::new(SimulatedAgent::new(services, records).into())
+            Arc::new(SimulatedAgent::new(services, records, self.progress(host).subscribe()).into())
         };
         let mut agents = self.agents.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(agents.entry(host).or_insert_with(create))
@@ -172,10 +184,13 @@ impl Store for Folkmoot {
 
     async fn add_host(&self, host: usize) -> Result<(), Error> {
         let grant = pb::LeaseGrantRequest { id: lease(host), ttl: TTL.as_secs() as i64 };
-        self.call::<()>("/etcdserverpb.Lease/LeaseGrant", grant).await?;
+        self.call::<()>(GRANT, grant).await?;
 
         for instances in residents_of_host(host).chunks(PUTS_PER_TXN) {
-            let success = instances.iter().map(|instance| operation(*instance, Change::Register)).collect();
+            let success = instances
+                .iter()
+                .map(|instance| operation(*instance, Change::Register, lease(host)))
+                .collect();
             self.call::<()>(TXN, pb::TxnRequest { success, ..Default::default() }).await?;
         }
         Ok(())
@@ -190,12 +205,17 @@ impl Store for Folkmoot {
         }
     }
 
+    fn restart_host(self: Arc<Self>, host: usize) -> impl Future<Output = ()> + Send {
+        SimulatedGroup::new(self, host).run()
+    }
+
     async fn remove_host(&self, host: usize) -> Result<(), Error> {
         self.call("/etcdserverpb.Lease/LeaseRevoke", pb::LeaseRevokeRequest { id: lease(host) }).await
     }
 
     async fn write(&self, instance: Instance, change: Change) -> Result<(), Error> {
-        let txn = pb::TxnRequest { success: vec![operation(instance, change)], ..Default::default() };
+        let lease = self.progress(instance.host()).borrow().lease;
+        let txn = pb::TxnRequest { success: vec![operation(instance, change, lease)], ..Default::default() };
         self.call(TXN, txn).await
     }
 
@@ -230,6 +250,7 @@ async fn next<R: Message + Default>(responses: &mut Incoming) -> Result<R, CallE
     Ok(R::decode(message.ok_or_else(|| CallError::Transport("member ended the stream".into()))?)?)
 }
 
+/// Returns the lease of a host before its restart.
 fn lease(host: usize) -> i64 {
     host as i64 + 1
 }
@@ -256,18 +277,13 @@ fn range(service: usize) -> pb::RangeRequest {
     }
 }
 
-fn operation(instance: Instance, change: Change) -> pb::RequestOp {
+fn operation(instance: Instance, change: Change, lease: i64) -> pb::RequestOp {
     use pb::request_op::Request;
 
     let key = key(instance);
     let put = |key, health| {
         let value = record(instance, health).into();
-        Request::RequestPut(pb::PutRequest {
-            key,
-            value,
-            lease: lease(instance.host()),
-            ..Default::default()
-        })
+        Request::RequestPut(pb::PutRequest { key, value, lease, ..Default::default() })
     };
     let request = match change {
         Change::Register => put(key, "UP"),
@@ -285,7 +301,7 @@ fn record(instance: Instance, health: &str) -> String {
         concat!(
             r#"{{"Op":0,"Addr":"{address}:{port}","Metadata":{{"v":1,"id":"{id}","service":"{service}","#,
             r#""namespace":"default","addr":"{address}","port":{port},"ports":{{}},"weight":100,"#,
-            r#""health":"{health}","version":"1.2.3","zone":"","attrs":{{}},"tags":["http"],"#,
+            r#""health":"{health}","reported":"{health}","version":"1.2.3","zone":"","attrs":{{}},"tags":["http"],"#,
             r#""incarnation":"{incarnation:026X}","ttl":{ttl},"node":"{node}","since_ms":1798787842396}}}}"#,
         ),
         address = instance.address(),

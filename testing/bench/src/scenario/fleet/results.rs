@@ -75,6 +75,8 @@ pub struct PhaseResults {
     pub period: Range<Instant>,
     /// Time until the last simulated agent followed all its services.
     pub recovery: Option<Duration>,
+    /// Time until all records had their new leases.
+    pub takeover: Option<Duration>,
     pub read_bytes: usize,
     pub members: Vec<Usage>,
     pub agents: Vec<Usage>,
@@ -126,6 +128,9 @@ impl PhaseResults {
                 ("all simulated agents are subscribed after", time(self.recovery)),
                 ("they read, with the ongoing changes", size(self.read_bytes as f64)),
             ]);
+        }
+        if self.phase == Phase::AgentsRestarted {
+            rows.push(("all instances have new leases after", time(self.takeover)));
         }
         rows
     }

@@ -5,19 +5,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::runtime::Handle;
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::FleetArgs;
 use super::changes::{Changes, Consumer};
 use super::model::{FOLLOWED, Fleet, hosts_of_block};
 use super::programs::{Agent, Envoy, dig, invalid};
 use super::results::{Phase, PhaseResults, Results, Usage};
 use super::store::{Store, VOTERS};
 use super::tally::Tally;
+use super::{FleetArgs, Simulation};
 use crate::scenario::{Error, within};
 
 const REAL_AGENTS: usize = 3;
@@ -27,6 +26,8 @@ const WAVE_HOSTS: usize = 250;
 const STEP_MAX: Duration = Duration::from_secs(120);
 /// Longest wait until all simulated agents follow all their services.
 const RECOVERY_MAX: Duration = Duration::from_secs(180);
+/// Longest wait until all records have moved, and their earlier leases have expired.
+const TAKEOVER_MAX: Duration = Duration::from_secs(900);
 const RECOVERY_POLL: Duration = Duration::from_millis(50);
 /// Time for the last changes of one step to arrive before the next step.
 const ARRIVAL_MARGIN: Duration = Duration::from_secs(2);
@@ -42,15 +43,14 @@ pub struct Run<'a, S> {
     agents: Vec<Agent>,
     keepers: JoinSet<()>,
     simulated: JoinSet<()>,
-    /// The runtime of the simulated agents.
-    simulation: &'a Handle,
+    simulation: &'a Simulation,
     results: Results,
 }
 
 impl<'a, S: Store> Run<'a, S> {
     pub fn new(
         args: &'a FleetArgs,
-        simulation: &'a Handle,
+        simulation: &'a Simulation,
         store: S,
         tally: Arc<Tally>,
         members: Vec<Option<u32>>,
@@ -184,8 +184,10 @@ impl<'a, S: Store> Run<'a, S> {
             Phase::Steady => sleep(self.args.duration).await,
             Phase::ObserverKilled | Phase::LeaderKilled => sleep(self.args.fault_duration).await,
             Phase::AgentsRestarted => {
+                self.restart_hosts().await;
                 self.start_simulated_agents(0..hosts);
                 sleep(self.args.fault_duration).await;
+                self.await_takeover(start).await?;
             }
         }
         let expected = hosts * FOLLOWED;
@@ -207,6 +209,7 @@ impl<'a, S: Store> Run<'a, S> {
             phase,
             period: start..Instant::now(),
             recovery: recovered.and_then(|recovered| recovered.checked_duration_since(start)),
+            takeover: counts.last_moved.map(|moved| moved - start),
             read_bytes: counts.read_bytes,
             members: Usage::since(&members)?,
             agents: Usage::since(&agents)?,
@@ -226,18 +229,39 @@ impl<'a, S: Store> Run<'a, S> {
         }
     }
 
+    /// Ends all keepalives, and starts the takeovers together.
+    async fn restart_hosts(&mut self) {
+        self.keepers.shutdown().await;
+        let hosts = self.results.fleet.hosts();
+        let barrier = Arc::new(Barrier::new(hosts));
+        for host in 0..hosts {
+            let takeover = Arc::clone(&self.store).restart_host(host);
+            self.keepers.spawn_on(after(Arc::clone(&barrier), takeover), &self.simulation.groups);
+        }
+    }
+
+    async fn await_takeover(&self, start: Instant) -> Result<(), Error> {
+        loop {
+            let unfinished = self.results.fleet.hosts() - self.tally.counts().restarted_hosts;
+            // The control has its fault already, and need not wait for a TTL.
+            if unfinished == 0 || self.args.control {
+                return Ok(());
+            }
+            if start.elapsed() > TAKEOVER_MAX {
+                return Err(invalid(format!(
+                    "{unfinished} hosts have their earlier lease after {TAKEOVER_MAX:?}"
+                )));
+            }
+            sleep(RECOVERY_POLL).await;
+        }
+    }
+
     fn start_simulated_agents(&mut self, hosts: Range<usize>) {
         let fleet = self.results.fleet;
-        // A busy runtime admits the tasks of another thread only slowly, which would spread the start.
         let barrier = Arc::new(Barrier::new(hosts.len()));
         for host in hosts {
             let agent = Arc::clone(&self.store).simulate_agent(host, fleet.followed_by(host));
-            let barrier = Arc::clone(&barrier);
-            let together = async move {
-                barrier.wait().await;
-                agent.await;
-            };
-            self.simulated.spawn_on(together, self.simulation);
+            self.simulated.spawn_on(after(Arc::clone(&barrier), agent), &self.simulation.agents);
         }
     }
 
@@ -264,4 +288,11 @@ impl<'a, S: Store> Run<'a, S> {
         }
         readers.join_all().await.into_iter().collect()
     }
+}
+
+/// Delays a task until all have arrived. A busy runtime admits the tasks of another thread only slowly, which would
+/// spread their start.
+async fn after(barrier: Arc<Barrier>, task: impl Future<Output = ()>) {
+    barrier.wait().await;
+    task.await;
 }

@@ -32,6 +32,9 @@ pub trait Store: Send + Sync + 'static {
     /// Keeps the instances of a host registered.
     fn keep_host(&self, host: usize) -> impl Future<Output = ()> + Send;
 
+    /// Replaces `keep_host` after a restart. Counts the host as restarted once that can remove no more instances.
+    fn restart_host(self: Arc<Self>, host: usize) -> impl Future<Output = ()> + Send;
+
     /// Removes a host with its instances.
     async fn remove_host(&self, host: usize) -> Result<(), Error>;
 

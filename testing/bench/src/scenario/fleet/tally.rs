@@ -57,6 +57,10 @@ pub struct Counts {
     /// Services that simulated agents follow now, and when the last of these subscriptions began.
     pub subscriptions: usize,
     pub last_subscribed: Option<Instant>,
+    /// When the last host finished moving its records to a new lease.
+    pub last_moved: Option<Instant>,
+    /// Hosts whose records have moved, and whose earlier lease has expired.
+    pub restarted_hosts: usize,
     /// Calls and streams that have failed.
     pub retries: usize,
     pub overdue_keepalives: usize,

@@ -9,8 +9,10 @@ use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::mvccpb::event::EventType;
 use pb::watch_request::RequestUnion;
 use prost::Message;
-use tokio::time::{sleep, timeout};
+use tokio::sync::watch::Receiver;
+use tokio::time::{Instant, interval_at, sleep, timeout};
 
+use super::group::Progress;
 use super::{NAMESPACE, RANGE, TXN, id, key, next, range, unary};
 use crate::scenario::Error;
 use crate::scenario::fleet::model::{FOLLOWED, Id, Instance, RESIDENTS, service_name};
@@ -18,7 +20,7 @@ use crate::scenario::fleet::store::{Backoff, up_to};
 use crate::scenario::fleet::tally::Tally;
 use crate::wire::{CallError, Channel, Incoming, Method, Outgoing, frame};
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Mean pause after a read that has timed out.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(25);
@@ -32,13 +34,14 @@ pub struct SimulatedAgent {
     /// The records of this host, which the agent watches for changes by other clients.
     records: Vec<Instance>,
     records_revision: Option<i64>,
+    progress: Receiver<Progress>,
     pub backoff: Backoff,
 }
 
 impl SimulatedAgent {
-    pub fn new(services: &[usize], records: Vec<Instance>) -> Self {
+    pub fn new(services: &[usize], records: Vec<Instance>, progress: Receiver<Progress>) -> Self {
         let views = services.iter().map(|service| View { service: *service, ..View::default() }).collect();
-        Self { views, records, records_revision: None, backoff: Backoff::default() }
+        Self { views, records, records_revision: None, progress, backoff: Backoff::default() }
     }
 
     /// Forgets all that a real agent does not have on its disk.
@@ -54,26 +57,32 @@ impl SimulatedAgent {
         let mut streams = Channel::connect(endpoint).await?;
         let reader = Reader { channel: Channel::connect(endpoint).await?, tally };
         let (mut requests, responses) = streams.stream(&Method::new("/etcdserverpb.Watch/Watch")).await?;
-        self.subscribe(&reader, &mut requests).await?;
+        let mut records = RecordWatches { records: self.records.clone(), opened: 0 };
+        self.subscribe(&reader, &mut requests, &mut records).await?;
 
         let services: Vec<_> = self.views.iter().map(|view| view.service).collect();
+        let progress = self.progress.clone();
         tokio::select! {
             failed = self.receive(&reader, responses) => failed,
-            failed = keep_requesting_progress(requests) => failed,
+            failed = keep_requesting(requests, records, progress) => failed,
             never = reader.keep_searching(&services) => match never {},
         }
     }
 
     /// Opens all watches. Those of the services come last, so their confirmations complete the recovery.
-    async fn subscribe(&mut self, reader: &Reader<'_>, requests: &mut Outgoing) -> Result<(), Error> {
+    async fn subscribe(
+        &mut self,
+        reader: &Reader<'_>,
+        requests: &mut Outgoing,
+        records: &mut RecordWatches,
+    ) -> Result<(), Error> {
         let revision = match self.records_revision {
             Some(revision) => revision,
             None => reader.revision().await?,
         };
         self.records_revision = Some(revision);
-        for (watch_id, record) in (FIRST_WATCH_ID + FOLLOWED as i64..).zip(&self.records) {
-            watch(requests, watch_id, get(*record), revision)?;
-        }
+        let watched = self.progress.borrow().watched;
+        records.open(requests, watched, revision)?;
 
         for (watch_id, view) in (FIRST_WATCH_ID..).zip(&mut self.views) {
             let revision = match view.revision {
@@ -121,6 +130,24 @@ impl SimulatedAgent {
         for view in &mut self.views {
             view.revision = Some(revision);
         }
+    }
+}
+
+/// The watches of one stream on the records of its host.
+struct RecordWatches {
+    records: Vec<Instance>,
+    opened: usize,
+}
+
+impl RecordWatches {
+    /// Watches the first `count` records, unless they have a watch.
+    fn open(&mut self, requests: &mut Outgoing, count: usize, revision: i64) -> Result<(), CallError> {
+        let numbered = (FIRST_WATCH_ID + FOLLOWED as i64..).zip(&self.records);
+        for (watch_id, record) in numbered.take(count).skip(self.opened) {
+            watch(requests, watch_id, get(*record), revision)?;
+        }
+        self.opened = count;
+        Ok(())
     }
 }
 
@@ -281,10 +308,21 @@ impl Reader<'_> {
     }
 }
 
-async fn keep_requesting_progress(mut requests: Outgoing) -> Result<Infallible, Error> {
+/// Requests the progress of the stream, and watches the host's records as they move.
+async fn keep_requesting(
+    mut requests: Outgoing,
+    mut records: RecordWatches,
+    mut moves: Receiver<Progress>,
+) -> Result<Infallible, Error> {
+    let mut ticks = interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
     loop {
-        sleep(PROGRESS_INTERVAL).await;
-        send(&mut requests, RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))?;
+        tokio::select! {
+            _ = ticks.tick() => send(&mut requests, RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))?,
+            Ok(()) = moves.changed() => {
+                let Progress { watched, revision, .. } = *moves.borrow();
+                records.open(&mut requests, watched, revision)?;
+            }
+        }
     }
 }
 
@@ -311,10 +349,10 @@ fn send(requests: &mut Outgoing, request: RequestUnion) -> Result<(), CallError>
     requests.send(frame(&pb::WatchRequest { request_union: Some(request) }))
 }
 
-fn get(instance: Instance) -> pb::RangeRequest {
+pub fn get(instance: Instance) -> pb::RangeRequest {
     pb::RangeRequest { key: key(instance), ..Default::default() }
 }
 
-fn revision_of(header: Option<pb::ResponseHeader>) -> i64 {
+pub fn revision_of(header: Option<pb::ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
