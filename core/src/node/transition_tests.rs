@@ -88,6 +88,7 @@ fn each_test_fails_with_the_bug() {
     use super::repair_tests::a_repair_requests_no_snapshot_that_the_next_leader_cannot_commit as request;
     use super::repair_tests::a_self_reported_corrupt_member_is_repaired_by_a_restarted_leader as repair;
     use super::snapshot_tests::a_snapshot_that_was_dropped_while_its_message_waited_for_a_sync_is_not_sent as dropped;
+    use crate::raft::driver_tests::the_log_is_kept_for_lagging_members_within_bounds as lagging;
     use crate::raft::read_index_tests::a_request_confirms_itself_only_if_all_conditions_hold as conditions;
     let removal: fn() = a_removal_is_durable_on_the_last_voter_before_the_peer_stops;
     for (bug, test) in [
@@ -97,6 +98,7 @@ fn each_test_fails_with_the_bug() {
         ("an_impossible_snapshot_is_requested", request),
         ("mismatches_of_different_times_count_together", mismatches),
         ("a_grace_ends_without_a_quorum", grace),
+        ("the_log_is_purged_although_others_lack_it", lagging),
         ("a_former_leader_confirms_a_read", conditions),
         ("a_reader_of_any_term_counts", conditions),
         ("a_reading_observer_counts", conditions),

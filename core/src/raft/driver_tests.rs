@@ -95,7 +95,7 @@ fn a_sole_voter_does_not_campaign_before_its_log_is_durable() {
 }
 
 #[test]
-fn the_log_is_kept_for_lagging_members_within_bounds() {
+pub fn the_log_is_kept_for_lagging_members_within_bounds() {
     for (others_applied, start) in [(0, 400), (399, 400), (1_500, 1_500), (1_950, 1_900)] {
         let mut driver = driver(&[1, 2, 3]);
         let entries = append(&driver, 2_000, 2_000);

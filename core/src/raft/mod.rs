@@ -12,7 +12,7 @@
 
 mod driver;
 #[cfg(test)]
-mod driver_tests;
+pub(crate) mod driver_tests;
 mod election;
 mod ingress;
 mod membership;

@@ -161,7 +161,8 @@ pub fn choose(name: Option<&str>) -> bool {
 
 /// Mutants that almost no seed detects. Tests in the core crate cover them, so the simulator runs them only if they are
 /// named on the command line.
-const LEFT_TO_THE_CORE: [&str; 13] = [
+const LEFT_TO_THE_CORE: [&str; 14] = [
+    "the_log_is_purged_although_others_lack_it",
     "a_former_leader_confirms_a_read",
     "a_reader_of_any_term_counts",
     "a_reading_observer_counts",
