@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::error::Failure;
 use crate::stamp::Stamp;
-use crate::types::{KeyValue, LeaseId, Revision};
+use crate::types::{KeyRange, KeyValue, LeaseId, Revision};
 
 /// Kind of a key change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -89,6 +89,13 @@ pub trait History: Send + Sync {
         revisions_max: usize,
         bytes_max: usize,
     ) -> Result<Vec<Arc<EventBatch>>, Failure>;
+
+    /// Returns all events of a key range in the main revisions `from..to`, without those of other keys. The cost does
+    /// not depend on the number of revisions.
+    ///
+    /// Returns `None` if the range has many keys or changes, or if the history cannot be read. [`Self::batches`] then
+    /// returns the events or the error.
+    fn sparse_batches(&self, keys: &KeyRange, from: i64, to: i64) -> Option<Vec<Arc<EventBatch>>>;
 
     /// Returns the value of a put. `None` if the event is no longer part of the history, because its revision is the
     /// compacted one and also superseded it.

@@ -2,6 +2,7 @@
 //! memory.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,7 +14,16 @@ use crate::env::{Family, ScanStep};
 use crate::error::{Error, Failure, Fatal};
 use crate::event::{Event, EventBatch, EventKind, History, PrevVersion};
 use crate::limits::PIECE_BYTES;
-use crate::types::{KeyValue, Revision};
+use crate::types::{KeyRange, KeyValue, Revision};
+
+/// Most rows of a range that [`History::sparse_batches`] examines, including those of older versions.
+const SPARSE_ROWS_MAX: usize = 1024;
+/// Most unstored events that it examines. It holds the store's lock meanwhile.
+const SPARSE_UNSTORED_MAX: usize = 4096;
+/// Most events that it returns. Each takes a lookup, so a scan of the history is better for more.
+const SPARSE_EVENTS_MAX: usize = 64;
+/// Most bytes that it reads of those rows, and of those events.
+const SPARSE_BYTES_MAX: usize = 128 << 10;
 
 /// Groups versions into one batch per revision, up to a number of batches and bytes.
 struct Batches {
@@ -27,6 +37,10 @@ struct Batches {
 }
 
 impl Batches {
+    fn new(revisions_max: usize, bytes_max: usize) -> Self {
+        Self { done: Vec::new(), open: None, value_bytes: 0, bytes: 0, revisions_max, bytes_max }
+    }
+
     /// Adds a version. Returns false instead if the version needs a new batch and a limit has been reached.
     fn push<B: AsRef<[u8]>>(&mut self, version: &Version<B>) -> bool {
         let main = version.revision.main;
@@ -106,8 +120,7 @@ impl History for Reader {
                 state.unstored.range(start..).take_while(|batch| batch.revision < to).cloned().collect();
             (stored, unstored, state.epoch)
         };
-        let mut batches =
-            Batches { done: Vec::new(), open: None, value_bytes: 0, bytes: 0, revisions_max, bytes_max };
+        let mut batches = Batches::new(revisions_max, bytes_max);
         let mut full = false;
         let mut failed = None;
         let start = rows::rev_key(Revision::start_of(from.max(0)));
@@ -146,6 +159,24 @@ impl History for Reader {
             return Err(Error::Compacted.into());
         }
         Ok(batches.done)
+    }
+
+    fn sparse_batches(&self, keys: &KeyRange, from: i64, to: i64) -> Option<Vec<Arc<EventBatch>>> {
+        let epoch = self.epoch();
+        let revisions = self.changes_of(keys, from..to).filter(|all| all.len() <= SPARSE_EVENTS_MAX)?;
+
+        let mut batches = Batches::new(usize::MAX, usize::MAX);
+        let mut bytes_left = SPARSE_BYTES_MAX;
+        for revision in revisions {
+            let version = self.version(revision).ok()??;
+            bytes_left = bytes_left.checked_sub(version.key.len() + version.value.len())?;
+            batches.push(&version);
+        }
+        batches.close();
+
+        // A snapshot or a compaction may have removed rows, also during the scan.
+        let is_complete = self.epoch() == epoch && self.compact_revision() < from;
+        is_complete.then_some(batches.done)
     }
 
     fn value(&self, event: &Event) -> Result<Option<Bytes>, Failure> {
@@ -216,6 +247,55 @@ impl History for Reader {
 }
 
 impl Reader {
+    /// Returns the revisions of the changes of a small range in order, or `None` if that would take long.
+    fn changes_of(&self, keys: &KeyRange, mains: Range<i64>) -> Option<Vec<Revision>> {
+        let state = self.state().ok().filter(|state| mains.end <= state.revision + 1)?;
+        if let KeyRange::One(key) = keys
+            && state.tree.get(key).is_some_and(|live| live.mod_main < mains.start)
+        {
+            return Some(Vec::new());
+        }
+        if state.tree.count(keys) > SPARSE_ROWS_MAX {
+            return None;
+        }
+
+        let mut unstored = state.unstored.iter().flat_map(|batch| &batch.events);
+        let of_range =
+            unstored.by_ref().take(SPARSE_UNSTORED_MAX).filter(|event| keys.contains(&event.kv.key));
+        let mut revisions: Vec<_> = of_range.map(|event| Version::of(event).revision).collect();
+        if unstored.next().is_some() {
+            return None;
+        }
+        drop(state);
+
+        // The index in memory has neither deleted keys nor earlier versions.
+        revisions.append(&mut self.stored_changes_of(keys)?);
+        revisions.retain(|revision| mains.contains(&revision.main));
+        revisions.sort_unstable();
+        // A version may have been stored in the meantime.
+        revisions.dedup();
+        Some(revisions)
+    }
+
+    /// Returns the revisions of all stored versions of a range, or `None` if they are many.
+    fn stored_changes_of(&self, keys: &KeyRange) -> Option<Vec<Revision>> {
+        let mut revisions = Vec::new();
+        let mut bytes = 0;
+        let mut is_complete = true;
+        let mut visit = |row_key: &[u8], _: &[u8]| {
+            let revision = rows::revision_of_idx_key(row_key);
+            revisions.extend(revision);
+            bytes += row_key.len();
+            is_complete =
+                revision.is_some() && revisions.len() <= SPARSE_ROWS_MAX && bytes <= SPARSE_BYTES_MAX;
+            if is_complete { ScanStep::Next } else { ScanStep::Stop }
+        };
+
+        let (from, to) = rows::idx_bounds(keys);
+        self.engine.scan(Family::Idx, &from, to.as_deref(), &mut visit).ok()?;
+        is_complete.then_some(revisions)
+    }
+
     /// Returns one version, from memory or from the engine.
     pub(super) fn version(&self, revision: Revision) -> Result<Option<Version<Bytes>>, Failure> {
         {

@@ -371,23 +371,13 @@ pub(super) fn newest_versions(
     if keys.is_empty() {
         return Ok(());
     }
-    let mut from = Vec::new();
-    let mut to = Vec::new();
-    escape(&mut from, keys.start());
-    match keys {
-        KeyRange::One(key) => {
-            escape(&mut to, key);
-            after_key(&mut to);
-        }
-        KeyRange::Span(_, end) => escape(&mut to, end),
-        KeyRange::From(_) => {}
-    }
+    let (from, to) = idx_bounds(keys);
     let mut walk = Walk { at, visited: Vec::new(), skipped: 0, key: Vec::new() };
     let mut failed = None;
     engine.scan(
         Family::Idx,
         &from,
-        (!to.is_empty()).then_some(to.as_slice()),
+        to.as_deref(),
         &mut |row_key, row| match walk.step(row_key, row, visit) {
             Ok(step) => step,
             Err(fatal) => {
@@ -397,6 +387,22 @@ pub(super) fn newest_versions(
         },
     )?;
     failed.map_or(Ok(()), Err)
+}
+
+/// Returns the first key of the `idx` rows of a range, and their exclusive end if they have one.
+pub(super) fn idx_bounds(keys: &KeyRange) -> (Vec<u8>, Option<Vec<u8>>) {
+    let mut from = Vec::new();
+    let mut to = Vec::new();
+    escape(&mut from, keys.start());
+    match keys {
+        KeyRange::One(key) => {
+            escape(&mut to, key);
+            after_key(&mut to);
+        }
+        KeyRange::Span(_, end) => escape(&mut to, end),
+        KeyRange::From(_) => return (from, None),
+    }
+    (from, Some(to))
 }
 
 /// Turns an escaped key into the smallest byte string above all rows of that key.

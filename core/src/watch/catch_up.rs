@@ -5,6 +5,9 @@
 //! same key range and filters form a *group*. After many cursors have scanned a chunk, its events are matched against
 //! all groups in one pass, instead of once per cursor. That pass may cost only as much as the scans before it.
 //!
+//! A new cursor first tries to look up the events of its own keys. After the loss of a member, thousands of watchers
+//! resume at different revisions with hardly any events, and their scans would not keep up with the writes.
+//!
 //! Streams whose outbox has free space are served round-robin; each *turn* is limited to a number of bytes. Within a
 //! stream, the cursors are served round-robin, too.
 //!
@@ -35,6 +38,10 @@ const CURSOR_COST_BYTES: usize = 256;
 const CHUNKS_MAX: usize = 4;
 /// Cost in bytes of each event that a cursor scans, even if it selects none.
 const SCAN_COST_BYTES: usize = 16;
+/// A new cursor that lags by this many revisions tries to look up the events of its keys.
+const LOOKUP_LAG_MIN: i64 = if cfg!(test) { 2 } else { 64 };
+/// Cost in bytes of that attempt.
+const LOOKUP_COST_BYTES: usize = 8 * 1024;
 /// After this many scans, a chunk is matched against all groups in one pass.
 const TABLE_SCANS_MIN: usize = if cfg!(test) { 1 } else { 16 };
 /// Maximum number of matches in a chunk's [`Table`]. If many overlapping groups produce more, the table is discarded.
@@ -106,6 +113,20 @@ impl Table {
 }
 
 impl Chunk {
+    fn new(from: i64, to: i64, batches: Vec<Arc<EventBatch>>) -> Self {
+        let event_count: usize = batches.iter().map(|batch| batch.events.len()).sum();
+        Self {
+            from,
+            to,
+            table: None,
+            scanned: Cell::new(0),
+            table_due: TABLE_SCANS_MIN * event_count,
+            bytes: batches.iter().map(|batch| batch.size_bytes()).sum(),
+            batches,
+            sets: BTreeMap::new(),
+        }
+    }
+
     /// Returns a group's events, starting at `from`.
     fn events<'a>(&'a self, group: &'a Group, from: Revision) -> Box<dyn Iterator<Item = &'a Event> + 'a> {
         let is_before = move |event: &Event| (event.kv.mod_revision, event.sub) < (from.main, from.sub);
@@ -140,6 +161,12 @@ impl Chunks {
     /// Drops all chunks, because a compaction changes which old records may be sent.
     pub(super) fn clear(&mut self) {
         *self = Self::default();
+    }
+
+    /// Removes and returns a chunk that has this revision.
+    fn take(&mut self, revision: i64) -> Option<Chunk> {
+        let position = self.recent.iter().position(|chunk| (chunk.from..chunk.to).contains(&revision))?;
+        Some(self.recent.remove(position))
     }
 
     /// Drops the oldest chunks until the others are within the limit.
@@ -253,25 +280,24 @@ impl Hub {
             self.make_live(at);
             return Ok(0);
         }
+
         let mut spent = 0;
-        let known = self.chunks.recent.iter().position(|chunk| chunk.from <= next && next < chunk.to);
-        let mut chunk = match known {
-            Some(place) => self.chunks.recent.remove(place),
+        let mut own_chunk = None;
+        let watcher = self.watchers.get_mut(at);
+        if std::mem::take(&mut watcher.is_new) && self.revision - next >= LOOKUP_LAG_MIN {
+            spent += LOOKUP_COST_BYTES;
+            own_chunk = self.look_up(at);
+        }
+        // Such a chunk lacks the events of other cursors.
+        let is_shared = own_chunk.is_none();
+
+        let mut chunk = match own_chunk.or_else(|| self.chunks.take(next)) {
+            Some(chunk) => chunk,
             None => match self.read(next)? {
                 Read::Chunk(batches, to) => {
-                    spent += batches.iter().map(|batch| batch.size_bytes()).sum::<usize>();
-                    let table_due =
-                        TABLE_SCANS_MIN * batches.iter().map(|batch| batch.events.len()).sum::<usize>();
-                    Chunk {
-                        from: next,
-                        to,
-                        batches,
-                        table: None,
-                        scanned: Cell::new(0),
-                        table_due,
-                        bytes: spent,
-                        sets: BTreeMap::new(),
-                    }
+                    let chunk = Chunk::new(next, to, batches);
+                    spent += chunk.bytes;
+                    chunk
                 }
                 Read::Later => {
                     self.parked.push(self.watchers.reference(at));
@@ -300,7 +326,9 @@ impl Hub {
             }
         };
         let to = rest.unwrap_or(Revision::start_of(chunk.to));
-        self.chunks.keep(chunk, self.config.piece_bytes);
+        if is_shared {
+            self.chunks.keep(chunk, self.config.piece_bytes);
+        }
         spent += set.as_ref().map_or(0, |set| set.wire_bytes());
         match set {
             Some(set) if to.sub > 0 => {
@@ -337,6 +365,24 @@ impl Hub {
             self.streams.get_mut(stream).lagging.push_back(self.watchers.reference(at));
         }
         Ok(spent)
+    }
+
+    /// Returns a chunk with all the events that a cursor lacks and no others, if they are few.
+    fn look_up(&self, at: WatcherIndex) -> Option<Chunk> {
+        let watcher = self.watchers.get(at);
+        let to = self.revision + 1;
+        let batches = self.history.sparse_batches(&self.groups.get(watcher.group).range, watcher.next, to)?;
+
+        let chunk = Chunk::new(watcher.next, to, batches);
+        let fits =
+            chunk.batches.len() as i64 <= self.config.catch_up_revisions && chunk.bytes <= self.chunk_bytes();
+        fits.then_some(chunk)
+    }
+
+    /// Returns the size of the next chunk. Chunks are smaller once the total outbox limit is reached, because every
+    /// stream with an empty outbox may still queue one.
+    fn chunk_bytes(&self) -> usize {
+        self.config.outbox_bytes.div_ceil(if self.streams.are_full() { 16 } else { 1 })
     }
 
     /// Selects a cursor's next piece. For a watcher without fragments, it tries to complete a larger revision.
@@ -413,9 +459,7 @@ impl Hub {
         // Two huge revisions must not be in memory at once.
         self.chunks.trim(self.config.piece_bytes);
         let revisions_max = self.config.catch_up_revisions.max(1);
-        // Read smaller chunks once the total outbox limit is reached, because every stream with an empty outbox may
-        // still queue one chunk.
-        let bytes_max = self.config.outbox_bytes.div_ceil(if self.streams.are_full() { 16 } else { 1 });
+        let bytes_max = self.chunk_bytes();
         if next >= self.ring.first() {
             let batches = self.ring.read(next, revisions_max as usize, bytes_max);
             let to = next + batches.len() as i64;

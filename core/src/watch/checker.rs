@@ -181,7 +181,8 @@ fn events(watch: &mut Watch, frame: &WatchFrame, store: &Store) -> Result<(), St
     if first < watch.cursor {
         return fail("went back", watch.cursor);
     }
-    if last > frame.revision || last - first >= CATCH_UP_REVISIONS {
+    let revision_count = got.chunk_by(|a, b| a.0.kv.mod_revision == b.0.kv.mod_revision).count();
+    if last > frame.revision || revision_count as i64 > CATCH_UP_REVISIONS {
         return fail("bad span of revisions", watch.cursor);
     }
     let wanted = watch.wanted(store, last);

@@ -181,6 +181,7 @@ impl Hub {
             fragment: request.fragment,
             progress_notify: request.progress_notify,
             active: false,
+            is_new: true,
         });
         let owner = self.streams.get_mut(stream);
         owner.watchers.insert(id, at);

@@ -431,3 +431,18 @@ fn cursors_without_output_do_not_delay_another_stream() {
         }
     }
 }
+
+#[test]
+fn a_resumed_watcher_scans_no_events_of_other_keys() {
+    let mut bench = Bench::new(HubConfig::default());
+    bench.put("quiet", 1);
+    (0..100).for_each(|_| bench.put("busy", 1));
+
+    bench.open(1);
+    bench.watch(1, "quiet", 2);
+    assert_eq!(bench.drain(1).iter().map(WatchFrame::event_count).sum::<usize>(), 1);
+    assert!(bench.hub.steps.get() < 10, "steps={}", bench.hub.steps.get());
+
+    bench.put("quiet", 1);
+    assert_eq!(bench.drain(1).iter().map(WatchFrame::event_count).sum::<usize>(), 1);
+}

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::error::{Error, Failure};
 use crate::event::{Event, EventBatch, EventKind, History, PrevVersion};
-use crate::types::{KeyValue, LeaseId, Revision};
+use crate::types::{KeyRange, KeyValue, LeaseId, Revision};
 
 /// Bugs of earlier watch implementations. Tests switch one on to show that the checker detects it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -168,6 +168,26 @@ impl History for Store {
                 fits
             })
             .collect())
+    }
+
+    fn sparse_batches(&self, keys: &KeyRange, from: i64, to: i64) -> Option<Vec<Arc<EventBatch>>> {
+        /// Small, so that generated cases take both paths.
+        const EVENTS_MAX: usize = 4;
+
+        let mut batches = Vec::new();
+        let mut event_count = 0;
+        for batch in self.truth(from, to - 1) {
+            let mut batch = Arc::unwrap_or_clone(batch);
+            batch.events.retain(|event| keys.contains(&event.kv.key));
+            event_count += batch.events.len();
+            if event_count > EVENTS_MAX {
+                return None;
+            }
+            if !batch.events.is_empty() {
+                batches.push(Arc::new(batch));
+            }
+        }
+        (self.compact_revision() < from).then_some(batches)
     }
 
     fn value(&self, event: &Event) -> Result<Option<Bytes>, Failure> {

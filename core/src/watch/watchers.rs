@@ -42,6 +42,8 @@ pub(super) struct Watcher {
     pub(super) progress_notify: bool,
     /// Whether the watcher got events since the last progress interval.
     pub(super) active: bool,
+    /// Whether the watcher has yet to get its first turn as a cursor.
+    pub(super) is_new: bool,
 }
 
 /// The options that change which events a watcher gets and what is in them.

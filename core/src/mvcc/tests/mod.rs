@@ -12,6 +12,7 @@ mod range;
 mod response;
 mod scrub;
 mod space;
+mod sparse;
 mod threads;
 mod txn;
 mod validate;
