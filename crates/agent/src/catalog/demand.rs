@@ -40,6 +40,8 @@ const SWEEP_EVERY: Duration = Duration::from_millis(250);
 /// Number of the queues among which the families of names are divided.
 const FAMILY_QUEUES: u64 = 8;
 const RECENT_NAMES: usize = 1 << 16;
+/// Longest pause before the comparison of each service after an outage.
+const COMPARE_PAUSE: Duration = Duration::from_secs(10);
 
 /// The used names of a namespace.
 pub(crate) struct Demand {
@@ -243,6 +245,24 @@ impl Namespace {
         let is_watched = self.view.borrow().source(spelling).is_some();
         if !is_watched && let Some(interest) = self.interest(spelling) {
             interest.search.notify_one();
+        }
+    }
+
+    /// Compares the services with the store after each outage, in which it may have been rolled back. They take turns
+    /// slowly, because a whole fleet returns at once. Their watches resume meanwhile.
+    pub(super) async fn compare_after_outages(&self) {
+        let Some(demand) = &self.demand else { return };
+        let mut view = self.view.subscribe();
+        let mut remaining = Vec::new();
+        loop {
+            let outage = async { view.wait_for(|view| view.stale_since.is_some()).await.is_ok() };
+            let pause = rand::random_range(Duration::ZERO..COMPARE_PAUSE);
+            if timeout(pause, outage).await.is_ok() {
+                let _ = view.wait_for(|view| view.stale_since.is_none()).await;
+                remaining = demand.interests.lock().values().map(Arc::downgrade).collect();
+            } else if let Some(interest) = remaining.pop().and_then(|interest| interest.upgrade()) {
+                interest.search.notify_one();
+            }
         }
     }
 

@@ -70,6 +70,7 @@ impl Namespace {
         tokio::join!(
             self.keep_following(&client),
             self.serve_demand(&client),
+            self.compare_after_outages(),
             self.keep_saving(&disk),
             self.keep_refreshing(),
             self.resolve_new_entries()
@@ -230,8 +231,7 @@ impl Namespace {
     /// Applies the events of `keys` to the view until an error. After a slow change, collects the next ones into a
     /// batch. The keys are those of one spelling of a service, or of all services.
     ///
-    /// For a spelling, returns when its watch is not enough: after an outage, in which the store may have been rolled
-    /// back, and instead of taking the last usable instance, whose successor may have another spelling.
+    /// For a spelling, returns instead of taking the last usable instance, whose successor may have another spelling.
     pub(super) async fn follow_changes(
         &self,
         keys: &mut PrefixView,
@@ -240,7 +240,6 @@ impl Namespace {
         // A change costs time in proportion to its service, so a large and busy one would make the view fall behind.
         let mut changed = BTreeSet::new();
         let mut next_apply = Instant::now();
-        let mut had_outage = false;
         loop {
             let start = Instant::now();
             if !changed.is_empty() && start >= next_apply {
@@ -258,10 +257,6 @@ impl Namespace {
                 event = keys.next() => event?,
                 () = sleep_until(next_apply.into()), if !changed.is_empty() => continue,
             };
-            if had_outage && spelling.is_some() {
-                return Ok(());
-            }
-            had_outage = matches!(event, ViewEvent::Stale);
 
             // Returning `false` sets the flag without waking the readers of the view.
             self.view.send_if_modified(|view| {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use folkmoot_client::{Client, Keys, PrefixView};
 use futures_util::future::select_all;
-use tokio::sync::{Notify, SemaphorePermit};
+use tokio::sync::SemaphorePermit;
 use tokio::time::{sleep, timeout};
 
 use super::checkpoint::Checkpoint;
@@ -367,22 +367,12 @@ impl Follower<'_> {
             }
             // The limits of a view need the stored form of all records, so the first change causes the read.
             Start::Resumed(revision) => {
-                let reconnected = Notify::new();
-                let mut had_outage = false;
                 let report = |is_connected: bool| {
-                    if !is_connected {
-                        had_outage = true;
-                        self.namespace.set_stale(Some(spelling), true);
-                    } else if had_outage {
-                        reconnected.notify_one();
-                    }
+                    self.namespace.set_stale(Some(spelling), !is_connected);
                 };
                 let changed = self.client.watch(self.keys(spelling)).until_change(revision, report);
-                tokio::select! {
-                    // The read also covers a watch that has failed.
-                    _ = timeout(jittered(RESUMED_TIME), changed) => {}
-                    () = reconnected.notified() => {}
-                }
+                // The read also covers a watch that has failed.
+                let _ = timeout(jittered(RESUMED_TIME), changed).await;
                 Ok(Next::Read)
             }
         }

@@ -24,8 +24,10 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Mean pause after a read that has timed out.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(25);
-/// Mean pause between two searches for other spellings of one service.
-const SEARCH_PAUSE: Duration = Duration::from_secs(300);
+/// Mean pause between two searches and comparisons of one service.
+const SEARCH_PAUSE: Duration = Duration::from_secs(225);
+/// Mean pause between those of two services after an outage or a restart.
+const COMPARE_PAUSE: Duration = Duration::from_secs(5);
 /// The ids of a stream begin with the services. The host's own records follow.
 const FIRST_WATCH_ID: i64 = 1;
 
@@ -58,14 +60,15 @@ impl SimulatedAgent {
         let reader = Reader { channel: Channel::connect(endpoint).await?, tally };
         let (mut requests, responses) = streams.stream(&Method::new("/etcdserverpb.Watch/Watch")).await?;
         let mut records = RecordWatches { records: self.records.clone(), opened: 0 };
+        let has_cache = self.views.iter().any(|view| !view.newest.is_empty());
         self.subscribe(&reader, &mut requests, &mut records).await?;
 
-        let services: Vec<_> = self.views.iter().map(|view| view.service).collect();
+        let views = self.views.clone();
         let progress = self.progress.clone();
         tokio::select! {
             failed = self.receive(&reader, responses) => failed,
             failed = keep_requesting(requests, records, progress) => failed,
-            never = reader.keep_searching(&services) => match never {},
+            never = reader.keep_comparing(&views, has_cache) => match never {},
         }
     }
 
@@ -152,7 +155,7 @@ impl RecordWatches {
 }
 
 /// A followed service.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct View {
     service: usize,
     /// The view has all changes up to this revision. `None` after a start.
@@ -293,17 +296,19 @@ impl Reader<'_> {
         self.txn(Vec::new(), reads).await.map(drop)
     }
 
-    /// Repeats the searches at the mean rate of an agent that has run for a long time.
-    async fn keep_searching(&self, services: &[usize]) -> Infallible {
-        let interval = SEARCH_PAUSE / FOLLOWED as u32;
-        sleep(up_to(interval)).await;
+    /// Repeats the searches and comparisons at the mean rate of an agent. Only their cost matters, not their results.
+    async fn keep_comparing(&self, views: &[View], has_cache: bool) -> Infallible {
+        let usual_pause = SEARCH_PAUSE / FOLLOWED as u32;
+        let mut pause = if has_cache { COMPARE_PAUSE } else { usual_pause };
         loop {
-            for service in services {
-                if let Err(error) = self.search(*service).await {
+            for view in views {
+                sleep(up_to(2 * pause)).await;
+                let searched = self.search(view.service).await;
+                if let Err(error) = searched.and(view.confirm(self).await) {
                     self.tally.failed(&error);
                 }
-                sleep(interval).await;
             }
+            pause = usual_pause;
         }
     }
 }
