@@ -385,6 +385,12 @@ fn evict_beyond(view: &View, interests: &[Arc<Interest>], bytes_max: usize) -> u
             }
             continue;
         }
+        // During an outage, a service can neither grow nor be read again.
+        let is_stale = view.followed(&interest.name).is_some_and(|followed| followed.stale_since.is_some());
+        if is_stale && view.stale_since.is_some() {
+            continue;
+        }
+
         interest.evict.notify_waiters();
         if EVICTED_SERVICES.is_worth_a_log_line() {
             tracing::warn!(service = ?interest.name, "service dropped for lack of room, raise --max-memory-bytes");
