@@ -346,3 +346,21 @@ def test_envoy_works_with_the_named_cluster_of_the_guide(stage):
     stage.register(Name="api", Port=port)
     stage.start("envoy", INSTALLED / "bin/envoy", "--disable-hot-restart", "-c", stage.write("envoy.yaml", config))
     until(lambda: request(stage.front, "/").status == 200)
+
+
+@pytest.mark.soak
+def test_a_restart_beside_a_full_store_keeps_only_the_wanted_instances(stage):
+    def stored():
+        return stage.cli("get", "--prefix", "--keys-only", "services/").split()
+
+    stage.start_agent("--on-demand", "--ttl=5")
+    for name in "kept", "removed":
+        stage.register(Name=name, Port=80)
+    kept, _ = stored()
+    member = stage.store.call("maintenance/status")["header"]["member_id"]
+    stage.store.call("maintenance/alarm", action="ACTIVATE", alarm="NOSPACE", memberID=member)
+
+    stage.stop_agent()
+    stage.start_agent("--on-demand", "--ttl=5")
+    stage.api("/v1/agent/service/deregister/removed", {})
+    until(lambda: stored() == [kept])

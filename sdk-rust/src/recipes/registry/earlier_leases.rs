@@ -32,6 +32,11 @@ impl Drop for Renewal {
 pub(super) struct EarlierLeases(HashMap<i64, Weak<Renewal>>);
 
 impl EarlierLeases {
+    /// Returns the leases that are being renewed.
+    pub fn ids(&self) -> Vec<i64> {
+        self.0.iter().filter(|(_, renewal)| renewal.strong_count() > 0).map(|(id, _)| *id).collect()
+    }
+
     /// Starts or shares the renewal of a lease. Returns `None` beyond [`LEASES_MAX`]. `ttl` is that of the group.
     pub fn keep(&mut self, client: &Client, lease: i64, ttl: Duration) -> Option<Arc<Renewal>> {
         if let Some(renewal) = self.0.get(&lease).and_then(Weak::upgrade) {

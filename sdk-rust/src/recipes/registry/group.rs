@@ -94,6 +94,7 @@ impl RegistrationGroup {
             watches: RecordWatches::default(),
             leases: Vec::new(),
             earlier_leases: EarlierLeases::default(),
+            swept_at: Instant::now(),
             writes_max: WRITES_MIN,
             last_written: Bytes::new(),
             entries: HashMap::new(),
@@ -325,6 +326,11 @@ impl Entry {
     }
 }
 
+/// Returns the node that a record names.
+fn stated_node(record: &[u8]) -> Option<String> {
+    Some(limits::parse(record)?["Metadata"]["node"].as_str()?.to_owned())
+}
+
 /// Returns the health that a group has given a record.
 pub(super) fn reported_health(record: &[u8]) -> Option<Health> {
     let record = limits::parse(record)?;
@@ -360,6 +366,8 @@ struct GroupTask {
     /// The leases that records may have, newest last. Old ones expire, because revoking them could remove a record.
     leases: Vec<i64>,
     earlier_leases: EarlierLeases,
+    /// Time of the start, or of the last search for leftovers on the earlier leases.
+    swept_at: Instant,
     /// Number of records in the next round of writes.
     writes_max: usize,
     /// The next round continues after this key, so that keys that fail or change often cannot starve the others.
@@ -409,6 +417,13 @@ impl GroupTask {
                     break;
                 }
                 retry_log.failed(&self.prefix, "registration failed", &error);
+
+                if error.kind() == ErrorKind::ResourceExhausted && self.swept_at.elapsed() >= self.ttl {
+                    self.swept_at = Instant::now();
+                    if let Err(error) = self.delete_leftovers().await {
+                        tracing::warn!(%error, "cannot delete the removed instances of an earlier lease");
+                    }
+                }
             }
 
             if !self.failed.is_empty() {
@@ -549,6 +564,32 @@ impl GroupTask {
         } else {
             None
         };
+    }
+
+    /// Deletes the unwanted records on the earlier leases. While the store is full, no record can move, so these leases
+    /// would keep them for ever.
+    async fn delete_leftovers(&mut self) -> Result<()> {
+        // An earlier lease can also belong to the running group of another node, which had one of these ids.
+        let mut wanted = self.entries.values().filter_map(|entry| entry.record.as_ref());
+        let Some(node) = wanted.find_map(|record| stated_node(&record.value)) else { return Ok(()) };
+        let is_wanted = |key: &Bytes| self.entries.get(key).is_some_and(|entry| entry.record.is_some());
+
+        for lease in self.earlier_leases.ids() {
+            let Some(attached) = self.client.lease_ttl(lease, true).await? else { continue };
+            for key in attached.keys {
+                if is_wanted(&key) || !key.starts_with(self.prefix.as_bytes()) {
+                    continue;
+                }
+
+                let stored = self.client.get(Get::new(key.clone())).await?;
+                let Some(kv) = stored.first() else { continue };
+                if kv.lease == lease && stated_node(&kv.value).as_ref() == Some(&node) {
+                    let same = Compare::mod_revision(key.clone(), Is::Equal, kv.mod_revision);
+                    self.client.commit_idempotent(Txn::new().when(same).and_then(Delete::new(key))).await?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Returns the keys of the next round of writes.
