@@ -12,7 +12,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::index::Live;
 use super::page_counts::Page;
-use super::range;
+use super::range::{self, View};
 use super::reader::{Reader, Snapshot};
 use super::request::{RangeRequest, RangeResponse, sort_target};
 use super::store::Miss;
@@ -74,7 +74,6 @@ impl Reader {
 
         let page =
             Page { epoch, revision: at, key: request.key.clone(), range_end: request.range_end.clone() };
-        let known_count = self.shared.page_counts.lock().take(&page);
 
         let (source, count, more) = if at == revision && request.is_in_key_order() {
             let keys = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
@@ -83,7 +82,9 @@ impl Reader {
             (Source::Interval(snapshot, keys, count.min(limit)), count, count > limit)
         } else {
             let engine = self.engine.as_ref();
-            let selected = snapshot.view(engine).select_counted(request, known_count);
+            let view = snapshot.view(engine);
+            let known_count = if at < revision { self.count_of(&page, &view)? } else { None };
+            let selected = view.select_counted(request, known_count);
             let selected = selected.and_then(|selected| range::arrange_by_value(engine, request, selected));
             if self.state()?.epoch != epoch {
                 return Ok(None);
@@ -112,6 +113,17 @@ impl Reader {
         let count = i64::try_from(count).unwrap_or(i64::MAX);
         let keys_only = request.keys_only;
         Ok(Some(Listing { epoch, keys_only, source, revision, count, more }))
+    }
+
+    /// Returns the number of keys in the range of a page, if it follows from an earlier page.
+    fn count_of(&self, page: &Page, view: &View<'_>) -> Result<Option<usize>, Failure> {
+        if KeyRange::from_wire(page.key.clone(), page.range_end.clone()).is_empty() {
+            return Ok(None);
+        }
+        let Some((start, count)) = self.shared.page_counts.lock().nearest(page) else { return Ok(None) };
+
+        let skipped = view.past(&KeyRange::Span(start, page.key.clone()), page.revision, 0, None)?;
+        Ok(count.checked_sub(skipped.count))
     }
 }
 

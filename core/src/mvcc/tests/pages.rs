@@ -33,7 +33,11 @@ proptest! {
 
             // `read` compares the listing with a read that counts for itself.
             let request = RangeRequest { limit, ..lists[list].clone() };
-            let page = store.read(&request).unwrap();
+            let is_read_elsewhere = letter % 3 == 0;
+            let page = match is_read_elsewhere {
+                true => store.store.reader().range(&request).unwrap(),
+                false => store.read(&request).unwrap(),
+            };
             lists[list] = next_page(&request, &page).unwrap_or_else(|| first_pages[list].clone());
         }
     }
@@ -74,7 +78,7 @@ impl Engine for CountingEngine {
 }
 
 #[test]
-fn a_list_scans_each_key_about_once() {
+fn a_list_scans_each_key_about_once_even_if_other_members_serve_some_pages() {
     const KEYS: usize = 1000;
     let mut store = StoreFixture::new(0);
     for number in 0..KEYS {
@@ -87,7 +91,11 @@ fn a_list_scans_each_key_about_once() {
     let mut next = Some(RangeRequest { limit: 10, ..range("k", "l") });
     let mut listed = 0;
     while let Some(request) = next {
-        let page = reader.list(&request).unwrap().unwrap().rest(&reader).unwrap();
+        let is_read_elsewhere = listed % 30 == 20;
+        let page = match is_read_elsewhere {
+            true => store.store.reader().range(&request).unwrap(),
+            false => reader.list(&request).unwrap().unwrap().rest(&reader).unwrap(),
+        };
         assert_eq!(usize::try_from(page.count), Ok(KEYS - listed));
         listed += page.kvs.len();
         next = next_page(&request, &page);
