@@ -23,6 +23,7 @@ const THREADS_MIN: usize = 2;
 const THREADS_MAX: usize = 4;
 /// Longest wait for the runtime at the end. The lookup of a host name cannot be cancelled.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+const DEV_KV_PREFIX: &str = "consul/";
 const LOG_FORMAT_VARIABLES: [&str; 2] = ["ETCD_LOG_FORMAT", "FOLKMOOT_LOG_FORMAT"];
 
 /// Serve the registry by DNS, Consul's API and xDS
@@ -38,6 +39,7 @@ Examples:
   dig @127.0.0.1 -p 8600 api.service.folkmoot SRV  from another shell
   curl '127.0.0.1:8500/v1/health/service/api?passing'
   folkmoot agent --services-dir /etc/folkmoot.d    registers local programs
+  folkmoot agent --kv-prefix consul/ --kv-writes   adds Consul's keys and locks
   folkmoot agent --namespace go-zero:              exports services of go-zero
   folkmoot agent --on-demand --follow db           on each host of a fleet
   folkmoot agent --max-memory-bytes 2147483648     for a large namespace
@@ -61,6 +63,7 @@ enum AgentLogFormat {
 /// Run a member and an agent in one process, for development
 ///
 /// Accepts the flags of serve and of agent. The agent's data is in the folder agent of the member's --data-dir.
+/// Without --kv-prefix, the agent runs with --kv-prefix consul/ --kv-writes.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -161,7 +164,12 @@ pub fn dev(words: Vec<OsString>) -> Result<()> {
         }
     }
 
-    let agent: DevAgent = command_line::parse(agent_words).unwrap_or_else(|error| error.exit());
+    let mut agent: DevAgent = command_line::parse(agent_words).unwrap_or_else(|error| error.exit());
+    // Keys that the user has named stay read-only without the flag.
+    if agent.config.kv_prefix.is_none() {
+        agent.config.kv_prefix = Some(DEV_KV_PREFIX.into());
+        agent.config.kv_writes = true;
+    }
     agent.config.check().map_err(|error| Failure::usage(error.to_string()))?;
     serve::run(member_words, Some(Box::new(|url, data_dir| agent.start(url, data_dir))))
 }

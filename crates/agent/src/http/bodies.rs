@@ -1,6 +1,7 @@
 //! Encodes a result once for all requests that want it. Large results take turns.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use http::StatusCode;
@@ -31,6 +32,8 @@ pub struct Slot {
     bodies: Arc<Bodies>,
     key: String,
     newest: tokio::sync::Mutex<Option<Encoded>>,
+    /// The number of reads that [`Bodies::fresh`] has started.
+    reads: AtomicU64,
 }
 
 impl Bodies {
@@ -58,6 +61,25 @@ impl Bodies {
         (index, slot)
     }
 
+    /// Returns the result of a read that has started after this call. Equal requests that arrive during one read share
+    /// the next.
+    pub async fn fresh(
+        self: &Arc<Self>,
+        key: String,
+        read: impl Future<Output = Result<Encoded>>,
+    ) -> Result<Encoded> {
+        let slot = self.slot(key);
+        let earlier_reads = slot.reads.load(Ordering::SeqCst);
+        let mut newest = slot.newest.lock().await;
+        if let Some(known) = newest.as_ref().filter(|_| slot.reads.load(Ordering::SeqCst) > earlier_reads) {
+            return Ok(known.clone());
+        }
+
+        *newest = None;
+        slot.reads.fetch_add(1, Ordering::SeqCst);
+        Ok(newest.insert(read.await?).clone())
+    }
+
     /// Returns the slot with this key, and creates it if no request holds one.
     fn slot(self: &Arc<Self>, key: String) -> Arc<Slot> {
         let mut slots = self.slots.lock();
@@ -65,7 +87,8 @@ impl Bodies {
             return slot;
         }
 
-        let slot = Arc::new(Slot { bodies: self.clone(), key: key.clone(), newest: None.into() });
+        let slot =
+            Arc::new(Slot { bodies: self.clone(), key: key.clone(), newest: None.into(), reads: 0.into() });
         slots.insert(key, Arc::downgrade(&slot));
         slot
     }

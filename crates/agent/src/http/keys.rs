@@ -2,30 +2,22 @@
 //!
 //! As in Consul, the index of a key is its last change, and that of a prefix is its last change or deletion. An empty
 //! result has the index of all keys: Spring polls its prefixes in turn, and a missing one would delay the others.
-//! Indexes are revisions of the store, but keep growing when a restored store goes back.
+//! Indexes are revisions of the store, but those of read-only keys keep growing when a restored store goes back.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 
-use bytes::Bytes;
 use folkmoot_client::KeyValue;
 
+use crate::kv::history::{History, below};
+use crate::kv::layout::{Entry, is_reserved};
 use crate::limits::LIGHT_BYTES;
 
-/// Size of a key in a response or in the history, without its name and its value.
+/// Size of a key in a response, without its name and its value.
 const ROW_BYTES: usize = 128;
-/// Each change makes every blocking query compute its index. A prefix with more history has the index of its folder.
-const SCANNED_NAMES_MAX: usize = 32;
-/// Deeper folders have no entry in the history.
-const FOLDER_DEPTH_MAX: usize = 8;
-/// A larger history is forgotten, which wakes the queries for all prefixes once.
-const HISTORY_BYTES_MAX: usize = 2 << 20;
 
-#[derive(Clone)]
 pub struct Key {
-    pub create_index: u64,
-    pub modify_index: u64,
-    pub value: Bytes,
+    pub record: KeyValue,
+    modify_index: u64,
 }
 
 /// The keys that a name selects.
@@ -43,106 +35,84 @@ pub struct Keys {
     pub failure: Option<&'static str>,
     /// Revision of the store at the last event.
     pub revision: i64,
-    /// The index of the last change.
-    index: u64,
+    /// Whether keys are missing for lack of room.
+    pub is_partial: bool,
+    /// Whether clients use the indexes for `cas`, so that they must be the store's revisions.
+    is_writable: bool,
     values: BTreeMap<String, Key>,
-    /// The last change or deletion of each key and folder since `history_start`.
-    history: BTreeMap<String, u64>,
-    /// Any prefix may have lost a key up to this index, for example while the agent was not running.
-    history_start: u64,
-    history_bytes: usize,
+    /// The records in the reserved folder, which have the flags and the locks.
+    reserved: BTreeMap<String, KeyValue>,
+    history: History,
 }
 
 fn name_of(prefix: &str, kv: &KeyValue) -> String {
     String::from_utf8_lossy(&kv.key[prefix.len()..]).into_owned()
 }
 
-/// Returns the folders of a name with their final slash, the outermost first.
-fn folders(name: &str) -> impl Iterator<Item = &str> {
-    name.match_indices('/').take(FOLDER_DEPTH_MAX).map(|(at, _)| &name[..=at])
-}
-
-/// Returns the entries whose names begin with `prefix`.
-fn below<'a, T>(map: &'a BTreeMap<String, T>, prefix: &str) -> impl Iterator<Item = (&'a String, &'a T)> {
-    let later = map.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-    later.take_while(move |(name, _)| name.starts_with(prefix))
-}
-
 impl Keys {
+    pub fn new(is_writable: bool) -> Self {
+        Self { is_writable, ..Self::default() }
+    }
+
     /// Replaces all keys with a snapshot.
     pub fn replace<'a>(&mut self, prefix: &str, revision: i64, all: impl Iterator<Item = &'a KeyValue>) {
-        let previous_index = self.advance(revision);
+        let index_min = self.next_index_min();
         let mut old = std::mem::take(&mut self.values);
+        self.reserved.clear();
         for kv in all {
             let name = name_of(prefix, kv);
-            // An unchanged key keeps its index, which `changed_key` may have raised above its revision.
-            let is_unchanged =
-                |key: &Key| key.value == kv.value && key.modify_index >= kv.mod_revision.unsigned_abs();
-            let key = match old.remove(&name) {
-                Some(key) if is_unchanged(&key) => key,
-                _ => self.changed_key(kv, previous_index),
-            };
-            self.values.insert(name, key);
+            // An unchanged key keeps its index, which may have been raised above its revision.
+            let unchanged = old.remove(&name).filter(|key| key.record == *kv);
+            self.insert(name, kv, unchanged.map_or(index_min, |key| key.modify_index));
         }
 
         // A snapshot does not show the deletions before it, so every prefix counts as changed now.
-        self.forget_history();
+        self.history = History::starting_at(revision.unsigned_abs().max(index_min));
+        self.revision = revision;
         self.is_ready = true;
     }
 
     /// Applies one change of the store: the keys that were put, and those that are gone.
     pub fn apply(&mut self, prefix: &str, revision: i64, put: &[KeyValue], gone: &[KeyValue]) {
-        if put.is_empty() && gone.is_empty() {
-            self.revision = revision;
-            return;
-        }
-
-        let previous_index = self.advance(revision);
+        let index_min = self.next_index_min();
         for kv in gone {
             let name = name_of(prefix, kv);
-            self.record_change(&name);
             self.values.remove(&name);
+            self.reserved.remove(&name);
         }
         for kv in put {
-            let name = name_of(prefix, kv);
-            self.record_change(&name);
-            self.values.insert(name, self.changed_key(kv, previous_index));
+            self.insert(name_of(prefix, kv), kv, index_min);
         }
-    }
 
-    /// Raises the index, and returns the previous one.
-    fn advance(&mut self, revision: i64) -> u64 {
-        let previous = self.index;
+        let index = revision.unsigned_abs().max(index_min);
+        if index < self.history.index {
+            self.history = History::starting_at(index);
+        }
+        let names = gone.iter().chain(put).map(|kv| name_of(prefix, kv));
+        for name in names.filter(|name| !is_reserved(name.as_bytes())) {
+            self.history.record(&name, index);
+        }
         self.revision = revision;
-        self.index = revision.unsigned_abs().max(previous + 1);
-        previous
     }
 
-    /// Returns a key with an index above `previous`, which clients may have received already.
-    fn changed_key(&self, kv: &KeyValue, previous: u64) -> Key {
-        Key {
-            create_index: kv.create_revision.unsigned_abs(),
-            modify_index: kv.mod_revision.unsigned_abs().max(previous + 1),
-            value: kv.value.clone(),
+    /// Returns the least index of the next change. Clients may have received all smaller ones.
+    fn next_index_min(&self) -> u64 {
+        if self.is_writable { 1 } else { self.history.index + 1 }
+    }
+
+    fn insert(&mut self, name: String, kv: &KeyValue, index_min: u64) {
+        if is_reserved(name.as_bytes()) {
+            self.reserved.insert(name, kv.clone());
+        } else {
+            let modify_index = kv.mod_revision.unsigned_abs().max(index_min);
+            self.values.insert(name, Key { record: kv.clone(), modify_index });
         }
     }
 
-    /// Records the current index for a key and its folders. Forgets the whole history once it is too large.
-    fn record_change(&mut self, name: &str) {
-        for changed in folders(name).chain([name]) {
-            if self.history.insert(changed.into(), self.index).is_none() {
-                self.history_bytes += ROW_BYTES + changed.len();
-            }
-        }
-        if self.history_bytes > HISTORY_BYTES_MAX {
-            self.forget_history();
-        }
-    }
-
-    fn forget_history(&mut self) {
-        self.history.clear();
-        self.history_bytes = 0;
-        self.history_start = self.index;
+    /// Returns a key with its flags and its lock.
+    pub fn entry(&self, name: &str, key: &Key) -> Entry {
+        let entry = Entry::assemble(name, &key.record, |key| self.reserved.get(key));
+        Entry { modify_index: key.modify_index, ..entry }
     }
 
     /// Returns the key of this name, or all keys with this prefix, in order.
@@ -153,30 +123,16 @@ impl Keys {
     /// Returns the estimated size of a result. Stops counting once it is large.
     pub fn bytes_of(&self, key: &str, matching: Match) -> usize {
         let rows = self.select(key, matching).take(LIGHT_BYTES / ROW_BYTES + 1);
-        rows.map(|(name, key)| ROW_BYTES + name.len() + key.value.len()).sum()
+        rows.map(|(name, key)| ROW_BYTES + name.len() + key.record.value.len()).sum()
     }
 
     /// Returns the index on which a query for these keys blocks. An empty result has the index of all keys.
     pub fn index_of(&self, key: &str, matching: Match) -> u64 {
-        let Some((_, first)) = self.select(key, matching).next() else { return self.index };
+        let Some((_, first)) = self.select(key, matching).next() else { return self.history.index };
         match matching {
             Match::Exact => first.modify_index,
-            Match::Prefix => self.index_of_prefix(key),
+            Match::Prefix => self.history.of_prefix(key),
         }
-    }
-
-    /// Returns the index of the last change or deletion below a prefix. If that needs a long scan, returns the index of
-    /// the enclosing folder, which is at least as new.
-    fn index_of_prefix(&self, prefix: &str) -> u64 {
-        let mut indexes = below(&self.history, prefix).map(|(_, index)| *index).fuse();
-        let newest = indexes.by_ref().take(SCANNED_NAMES_MAX).max();
-        let has_scanned_all = indexes.next().is_none();
-        if has_scanned_all {
-            return newest.unwrap_or(self.history_start);
-        }
-
-        let of_folder = folders(prefix).last().and_then(|folder| self.history.get(folder));
-        of_folder.copied().unwrap_or(self.index)
     }
 }
 
@@ -185,6 +141,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::kv::history::HISTORY_BYTES_MAX;
 
     fn kv(name: &str, mod_revision: i64) -> KeyValue {
         KeyValue { key: name.to_owned().into(), mod_revision, ..KeyValue::default() }
@@ -197,7 +154,6 @@ mod tests {
         keys.apply("", 4, &[], &[kv("a/1", 2)]);
         keys.apply("", 5, &[kv(&"b".repeat(HISTORY_BYTES_MAX), 5)], &[]);
 
-        assert!(keys.history.is_empty());
         assert_eq!(keys.index_of("a/", Match::Prefix), 5);
         assert_eq!(keys.index_of("a/2", Match::Exact), 3);
     }

@@ -1,4 +1,5 @@
-//! Consul's key-value API, for reading the keys below `--kv-prefix`. They may be secret, so they are not cached on disk.
+//! Reads of the keys below `--kv-prefix`, from the agent's copy or from the store. They may be secret, so they are not
+//! cached on disk.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -9,21 +10,25 @@ use http::StatusCode;
 use serde_json::json;
 use tokio::sync::watch;
 
-use super::bodies::Head;
-use super::keys::{Key, Keys, Match};
+use super::bodies::{Encoded, Head};
+use super::fresh::{FreshQuery, LastChange, with_index};
+use super::keys::{Keys, Match};
 use super::query::{Blocking, Params};
 use super::{Api, JSON, Response, TEXT, indexed, render, respond};
+use crate::kv::Changes;
+use crate::kv::layout::{Entry, is_reserved};
+use crate::kv::snapshot::{Listing, Selection, Snapshot};
 use crate::limits::Account;
 use crate::metrics::SKIPPED_KEYS;
 use crate::{Error, Result};
 
 /// Consul's limit. Larger values are skipped.
-const VALUE_BYTES_MAX: usize = 512 << 10;
+pub const VALUE_BYTES_MAX: usize = 512 << 10;
 /// Pause after a failed read of the keys.
 const FOLLOW_RETRY: Duration = Duration::from_secs(1);
 
 /// A read of keys.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct KeyRead {
     key: String,
     matching: Match,
@@ -61,21 +66,77 @@ impl KeyRead {
     }
 
     /// Selects the keys, and encodes them after it has released their lock.
-    fn encode(&self, keys: &watch::Receiver<Keys>) -> (Head, Vec<u8>) {
+    fn encode_copy(&self, keys: &watch::Receiver<Keys>) -> (Head, Vec<u8>) {
         let keys = keys.borrow();
         let index = keys.index_of(&self.key, self.matching);
-        let selected: Vec<_> =
-            keys.select(&self.key, self.matching).map(|(name, row)| (name.clone(), row.clone())).collect();
+        let selected: Vec<_> = keys
+            .select(&self.key, self.matching)
+            .map(|(name, key)| (name.clone(), keys.entry(name, key)))
+            .collect();
         drop(keys);
+        self.encode(&selected, index)
+    }
 
-        let body = match (&selected[..], self.output) {
+    fn listing(&self) -> Listing {
+        Listing { prefix: self.key.clone(), separator: self.separator.clone() }
+    }
+
+    fn respond(&self, (head, body): Encoded, account: &Account) -> Response {
+        let content_type = if self.output == Output::Raw { TEXT } else { JSON };
+        let mut response = respond(head.status, content_type, account.send(body));
+        if head.status == StatusCode::NOT_FOUND {
+            // Some clients parse every body that has the type of JSON, even an empty one.
+            response.headers_mut().remove(http::header::CONTENT_TYPE);
+        }
+        response
+    }
+
+    fn encode(&self, selected: &[(String, Entry)], index: u64) -> (Head, Vec<u8>) {
+        let body = match (selected, self.output) {
             ([], Output::Names) if self.key.is_empty() => b"[]".to_vec(),
             ([], _) => return (Head { status: StatusCode::NOT_FOUND, index }, Vec::new()),
             ([(_, key)], Output::Raw) => key.value.to_vec(),
-            (_, Output::Names) => names(&selected, self.key.len(), self.separator.as_deref()),
+            (_, Output::Names) => names(selected, &self.listing()),
             _ => render::list(selected.iter().map(|(name, key)| row(name, key))),
         };
         (Head { status: StatusCode::OK, index }, body)
+    }
+}
+
+impl FreshQuery for KeyRead {
+    fn subject(&self) -> &str {
+        self.key.split('/').next().unwrap_or_default()
+    }
+
+    fn selection(&self) -> Selection {
+        let mut selection = Selection::default();
+        match (self.matching, self.output) {
+            _ if is_reserved(self.key.as_bytes()) => selection.keys.push(self.key.clone()),
+            (Match::Exact, _) => selection.add_entry(&self.key),
+            (Match::Prefix, Output::Names) => selection.add_listing(self.listing()),
+            (Match::Prefix, _) => selection.add_tree(&self.key),
+        }
+        selection
+    }
+
+    fn last_change(&self, changes: &Changes) -> LastChange {
+        let of_result = match self.matching {
+            Match::Exact => changes.keys.of_key(&self.key),
+            Match::Prefix => changes.keys.of_prefix(&self.key),
+        };
+        LastChange { of_result, of_all: changes.keys.index }
+    }
+
+    fn encode_snapshot(&self, snapshot: &Snapshot, last_change: LastChange) -> (Head, Vec<u8>) {
+        let names = snapshot.names(&self.key);
+        let selected: Vec<_> = names.filter_map(|name| Some((name.clone(), snapshot.entry(name)?))).collect();
+
+        let index = match selected.iter().map(|(_, entry)| entry.modify_index).max() {
+            None => last_change.of_all,
+            Some(newest) if self.matching == Match::Exact => newest,
+            Some(newest) => newest.max(last_change.of_result),
+        };
+        self.encode(&selected, index)
     }
 }
 
@@ -110,12 +171,18 @@ impl Api {
     async fn watch_keys(&self, prefix: &str) -> folkmoot_client::Result<Infallible> {
         let mut view = self.open_keys(prefix).await?;
         SKIPPED_KEYS.add(view.skipped());
-        self.keys.send_modify(|keys| keys.replace(prefix, view.revision(), view.values()));
+        self.keys.send_modify(|keys| {
+            keys.replace(prefix, view.revision(), view.values());
+            keys.is_partial = view.is_partial();
+        });
 
         loop {
             if let ViewEvent::Change(change) = view.next().await? {
                 SKIPPED_KEYS.add(change.skipped);
-                self.keys.send_modify(|keys| keys.apply(prefix, change.revision, &change.put, &change.gone));
+                self.keys.send_modify(|keys| {
+                    keys.apply(prefix, change.revision, &change.put, &change.gone);
+                    keys.is_partial = view.is_partial();
+                });
             }
         }
     }
@@ -134,9 +201,9 @@ impl Api {
 
         // The revision of the copy advances only with an event, so equal content must count too.
         let is_current = |keys: &Keys| {
-            let cached = keys.select(key, matching).map(|(name, key)| (name.as_bytes(), &key.value));
+            let cached = keys.select(key, matching).map(|(name, key)| (name.as_bytes(), &key.record.value));
             let stored = stored.iter().map(|kv| (&kv.key[prefix.len()..], &kv.value));
-            keys.revision >= revision || cached.eq(stored)
+            keys.revision >= revision || cached.eq(stored.filter(|(name, _)| !is_reserved(name)))
         };
         let _ = self.keys.subscribe().wait_for(is_current).await;
         Ok(())
@@ -156,13 +223,36 @@ impl Api {
     pub(super) async fn read_keys(&self, key: &str, params: &Params, account: &Account) -> Result<Response> {
         let blocking = Blocking::parse(params)?;
         let read = KeyRead::parse(key, params)?;
+        if self.kv.is_none() {
+            return self.read_copy(&read, &blocking, account).await;
+        }
+
+        // A writer must not take a key that the copy had no room for as deleted.
+        let store = self.kv_store(params)?;
+        let is_copy_complete = || {
+            let keys = self.keys.borrow();
+            keys.is_ready && !keys.is_partial
+        };
+        if params.has("stale") && is_copy_complete() {
+            let mut keys = self.keys.subscribe();
+            tokio::select! {
+                response = self.read_copy(&read, &blocking, account) => if is_copy_complete() { return response },
+                _ = keys.wait_for(|keys| keys.is_partial) => {}
+            }
+        }
+
+        let (head, body) = self.read_fresh(store, &read, &blocking, account).await?;
+        Ok(with_index(read.respond((head, body), account), head.index))
+    }
+
+    async fn read_copy(&self, read: &KeyRead, blocking: &Blocking, account: &Account) -> Result<Response> {
+        let key = &read.key;
         let matching = read.matching;
-        let content_type = if read.output == Output::Raw { TEXT } else { JSON };
         self.require_keys()?;
 
         // Consistent reads and the encoding of large results wait in queues. Each top-level folder has its own, so that
         // reads of other folders overtake a flood.
-        let folder = format!("/kv/{}", key.split('/').next().unwrap_or_default());
+        let folder = format!("/kv/{}", read.subject());
         if blocking.is_consistent
             && let Some(prefix) = &self.config.kv_prefix
         {
@@ -173,44 +263,35 @@ impl Api {
         // Wait for a change if the query blocks. Equal queries get the same `slot`, in which they share one body.
         let query = format!("kv/{read:?}");
         let (index, slot) =
-            self.bodies.wait(query, &blocking, &self.keys, |keys| keys.index_of(key, matching)).await;
+            self.bodies.wait(query, blocking, &self.keys, |keys| keys.index_of(key, matching)).await;
 
         // The slot awaits `encode` only if it has no body for `index` or later yet.
         let estimated_size = self.keys.borrow().bytes_of(key, matching);
         let keys = self.keys.subscribe();
+        let owned = read.clone();
         let encode =
-            Box::pin(self.bodies.encode(account, &folder, estimated_size, move || read.encode(&keys)));
-        let (Head { status, index }, body) = slot.body(index, encode).await?;
-
-        let mut response = respond(status, content_type, account.send(body));
-        if status == StatusCode::NOT_FOUND {
-            // Some clients parse every body that has the type of JSON, even an empty one.
-            response.headers_mut().remove(http::header::CONTENT_TYPE);
-        }
-        Ok(indexed(response, index, self.catalog.default_namespace(), None))
+            Box::pin(self.bodies.encode(account, &folder, estimated_size, move || owned.encode_copy(&keys)));
+        let (head, body) = slot.body(index, encode).await?;
+        Ok(indexed(read.respond((head, body), account), head.index, self.catalog.default_namespace(), None))
     }
 }
 
-fn row(name: &str, key: &Key) -> serde_json::Value {
-    let value = (!key.value.is_empty()).then(|| BASE64_STANDARD.encode(&key.value));
-    json!({
-        "Key": name, "Value": value, "Flags": 0, "LockIndex": 0,
-        "CreateIndex": key.create_index, "ModifyIndex": key.modify_index,
-    })
+pub fn row(name: &str, entry: &Entry) -> serde_json::Value {
+    let value = (!entry.value.is_empty()).then(|| BASE64_STANDARD.encode(&entry.value));
+    let mut row = json!({
+        "Key": name, "Value": value, "Flags": entry.meta.flags, "LockIndex": entry.meta.lock_index,
+        "CreateIndex": entry.create_index, "ModifyIndex": entry.modify_index,
+    });
+    if let Some(session) = entry.holder() {
+        row["Session"] = session.into();
+    }
+    row
 }
 
-/// Lists the names, each up to the first separator after `start`.
-fn names<T>(selected: &[(String, T)], start: usize, separator: Option<&str>) -> Vec<u8> {
-    let end = |name: &str| {
-        if let Some(separator) = separator
-            && let Some(at) = name[start..].find(separator)
-        {
-            return start + at + separator.len();
-        }
-        name.len()
-    };
-
-    let mut names: Vec<_> = selected.iter().map(|(name, _)| &name[..end(name)]).collect();
+/// Lists the names, each up to the end of its folder.
+fn names(selected: &[(String, Entry)], listing: &Listing) -> Vec<u8> {
+    let mut names: Vec<_> =
+        selected.iter().map(|(name, _)| listing.folder_of(name).unwrap_or(name)).collect();
     names.dedup();
     render::list(names.into_iter())
 }

@@ -1,0 +1,258 @@
+//! The endpoints below `/v1/session/`.
+
+use std::time::Duration;
+
+use folkmoot_client::KeyValue;
+use http::StatusCode;
+use serde_json::{Value, json};
+
+use super::bodies::Head;
+use super::fresh::{FreshQuery, LastChange, with_index};
+use super::query::{Blocking, Params};
+use super::scopes::Scopes;
+use super::{Api, JSON, Response, document, render, respond, unknown};
+use crate::definition::{Fields, parse_duration};
+use crate::kv::layout::{Behavior, Folder, LOCK_DELAY_DEFAULT, NODE_CHECK, Session, decode, encode};
+use crate::kv::snapshot::{Selection, Snapshot};
+use crate::kv::{Caller, Changes, Store};
+use crate::limits::{Account, Owner, family};
+use crate::{Error, Result};
+
+const TTL_MIN: Duration = Duration::from_secs(10);
+const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
+/// Consul takes a smaller number of nanoseconds for seconds.
+const DELAY_NANOSECONDS_MIN: u64 = 1000;
+const SESSION_BYTES_MAX: usize = 4 << 10;
+/// The length of a UUID.
+const ID_BYTES: usize = 36;
+/// All requests for sessions share the queues of this name.
+const SUBJECT: &str = ".sessions";
+
+#[derive(Clone, Debug)]
+enum SessionRead {
+    One(String),
+    OfNode(String),
+    All,
+}
+
+impl FreshQuery for SessionRead {
+    fn subject(&self) -> &str {
+        SUBJECT
+    }
+
+    fn selection(&self) -> Selection {
+        let mut selection = Selection::default();
+        match self {
+            Self::One(id) => selection.keys.push(Folder::Sessions.key(id)),
+            Self::OfNode(_) | Self::All => selection.ranges.push(Folder::Sessions.key("")),
+        }
+        selection
+    }
+
+    fn last_change(&self, changes: &Changes) -> LastChange {
+        LastChange { of_result: changes.sessions, of_all: changes.sessions }
+    }
+
+    fn encode_snapshot(&self, snapshot: &Snapshot, last_change: LastChange) -> (Head, Vec<u8>) {
+        let revisions =
+            snapshot.records(Folder::Sessions).map(|(_, record)| record.mod_revision.unsigned_abs());
+        let index = revisions.fold(last_change.of_result, u64::max);
+
+        let is_selected = |row: &Value| match self {
+            Self::OfNode(node) => row["Node"].as_str().is_some_and(|name| name.eq_ignore_ascii_case(node)),
+            Self::One(_) | Self::All => true,
+        };
+        let rows = snapshot.records(Folder::Sessions).filter_map(|(id, record)| row(id, record));
+        (Head { status: StatusCode::OK, index }, render::list(rows.filter(is_selected)))
+    }
+}
+
+fn row(id: &str, record: &KeyValue) -> Option<Value> {
+    let session: Session = decode(record)?;
+    let delay = i64::try_from(session.lock_delay.as_nanos()).unwrap_or(i64::MAX);
+    let service_checks: Vec<_> =
+        session.service_checks.iter().map(|id| json!({"ID": id, "Namespace": ""})).collect();
+    let service_checks = (!service_checks.is_empty()).then_some(service_checks);
+
+    let mut row = json!({
+        "ID": id, "Name": session.name, "Node": session.node, "LockDelay": delay, "Behavior": session.behavior,
+        "TTL": session.ttl, "NodeChecks": session.node_checks, "ServiceChecks": service_checks,
+        "CreateIndex": record.create_revision, "ModifyIndex": record.mod_revision,
+    });
+    if !session.checks.is_empty() {
+        row["Checks"] = session.checks.into();
+    }
+    Some(row)
+}
+
+fn parse_id(text: &str) -> Result<String> {
+    if text.is_empty() {
+        return Err(Error::invalid("missing session ID at the end of the path"));
+    }
+    if text.len() != ID_BYTES || !text.chars().all(|letter| letter == '-' || letter.is_ascii_hexdigit()) {
+        return Err(Error::internal(
+            "invalid session ID, expected the UUID that /v1/session/create has returned",
+        ));
+    }
+    Ok(text.to_ascii_lowercase())
+}
+
+fn parse_lock_delay(fields: &mut Fields) -> Result<Duration> {
+    let delay = match fields.take("LockDelay", "")? {
+        None => Some(LOCK_DELAY_DEFAULT),
+        Some(Value::String(text)) => parse_duration(&text),
+        Some(number) => number.as_f64().map(|nanoseconds| Duration::from_nanos(nanoseconds as u64)),
+    };
+    let delay = delay
+        .ok_or_else(|| Error::invalid("invalid field, expected a duration such as 15s field=LockDelay"))?;
+
+    let means_seconds = delay < Duration::from_nanos(DELAY_NANOSECONDS_MIN);
+    Ok(if means_seconds { Duration::from_secs(delay.subsec_nanos().into()) } else { delay })
+}
+
+/// Returns `None` for a session without a TTL.
+fn parse_ttl(text: &str) -> Result<Option<Duration>> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    match parse_duration(text).filter(|_| !text.starts_with('-')) {
+        Some(Duration::ZERO) => Ok(None),
+        Some(ttl) if (TTL_MIN..=TTL_MAX).contains(&ttl) => Ok(Some(ttl)),
+        // Patroni recognises the status and the first words.
+        _ => Err(Error::internal("Invalid Session TTL, expected a duration from 10s to 24h field=TTL")),
+    }
+}
+
+/// Parses the body of `create`. As in Consul, unknown fields are ignored.
+fn parse_session(body: &[u8], own_node: &str) -> Result<Session> {
+    let is_empty = matches!(body.trim_ascii(), b"" | b"null");
+    let mut fields = Fields::parse(if is_empty { b"{}" } else { body })?;
+    fields.expect("Namespace", "default")?;
+    fields.expect("Partition", "default")?;
+
+    let behavior = match fields.text("Behavior")?.as_deref() {
+        None | Some("release") => Behavior::Release,
+        Some("delete") => Behavior::Delete,
+        Some(_) => return Err(Error::internal("invalid field, expected release or delete field=Behavior")),
+    };
+
+    // The older field `Checks` also replaces the default, unless it repeats that.
+    let default = || vec![NODE_CHECK.to_owned()];
+    let checks: Option<Vec<String>> = fields.take("Checks", "a list of check IDs")?;
+    let checks = checks.filter(|checks| *checks != default());
+    let node_checks: Option<Vec<String>> = fields.take("NodeChecks", "a list of check IDs")?;
+    let node_checks = node_checks.or_else(|| checks.is_none().then(default));
+
+    let mut service_checks = Vec::new();
+    for mut check in fields.objects(["ServiceChecks"])? {
+        check.expect("Namespace", "default")?;
+        service_checks.push(check.text("ID")?.unwrap_or_default());
+    }
+
+    let other_node = fields.name("Node")?.filter(|node| !node.eq_ignore_ascii_case(own_node));
+    let session = Session {
+        name: fields.text("Name")?.unwrap_or_default(),
+        node: other_node.unwrap_or_else(|| own_node.to_owned()),
+        behavior,
+        lock_delay: parse_lock_delay(&mut fields)?,
+        ttl: fields.text("TTL")?.unwrap_or_default(),
+        checks: checks.unwrap_or_default(),
+        node_checks: node_checks.unwrap_or_default(),
+        service_checks,
+        share: 0,
+    };
+    if encode(&session).len() > SESSION_BYTES_MAX {
+        return Err(Error::invalid(format!(
+            "session too large, shorten its name or its list of checks limit_bytes={SESSION_BYTES_MAX}"
+        )));
+    }
+    Ok(session)
+}
+
+impl Api {
+    /// Serves `info`, `list` and `node`. `path` is the part after `/v1/session/`.
+    pub(super) async fn read_sessions(
+        &self,
+        path: &[&str],
+        params: &Params,
+        account: &Account,
+    ) -> Result<Response> {
+        let store = self.kv_store(params)?;
+        let read = match path {
+            ["list"] => SessionRead::All,
+            ["info", id] => SessionRead::One(parse_id(id)?),
+            ["node", ""] => return Err(Error::invalid("missing node name at the end of the path")),
+            ["node", node] => SessionRead::OfNode((*node).to_owned()),
+            _ => return Err(unknown(&["v1"])),
+        };
+
+        let (head, body) = self.read_fresh(store, &read, &Blocking::parse(params)?, account).await?;
+        Ok(with_index(respond(head.status, JSON, account.send(body)), head.index))
+    }
+
+    /// Serves `create`, `renew` and `destroy`. `path` is the part after `/v1/session/`.
+    pub(super) async fn write_session(
+        &self,
+        path: &[&str],
+        params: &Params,
+        body: &[u8],
+        scopes: &Scopes,
+        account: &Account,
+    ) -> Result<Response> {
+        let store = self.kv_store(params)?;
+        scopes.require_session()?;
+
+        let caller = Caller::new(account.owner(), SUBJECT);
+        let answer = match path {
+            ["create"] => json!({"ID": self.create_session(store, &caller, body, account.owner()).await?}),
+            ["destroy", id] => {
+                store.destroy_session(&caller, &parse_id(id)?).await?;
+                json!(true)
+            }
+            ["renew", id] => {
+                let id = parse_id(id)?;
+                let row = store.renew_session(&caller, &id).await?.and_then(|record| row(&id, &record));
+                json!([row.ok_or_else(|| Error::not_found(format!(
+                    "session not found, create a new one id={id}"
+                )))?])
+            }
+            _ => return Err(unknown(&["v1"])),
+        };
+        Ok(document(&answer, account))
+    }
+
+    async fn create_session(
+        &self,
+        store: &Store,
+        caller: &Caller,
+        body: &[u8],
+        owner: Owner,
+    ) -> Result<String> {
+        let own_node = &self.local.node;
+        let mut session = parse_session(body, own_node)?;
+        let ttl = parse_ttl(&session.ttl)?;
+
+        let node = &session.node;
+        if node != own_node {
+            if !self.has_node(node).await? {
+                return Err(Error::internal(format!("missing node registration node={node:?}")));
+            }
+            if session.agent_checks().next().is_some() {
+                return Err(Error::invalid(format!(
+                    "a session with checks must be created at the agent that runs them node={node:?}"
+                )));
+            }
+        }
+        if let Some(check) = session.agent_checks().find(|check| store.has_failed(check)) {
+            return Err(Error::internal(format!("check is missing or in critical state check={check:?}")));
+        }
+
+        // All programs of a host have one address, so the name of the session tells them apart.
+        let creator = match owner {
+            Owner::Token(_) => format!("{owner:?}"),
+            _ => format!("{own_node}/{owner:?}/{}", family(&session.name)),
+        };
+        session.share = xxhash_rust::xxh3::xxh3_64(creator.as_bytes());
+        store.create_session(caller, &session, ttl).await
+    }
+}

@@ -1,0 +1,205 @@
+//! Writes of keys: `PUT` and `DELETE` of `/v1/kv/KEY`, and `/v1/txn`. A single write is a transaction of one operation.
+
+use std::collections::BTreeSet;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use http::{Method, StatusCode};
+use serde_json::{Map, Value, json};
+
+use super::kv::row;
+use super::query::Params;
+use super::scopes::Scopes;
+use super::{Api, JSON, Response, document, render, respond};
+use crate::definition::Fields;
+use crate::kv::layout::{RESERVED, is_reserved};
+use crate::kv::operations::{Operation, Refusal, Verb};
+use crate::kv::{Caller, SESSIONS_MAX};
+use crate::limits::Account;
+use crate::{Error, Result};
+
+const OPERATIONS_MAX: usize = 64;
+/// A transaction of the store repeats a key several times, and must fit into one request.
+const KEY_BYTES_MAX: usize = 4 << 10;
+
+/// Fails unless the name of an operation is valid, and the token covers it.
+fn check(operation: &Operation, scopes: &Scopes) -> Result<()> {
+    let key = &operation.key;
+    if key.is_empty() && operation.verb != Verb::DeleteTree && operation.verb != Verb::GetTree {
+        return Err(Error::invalid("missing key name"));
+    }
+    if is_reserved(key.as_bytes()) {
+        return Err(Error::invalid(format!("this folder is reserved, choose another key folder={RESERVED}")));
+    }
+    // Decoding replaces invalid bytes, so that different keys would become one.
+    if key.len() > KEY_BYTES_MAX || key.contains([char::REPLACEMENT_CHARACTER, '\0']) {
+        return Err(Error::invalid(format!(
+            "invalid key, expected UTF-8 without a zero byte limit_bytes={KEY_BYTES_MAX}"
+        )));
+    }
+
+    if operation.verb.is_write() { scopes.require_write(key) } else { scopes.require_read() }
+}
+
+/// Parses a number. An empty one is invalid: a script with an unset variable must not write without its `cas`.
+fn number(params: &Params, name: &str) -> Result<u64> {
+    if !params.has(name) {
+        return Ok(0);
+    }
+    let invalid = |_| Error::invalid(format!("invalid parameter, expected a number from 0 parameter={name}"));
+    params.get(name).unwrap_or_default().parse().map_err(invalid)
+}
+
+fn parse_write(method: &Method, key: &str, params: &Params, body: Vec<u8>) -> Result<Operation> {
+    let (plain, variants): (_, &[_]) = if method == Method::DELETE {
+        (Verb::Delete, &[("cas", Verb::DeleteCas), ("recurse", Verb::DeleteTree)])
+    } else {
+        (Verb::Set, &[("cas", Verb::Cas), ("acquire", Verb::Lock), ("release", Verb::Unlock)])
+    };
+    let verb = match variants.iter().filter(|(name, _)| params.has(name)).collect::<Vec<_>>()[..] {
+        [] => plain,
+        [(_, verb)] => *verb,
+        [(first, _), (second, _), ..] => {
+            return Err(Error::invalid(format!("conflicting parameters, use {first} or {second}")));
+        }
+    };
+
+    Ok(Operation {
+        verb,
+        key: key.to_owned(),
+        value: body.into(),
+        flags: number(params, "flags")?,
+        index: number(params, "cas")?,
+        session: params.get("acquire").or(params.get("release")).unwrap_or_default().to_owned(),
+    })
+}
+
+fn parse_operation(item: Map<String, Value>) -> Result<Operation> {
+    let mut item = Fields::from(item);
+    let fields = item.object("KV")?;
+    if !item.is_blank() {
+        let text =
+            "a transaction supports only KV operations, use /v1/catalog/register for nodes and services";
+        return Err(Error::new(StatusCode::NOT_IMPLEMENTED, text));
+    }
+
+    let mut fields = fields.ok_or_else(|| Error::invalid("missing field=KV"))?;
+    fields.expect("Namespace", "default")?;
+    fields.expect("Partition", "default")?;
+    let verb = fields.take("Verb", "a verb such as set, cas, get or delete")?;
+    let value = BASE64_STANDARD.decode(fields.text("Value")?.unwrap_or_default().replace(['\r', '\n'], ""));
+    Ok(Operation {
+        verb: verb.ok_or_else(|| Error::invalid("missing field=Verb"))?,
+        key: fields.text("Key")?.unwrap_or_default(),
+        value: value.map_err(|_| Error::invalid("invalid field, expected base64 field=Value"))?.into(),
+        flags: fields.take("Flags", "a number from 0")?.unwrap_or(0),
+        index: fields.take("Index", "a number from 0")?.unwrap_or(0),
+        session: fields.name("Session")?.unwrap_or_default(),
+    })
+}
+
+fn parse_transaction(body: &[u8], scopes: &Scopes) -> Result<Vec<Operation>> {
+    // The parser's own message can quote a value.
+    let invalid = |error: serde_json::Error| {
+        Error::invalid(format!(
+            "expected a JSON list of operations line={} column={}",
+            error.line(),
+            error.column()
+        ))
+    };
+    let items: Option<Vec<Map<String, Value>>> = serde_json::from_slice(body).map_err(invalid)?;
+    let items = items.unwrap_or_default();
+
+    let too_many = |things: &str, limit: usize| {
+        Error::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            format!("too many {things}, split the transaction limit={limit}"),
+        )
+    };
+    if items.len() > OPERATIONS_MAX {
+        return Err(too_many("operations", OPERATIONS_MAX));
+    }
+
+    let mut operations = Vec::new();
+    for (position, item) in items.into_iter().enumerate() {
+        let with_position = |error: Error| Error::new(error.status, format!("{error} operation={position}"));
+        let operation = parse_operation(item).map_err(with_position)?;
+        check(&operation, scopes).map_err(with_position)?;
+        operations.push(operation);
+    }
+
+    let sessions: BTreeSet<_> = operations.iter().map(|operation| &operation.session).collect();
+    if sessions.len() > SESSIONS_MAX {
+        return Err(too_many("sessions", SESSIONS_MAX));
+    }
+    Ok(operations)
+}
+
+impl Api {
+    /// Serves `PUT` and `DELETE` of `/v1/kv/KEY`.
+    pub(super) async fn write_key(
+        &self,
+        method: &Method,
+        key: &str,
+        params: &Params,
+        body: Vec<u8>,
+        scopes: &Scopes,
+        account: &Account,
+    ) -> Result<Response> {
+        let store = self.kv_store(params)?;
+        let operation = parse_write(method, key, params, body)?;
+        check(&operation, scopes)?;
+
+        let caller = Caller::new(account.owner(), key);
+        let (outcome, _) = store.transact(&caller, std::slice::from_ref(&operation)).await?;
+        match outcome.refusals[..] {
+            [(_, refusal @ Refusal::UnknownSession)] => Err(Error::internal(refusal.describe(&operation))),
+            _ => Ok(document(&outcome.refusals.is_empty().into(), account)),
+        }
+    }
+
+    /// Serves `PUT /v1/txn`.
+    pub(super) async fn transact(
+        &self,
+        params: &Params,
+        body: Vec<u8>,
+        scopes: &Scopes,
+        account: &Account,
+    ) -> Result<Response> {
+        let store = self.kv_store(params)?;
+        let operations = parse_transaction(&body, scopes)?;
+        drop(body);
+
+        let first_key = operations.first().map_or("", |operation| &operation.key);
+        let (outcome, snapshot) =
+            store.transact(&Caller::new(account.owner(), first_key), &operations).await?;
+
+        let is_read = !operations.iter().any(|operation| operation.verb.is_write());
+        let is_applied = outcome.refusals.is_empty();
+        let describe = |&(at, refusal): &(usize, Refusal)| json!({"OpIndex": at, "What": refusal.describe(&operations[at])});
+        let errors = render::list(outcome.refusals.iter().map(describe));
+
+        let bytes = outcome.rows.iter().map(|(name, entry)| name.len() + entry.value.len()).sum();
+        let encode = move || {
+            let mut body = br#"{"Results":"#.to_vec();
+            if is_applied {
+                body.extend(render::list(
+                    outcome.rows.iter().map(|(name, entry)| json!({"KV": row(name, entry)})),
+                ));
+                body.extend(br#","Errors":null"#);
+            } else {
+                body.extend(br#"null,"Errors":"#);
+                body.extend(errors);
+            }
+            if is_read {
+                body.extend(br#","Index":0,"LastContact":0,"KnownLeader":true,"ConsistencyLevel":"""#);
+            }
+            body.push(b'}');
+            (snapshot, body)
+        };
+        let (_, body) = self.bodies.encode(account, "/txn", bytes, encode).await?;
+
+        let status = if is_applied { StatusCode::OK } else { StatusCode::CONFLICT };
+        let response = respond(status, JSON, account.send(body));
+        Ok(if is_read { super::fresh::from_leader(response) } else { response })
+    }
+}

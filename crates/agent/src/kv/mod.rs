@@ -1,0 +1,284 @@
+//! Consul's keys, sessions and locks, kept in the store (decision 71).
+//!
+//! Invariants:
+//! - A request is one transaction of the store, which compares the revisions that were read. The agent's memory
+//!   decides no result, so several agents can serve one prefix, and any of them can restart.
+//! - A lock whose session has ended is released before a request sees its key.
+//! - A write is sent again only if the store has certainly not applied it.
+
+mod changes;
+pub mod history;
+pub mod layout;
+mod live;
+pub mod operations;
+mod plan;
+mod sessions;
+pub mod snapshot;
+mod trouble;
+mod upkeep;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use folkmoot_client::{Client, ErrorKind, Txn, TxnResponse};
+use http::StatusCode;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout_at};
+
+pub use self::changes::Changes;
+use self::layout::Folder;
+use self::live::Live;
+use self::operations::{Operation, Outcome, Verb, evaluate};
+pub use self::plan::SESSIONS_MAX;
+use self::snapshot::{LoadError, Selection, Snapshot};
+use self::trouble::Trouble;
+use crate::limits::{Owner, Turn, Turns, Width, family};
+use crate::local::LocalServices;
+use crate::metrics::KV_CONFLICTS;
+use crate::{Config, Error, Result};
+
+/// A request waits this long for the store, as it waits for a leader in Consul.
+const HOLD_TIME: Duration = Duration::from_secs(7);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The random pause after a conflict with another writer.
+const CONFLICT_PAUSE_MAX: Duration = Duration::from_millis(10);
+/// A snapshot is large if it takes more than this fraction (1/n) of the memory for keys.
+const LARGE_DIVISOR: usize = 64;
+const LARGE_SNAPSHOTS: Width = Width { subject: 1, owner: 2, all: 3 };
+const READS: Width = Width { subject: 8, owner: 24, all: 32 };
+const WRITES: Width = Width { subject: 16, owner: 48, all: 64 };
+/// Concurrent writes of one key would only make each other start again. [`WRITES`] bounds their total.
+const WRITES_OF_KEY: Width = Width { subject: 1, owner: 1 << 20, all: 1 << 20 };
+/// Renewals have their own turns, so that no other flood can end a session.
+const RENEWALS: Width = Width { subject: 2, owner: 24, all: 32 };
+
+/// The client of a request, and its time.
+pub struct Caller {
+    owner: Owner,
+    /// Requests with different subjects wait in different queues.
+    subject: String,
+    deadline: Instant,
+}
+
+impl Caller {
+    /// Starts the time of a request for a key or a session. Each top-level folder is one subject.
+    pub fn new(owner: Owner, name: &str) -> Self {
+        let subject = family(name.split('/').next().unwrap_or_default()).to_owned();
+        Self { owner, subject, deadline: Instant::now() + HOLD_TIME }
+    }
+
+    /// Runs a step that does not apply the client's change, and fails at the deadline.
+    pub async fn in_time<T>(&self, step: impl Future<Output = Result<T>>) -> Result<T> {
+        let late = |_| Error::internal("store unreachable or busy, the request had no effect, retry later");
+        timeout_at(self.deadline, step).await.map_err(late)?
+    }
+
+    async fn turn(&self, turns: &Turns, subject: &str) -> Result<Turn> {
+        self.in_time(async { Ok(turns.take(&self.owner, subject).await) }).await
+    }
+
+    /// Repeats a call that may safely run twice, until it gets an answer.
+    async fn retry<T, F>(&self, call: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = folkmoot_client::Result<T>>,
+    {
+        let attempts = async {
+            loop {
+                match call().await {
+                    Err(error) if is_passing(&error) => sleep(RETRY_PAUSE).await,
+                    result => return result.map_err(store_error),
+                }
+            }
+        };
+        self.in_time(Box::pin(attempts)).await
+    }
+}
+
+fn is_passing(error: &folkmoot_client::Error) -> bool {
+    use ErrorKind::{Ambiguous, ClusterReset, DeadlineExceeded, Unavailable};
+    matches!(error.kind(), Ambiguous | ClusterReset | DeadlineExceeded | Unavailable)
+}
+
+/// Converts an error of the store. An outage gets status 500, the only one after which Consul's clients retry.
+fn store_error(error: folkmoot_client::Error) -> Error {
+    let mut error = Error::from(error);
+    if error.status == StatusCode::SERVICE_UNAVAILABLE {
+        error.status = StatusCode::INTERNAL_SERVER_ERROR;
+    }
+    error
+}
+
+/// The keys and sessions below `--kv-prefix`.
+pub struct Store {
+    pub changes: watch::Sender<Changes>,
+    /// Adds `--kv-prefix` to all keys.
+    client: Client,
+    local: Arc<LocalServices>,
+    node_ttl: Duration,
+    snapshot_bytes_max: usize,
+    live: Mutex<Live>,
+    /// Starts a sweep of this node's sessions and locks.
+    sweep_due: Notify,
+    reads: Turns,
+    writes: Turns,
+    writes_of_key: Turns,
+    renewals: Turns,
+    large_snapshots: Turns,
+}
+
+impl Store {
+    /// Returns `None` without `--kv-writes`.
+    pub fn new(config: &Config, client: &Client, local: &Arc<LocalServices>) -> Option<Self> {
+        let prefix = config.kv_prefix.as_ref().filter(|_| config.kv_writes)?;
+        Some(Self {
+            changes: watch::Sender::default(),
+            client: client.namespace(prefix),
+            local: local.clone(),
+            node_ttl: Duration::from_secs(config.ttl),
+            snapshot_bytes_max: config.budget().keys_bytes,
+            live: Mutex::default(),
+            sweep_due: Notify::new(),
+            reads: Turns::new(READS),
+            writes: Turns::new(WRITES),
+            writes_of_key: Turns::new(WRITES_OF_KEY),
+            renewals: Turns::new(RENEWALS),
+            large_snapshots: Turns::new(LARGE_SNAPSHOTS),
+        })
+    }
+
+    /// Reads the current records.
+    pub async fn read(&self, caller: &Caller, selection: &Selection) -> Result<Snapshot> {
+        let _turn = caller.turn(&self.reads, &caller.subject).await?;
+        caller.in_time(Box::pin(self.load_without_orphans(caller, selection))).await
+    }
+
+    /// Applies all operations or none. Also returns the snapshot, whose turn must last while the rows are in memory.
+    pub async fn transact(&self, caller: &Caller, operations: &[Operation]) -> Result<(Outcome, Snapshot)> {
+        let selection = operations::selection(operations);
+        let Some(first_write) = operations.iter().find(|operation| operation.verb.is_write()) else {
+            let snapshot = self.read(caller, &selection).await?;
+            return Ok((evaluate(&snapshot, operations, 0), snapshot));
+        };
+        let key_turn = caller.turn(&self.writes_of_key, &first_write.key).await?;
+        let _turn = caller.turn(&self.writes, &caller.subject).await?;
+
+        let (mut snapshot, response) = loop {
+            let snapshot = caller.in_time(Box::pin(self.load_without_orphans(caller, &selection))).await?;
+            let outcome = evaluate(&snapshot, operations, u64::MAX);
+            if !outcome.refusals.is_empty() || outcome.effect.is_empty() {
+                return Ok((outcome, snapshot));
+            }
+            self.admit_locks(&snapshot, &outcome)?;
+
+            let transaction = plan::transaction(&snapshot, operations, &outcome.effect);
+            if let Some(response) = self.commit(transaction).await? {
+                break (snapshot, response);
+            }
+        };
+        drop(key_turn);
+
+        let revision = response.header.revision;
+        let has_changed = plan::has_changed(&response);
+        if has_changed {
+            self.catch_up(revision).await;
+        }
+
+        // No condition can guard a tree against deletions. So the trees are read again, as the commit has found them.
+        let before_commit = revision - i64::from(has_changed);
+        let reads_tree = operations.iter().any(|operation| operation.verb == Verb::GetTree);
+        if reads_tree && before_commit != snapshot.revision {
+            drop(snapshot);
+            let reload = Box::pin(self.load(caller, &selection, before_commit));
+            snapshot =
+                tokio::time::timeout(HOLD_TIME, reload).await.ok().and_then(Result::ok).ok_or_else(|| {
+                    Error::internal("the transaction has been applied, but its trees could not be read")
+                })?;
+        }
+        Ok((evaluate(&snapshot, operations, revision.unsigned_abs()), snapshot))
+    }
+
+    /// Fails if a new lock exceeds the share of its session's creator.
+    fn admit_locks(&self, snapshot: &Snapshot, outcome: &Outcome) -> Result<()> {
+        for (name, entry) in &outcome.effect.keys {
+            if let Some(lock) = entry.as_ref().and_then(|entry| entry.lock.as_ref())
+                && snapshot.record(Folder::Locks, name).is_none()
+            {
+                self.live.lock().admit(lock.share)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends a transaction once. Returns `None`, after a pause, if it was not applied and another attempt may succeed.
+    async fn commit(&self, transaction: Txn) -> Result<Option<TxnResponse>> {
+        let pause = match Box::pin(self.client.commit(transaction)).await {
+            Ok(response) if response.succeeded => return Ok(Some(response)),
+            Ok(_) => {
+                KV_CONFLICTS.add(1);
+                CONFLICT_PAUSE_MAX.mul_f64(rand::random())
+            }
+            Err(error) if error.maybe_applied() || error.kind() == ErrorKind::ClusterReset => {
+                return Err(Error::internal(format!(
+                    "no response from the store, the write may have been applied, read it to find out error={}",
+                    error.code()
+                )));
+            }
+            Err(error) if is_passing(&error) || error.kind() == ErrorKind::LeaseNotFound => RETRY_PAUSE,
+            Err(error) => return Err(store_error(error)),
+        };
+        sleep(pause).await;
+        Ok(None)
+    }
+
+    /// Reads the current records, after releasing the locks of ended sessions among them.
+    async fn load_without_orphans(&self, caller: &Caller, selection: &Selection) -> Result<Snapshot> {
+        loop {
+            let snapshot = self.load(caller, selection, 0).await?;
+            let orphans = snapshot.orphans();
+            if orphans.is_empty() {
+                return Ok(snapshot);
+            }
+
+            drop(snapshot);
+            match self.release_all(caller, orphans).await {
+                // A full store must still serve reads and deletions. The locks stay held, which is safe.
+                Err(error) if error.status == StatusCode::INSUFFICIENT_STORAGE => {
+                    return self.load(caller, selection, 0).await;
+                }
+                released => released?,
+            }
+        }
+    }
+
+    /// Reads records at a revision, or with 0 at the current one. The caller limits the time.
+    async fn load(&self, caller: &Caller, selection: &Selection, revision: i64) -> Result<Snapshot> {
+        let mut turn = None;
+        let mut bytes_max = self.snapshot_bytes_max / LARGE_DIVISOR;
+        loop {
+            match Box::pin(Snapshot::load(&self.client, selection, revision, bytes_max)).await {
+                Ok(mut snapshot) => {
+                    snapshot.turn = turn;
+                    return Ok(snapshot);
+                }
+                Err(LoadError::TooLarge) if turn.is_none() => {
+                    turn = Some(self.large_snapshots.take(&caller.owner, &caller.subject).await);
+                    bytes_max = self.snapshot_bytes_max;
+                }
+                Err(LoadError::TooLarge) => {
+                    return Err(Error::invalid(format!(
+                        "the keys exceed the limit of one request, select fewer or raise --max-memory-bytes \
+                         limit_bytes={bytes_max}"
+                    )));
+                }
+                Err(LoadError::Store(error)) => {
+                    let is_overtaken = revision == 0 && matches!(error.kind(), ErrorKind::Compacted { .. });
+                    if !is_passing(&error) && !is_overtaken {
+                        return Err(store_error(error));
+                    }
+                    sleep(RETRY_PAUSE).await;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! Evaluates Consul's operations on a snapshot. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use serde::Deserialize;
+
+use super::layout::{Entry, Folder, Meta};
+use super::snapshot::{Selection, Snapshot};
+
+/// The verbs of Consul's transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Verb {
+    Set,
+    Cas,
+    Lock,
+    Unlock,
+    Delete,
+    DeleteCas,
+    DeleteTree,
+    Get,
+    GetOrEmpty,
+    GetTree,
+    CheckIndex,
+    CheckSession,
+    CheckNotExists,
+}
+
+impl Verb {
+    pub fn is_write(self) -> bool {
+        use Verb::{Cas, Delete, DeleteCas, DeleteTree, Lock, Set, Unlock};
+        matches!(self, Set | Cas | Lock | Unlock | Delete | DeleteCas | DeleteTree)
+    }
+
+    /// Returns whether the key of the operation is a prefix.
+    pub fn is_of_tree(self) -> bool {
+        matches!(self, Self::GetTree | Self::DeleteTree)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Operation {
+    pub verb: Verb,
+    pub key: String,
+    pub value: Bytes,
+    pub flags: u64,
+    /// The expected `ModifyIndex`.
+    pub index: u64,
+    pub session: String,
+}
+
+/// The reason why an operation fails its transaction.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Refusal {
+    Missing,
+    Exists,
+    StaleIndex,
+    Held,
+    NotHeld,
+    Delayed,
+    UnknownSession,
+}
+
+impl Refusal {
+    /// Returns the text for the client. Programs match some of these words: Patroni `invalid session`, Vault
+    /// `failed session check`, and Orleans `index is stale`.
+    pub fn describe(self, operation: &Operation) -> String {
+        let text = match self {
+            _ if operation.verb == Verb::CheckSession => {
+                "failed session check, the session does not hold the key"
+            }
+            Self::Missing => "key doesn't exist",
+            Self::Exists => "key exists",
+            Self::StaleIndex => "index is stale, read the key again",
+            Self::Held => "lock is already held by another session",
+            Self::NotHeld => "lock isn't held by this session",
+            Self::Delayed => "key is in the lock delay of an ended session, retry later",
+            Self::UnknownSession => "invalid session, it has ended or never existed, create a new one",
+        };
+        format!("{text} key={:?}", operation.key)
+    }
+}
+
+/// The net change of a transaction: first the trees are deleted, and then the keys are written.
+#[derive(Debug, Default)]
+pub struct Effect {
+    pub deleted_trees: BTreeSet<String>,
+    /// `None` deletes a key.
+    pub keys: BTreeMap<String, Option<Entry>>,
+}
+
+impl Effect {
+    pub fn is_empty(&self) -> bool {
+        self.deleted_trees.is_empty() && self.keys.is_empty()
+    }
+
+    pub fn is_in_deleted_tree(&self, name: &str) -> bool {
+        self.deleted_trees.iter().any(|tree| name.starts_with(tree))
+    }
+}
+
+/// The result of a transaction. With a refusal, its rows and its effect are void.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    pub rows: Vec<(String, Entry)>,
+    /// By the position of the operation.
+    pub refusals: Vec<(usize, Refusal)>,
+    pub effect: Effect,
+}
+
+/// Returns the records on which the outcome of operations depends.
+pub fn selection(operations: &[Operation]) -> Selection {
+    let mut selection = Selection::default();
+    for Operation { verb, key, session, .. } in operations {
+        match verb {
+            Verb::DeleteTree => selection.ranges.push(Folder::Locks.key(key)),
+            Verb::GetTree => selection.add_tree(key),
+            _ => selection.add_entry(key),
+        }
+        if *verb == Verb::Lock {
+            selection.keys.extend([Folder::Delays.key(key), Folder::Sessions.key(session)]);
+        }
+    }
+    selection
+}
+
+/// Evaluates operations in order. Changed keys get `index`.
+pub fn evaluate(snapshot: &Snapshot, operations: &[Operation], index: u64) -> Outcome {
+    let mut evaluation = Evaluation { snapshot, index, outcome: Outcome::default() };
+    for (position, operation) in operations.iter().enumerate() {
+        if let Err(refusal) = evaluation.apply(operation) {
+            evaluation.outcome.refusals.push((position, refusal));
+        }
+    }
+    evaluation.outcome
+}
+
+fn require(condition: bool, otherwise: Refusal) -> Result<(), Refusal> {
+    if condition { Ok(()) } else { Err(otherwise) }
+}
+
+struct Evaluation<'a> {
+    snapshot: &'a Snapshot,
+    index: u64,
+    outcome: Outcome,
+}
+
+impl Evaluation<'_> {
+    /// Returns a key as the earlier operations have left it.
+    fn entry(&self, name: &str) -> Option<Entry> {
+        let effect = &self.outcome.effect;
+        match effect.keys.get(name) {
+            Some(changed) => changed.clone(),
+            None if effect.is_in_deleted_tree(name) => None,
+            None => self.snapshot.entry(name),
+        }
+    }
+
+    fn apply(&mut self, operation: &Operation) -> Result<(), Refusal> {
+        let name = &operation.key;
+        let found = self.entry(name);
+        let exists = found.is_some();
+        let old = found.unwrap_or_default();
+
+        // A client cannot know the index of its own transaction. A match by chance would not hold at the commit.
+        let is_rewritten = exists && self.outcome.effect.keys.contains_key(name);
+        let has_index = old.modify_index == operation.index && !is_rewritten;
+        let is_holder = old.holder().unwrap_or_default() == operation.session;
+
+        // As in Consul, a plain write keeps the holder, but resets `LockIndex`.
+        let meta = Meta { flags: operation.flags, lock_index: 0 };
+        let mut new = Entry { value: operation.value.clone(), meta, ..old.clone() };
+
+        match operation.verb {
+            Verb::Set => self.write(name, new),
+            Verb::Cas => {
+                require(has_index, Refusal::StaleIndex)?;
+                self.write(name, new);
+            }
+            Verb::Lock => {
+                require(self.snapshot.record(Folder::Delays, name).is_none(), Refusal::Delayed)?;
+                let session = self.snapshot.session(&operation.session).ok_or(Refusal::UnknownSession)?;
+                require(old.lock.is_none() || is_holder, Refusal::Held)?;
+                new.meta.lock_index = old.meta.lock_index.saturating_add(old.lock.is_none().into());
+                new.lock = Some(session.lock(&operation.session));
+                self.write(name, new);
+            }
+            Verb::Unlock => {
+                require(!operation.session.is_empty(), Refusal::UnknownSession)?;
+                require(is_holder, Refusal::NotHeld)?;
+                new.meta.lock_index = old.meta.lock_index;
+                new.lock = None;
+                self.write(name, new);
+            }
+            Verb::Delete | Verb::DeleteCas if !exists => {}
+            Verb::Delete | Verb::DeleteCas => {
+                require(operation.verb == Verb::Delete || has_index, Refusal::StaleIndex)?;
+                self.outcome.effect.keys.insert(name.clone(), None);
+            }
+            Verb::DeleteTree => self.delete_tree(name),
+            Verb::Get | Verb::GetOrEmpty => {
+                require(exists || operation.verb == Verb::GetOrEmpty, Refusal::Missing)?;
+                self.outcome.rows.push((name.clone(), old));
+            }
+            Verb::GetTree => self.get_tree(name),
+            Verb::CheckIndex => {
+                require(exists, Refusal::Missing)?;
+                require(has_index, Refusal::StaleIndex)?;
+                self.report_without_value(name, old);
+            }
+            Verb::CheckSession => {
+                require(exists && is_holder, Refusal::NotHeld)?;
+                self.report_without_value(name, old);
+            }
+            Verb::CheckNotExists => require(!exists, Refusal::Exists)?,
+        }
+        Ok(())
+    }
+
+    /// Writes a key, unless that would change nothing. `entry` still has the old indexes.
+    fn write(&mut self, name: &str, mut entry: Entry) {
+        if self.entry(name).as_ref() != Some(&entry) {
+            let stored = self.snapshot.record(Folder::Values, name);
+            entry.create_index = stored.map_or(self.index, |value| value.create_revision.unsigned_abs());
+            entry.modify_index = self.index;
+            self.outcome.effect.keys.insert(name.to_owned(), Some(entry.clone()));
+        }
+        self.report_without_value(name, entry);
+    }
+
+    fn report_without_value(&mut self, name: &str, entry: Entry) {
+        self.outcome.rows.push((name.to_owned(), Entry { value: Bytes::new(), ..entry }));
+    }
+
+    fn delete_tree(&mut self, tree: &str) {
+        let effect = &mut self.outcome.effect;
+        effect.keys.retain(|name, _| !name.starts_with(tree));
+        if !effect.is_in_deleted_tree(tree) {
+            effect.deleted_trees.retain(|inner| !inner.starts_with(tree));
+            effect.deleted_trees.insert(tree.to_owned());
+        }
+    }
+
+    fn get_tree(&mut self, tree: &str) {
+        let written = self.outcome.effect.keys.keys().filter(|name| name.starts_with(tree));
+        let names: BTreeSet<_> = self.snapshot.names(tree).chain(written).collect();
+        let rows: Vec<_> =
+            names.into_iter().filter_map(|name| Some((name.clone(), self.entry(name)?))).collect();
+        self.outcome.rows.extend(rows);
+    }
+}

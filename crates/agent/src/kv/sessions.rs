@@ -1,0 +1,187 @@
+//! Creates, renews and ends sessions, and releases their locks.
+
+use std::time::Duration;
+
+use folkmoot_client::{Compare, Delete, ErrorKind, KeyValue, Put, Txn};
+use futures_util::{StreamExt as _, stream};
+
+use super::layout::{Behavior, Folder, Session, encode, is_reserved};
+use super::snapshot::Selection;
+use super::{Caller, Store};
+use crate::Result;
+
+/// Consul ends a session after twice its TTL. Patroni relies on that, and requests half the time that it needs.
+const TTL_FACTOR: u32 = 2;
+const CONCURRENT_RELEASES: usize = 8;
+/// A lock delay up to this length passes before the release, and needs no record.
+const AWAITED_DELAY_MAX: Duration = Duration::from_millis(100);
+
+fn random_id() -> String {
+    let digits = format!("{:032x}", rand::random::<u128>());
+    [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-")
+}
+
+impl Store {
+    /// Stores a new session, and returns its id.
+    pub async fn create_session(
+        &self,
+        caller: &Caller,
+        session: &Session,
+        ttl: Option<Duration>,
+    ) -> Result<String> {
+        let _turn = caller.turn(&self.writes, &caller.subject).await?;
+        self.live.lock().admit(session.share)?;
+
+        let id = random_id();
+        loop {
+            // This read also makes an outage fail the request before anything is written.
+            let node = self.get(caller, Folder::Nodes, &session.node).await?;
+            let transaction = if session.needs_node() {
+                self.require_node(caller, session, node).await?
+            } else {
+                Txn::new()
+            };
+
+            let mut put = Put::new(Folder::Sessions.key(&id), encode(session));
+            if let Some(ttl) = ttl {
+                put = put.lease(self.grant(caller, ttl * TTL_FACTOR).await?);
+            }
+            if let Some(response) = self.commit(transaction.and_then(put)).await? {
+                self.catch_up(response.header.revision).await;
+                return Ok(id);
+            }
+        }
+    }
+
+    /// Returns the part of a transaction after which the node of a new session has a record.
+    async fn require_node(
+        &self,
+        caller: &Caller,
+        session: &Session,
+        record: Option<KeyValue>,
+    ) -> Result<Txn> {
+        let key = Folder::Nodes.key(&session.node);
+        let Some(record) = record else {
+            let lease = self.grant(caller, self.node_ttl).await?;
+            return Ok(Txn::new().when(Compare::absent(&key)).and_then(Put::new(&key, "").lease(lease)));
+        };
+
+        // A record without sessions is about to expire. Only the node's own agent may prolong earlier sessions.
+        let is_unused = self.live.lock().needed_lease(&session.node).is_none();
+        if is_unused || session.node == self.local.node {
+            self.keep_alive(caller, record.lease).await?;
+        }
+        Ok(Txn::new().when(Compare::exists(key)))
+    }
+
+    /// Restarts the TTL of a session, and returns its record; `None` if it has ended.
+    pub async fn renew_session(&self, caller: &Caller, id: &str) -> Result<Option<KeyValue>> {
+        let _turn = caller.turn(&self.renewals, id).await?;
+        let Some(record) = self.get(caller, Folder::Sessions, id).await? else { return Ok(None) };
+        if record.lease == 0 || self.keep_alive(caller, record.lease).await? {
+            return Ok(Some(record));
+        }
+
+        // The store deletes the keys of an expired lease a little later. The session must not appear alive meanwhile.
+        self.end_session(caller, id).await?;
+        Ok(None)
+    }
+
+    /// Ends a session, if it exists.
+    pub async fn destroy_session(&self, caller: &Caller, id: &str) -> Result<()> {
+        let _turn = caller.turn(&self.writes, &caller.subject).await?;
+        self.end_session(caller, id).await
+    }
+
+    pub(super) async fn end_session(&self, caller: &Caller, id: &str) -> Result<()> {
+        let key = Folder::Sessions.key(id);
+        while let Some(record) = self.get(caller, Folder::Sessions, id).await? {
+            let deletion = Txn::new().when(Compare::exists(&key)).and_then(Delete::new(&key));
+            let Some(response) = self.commit(deletion).await? else { continue };
+            self.catch_up(response.header.revision).await;
+
+            // The record is untrusted, and could name the lease of another program. An empty lease also expires.
+            if record.lease != 0
+                && let Ok(Some(lease)) = Box::pin(self.client.lease_ttl(record.lease, true)).await
+                && lease.keys.is_empty()
+            {
+                let _ = Box::pin(self.client.lease_revoke(record.lease)).await;
+            }
+            break;
+        }
+        Ok(())
+    }
+
+    /// Releases the locks of these keys whose sessions have ended. One failure does not stop the others.
+    pub(super) async fn release_all(&self, caller: &Caller, names: Vec<String>) -> Result<()> {
+        let releases = stream::iter(names).map(|name| self.release(caller, name));
+        let results: Vec<_> = releases.buffer_unordered(CONCURRENT_RELEASES).collect().await;
+        results.into_iter().collect()
+    }
+
+    /// Releases a lock if its session has ended, and starts its delay. Has no effect if another agent is faster.
+    async fn release(&self, caller: &Caller, name: String) -> Result<()> {
+        // A lock on another record must not make an agent change that record.
+        let is_value = !name.is_empty() && !is_reserved(name.as_bytes());
+        let folders = if is_value { &Folder::OF_ENTRY[..] } else { &[Folder::Locks] };
+        let keys = folders.iter().map(|folder| folder.key(&name)).collect();
+        let snapshot = self.load(caller, &Selection { keys, ..Selection::default() }, 0).await?;
+        if snapshot.orphans().is_empty() {
+            return Ok(());
+        }
+
+        let conditions = folders.iter().map(|folder| snapshot.unchanged(*folder, &name));
+        let mut transaction =
+            conditions.fold(Txn::new(), Txn::when).and_then(Delete::new(Folder::Locks.key(&name)));
+        let mut delay = Duration::ZERO;
+        if let Some(lock) = snapshot.entry(&name).and_then(|entry| entry.lock) {
+            delay = lock.delay();
+            transaction = match lock.behavior {
+                Behavior::Release => transaction.and_then(Put::new(&name, "").keep_value().keep_lease()),
+                Behavior::Delete => {
+                    transaction.and_then(Delete::new(&name)).and_then(Delete::new(Folder::Meta.key(&name)))
+                }
+            };
+        }
+
+        // The shortest lease would make a delay such as Patroni's millisecond much longer.
+        if delay <= AWAITED_DELAY_MAX {
+            tokio::time::sleep(delay).await;
+        } else {
+            let lease = self.grant(caller, delay).await?;
+            transaction = transaction.and_then(Put::new(Folder::Delays.key(&name), "").lease(lease));
+        }
+
+        let response = caller.retry(|| self.client.commit(transaction.clone())).await?;
+        if response.succeeded {
+            self.catch_up(response.header.revision).await;
+        }
+        Ok(())
+    }
+
+    async fn get(&self, caller: &Caller, folder: Folder, name: &str) -> Result<Option<KeyValue>> {
+        Ok(caller.retry(|| self.client.get(folder.key(name))).await?.kvs.pop())
+    }
+
+    /// Grants a lease that is bound to no connection, so that it outlives this agent.
+    async fn grant(&self, caller: &Caller, ttl: Duration) -> Result<i64> {
+        Ok(caller.retry(|| self.client.lease_grant(ttl)).await?.id)
+    }
+
+    /// Renews a lease. Returns false if it has expired.
+    pub(super) async fn keep_alive(&self, caller: &Caller, lease: i64) -> Result<bool> {
+        let renew = || async {
+            match self.client.lease_keep_alive_once(lease).await {
+                Err(error) if error.kind() == ErrorKind::LeaseNotFound => Ok(false),
+                renewed => renewed.map(|_| true),
+            }
+        };
+        caller.retry(renew).await
+    }
+
+    /// Returns whether the store confirms that a node has been away since a revision.
+    pub(super) async fn has_left(&self, caller: &Caller, node: &str, revision: i64) -> Result<bool> {
+        let record = self.get(caller, Folder::Nodes, node).await?;
+        Ok(record.is_none_or(|record| record.create_revision > revision))
+    }
+}

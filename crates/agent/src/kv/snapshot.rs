@@ -1,0 +1,233 @@
+//! Reads records at one revision, within a limit of memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use folkmoot_client::embedding::{is_over_limit, limit_reads};
+use folkmoot_client::kv::GetOptions;
+use folkmoot_client::{Client, Compare, Error, Get, Is, KeyValue, Keys, Txn};
+
+use super::history::below;
+use super::layout::{Entry, Folder, Lock, Session, decode, is_reserved, record_bytes};
+use super::plan::ranges_around;
+use crate::limits::Turn;
+
+/// The store's default limit.
+const GETS_PER_TRANSACTION: usize = 128;
+/// The store loads all values of a page, whatever their size. So pages grow only while they are small.
+const FIRST_PAGE_KEYS: usize = 64;
+const PAGE_GROWTH: usize = 4;
+const PAGE_BYTES: usize = 256 << 10;
+
+/// Records to read, by their keys below `--kv-prefix`. A repeated one counts again towards the limit, because it is
+/// also repeated in the response.
+#[derive(Debug, Default)]
+pub struct Selection {
+    pub keys: Vec<String>,
+    /// Prefixes.
+    pub ranges: Vec<String>,
+    pub listing: Option<Listing>,
+}
+
+/// The names of values. Of those that are equal up to a separator after the prefix, only the first is kept.
+#[derive(Debug)]
+pub struct Listing {
+    pub prefix: String,
+    pub separator: Option<String>,
+}
+
+impl Listing {
+    /// Returns a name up to the end of its first separator after the prefix.
+    pub fn folder_of<'a>(&self, name: &'a str) -> Option<&'a str> {
+        let separator = self.separator.as_deref()?;
+        let at = name.strip_prefix(&self.prefix)?.find(separator)?;
+        Some(&name[..self.prefix.len() + at + separator.len()])
+    }
+}
+
+impl Selection {
+    pub fn add_entry(&mut self, name: &str) {
+        self.keys.extend(Folder::OF_ENTRY.map(|folder| folder.key(name)));
+    }
+
+    pub fn add_tree(&mut self, tree: &str) {
+        self.ranges.extend(Folder::OF_ENTRY.map(|folder| folder.key(tree)));
+    }
+
+    /// Adds the names of a tree. Its locks are read too, because an ended session can delete a name.
+    pub fn add_listing(&mut self, listing: Listing) {
+        self.ranges.push(Folder::Locks.key(&listing.prefix));
+        self.listing = Some(listing);
+    }
+}
+
+/// The selected records, and the sessions that hold their locks.
+#[derive(Default)]
+pub struct Snapshot {
+    pub revision: i64,
+    /// Estimated memory.
+    pub bytes: usize,
+    records: BTreeMap<String, KeyValue>,
+    /// Bounds the number of large snapshots.
+    pub(super) turn: Option<Turn>,
+}
+
+pub enum LoadError {
+    TooLarge,
+    Store(Error),
+}
+
+impl From<Error> for LoadError {
+    fn from(error: Error) -> Self {
+        if is_over_limit(&error) { Self::TooLarge } else { Self::Store(error) }
+    }
+}
+
+impl Snapshot {
+    /// Reads at a revision, or with 0 at the current one.
+    pub(super) async fn load(
+        client: &Client,
+        selection: &Selection,
+        revision: i64,
+        bytes_max: usize,
+    ) -> Result<Self, LoadError> {
+        let mut loader = Loader { client, bytes_max, snapshot: Self { revision, ..Self::default() } };
+        loader.read_keys(&selection.keys).await?;
+        for prefix in &selection.ranges {
+            loader.read_prefix(prefix, None).await?;
+        }
+        if let Some(listing) = &selection.listing {
+            loader.read_prefix(&listing.prefix, Some(listing)).await?;
+        }
+
+        let snapshot = &loader.snapshot;
+        let holders = snapshot.locks().map(|(_, lock)| Folder::Sessions.key(&lock.session));
+        let unread: BTreeSet<_> = holders.filter(|key| !snapshot.records.contains_key(key)).collect();
+        loader.read_keys(&Vec::from_iter(unread)).await?;
+        Ok(loader.snapshot)
+    }
+
+    pub fn record(&self, folder: Folder, name: &str) -> Option<&KeyValue> {
+        self.records.get(&folder.key(name))
+    }
+
+    /// Returns the records of a folder with their names.
+    pub fn records(&self, folder: Folder) -> impl Iterator<Item = (&str, &KeyValue)> {
+        self.records.values().filter_map(move |record| Some((folder.name(&record.key)?, record)))
+    }
+
+    /// Returns the condition that a record is still as it was read.
+    pub fn unchanged(&self, folder: Folder, name: &str) -> Compare {
+        let revision = self.record(folder, name).map_or(0, |record| record.mod_revision);
+        Compare::mod_revision(folder.key(name), Is::Equal, revision)
+    }
+
+    pub fn entry(&self, name: &str) -> Option<Entry> {
+        let value = self.record(Folder::Values, name)?;
+        Some(Entry::assemble(name, value, |key| self.records.get(key)))
+    }
+
+    /// Returns the names of the values with a prefix, in order.
+    pub fn names<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a String> {
+        below(&self.records, prefix).map(|(name, _)| name).filter(|name| !is_reserved(name.as_bytes()))
+    }
+
+    pub fn session(&self, id: &str) -> Option<Session> {
+        self.record(Folder::Sessions, id).and_then(decode)
+    }
+
+    fn locks(&self) -> impl Iterator<Item = (&str, Lock)> {
+        self.records(Folder::Locks).map(|(name, record)| (name, Lock::decode(record)))
+    }
+
+    /// Returns the names of the keys whose lock has outlived its session.
+    pub fn orphans(&self) -> Vec<String> {
+        let orphans = self.locks().filter(|(_, lock)| self.session(&lock.session).is_none());
+        orphans.map(|(name, _)| name.to_owned()).collect()
+    }
+}
+
+struct Loader<'a> {
+    client: &'a Client,
+    bytes_max: usize,
+    snapshot: Snapshot,
+}
+
+impl Loader<'_> {
+    /// Lets the first response decide the revision of all others.
+    fn pin(&mut self, revision: i64) {
+        if self.snapshot.revision == 0 {
+            self.snapshot.revision = revision;
+        }
+    }
+
+    fn keep(&mut self, record: KeyValue) -> Result<(), LoadError> {
+        self.snapshot.bytes += record_bytes(&record);
+        if self.snapshot.bytes > self.bytes_max {
+            return Err(LoadError::TooLarge);
+        }
+        self.snapshot.records.insert(record.key_text().into_owned(), record);
+        Ok(())
+    }
+
+    async fn read_keys(&mut self, keys: &[String]) -> Result<(), LoadError> {
+        for batch in keys.chunks(GETS_PER_TRANSACTION) {
+            let gets = batch.iter().map(|key| Get::new(key).at_revision(self.snapshot.revision));
+            let reads = gets.fold(Txn::new(), Txn::and_then);
+            let response = limit_reads(self.bytes_max, self.client.commit(reads)).await?;
+
+            self.pin(response.header.revision);
+            for record in (0..batch.len()).filter_map(|at| response.get(at)?.first()) {
+                self.keep(record.clone())?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_prefix(&mut self, prefix: &str, listing: Option<&Listing>) -> Result<(), LoadError> {
+        for range in ranges_around(prefix, std::iter::empty()) {
+            self.read_range(&range, listing).await?;
+        }
+        Ok(())
+    }
+
+    async fn read_range(&mut self, range: &Keys, listing: Option<&Listing>) -> Result<(), LoadError> {
+        let (mut start, end) = range.bounds();
+        let mut page_keys = FIRST_PAGE_KEYS;
+        loop {
+            let options = GetOptions {
+                revision: self.snapshot.revision,
+                keys_only: listing.is_some(),
+                limit: page_keys as i64,
+                ..GetOptions::default()
+            };
+            let get = Get::new(Keys::range(start.clone()..end.clone())).options(options);
+            let page = limit_reads(self.bytes_max, self.client.get(get)).await?;
+            self.pin(page.header.revision);
+
+            let mut page_bytes = 0;
+            for mut record in page.kvs {
+                page_bytes += record_bytes(&record);
+                if record.key < start {
+                    continue;
+                }
+
+                // The other keys of a folder add no name to a listing.
+                let folder = Folder::Values.name(&record.key).and_then(|name| listing?.folder_of(name));
+                start = match folder {
+                    Some(folder) => Keys::prefix(folder).bounds().1,
+                    None => [&record.key[..], b"\0"].concat().into(),
+                };
+                // A slice would keep the skipped keys of its page in memory.
+                record.key = record.key.to_vec().into();
+                self.keep(record)?;
+            }
+
+            if !page.more {
+                return Ok(());
+            }
+            if page_bytes < PAGE_BYTES {
+                page_keys *= PAGE_GROWTH;
+            }
+        }
+    }
+}

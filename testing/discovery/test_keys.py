@@ -1,0 +1,210 @@
+"""An agent with `--kv-writes`: the cases that no comparison with Consul can show."""
+
+import json
+import random
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from harness import b64
+from stage import kill, request, until
+
+WRITES = ["--kv-prefix=consul/", "--kv-writes"]
+STORES = ["folkmoot", pytest.param("etcd", marks=pytest.mark.soak)]
+
+
+def put(stage, target, value="x", **options):
+    return stage.api(f"/v1/kv/{target}", value, **options)
+
+
+def row(stage, target):
+    return stage.api(f"/v1/kv/{target}").body[0]
+
+
+def txn(stage, *operations, **options):
+    return stage.api("/v1/txn", json.dumps([{"KV": operation} for operation in operations]), **options)
+
+
+def session(stage, **fields):
+    return stage.api("/v1/session/create", {"LockDelay": "0s", **fields}).body["ID"]
+
+
+def hold(stage, key, **fields):
+    holder = session(stage, **fields)
+    assert put(stage, f"{key}?acquire={holder}").body is True
+    return holder
+
+
+def start_agent(stage, node, port, *flags):
+    own = [f"--node={node}", f"--data-dir={node}", f"--http-listen=127.0.0.1:{port}", "--advertise-address=127.0.0.1"]
+    agent = stage.start(node, *stage.client, "agent", "--dns-listen=off", "--xds-listen=off", *own, *flags)
+    until(lambda: request(port, "/readyz").status == 200)
+    return agent
+
+
+@pytest.mark.parametrize("stage", STORES, indirect=True)
+def test_generated_transactions_of_the_largest_size_match_a_model(stage):
+    stage.start_agent(*WRITES)
+    generator = random.Random(69)
+    sessions = [session(stage) for _ in range(31)]
+    model = {}
+
+    for round_ in range(30):
+        operations = []
+        for position in range(63):
+            key = generator.choice(["-", ".f", "a/", "a/b/", "b"]) + str(generator.randrange(200))
+            verb = generator.choices(["set", "lock", "delete", "delete-tree"], [20, 40, 5, round_ % 3])[0]
+            holder = model.get(key, (0, None))[1]
+            if verb == "delete-tree":
+                key = key[: generator.randrange(4)]
+                model = {name: entry for name, entry in model.items() if not name.startswith(key)}
+            elif verb == "delete":
+                model.pop(key, None)
+            else:
+                if verb == "lock":
+                    holder = holder or generator.choice(sessions)
+                model[key] = (position, holder)
+            operations.append({"Verb": verb, "Key": key, "Flags": position, "Session": holder})
+
+        response = txn(stage, *operations, {"Verb": "get-tree", "Key": ""})
+        assert response.status == 200, response.body
+        rows = stage.api("/v1/kv/?recurse").body or []
+        assert {row["Key"]: (row["Flags"], row.get("Session")) for row in rows} == model
+        results = [result["KV"] for result in response.body["Results"]]
+        assert results[len(results) - len(rows) :] == rows
+
+    until(lambda: stage.api("/v1/kv/?recurse&stale").body == rows)
+    assert len(stage.api("/v1/session/list").body) == len(sessions)
+
+
+@pytest.mark.parametrize("stage", STORES, indirect=True)
+def test_a_lock_outlasts_a_restart_of_its_agent_but_not_its_end(stage):
+    stage.start_agent(*WRITES)
+    port = stage.port()
+    other = start_agent(stage, "n2", port, *WRITES, "--ttl=5")
+    holder = request(port, "/v1/session/create", {}).body["ID"]
+    lasting = request(port, "/v1/session/create", {"Checks": []}).body["ID"]
+    assert put(stage, f"lock?acquire={holder}").body is True
+
+    kill(other)
+    other = start_agent(stage, "n2", port, *WRITES, "--ttl=5")
+    # A lease that is not renewed shows when the TTL has passed.
+    stage.store.put("consul/timer", "", lease=stage.store.call("lease/grant", TTL=6)["ID"])
+    until(lambda: stage.api("/v1/kv/timer").status == 404)
+    held = row(stage, "lock")
+    assert held["Session"] == holder
+
+    kill(other)
+    assert "Session" not in row(stage, f"lock?index={held['ModifyIndex']}")
+    assert put(stage, f"lock?acquire={lasting}").body is False, "the lock delay"
+    until(lambda: "ended a session" in stage.log("agent"))
+
+
+def test_a_check_that_fails_for_a_moment_ends_its_session(stage):
+    stage.start_agent(*WRITES)
+    stage.register(Name="db", Check={"CheckID": "db", "TTL": "1h", "Status": "passing"})
+    hold(stage, "primary", Checks=["db"], Behavior="delete")
+    until(lambda: stage.metric("locks") == 1)
+
+    stage.api("/v1/agent/check/fail/db", "")
+    stage.api("/v1/agent/check/pass/db", "")
+    until(lambda: stage.api("/v1/kv/primary?stale").status == 404)
+
+
+def test_an_outage_fails_writes_and_the_query_of_a_holder_but_no_stale_read(stage):
+    stage.start_agent(*WRITES)
+    holder = hold(stage, "lock")
+    held = row(stage, "lock")
+    until(lambda: stage.api("/v1/kv/lock?stale").body == [held])
+
+    with ThreadPoolExecutor() as pool:
+        query = pool.submit(stage.api, f"/v1/kv/lock?index={held['ModifyIndex']}")
+        until(lambda: stage.metric("blocking_queries") == 1)
+        stage.store.kill()
+        refused = put(stage, "late")
+        assert (refused.status, query.result().status) == (500, 500)
+    assert "no effect" in refused.body
+    assert row(stage, "lock?stale") == held
+    assert stage.metric("failing_kv_tasks") > 0
+
+    stage.store.start()
+    until(lambda: stage.metric("failing_kv_tasks") == 0)
+    assert stage.api("/v1/kv/late").status == 404
+    assert row(stage, "lock")["Session"] == holder
+
+
+def test_keys_beyond_the_agents_memory_are_read_listed_and_watched(stage):
+    stage.start_agent(*WRITES, "--max-memory-bytes=67108864")
+    value = "v" * (512 << 10)
+    for number in range(6):
+        assert put(stage, f"vault/{number}", value).body is True
+    for folder in "abc":
+        txn(stage, *({"Verb": "set", "Key": f"vault/{folder}/{number}"} for number in range(64)))
+    until(lambda: stage.metric("skipped_keys_total") > 0)
+
+    assert all(stage.api(f"/v1/kv/vault/{number}?raw&stale").body == value for number in range(6))
+    names = stage.api("/v1/kv/vault/?keys&separator=/").body
+    assert names == [f"vault/{name}" for name in [*range(6), "a/", "b/", "c/"]]
+    assert "--max-memory-bytes" in stage.api("/v1/kv/vault/?recurse").body
+
+    with ThreadPoolExecutor() as pool:
+        query = pool.submit(stage.api, f"/v1/kv/vault/0?stale&index={row(stage, 'vault/0')['ModifyIndex']}")
+        until(lambda: stage.metric("blocking_queries") == 1)
+        stage.api("/v1/kv/vault/0", method="DELETE")
+        assert query.result().status == 404
+
+
+def test_writes_need_the_flag_and_a_scope(stage):
+    stage.start_agent("--kv-prefix=consul/")
+    assert "--kv-writes" in put(stage, "app/a").body
+    stage.stop_agent()
+
+    token = "0123456789abcdef"
+    stage.start_agent(*WRITES, "--http-token-file", stage.write("tokens", f"{token} write:app/\n"))
+    headers = {"X-Consul-Token": token}
+    assert put(stage, "app/a", headers=headers).body is True
+
+    allowed = {"Verb": "delete", "Key": "app/a"}
+    refused = [
+        put(stage, "other", headers=headers),
+        stage.api("/v1/kv/app?recurse", method="DELETE", headers=headers),
+        stage.api("/v1/session/create", {}, headers=headers),
+        txn(stage, allowed, {"Verb": "delete-tree", "Key": ""}, headers=headers),
+        txn(stage, allowed, {"Verb": "get-tree", "Key": "app/"}, headers=headers),
+    ]
+    assert {response.status for response in refused} == {403}
+    assert b64("consul/app/a") in [record["key"] for record in stage.store.keys()]
+
+
+def test_records_of_other_clients_of_the_store_do_no_harm(stage):
+    stage.start_agent(*WRITES)
+    holder = hold(stage, "replaced")
+    stage.store.call("kv/deleterange", key=b64("consul/replaced"))
+    stage.store.put("consul/replaced", "new")
+    assert "Session" not in row(stage, "replaced")
+
+    stage.store.put("consul/damaged", "kept")
+    for name in ["damaged", "missing", "", f".folkmoot/live/sessions/{holder}"]:
+        stage.store.put(f"consul/.folkmoot/live/locks/{name}", "{")
+    assert stage.api("/v1/kv/?keys").body == ["damaged", "replaced"]
+    assert put(stage, f"damaged?acquire={holder}").body is False, "the lock delay"
+    assert stage.api("/v1/kv/damaged?raw").body == "kept"
+
+    assert put(stage, ".folkmoot/meta/damaged").status == 400
+    assert stage.api("/v1/kv/.folkmoot/?recurse").status == 404
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("stage", STORES, indirect=True)
+def test_a_session_lasts_twice_its_ttl_after_a_renewal_and_then_its_delay_begins(stage):
+    stage.start_agent(*WRITES)
+    holder = hold(stage, "lock", TTL="10s", LockDelay="3s")
+    index = row(stage, "lock")["ModifyIndex"]
+    assert row(stage, f"lock?index={index}&wait=5s")["Session"] == holder
+
+    start = time.monotonic()
+    assert stage.api(f"/v1/session/renew/{holder}", "").status == 200
+    successor = session(stage)
+    until(lambda: put(stage, f"lock?acquire={successor}").body is True)
+    assert time.monotonic() - start >= 2 * 10 + 3
+    assert stage.api(f"/v1/session/renew/{holder}", "").status == 404
