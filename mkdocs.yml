@@ -27,6 +27,7 @@ nav:
           - Spring Boot: spring.md
           - Ruby: ../sdk-ruby/README.md
           - Swift: ../sdk-swift/README.md
+          - .NET: dotnet.md
           - Observe an application: observability.md
       - Evaluate it:
           - Comparison with other stores: comparison.md
@@ -59,6 +60,7 @@ nav:
           - The Helm chart: chart.md
           - Start a cluster: cluster.md
           - Move from etcd, and back: migration.md
+          - Move from Consul: from-consul.md
           - Check a cluster: inspect.md
           - Find silent damage: scrub.md
           - Be on call: on-call.md
@@ -87,6 +89,7 @@ nav:
           - Services of go-zero and Kratos: gateways/frameworks.md
           - Prometheus: gateways/prometheus.md
           - Programs written for Consul: gateways/consul-clients.md
+          - Programs with state in Consul: gateways/consul-storage.md
           - Differences from Consul: consul-differences.md
       - Example systems:
           - A gateway and its backends: ../examples/gateway/README.md
@@ -109,6 +112,7 @@ nav:
           - Releases: releases-reference.md
           - Variables and templates: templates-reference.md
           - The agent: agent-reference.md
+          - Consul's keys, sessions and locks: consul-keys.md
       - SDKs:
           - Guarantees: recipes.md
           - Parity: parity.md
