@@ -26,6 +26,8 @@ use judge::Case;
 use registry::Registry;
 
 const ROOT: &str = "services/";
+/// The end of a namespace in which each service stands for the node of an agent (decision 72).
+const NODES_SUFFIX: &str = ".nodes";
 /// The longest key that the registry reads.
 const KEY_BYTES_MAX: usize = 1 << 10;
 /// A slower read of all instances is repeated only after [`REST_FACTOR`] times its duration.
@@ -116,6 +118,10 @@ impl Services {
 
         for (subject, service) in &registry.services {
             let minimum = expected.get(subject).copied().unwrap_or(0);
+            // The record of a retired host expires like that of a crashed one. Its services report any real loss.
+            if minimum == 0 && subject.namespace.ends_with(NODES_SUFFIX) {
+                continue;
+            }
             let case = Case { subject, service, minimum, notes: round.notes, now_ms: round.now_ms };
             found.extend(case.judge());
         }
