@@ -103,6 +103,10 @@ class Stage(Site):
             until(lambda: self.agent.poll() is not None or self.api(probe).status == 200)
             assert self.agent.poll() is None
 
+    def wait_for_node(self):
+        """Waits for the one write that an agent makes at its first start."""
+        until(lambda: self.cli("get", "services/default.nodes/n1/agent"))
+
     def stop_agent(self):
         self.agent.terminate()
         assert self.agent.wait(PATIENCE) == 0

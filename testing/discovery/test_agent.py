@@ -25,7 +25,8 @@ def put(stage, key, address, **metadata):
 
 
 def births(stage):
-    return [kv["create_revision"] for kv in json.loads(stage.cli("get", "services/", "--prefix", "-w", "json"))["kvs"]]
+    records = json.loads(stage.cli("get", "services/default/", "--prefix", "-w", "json"))["kvs"]
+    return [kv["create_revision"] for kv in records]
 
 
 @on_both_stores
@@ -224,6 +225,7 @@ def test_the_requests_of_apisix_fabio_and_consul_template_get_the_fields_that_th
 
 def test_bad_requests_are_rejected_and_change_nothing(stage):
     stage.start_agent()
+    stage.wait_for_node()
     before = stage.revision()
     for query in "index=abc index=-1 wait=1 passing=maybe stale&consistent filter=a ns=a peer=a".split():
         assert stage.api(f"/v1/health/service/a?{query}").status == 400, query

@@ -13,7 +13,7 @@ def index(stage, path):
 
 
 def start_store_with_room_for_one_instance(stage):
-    stage.store.start("--prefix-quotas=services/:keys=1")
+    stage.store.start("--prefix-quotas=services/default/:keys=1")
 
 
 def test_every_agent_gives_back_what_was_registered(stage):
@@ -70,11 +70,12 @@ def test_the_indexes_of_a_deleted_service_do_not_go_back_without_the_cache(stage
     stage.start_agent()
     stage.register(Name="api")
     stage.api("/v1/agent/service/deregister/api", "")
+    before = {path: index(stage, path) for path in ("health/service/api", "health/state/any", "catalog/services")}
     for directory in "agent.folkmoot", "empty":
         stage.stop_agent()
         stage.start_agent(f"--data-dir={directory}")
-        for path in "health/service/api", "health/state/any", "catalog/services":
-            assert index(stage, path) == stage.revision(), path
+        for path, earlier in before.items():
+            assert index(stage, path) >= earlier > 1, path
 
 
 def test_a_query_with_the_hash_of_a_registration_blocks_until_that_changes(stage):
@@ -92,6 +93,7 @@ def test_a_query_with_the_hash_of_a_registration_blocks_until_that_changes(stage
 def test_the_indexes_of_keys_show_every_change_also_across_a_restart(stage):
     stage.cli("put", "public/app/old", "1")
     stage.start_agent("--kv-prefix=public/")
+    stage.wait_for_node()
     for value in "12":
         stage.cli("put", "public/app/new", value)
     revision = stage.revision()

@@ -124,7 +124,7 @@ def test_each_file_of_a_directory_is_used_reported_once_or_refused(stage):
     assert set(statuses(stage)) == {"service:web", "extra"}
 
     for text, error in [
-        ('check { name = "disk" ttl = "1h" }', "nodes have no checks"),
+        ('check { name = "serfHealth" ttl = "1h" }', "reserved"),
         ('check { name = "c" service_id = "db" ttl = "1h" }', "no file defines"),
         ('service { name = "db" prot = 1 }', "prot"),
         ('name = "db"', "top level"),

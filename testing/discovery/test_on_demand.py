@@ -351,7 +351,7 @@ def test_envoy_works_with_the_named_cluster_of_the_guide(stage):
 @pytest.mark.soak
 def test_a_restart_beside_a_full_store_keeps_only_the_wanted_instances(stage):
     def stored():
-        return stage.cli("get", "--prefix", "--keys-only", "services/").split()
+        return stage.cli("get", "--prefix", "--keys-only", "services/default/").split()
 
     stage.start_agent("--on-demand", "--ttl=5")
     for name in "kept", "removed":

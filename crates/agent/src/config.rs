@@ -10,6 +10,7 @@ use folkmoot_tls::{Acceptor, TlsOptions, TlsProtocol};
 use ipnet::IpNet;
 
 use crate::catalog::{is_service_name, parse_namespace};
+use crate::definition::node::{Meta, check_meta};
 use crate::limits::Budget;
 use crate::{Error, Result, dns};
 
@@ -67,7 +68,9 @@ pub struct Config {
     /// Private key (PEM) of --http-cert-file
     #[arg(long, help_heading = "HTTP", value_name = "FILE", requires = "http_cert_file")]
     http_key_file: Option<PathBuf>,
-    /// File with one token per line, followed by its scopes: read, register:SERVICE_PREFIX
+    /// File with one token per line, followed by its scopes
+    ///
+    /// The scopes are read, read:KEY_PREFIX, write:KEY_PREFIX, session, register:SERVICE_PREFIX and node:NAME_PREFIX.
     ///
     /// A change of the file applies after about two seconds, without a signal.
     #[arg(long, help_heading = "HTTP", value_name = "FILE")]
@@ -78,9 +81,15 @@ pub struct Config {
     /// Listen beyond loopback without TLS or without tokens
     #[arg(long, help_heading = "HTTP")]
     http_insecure: bool,
-    /// Serve the keys below this prefix at /v1/kv/, for reading only
+    /// Serve the keys below this prefix at /v1/kv/
     #[arg(long, help_heading = "HTTP", value_name = "PREFIX")]
-    pub(crate) kv_prefix: Option<String>,
+    pub kv_prefix: Option<String>,
+    /// Allow writes of these keys, transactions, sessions and locks
+    ///
+    /// Without --http-token-file, every client of the HTTP API may then write. Reads of keys need the store, unless
+    /// they have the parameter stale.
+    #[arg(long, help_heading = "HTTP")]
+    pub kv_writes: bool,
     /// Add each instance's weight as a tag for Traefik, which ignores weights otherwise
     #[arg(long, help_heading = "HTTP")]
     pub(crate) traefik_weight_tags: bool,
@@ -107,6 +116,9 @@ pub struct Config {
     /// Name of this agent, unique in the namespace [default: the host name]
     #[arg(long, help_heading = "Registration", value_name = "NAME")]
     pub(crate) node: Option<String>,
+    /// Meta data of this node, such as rack:r12; may be repeated
+    #[arg(long, help_heading = "Registration", value_name = "KEY:VALUE")]
+    node_meta: Vec<String>,
     /// Address of instances that state none [default: the address of the default route]
     #[arg(long, help_heading = "Registration", value_name = "HOST")]
     pub advertise_address: Option<String>,
@@ -162,6 +174,8 @@ impl Config {
                 .map_err(|error| Error::invalid(format!("invalid --namespace: {}", error.message())))?;
         }
 
+        check_meta(&self.node_meta())
+            .map_err(|error| Error::invalid(format!("invalid --node-meta: {error}")))?;
         self.check_listeners()?;
         self.check_names(&names)
     }
@@ -218,6 +232,9 @@ impl Config {
         if self.node.as_ref().is_some_and(|node| !is_dns_name(node, NODE_BYTES_MAX)) {
             return Err(Error::invalid("--node must have the form of a host name"));
         }
+        if self.kv_writes && self.kv_prefix.is_none() {
+            return Err(Error::invalid("--kv-writes requires --kv-prefix, such as consul/"));
+        }
         if self.kv_prefix.as_deref() == Some("") {
             return Err(Error::invalid("--kv-prefix must not be empty, which would publish all keys"));
         }
@@ -227,6 +244,12 @@ impl Config {
     /// Returns for how long an unused service is followed; `None` without `--on-demand`.
     pub(crate) fn idle_max(&self) -> Option<Duration> {
         self.on_demand.then(|| Duration::from_secs(self.idle_ttl))
+    }
+
+    /// Returns the entries of `--node-meta`. As in Consul, a key alone has an empty value.
+    pub(crate) fn node_meta(&self) -> Meta {
+        let pairs = self.node_meta.iter().map(|text| text.split_once(':').unwrap_or((text, "")));
+        pairs.map(|(key, value)| (key.into(), value.into())).collect()
     }
 
     pub(crate) fn budget(&self) -> Budget {

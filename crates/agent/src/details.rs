@@ -1,20 +1,27 @@
 //! The parts of a registration that Consul's API gives back, and for which an [`Instance`] has no field.
 //!
 //! They are JSON in one attribute of the record, so that every agent returns them. They never include the target or the
-//! output of a check, which can be secret.
+//! output of a check that an agent runs, which can be secret.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use folkmoot_client::recipes::registry::Instance;
+use folkmoot_client::recipes::registry::{CheckStatus, Health, Instance};
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
-use crate::checks::Probe;
-use crate::definition::{Check, CheckKind};
+use crate::checks::{Probe, severity};
+use crate::definition::{CHECKS_MAX, Check, CheckKind};
+use crate::{Error, Result};
 
 /// The name of the attribute. Consul reserves its prefix, so no program uses it in `Meta`.
 pub const ATTRIBUTE: &str = "consul-details";
 const HOST_BYTES_MAX: usize = 254;
+const NODE_NAME_BYTES_MAX: usize = 255;
+/// Limit of [`NodeDetails`] as JSON, without maintenance. Each instance of the node repeats them.
+const NODE_BYTES_MAX: usize = 8 << 10;
+/// The checks from files, those from the HTTP API, and maintenance.
+const NODE_CHECKS_MAX: usize = 2 * CHECKS_MAX + 1;
 const DEFAULT_WARNING_WEIGHT: u32 = 1;
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -28,6 +35,68 @@ pub struct Details {
     /// In the order of [`Instance::checks`].
     #[serde(skip_serializing_if = "is_default")]
     pub checks: Vec<CheckDetails>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub node: NodeDetails,
+}
+
+/// The state of a node, in its own record and in that of each instance.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeDetails {
+    /// Whether the node comes from `catalog/register`. Only then does it state an id and tagged addresses.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_outside: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub id: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub tagged_addresses: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub meta: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub checks: Vec<StatedCheck>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct StatedCheck {
+    pub state: CheckStatus,
+    pub details: CheckDetails,
+}
+
+impl NodeDetails {
+    /// Returns the worst status among the checks of the node and those of an instance; `None` without any.
+    pub fn health_with(&self, of_instance: &[CheckStatus]) -> Option<Health> {
+        let checks = self.checks.iter().map(|check| &check.state).chain(of_instance);
+        checks.map(|check| check.status).max_by_key(|status| severity(*status))
+    }
+
+    /// Returns the meta data, with the entry that Consul adds for each agent.
+    pub fn shown_meta(&self) -> BTreeMap<String, String> {
+        let mut meta = self.meta.clone();
+        if !self.is_outside {
+            meta.insert("consul-network-segment".into(), String::new());
+        }
+        meta
+    }
+
+    /// Returns the size as JSON. It depends on no status, so that a full node can still fail or enter maintenance.
+    pub fn bytes(&self) -> usize {
+        let mut healthy = self.clone();
+        healthy.checks.retain(|check| check.state.status != Health::Maintenance);
+        for check in &mut healthy.checks {
+            check.state.status = Health::Up;
+        }
+        serde_json::to_vec(&healthy).map_or(0, |json| json.len())
+    }
+
+    pub fn check_size(&self) -> Result<()> {
+        if self.checks.len() > NODE_CHECKS_MAX || self.bytes() > NODE_BYTES_MAX {
+            return Err(Error::invalid(format!(
+                "node too large, remove checks or shorten their notes and the meta data \
+                 limit_bytes={NODE_BYTES_MAX} limit_checks={NODE_CHECKS_MAX}"
+            )));
+        }
+        Ok(())
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -63,6 +132,11 @@ pub struct CheckDetails {
     pub timeout: String,
     #[serde(default, skip_serializing_if = "is_default")]
     pub notes: String,
+    /// Only `catalog/register` sets this and the next field.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub output: String,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub definition: Map<String, Value>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -76,7 +150,15 @@ impl Details {
         let mut details: Self = parsed.unwrap_or_default();
         // A response repeats this address several times.
         details.node_address.take_if(|address| address.len() > HOST_BYTES_MAX);
+        // Each check repeats the name of the node.
+        let has_valid_name = instance.node.len() <= NODE_NAME_BYTES_MAX;
+        details.node.checks.truncate(if has_valid_name { NODE_CHECKS_MAX } else { 0 });
         details
+    }
+
+    /// Returns the address of the agent if the record has it, and otherwise the instance's host.
+    pub fn address_of_node<'a>(&'a self, instance: &'a Instance) -> &'a str {
+        self.node_address.as_ref().filter(|address| !address.is_empty()).unwrap_or(&instance.host)
     }
 
     /// Stores the details in the attribute of a record, unless all have their default.
@@ -111,6 +193,7 @@ impl CheckDetails {
             interval: format_duration(schedule.interval),
             timeout: format_duration(schedule.timeout),
             notes,
+            ..Self::default()
         }
     }
 
@@ -125,6 +208,11 @@ pub fn is_from_agent(instance: &Instance) -> bool {
     !instance.node.is_empty()
 }
 
+/// Returns the name of the agent that has registered an instance, or else its host.
+pub fn node_name(instance: &Instance) -> &str {
+    if is_from_agent(instance) { &instance.node } else { &instance.host }
+}
+
 /// Returns the attributes that the owner of an instance has set.
 pub fn own_attributes(instance: &Instance) -> impl Iterator<Item = (&String, &String)> {
     instance.attrs.iter().filter(|(name, _)| *name != ATTRIBUTE)
@@ -134,7 +222,9 @@ pub fn own_attributes(instance: &Instance) -> impl Iterator<Item = (&String, &St
 pub fn is_same_registration(old: &Instance, new: &Instance) -> bool {
     fn fields(instance: &Instance) -> impl PartialEq {
         let Instance { service, id, host, port, weight, zone, version, tags, .. } = instance;
-        (service, id, host, port, weight, zone, version, tags, Details::of(instance).service)
+        let details = Details::of(instance);
+        let node = (node_name(instance), details.node_address, details.node.meta);
+        (service, id, host, port, weight, zone, version, tags, details.service, node)
     }
     fields(old) == fields(new) && own_attributes(old).eq(own_attributes(new))
 }

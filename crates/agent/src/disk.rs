@@ -23,6 +23,8 @@ pub struct DataDir {
     pub views: Arc<Folder>,
     /// One file for each local service.
     pub services: Arc<Folder>,
+    /// The checks and the maintenance of the node. Among the services, an older agent would register them.
+    pub node: Arc<Folder>,
     /// How long no agent had used the directory before this one.
     pub downtime: Option<Duration>,
     lock: Arc<File>,
@@ -39,12 +41,13 @@ impl DataDir {
             // The names carry the version of the format.
             let views = folder("views-2")?;
             let services = folder("services-1")?;
+            let node = folder("node-1")?;
 
             let lock = File::options().create(true).append(true).open(path.join("LOCK"))?;
             lock.try_lock().map_err(|_| io::Error::other("another process uses it"))?;
             // A running agent keeps touching this file, in `mark_use`.
             let downtime = lock.metadata()?.modified()?.elapsed().ok();
-            io::Result::Ok(Self { views, services, downtime, lock: Arc::new(lock) })
+            io::Result::Ok(Self { views, services, node, downtime, lock: Arc::new(lock) })
         };
         open().map_err(|error| Error::internal(format!("cannot open --data-dir: {error}; path={path:?}")))
     }

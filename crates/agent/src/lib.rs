@@ -15,6 +15,7 @@ pub mod catalog;
 pub mod checks;
 pub mod definition;
 pub mod dns;
+pub mod filter;
 
 mod config;
 mod details;
@@ -22,11 +23,13 @@ mod disk;
 mod error;
 mod http;
 mod journal;
+mod kv;
 mod limits;
 mod listener;
 mod local;
 mod metrics;
 mod os;
+mod outside;
 mod xds;
 
 use std::net::SocketAddr;
@@ -99,7 +102,7 @@ impl Agent {
         let api = Arc::new(http::Api::new(config, client.clone(), catalog.clone(), local)?);
 
         let mut tasks = JoinSet::new();
-        for namespace in catalog.namespaces() {
+        for namespace in catalog.with_nodes() {
             namespace.load(&namespace.cache_path(&disk));
             tasks.spawn(namespace.clone().maintain(client.clone(), disk.clone()));
         }
@@ -109,6 +112,8 @@ impl Agent {
         api.local.restore(is_recent)?;
         tasks.spawn(maintain_disk(disk.clone(), api.local.clone()));
         tasks.spawn(api.local.clone().report_unpublished());
+        tasks.spawn(api.local.clone().report_node());
+        tasks.spawn(api.clone().maintain_sessions());
         if let Some(token_file) = &api.access.token_file {
             tasks.spawn(token_file.clone().follow());
         }
@@ -132,9 +137,7 @@ impl Agent {
     /// # Errors
     /// A file is invalid.
     pub fn reload(&self) -> Result<()> {
-        let tokens = self.api.access.token_file.as_ref().map_or(Ok(()), |file| file.reload());
-        let services = self.api.local.reload();
-        tokens.and(services)
+        self.api.reload()
     }
 
     /// Waits until a part of the agent has panicked. The process should then exit instead of serving a frozen view.
@@ -146,7 +149,7 @@ impl Agent {
     pub async fn stop(mut self) {
         self.tasks.shutdown().await;
         self.api.local.flush().await;
-        for namespace in self.api.catalog.namespaces() {
+        for namespace in self.api.catalog.with_nodes() {
             namespace.save(&self.disk).await;
         }
     }

@@ -72,6 +72,7 @@ metrics! {
     UNNAMED_SERVICES "services_without_dns_name_total" "New services whose name is not a DNS label.";
     LOCAL_SERVICES "local_services" "Instances that this agent registers.";
     UNPUBLISHED_SERVICES "unpublished_services" "Those of them whose record has been missing or old for over 5 s.";
+    NODE_UNPUBLISHED_SINCE "node_unpublished_since_seconds" "Unix time since which the record of this node is missing or old, or 0.";
     PROBES "probes_total" "Runs of health checks.";
     POSTPONED_PROBES "postponed_probes_total" "Probes without a result, because the agent lacked a turn, files or memory.";
     CHECK_CHANGES "check_changes_total" "Changes of the status of a health check.";
@@ -81,6 +82,13 @@ metrics! {
     FAILED_READS "failed_reads_total" "Failed attempts to find, read or watch a service on demand.";
     UNANSWERED_QUERIES "unanswered_queries_total" "Queries that failed, because their service was not read in time.";
     EVICTED_SERVICES "evicted_services_total" "Services that were dropped for lack of room.";
+    SESSIONS "sessions" "Sessions below --kv-prefix, of all nodes.";
+    LOCKS "locks" "Keys that these sessions hold.";
+    INVALIDATED_SESSIONS "invalidated_sessions_total" "Sessions that this agent ended, because a check or a node failed.";
+    REFUSED_SESSIONS "refused_sessions_total" "Sessions and locks beyond the share of their creator.";
+    KV_CONFLICTS "kv_conflicts_total" "Writes that started again, because another writer was faster.";
+    FAILING_KV_TASKS "failing_kv_tasks" "Background tasks for keys and sessions that fail; the log has the reason.";
+    DAMAGED_KV_RECORDS "damaged_kv_records_total" "Reads of a damaged record of flags, of a lock or of a session.";
     SKIPPED_KEYS "skipped_keys_total" "Keys below --kv-prefix that were skipped for their size or for lack of room.";
 }
 
@@ -127,6 +135,17 @@ pub fn render(catalog: &Catalog) -> String {
             let value = measure(&namespace.view.borrow());
             let _ = writeln!(text, "folkmoot_agent_{name}{{namespace={:?}}} {value}", namespace.name);
         }
+    }
+
+    let name = "nodes_incomplete";
+    text += &heading(
+        name,
+        "1 while the records of nodes are not followed, or some are skipped for lack of room.",
+    );
+    for nodes in catalog.namespaces().iter().filter_map(|namespace| namespace.nodes.as_ref()) {
+        let view = nodes.view.borrow();
+        let value = u8::from(view.is_partial || view.stale_since.is_some());
+        let _ = writeln!(text, "folkmoot_agent_{name}{{namespace={:?}}} {value}", nodes.name);
     }
     text
 }

@@ -94,6 +94,7 @@ impl View {
     /// Drops a followed name, which is in lower case, and its instances.
     pub(super) fn forget(&mut self, name: &str) {
         if let Some(service) = self.services.remove(name) {
+            self.nodes_of_instances.take();
             self.bytes -= service.bytes;
             self.empty_services -= usize::from(service.entries.is_empty());
             // The service may be gone at its next read, which its clients must see as a change.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use folkmoot_client::recipes::registry::Instance;
-use folkmoot_client::{Client, KeyValue, PrefixView, ViewEvent};
+use folkmoot_client::{Client, ErrorKind, KeyValue, PrefixView, ViewEvent};
 use futures_util::{StreamExt as _, stream};
 use rand::seq::SliceRandom as _;
 use tokio::sync::Semaphore;
@@ -21,6 +21,8 @@ use crate::metrics::INVALID_RECORDS;
 
 /// Pause after a failed read of the registry.
 pub(super) const FOLLOW_RETRY: Duration = Duration::from_secs(1);
+/// The same for nodes that the agent may not read, which can be intended.
+const DENIED_RETRY: Duration = Duration::from_secs(10);
 /// A watch gets this long to deliver what a consistent read has seen. Then the service is read again.
 const CATCH_UP_TIME: Duration = Duration::from_secs(1);
 const RESOLVE_EVERY: Duration = Duration::from_secs(10);
@@ -73,8 +75,19 @@ impl Namespace {
             self.compare_after_outages(),
             self.keep_saving(&disk),
             self.keep_refreshing(),
+            self.report_changes_of_nodes(),
             self.resolve_new_entries()
         );
+    }
+
+    /// Wakes the readers of this view after each change of its nodes, so that a query waits on only one view.
+    async fn report_changes_of_nodes(&self) {
+        let Some(nodes) = &self.nodes else { return };
+        let mut changes = nodes.view.subscribe();
+        loop {
+            self.view.send_modify(|_| ());
+            let _ = changes.changed().await;
+        }
     }
 
     /// Follows the registry, and starts over after each failure. A repeated failure is logged once.
@@ -86,12 +99,35 @@ impl Namespace {
                 None => self.follow(client).await,
             };
             let became_stale = self.set_stale(None, true);
+            let is_of_nodes = self.view.borrow().is_of_nodes;
+            let is_denied = is_of_nodes && error.kind() == ErrorKind::PermissionDenied;
             if became_stale || last_kind != Some(error.kind()) {
-                tracing::warn!(%error, namespace = self.name, "cannot read the registry, will retry");
+                if is_denied {
+                    self.deny_nodes();
+                } else if is_of_nodes {
+                    tracing::warn!(%error, namespace = self.name, "cannot read the nodes, will retry");
+                } else {
+                    tracing::warn!(%error, namespace = self.name, "cannot read the registry, will retry");
+                }
             }
             last_kind = Some(error.kind());
-            sleep(jittered(FOLLOW_RETRY)).await;
+            sleep(jittered(if is_denied { DENIED_RETRY } else { FOLLOW_RETRY })).await;
         }
+    }
+
+    /// Forgets the records of nodes, which would never change again.
+    fn deny_nodes(&self) {
+        let namespace = self.layout.namespace();
+        tracing::warn!(
+            "nodes without instances are not listed, the agent lacks the right --discover {namespace}"
+        );
+        self.view.send_modify(|view| {
+            view.is_denied = true;
+            // On demand, each name has its own reader and its own right.
+            if !view.is_on_demand {
+                view.replace(view.revision, Vec::new());
+            }
+        });
     }
 
     /// Saves the view after each change, and at least every [`SAVE_AGE_EVERY`]. Pauses in proportion to the time a save
@@ -160,6 +196,7 @@ impl Namespace {
             // Any service outside the cache may have been deleted up to now. Its index must not go back.
             view.absent_index = view.absent_index.max(key.revision().unsigned_abs());
             view.is_ready = true;
+            view.is_denied = false;
             view.stale_since = None;
         });
         loop {
@@ -224,6 +261,7 @@ impl Namespace {
         }
         self.view.send_modify(|view| {
             view.is_ready = true;
+            view.is_denied = false;
             view.stale_since = None;
         });
     }
@@ -298,6 +336,8 @@ impl Namespace {
 
         match service {
             Some(_) => {}
+            // The view of the instances logs the same outage.
+            None if self.view.borrow().is_of_nodes => {}
             None if is_stale => {
                 tracing::warn!(namespace = self.name, "store unreachable, answering from the last view")
             }

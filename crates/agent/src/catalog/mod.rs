@@ -6,6 +6,7 @@ mod coverage;
 mod demand;
 mod follow;
 mod follower;
+pub(crate) mod nodes;
 mod spellings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +33,8 @@ const EMPTY_SERVICES_MAX: usize = 1024;
 /// Size of an instance and of a check in a response, without their texts.
 const INSTANCE_BYTES: usize = 512;
 const CHECK_BYTES: usize = 192;
+/// The records of nodes get this part of the limit for instances, in addition to it.
+const NODES_DIVISOR: usize = 4;
 
 /// The exported namespaces. Clones share them.
 #[derive(Clone)]
@@ -45,6 +48,8 @@ pub struct Namespace {
     bytes_max: usize,
     /// `None` if the whole namespace is followed.
     pub(crate) demand: Option<Demand>,
+    /// The records of its nodes; `None` for a framework, and for those records themselves. Borrow their view last.
+    pub(crate) nodes: Option<Arc<Namespace>>,
     /// The current state. Each change notifies the receivers.
     pub view: watch::Sender<View>,
     /// The content of the cache, if it is known. The lock also orders the writes.
@@ -78,10 +83,10 @@ impl Catalog {
     /// Like [`Self::new`], with a limit for the records of each namespace. With `idle_max`, services are followed
     /// on demand, until they have been unused for that long.
     pub(crate) fn within(namespaces: &[String], bytes_max: usize, idle_max: Option<Duration>) -> Self {
-        let namespace = |text: &String| {
-            let (name, layout) = parse_namespace(text);
+        let namespace = |name: &str, layout: Layout, bytes_max, nodes: Option<Arc<Namespace>>| {
             let view = View {
                 has_dotted_names: layout.is_foreign(),
+                is_of_nodes: nodes.is_none() && !layout.is_foreign(),
                 is_on_demand: idle_max.is_some(),
                 index: 1,
                 names_index: 1,
@@ -94,11 +99,19 @@ impl Catalog {
                 layout,
                 bytes_max,
                 demand: idle_max.map(Demand::new),
+                nodes,
                 view: watch::Sender::new(view),
                 saved: Mutex::default(),
             })
         };
-        Self(namespaces.iter().map(namespace).collect())
+        let with_nodes = |text: &String| {
+            let (name, layout) = parse_namespace(text);
+            let of_nodes = Layout::of(&format!("{}{}", layout.namespace(), nodes::SUFFIX));
+            let nodes =
+                (!layout.is_foreign()).then(|| namespace(name, of_nodes, bytes_max / NODES_DIVISOR, None));
+            namespace(name, layout, bytes_max, nodes)
+        };
+        Self(namespaces.iter().map(with_nodes).collect())
     }
 
     /// Returns the namespace of requests that name none.
@@ -108,6 +121,11 @@ impl Catalog {
 
     pub(crate) fn namespaces(&self) -> &[Arc<Namespace>] {
         &self.0
+    }
+
+    /// Returns the exported namespaces, and those of their nodes.
+    pub(crate) fn with_nodes(&self) -> impl Iterator<Item = &Arc<Namespace>> {
+        self.0.iter().flat_map(|namespace| [namespace].into_iter().chain(&namespace.nodes))
     }
 
     /// Splits `SERVICE` or `NAMESPACE/SERVICE`. Returns `None` if the namespace is not exported.
@@ -260,6 +278,12 @@ pub struct View {
     /// Sum of [`Service::bytes`].
     pub(crate) bytes: usize,
     empty_services: usize,
+    /// Whether each service stands for a node.
+    is_of_nodes: bool,
+    /// Whether the store has denied the last attempt to read these nodes. They then exist only through their instances.
+    pub(crate) is_denied: bool,
+    /// Built for the first query after a change.
+    nodes_of_instances: OnceLock<nodes::Nodes>,
 }
 
 impl View {
@@ -401,7 +425,7 @@ impl View {
             if let Some(service) = self.services.get(key) {
                 return Service::clone(service);
             }
-            if !self.is_dns_name(name) && UNNAMED_SERVICES.is_worth_a_log_line() {
+            if !self.is_of_nodes && !self.is_dns_name(name) && UNNAMED_SERVICES.is_worth_a_log_line() {
                 tracing::warn!(service = ?name, "service is absent from DNS, because its name is not a DNS label");
             }
             Service::default()
@@ -415,6 +439,7 @@ impl View {
         }
 
         self.generation += 1;
+        self.nodes_of_instances.take();
         for (key, mut service) in drafts {
             if let Some(old) = self.services.remove(&key) {
                 self.bytes -= old.bytes;

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Origin;
 use super::fields::{Fields, Ignored, wrong};
+use super::node::{NODE_FROM_API, NODE_FROM_FILES};
 use crate::checks::{Counting, HttpProbe, Probe, Schedule, TlsProbe};
 use crate::{Error, Result};
 
@@ -58,7 +59,7 @@ pub enum CheckKind {
 }
 
 impl Check {
-    /// Parses the body of `agent/check/register`. Returns the id of the instance, too.
+    /// Parses the body of `agent/check/register`. Also returns the id of the instance, or of a part of the node.
     ///
     /// # Errors
     /// As for [`super::Definition::from_request`].
@@ -66,17 +67,18 @@ impl Check {
         Self::read_separate(Fields::parse(json)?, Origin::Api, &mut Ignored::new())
     }
 
-    /// Reads a check outside of a service. Returns the id of the instance, too.
+    /// Reads a check outside of a service. Also returns the id of the instance, or of a part of the node.
     pub(super) fn read_separate(
         mut fields: Fields,
         origin: Origin,
         ignored: &mut Ignored,
     ) -> Result<(String, Self)> {
-        let instance = fields
-            .name("ServiceID")?
-            .ok_or_else(|| wrong("ServiceID", "the id of a service, as nodes have no checks"))?;
+        let node = if origin == Origin::File { NODE_FROM_FILES } else { NODE_FROM_API };
+        let instance = fields.name("ServiceID")?.unwrap_or_else(|| node.into());
         let name = fields.name("Name")?.unwrap_or_default();
-        let check = Self::read(fields, name.clone(), name, origin, ignored)?;
+        let mut check = Self::read(fields, name.clone(), name, origin, ignored)?;
+        // As in Consul, a check of the node deregisters nothing.
+        check.deregister_after.take_if(|_| instance == node);
 
         // In a file, an id is enough. A request must name the check.
         let required = if origin == Origin::File { &check.id } else { &check.name };

@@ -32,7 +32,7 @@ pub(crate) enum Search<'a> {
 }
 
 /// Returns whether a value is null, false, zero or empty. Clients send such values for the fields that they do not use.
-fn is_unset(value: &Value) -> bool {
+pub(super) fn is_unset(value: &Value) -> bool {
     match value {
         Value::Object(fields) => fields.values().all(is_unset),
         Value::Array(items) => items.is_empty(),
@@ -57,6 +57,12 @@ fn find_definition(fields: &Map<String, Value>) -> Option<&String> {
     })
 }
 
+impl From<Map<String, Value>> for Fields {
+    fn from(fields: Map<String, Value>) -> Self {
+        Self(fields)
+    }
+}
+
 impl Fields {
     pub fn parse(json: &[u8]) -> Result<Self> {
         match serde_json::from_slice(json) {
@@ -79,6 +85,11 @@ impl Fields {
     fn remove(&mut self, name: &str) -> Option<(String, Value)> {
         let key = self.spelling(name)?.clone();
         self.0.remove_entry(&key)
+    }
+
+    /// Returns whether a field is present, even as `null`.
+    pub fn has(&self, name: &str) -> bool {
+        self.spelling(name).is_some()
     }
 
     /// Returns whether a field is present as `{}`.

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::fields::{Fields, Ignored, Search, blocks};
 use super::settings::is_setting_of_consul;
-use super::{Check, Definition, Origin, hcl};
+use super::{Check, Definition, Origin, hcl, node};
 use crate::{Error, Result};
 
 /// The language of a service file.
@@ -33,6 +33,7 @@ pub struct ServiceFile {
     pub(crate) services: Vec<Definition>,
     /// The checks outside of a service, with the id of their instance. Another file may define it.
     pub(crate) checks: Vec<(String, Check)>,
+    pub(crate) node_meta: node::Meta,
     pub(crate) ignored: Ignored,
 }
 
@@ -63,6 +64,8 @@ impl ServiceFile {
         for check in fields.objects(["check", "checks"])? {
             file.checks.push(Check::read_separate(check, Origin::File, &mut file.ignored)?);
         }
+
+        file.node_meta = node::read_meta(&mut fields)?;
 
         // A mistyped `service` or `check` must not pass as a setting: a reload would remove what it has defined.
         for (key, value) in &fields.0 {

@@ -7,6 +7,8 @@ mod check;
 mod fields;
 mod file;
 mod hcl;
+pub(crate) mod node;
+pub(crate) mod outside;
 mod settings;
 
 use std::collections::BTreeMap;
@@ -23,7 +25,7 @@ use crate::details::{ServiceDetails, TaggedAddress};
 use crate::limits::{Owner, family};
 use crate::{Error, Result};
 
-const CHECKS_MAX: usize = 16;
+pub(crate) const CHECKS_MAX: usize = 16;
 /// Limit of the tags, and of the attributes. Every subscriber keeps them in memory.
 const LABELS_MAX: usize = 256;
 const WEIGHT_DEFAULT: u16 = 1;
@@ -122,10 +124,13 @@ impl Definition {
     pub(crate) fn add(&mut self, check: Check) -> Result<()> {
         if self.checks.len() == CHECKS_MAX {
             return Err(Error::invalid(format!(
-                "too many checks for one instance, remove some limit={CHECKS_MAX}"
+                "too many checks for one instance or node, remove some limit={CHECKS_MAX}"
             )));
         }
-        if check.id.starts_with(MAINTENANCE_PREFIX) || self.checks.iter().any(|other| other.id == check.id) {
+        let is_reserved = check.id.starts_with(MAINTENANCE_PREFIX)
+            || (node::is_node(&self.instance.id)
+                && [node::NODE_MAINTENANCE, node::AGENT_ALIVE].contains(&&*check.id));
+        if is_reserved || self.checks.iter().any(|other| other.id == check.id) {
             return Err(Error::invalid(format!("check id is repeated or reserved id={:?}", check.id)));
         }
 

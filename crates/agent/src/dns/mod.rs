@@ -1,5 +1,6 @@
 //! An authoritative name server for the services. It never recurses.
 
+mod nodes;
 mod response;
 mod zone;
 

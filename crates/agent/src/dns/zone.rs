@@ -10,10 +10,10 @@ use hickory_proto::op::{Header, Message, MessageType, OpCode, Query, ResponseCod
 use hickory_proto::rr::{DNSClass, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder};
 
-use super::is_label;
 use super::response::{
     HEADER_BYTES, PAYLOAD_MAX, PAYLOAD_MIN, QUESTION_NAME, Response, Section, TTL, encode_name,
 };
+use super::{is_label, nodes};
 use crate::catalog::{Catalog, Entry, Namespace, Service};
 use crate::details::{Details, is_from_agent};
 use crate::metrics::DNS_TRUNCATED;
@@ -58,6 +58,8 @@ enum NameKind<'a> {
     Address(&'a str),
     /// A name below `service`, with its namespace and the labels that select the instances.
     Service(&'a Arc<Namespace>, &'a [&'a str]),
+    /// A name below `node`, with its namespace and the labels of the node's name.
+    Node(&'a Namespace, &'a [&'a str]),
     Unknown,
 }
 
@@ -168,6 +170,10 @@ impl Zone {
             NameKind::Service(namespace, labels) => {
                 self.answer_service(namespace, labels, kind, client, response, admits)
             }
+            NameKind::Node(_, []) => ResponseCode::NoError,
+            NameKind::Node(namespace, labels) => {
+                nodes::answer(namespace, &labels.join("."), kind, response, admits)
+            }
             NameKind::Unknown => ResponseCode::NXDomain,
         }
     }
@@ -196,6 +202,11 @@ impl Zone {
             [tag, namespace] | [_, tag, namespace] if has_underscore(tag) && has_underscore(labels[0]) => {
                 service_in(namespace, &labels[..labels.len() - 1])
             }
+            [ref name @ .., "node"] => NameKind::Node(default_namespace, name),
+            [ref name @ .., "node", namespace] => self
+                .catalog
+                .find(namespace)
+                .map_or(NameKind::Unknown, |namespace| NameKind::Node(namespace, name)),
             [namespace] if is_namespace(namespace) => NameKind::Parent,
             _ => NameKind::Unknown,
         }
@@ -263,6 +274,9 @@ impl Zone {
         let mut targets = selector.targets(&service, Health::Up, kind);
         if !targets.iter().any(has_record) {
             targets.extend(selector.targets(&service, Health::Degraded, kind));
+        }
+        if let Some(entry) = alias(&targets, kind) {
+            return nodes::add_alias(response, kind, &entry.instance.host, entry.ip);
         }
         // There are instances, but none of their host names is resolved. Resolvers keep their last addresses after
         // this error, but not after an empty answer.
@@ -374,6 +388,22 @@ impl<'a> Selector<'a> {
     }
 }
 
+/// Returns the instance whose host name becomes the CNAME of its service. A name has only one, so several hosts are served
+/// as addresses if any is resolved.
+fn alias<'a>(targets: &[Target<'a>], kind: RecordType) -> Option<&'a Entry> {
+    if !matches!(kind, RecordType::A | RecordType::AAAA | RecordType::CNAME | RecordType::ANY) {
+        return None;
+    }
+
+    let mut entries = targets.iter().map(|target| target.entry);
+    let first = entries.clone().next()?;
+    // A resolver that follows the alias applies no search domain to a name without a dot.
+    let is_candidate =
+        is_from_agent(&first.instance) && first.has_host_name() && first.instance.host.contains('.');
+    let hides_no_address = |entry: &Entry| entry.instance.host == first.instance.host || entry.ip.is_none();
+    (is_candidate && entries.all(hides_no_address)).then_some(first)
+}
+
 /// Returns the response code for a name that exists, or does not.
 fn exists(is_known: bool) -> ResponseCode {
     if is_known { ResponseCode::NoError } else { ResponseCode::NXDomain }
@@ -430,10 +460,14 @@ fn decode_ip(hex: &str) -> Option<IpAddr> {
     }
 }
 
+pub(super) fn is_requested(kind: RecordType, ip: IpAddr) -> bool {
+    let own_kind = if ip.is_ipv4() { RecordType::A } else { RecordType::AAAA };
+    kind == own_kind || kind == RecordType::ANY
+}
+
 /// Adds the addresses of the requested type. They rotate, because many clients use only the first.
-fn add_addresses(response: &mut Response, kind: RecordType, ips: impl Iterator<Item = IpAddr>) {
-    let own_kind = |ip: &IpAddr| if ip.is_ipv4() { RecordType::A } else { RecordType::AAAA };
-    let mut ips: Vec<_> = ips.filter(|ip| kind == own_kind(ip) || kind == RecordType::ANY).collect();
+pub(super) fn add_addresses(response: &mut Response, kind: RecordType, ips: impl Iterator<Item = IpAddr>) {
+    let mut ips: Vec<_> = ips.filter(|ip| is_requested(kind, *ip)).collect();
     ips.sort_unstable();
     ips.dedup();
 

@@ -3,14 +3,19 @@
 mod access;
 mod agent;
 mod bodies;
+mod fresh;
 mod keys;
 mod kv;
+mod nodes;
 mod on_demand;
 mod query;
 mod render;
 mod rows;
 mod scopes;
+mod selection;
+mod sessions;
 mod token_file;
+mod txn;
 
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
@@ -34,10 +39,13 @@ use tokio::time::timeout;
 use self::access::Access;
 use self::bodies::{Bodies, Head};
 use self::query::{Blocking, Params};
-use self::render::{Format, Read};
+use self::render::{Format, NodePart, Read};
 use self::scopes::Scopes;
-use crate::catalog::{Catalog, Namespace};
-use crate::definition::{Check, Definition, Fields};
+use self::selection::FilterText;
+use crate::catalog::{Catalog, Namespace, View};
+use crate::definition::node::{NODE_FROM_API, is_node};
+use crate::definition::{Check, Definition, Fields, outside};
+use crate::filter::Predicate;
 use crate::limits::{Account, Charge, Owner, STRING_BYTES, Turns, Width, family};
 use crate::listener::Listener;
 use crate::local::LocalServices;
@@ -56,10 +64,12 @@ const TARGET_COPIES: usize = 8;
 const CONSISTENT_READS: Width = Width { subject: 1, owner: 2, all: 2 };
 /// Changes of registrations in progress. They wait for one disk.
 const CHANGES: Width = Width { subject: 16, owner: 32, all: 64 };
+/// Estimated memory of a change of keys or sessions while it waits, without its body.
+const KV_TASK_BYTES: usize = 16 << 10;
+/// Changes of outside nodes in progress. Those of one node would only conflict.
+const CATALOG_CHANGES: Width = Width { subject: 1, owner: 2, all: 4 };
 /// Most parts into which a path is split. The last one can be an id with slashes.
 const PATH_PARTS_MAX: usize = 5;
-/// The port that Consul's servers use among themselves.
-const LEADER_PORT: u16 = 8300;
 const METRICS_TEXT: &str = "text/plain; version=0.0.4";
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -73,9 +83,12 @@ pub struct Api {
     pub access: Access,
     client: Client,
     keys: watch::Sender<keys::Keys>,
+    /// `None` without `--kv-writes`.
+    kv: Option<crate::kv::Store>,
     bodies: Arc<Bodies>,
     consistent_reads: Turns,
     changes: Turns,
+    catalog_changes: Turns,
 }
 
 fn respond(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response {
@@ -136,10 +149,11 @@ fn with_consistency(mut response: Response, params: &Params) -> Response {
 fn is_read_only(path: &[&str]) -> bool {
     matches!(
         path,
-        ["v1", "catalog", "services" | "service" | "datacenters", ..]
-            | ["v1", "health", "service" | "checks" | "state", ..]
-            | ["v1", "agent", "self" | "services" | "service" | "checks", ..]
-            | ["v1", "status", "leader"]
+        ["v1", "catalog", "services" | "service" | "datacenters" | "nodes" | "node" | "node-services", ..]
+            | ["v1", "health", "service" | "checks" | "state" | "node", ..]
+            | ["v1", "agent", "self" | "services" | "service" | "checks" | "members" | "health", ..]
+            | ["v1", "status", "leader" | "peers"]
+            | ["v1", "coordinate", "nodes" | "node" | "datacenters", ..]
     )
 }
 
@@ -148,8 +162,20 @@ fn is_write(path: &[&str]) -> bool {
     matches!(
         path,
         ["v1", "agent", "check", ..]
+            | ["v1", "agent", "maintenance" | "reload"]
+            | ["v1", "catalog", "register" | "deregister"]
             | ["v1", "agent", "service", "register" | "deregister" | "maintenance", ..]
     )
+}
+
+/// Returns the methods of an endpoint for keys or sessions; `None` for any other path.
+fn kv_methods(path: &[&str]) -> Option<&'static str> {
+    match path {
+        ["v1", "kv", ..] => Some("OPTIONS,GET,PUT,DELETE"),
+        ["v1", "txn"] | ["v1", "session", "create" | "renew" | "destroy", ..] => Some("OPTIONS,PUT"),
+        ["v1", "session", "info" | "list" | "node", ..] => Some("OPTIONS,GET"),
+        _ => None,
+    }
 }
 
 /// Returns the estimated memory of the target and the headers of a request.
@@ -185,17 +211,32 @@ fn require_view(namespace: &Namespace) -> Result<()> {
 
 /// Returns the error for a path that is not served: 501 within Consul's API, and otherwise 404.
 fn unknown(path: &[&str]) -> Error {
-    match path {
-        ["v1", ..] => Error::new(
-            StatusCode::NOT_IMPLEMENTED,
-            "not in the discovery subset of Consul's API, see docs/agent-reference.md",
-        ),
-        _ => Error::not_found("unknown path, try /v1/catalog/services, /prometheus/targets or /metrics"),
-    }
+    let text = match path {
+        ["v1", "acl", ..] | ["v1", "agent", "token", ..] => "the ACL API is left out, use --http-token-file",
+        ["v1", "query", ..] => "prepared queries are left out, use health/service with a filter",
+        ["v1", "event", ..] => "events are left out, write a key and watch it",
+        ["v1", "connect" | "config" | "discovery-chain", ..]
+        | ["v1", "agent" | "catalog" | "health", "connect" | "ingress" | "gateway-services", ..] => {
+            "Connect, the service mesh, is left out"
+        }
+        ["v1", ..] => "not in the agent's subset of Consul's API",
+        _ => {
+            return Error::not_found(
+                "unknown path, try /v1/catalog/services, /prometheus/targets or /metrics",
+            );
+        }
+    };
+    Error::new(StatusCode::NOT_IMPLEMENTED, format!("{text}, see docs/agent-reference.md"))
+}
+
+/// Returns whether an owner stands for all programs of this host that send no token.
+fn is_this_host(owner: &Owner) -> bool {
+    // An owner's IPv6 address is already reduced to its network, so `::1` appears as `::`.
+    matches!(owner, Owner::Address(ip) if *ip == Ipv4Addr::LOCALHOST || ip.is_unspecified())
 }
 
 /// Reads the body of a request, and charges its memory. Fails if it is too large, broken or too slow.
-async fn read_body(mut body: Incoming, charge: &mut Charge) -> Result<Vec<u8>> {
+async fn read_body(mut body: Incoming, bytes_max: usize, charge: &mut Charge) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut length = 0;
     // A large body is read to its end, because the client would otherwise get a reset instead of the error.
@@ -203,7 +244,7 @@ async fn read_body(mut body: Incoming, charge: &mut Charge) -> Result<Vec<u8>> {
         while let Some(frame) = body.frame().await {
             let data = frame.ok()?.into_data().unwrap_or_default();
             length += data.len();
-            if length <= BODY_BYTES_MAX {
+            if length <= bytes_max {
                 bytes.extend_from_slice(&data);
             }
             charge.set(bytes.capacity());
@@ -213,8 +254,9 @@ async fn read_body(mut body: Incoming, charge: &mut Charge) -> Result<Vec<u8>> {
 
     let is_complete = matches!(timeout(STEP_TIME_MAX, read).await, Ok(Some(())));
 
-    if length > BODY_BYTES_MAX {
-        let text = format!("body too large limit_bytes={BODY_BYTES_MAX}");
+    if length > bytes_max {
+        // Vault and OpenTofu recognise the words "is too large".
+        let text = format!("body is too large limit_bytes={bytes_max}");
         return Err(Error::new(StatusCode::PAYLOAD_TOO_LARGE, text));
     }
     if !is_complete {
@@ -226,16 +268,19 @@ async fn read_body(mut body: Incoming, charge: &mut Charge) -> Result<Vec<u8>> {
 impl Api {
     pub fn new(config: Config, client: Client, catalog: Catalog, local: Arc<LocalServices>) -> Result<Self> {
         let access = Access::new(&config)?;
+        let kv = crate::kv::Store::new(&config, &client, &local);
         Ok(Self {
             config,
             catalog,
             local,
             access,
             client,
-            keys: watch::Sender::default(),
+            keys: watch::Sender::new(keys::Keys::new(kv.is_some())),
+            kv,
             bodies: Bodies::new(),
             consistent_reads: Turns::new(CONSISTENT_READS),
             changes: Turns::new(CHANGES),
+            catalog_changes: Turns::new(CATALOG_CHANGES),
         })
     }
 
@@ -254,6 +299,14 @@ impl Api {
             let _ = builder.serve_connection(TokioIo::new(stream), service).await;
         };
         tokio::join!(self.follow_keys(), listener.serve(acceptor, connection));
+    }
+
+    /// Keeps the sessions alive, and ends the failed ones, for the life of the agent.
+    pub async fn maintain_sessions(self: Arc<Self>) {
+        match &self.kv {
+            Some(store) => store.maintain().await,
+            None => std::future::pending().await,
+        }
     }
 
     /// Answers a request. An error becomes a response in plain text.
@@ -294,10 +347,24 @@ impl Api {
             account.set_owner(owner.clone());
         }
 
+        if let Some(allowed) = kv_methods(&parts) {
+            let method = if head.method == Method::HEAD { &Method::GET } else { &head.method };
+            if method == Method::OPTIONS || !allowed.split(',').any(|name| name == method) {
+                return Ok(list_methods(method, allowed));
+            }
+            if method != Method::GET {
+                return Box::pin(self.write_kv(&head, &parts, &params, body, &granted, account)).await;
+            }
+        }
+
         // A web page cannot send PUT without a preflight, which fails here.
         match (&head.method, is_write(&parts)) {
             (&Method::GET | &Method::HEAD, false) => {
-                granted.require_read()?;
+                let authorize = |scopes: &Scopes| match &parts[..] {
+                    ["v1", "kv", key @ ..] => scopes.require_read_of(&key.join("/")),
+                    _ => scopes.require_read(),
+                };
+                authorize(&granted)?;
                 let _active_connection = account.call();
                 if let Some(response) = redirect(&head.uri) {
                     return Ok(response);
@@ -305,15 +372,24 @@ impl Api {
 
                 let response = self.get(&parts, &params, account).await;
                 // The token may have been revoked during a blocking query.
-                scopes()?.require_read()?;
+                authorize(&*scopes()?)?;
                 response
             }
             (&Method::PUT, true) => {
                 let mut charge = account.charge(0);
-                let body = read_body(body, &mut charge).await?;
+                let body = read_body(body, BODY_BYTES_MAX, &mut charge).await?;
 
                 // The connection counts as active only once its request is complete.
                 let _active_connection = account.write_call();
+                if let ["v1", "catalog", action] = parts[..] {
+                    let parse = if action == "register" {
+                        outside::Request::register
+                    } else {
+                        outside::Request::deregister
+                    };
+                    Box::pin(self.write_catalog(parse, &body, &params, &granted, account)).await?;
+                    return Ok(document(&json!(true), account));
+                }
                 let below_agent = parts[2..].join("/");
                 Box::pin(self.write(below_agent, params, body, granted, account.owner())).await?;
                 Ok(respond(StatusCode::OK, TEXT, ""))
@@ -322,6 +398,48 @@ impl Api {
             (method, false) if is_read_only(&parts) => Ok(list_methods(method, "OPTIONS,GET")),
             _ => Err(unknown(&parts)),
         }
+    }
+
+    /// Serves a change of keys or sessions. If the client disconnects, a write that has not been sent is dropped.
+    async fn write_kv(
+        &self,
+        head: &http::request::Parts,
+        path: &[&str],
+        params: &Params,
+        body: Incoming,
+        scopes: &Scopes,
+        account: &Account,
+    ) -> Result<Response> {
+        let mut charge = account.charge(0);
+        let body = read_body(body, kv::VALUE_BYTES_MAX, &mut charge).await?;
+        if let Some(response) = redirect(&head.uri) {
+            return Ok(response);
+        }
+
+        let _active_connection = account.write_call();
+        let _task_charge = account.charge(KV_TASK_BYTES);
+        match path {
+            ["v1", "kv", key @ ..] => {
+                self.write_key(&head.method, &key.join("/"), params, body, scopes, account).await
+            }
+            ["v1", "session", rest @ ..] => self.write_session(rest, params, &body, scopes, account).await,
+            _ => self.transact(params, body, scopes, account).await,
+        }
+    }
+
+    /// Reads the token file and the service files again.
+    pub fn reload(&self) -> Result<()> {
+        let tokens = self.access.token_file.as_ref().map_or(Ok(()), |file| file.reload());
+        let services = self.local.reload();
+        tokens.and(services)
+    }
+
+    /// Returns the namespace that a request names, or else the default one.
+    fn namespace(&self, name: Option<&str>) -> Result<&Arc<Namespace>> {
+        let Some(name) = name else { return Ok(self.catalog.default_namespace()) };
+        self.catalog.find(name).ok_or_else(|| {
+            Error::internal(format!("no path to datacenter, export it with --namespace dc={name:?}"))
+        })
     }
 
     /// Fails while a read would fail for lack of data.
@@ -345,6 +463,15 @@ impl Api {
     async fn get(&self, path: &[&str], params: &Params, account: &Account) -> Result<Response> {
         // These ignore `dc`, which some clients add to every request.
         match path {
+            // Only Consul's servers are in its pool for the WAN.
+            ["v1", "agent", "members"] if params.get("wan").is_some() => {
+                return Ok(document(&json!([]), account));
+            }
+            ["v1", "agent", "members"] => {}
+            ["v1", "coordinate", "datacenters"] => {
+                let area = |namespace: &Arc<Namespace>| json!({"Datacenter": namespace.name, "AreaID": "wan", "Coordinates": []});
+                return Ok(document(&self.catalog.namespaces().iter().map(area).collect(), account));
+            }
             ["v1", "agent", rest @ ..] => return Box::pin(self.read_agent(rest, params, account)).await,
             ["v1", "catalog", "datacenters"] => {
                 let names = self.catalog.namespaces().iter().map(|namespace| namespace.name.as_str());
@@ -353,17 +480,16 @@ impl Api {
             _ => {}
         }
 
-        let namespace = match params.get("dc").or(params.get("namespace")) {
-            None => self.catalog.default_namespace(),
-            Some(name) => self.catalog.find(name).ok_or_else(|| {
-                Error::internal(format!("no path to datacenter, export it with --namespace dc={name:?}"))
-            })?,
-        };
+        let namespace = self.namespace(params.get("dc").or(params.get("namespace")))?;
 
         let name = |parts: &[&str]| match parts {
-            [] | [""] => Err(Error::invalid("missing service name or state at the end of the path")),
+            [] | [""] => {
+                Err(Error::invalid("missing service name, node name or state at the end of the path"))
+            }
             _ => Ok(parts.join("/")),
         };
+        let node =
+            |parts, part| name(parts).map(|name| (Format::Node(name.to_ascii_lowercase(), part), None));
         let (format, service) = match path {
             ["metrics"] => {
                 let page = account.charged(metrics::render(&self.catalog).into());
@@ -381,26 +507,32 @@ impl Api {
             }
             ["v1", "health", "checks", rest @ ..] => (Format::Checks, Some(name(rest)?)),
             ["v1", "health", "state", rest @ ..] => (Format::State(name(rest)?), None),
+            ["v1", "session", rest @ ..] => return Box::pin(self.read_sessions(rest, params, account)).await,
             ["v1", "kv", key @ ..] => return Box::pin(self.read_keys(&key.join("/"), params, account)).await,
-            // Clients only test that there is a leader, and discovery works without one.
-            ["v1", "status", "leader"] => {
-                let host = &self.local.address;
-                let leader = if host.contains(':') {
-                    format!("[{host}]:{LEADER_PORT}")
-                } else {
-                    format!("{host}:{LEADER_PORT}")
-                };
-                return Ok(document(&json!(leader), account));
+            ["v1", "catalog", "nodes"] => (Format::Nodes, None),
+            ["v1", "agent", "members"] => (Format::Members, None),
+            ["v1", "catalog", "node", rest @ ..] => node(rest, NodePart::ServicesById)?,
+            ["v1", "catalog", "node-services", rest @ ..] => node(rest, NodePart::ServiceList)?,
+            ["v1", "health", "node", rest @ ..] => node(rest, NodePart::Checks)?,
+            // Agents measure no round trips. These are the responses of a Consul without coordinates.
+            ["v1", "coordinate", "nodes"] => {
+                let index = 1;
+                Blocking::parse(params)?.wait(&namespace.view, |_| index).await;
+                return Ok(indexed(document(&json!([]), account), index, namespace, None));
             }
+            ["v1", "coordinate", "node", ..] => return Err(Error::not_found("nodes have no coordinates")),
+            ["v1", "status", "leader"] => return Ok(document(&json!(self.leader()), account)),
+            ["v1", "status", "peers"] => return Ok(document(&json!([self.leader()]), account)),
             _ => return Err(unknown(path)),
         };
 
         let tags = match format {
             Format::Catalog | Format::Health { .. } | Format::Targets(_) => params.tags(),
-            Format::Names | Format::Checks | Format::State(_) => Vec::new(),
+            _ => Vec::new(),
         };
-        let read = Read { format, service, tags, with_weight_tag: self.config.traefik_weight_tags };
-        let response = self.read(namespace, read, Blocking::parse(params)?, account).await?;
+        let (filter, node_meta) = selection::parse(&format, params)?;
+        let read = Read { format, service, tags, node_meta, with_weight_tag: self.config.traefik_weight_tags };
+        let response = self.read(namespace, read, filter, Blocking::parse(params)?, account).await?;
         Ok(with_consistency(response, params))
     }
 
@@ -409,34 +541,58 @@ impl Api {
         &self,
         namespace: &Namespace,
         read: Read,
+        filter: FilterText,
         blocking: Blocking,
         account: &Account,
     ) -> Result<Response> {
         let _hold = Box::pin(on_demand::hold(namespace, read.service.as_deref(), account)).await?;
         require_view(namespace)?;
         let subject = read.service.as_deref().unwrap_or_default().to_ascii_lowercase();
+        self.check_filter(account, &subject, &filter).await?;
         if blocking.is_consistent {
             let catch_up = Box::pin(namespace.catch_up(&self.client, read.service.as_deref()));
             self.consult_store(account, &subject, catch_up).await?;
         }
 
-        let key = format!("view/{}/{read:?}", namespace.name);
-        let (index, slot) = self.bodies.wait(key, &blocking, &namespace.view, |view| read.index(view)).await;
+        let nodes = namespace.nodes.clone().filter(|_| read.format.lists_nodes());
+        if let Some(nodes) = &nodes {
+            let outcome = Box::pin(self.require_nodes(namespace)).await;
+            // Gateways need this list for its instances, also from a cache that has no nodes.
+            if !matches!(read.format, Format::State(_)) {
+                outcome?;
+            }
+            if blocking.is_consistent && !nodes.view.borrow().is_denied {
+                self.consult_store(account, &subject, Box::pin(nodes.catch_up(&self.client, None))).await?;
+            }
+        }
 
-        let bytes = read.bytes(&namespace.view.borrow());
+        // The two views receive their changes in any order, so only the sum of their indexes moves with each.
+        let index_of =
+            |view: &View| read.index(view) + nodes.as_ref().map_or(0, |nodes| nodes.view.borrow().index);
+        let key = format!("view/{}/{read:?}/{:?}", namespace.name, filter.text);
+        let (index, slot) = self.bodies.wait(key, &blocking, &namespace.view, index_of).await;
+
+        let node_bytes = nodes.as_ref().map_or(0, |nodes| nodes.view.borrow().bytes);
+        let bytes = read.bytes(&namespace.view.borrow()) + node_bytes;
         let view = namespace.view.subscribe();
-        let encode = move || {
+        let encode = move |predicate: Predicate| {
             let view = view.borrow();
-            let index = read.index(&view);
+            let mut index = read.index(&view);
+            let mut records = Vec::new();
+            if let Some(nodes) = &nodes {
+                let nodes = nodes.view.borrow();
+                index += nodes.index;
+                records = read.select(&nodes);
+            }
             let services = read.select(&view);
             // The service may have been dropped for lack of room during the wait.
             let is_known = read.service.as_ref().is_none_or(|name| view.can_answer(name));
             let status = if is_known { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
             // The borrow would block updates of the view during the encoding.
             drop(view);
-            (Head { status, index }, read.encode(&services))
+            (Head { status, index }, read.encode(&services, &records, predicate))
         };
-        let encoded = Box::pin(self.bodies.encode(account, &subject, bytes, encode));
+        let encoded = Box::pin(self.encode_filtered(account, &subject, bytes, filter, encode));
         let (Head { status, index }, body) = slot.body(index, encoded).await?;
         if status != StatusCode::OK {
             return Err(namespace.unread(&subject));
@@ -474,6 +630,12 @@ impl Api {
             ["check", "pass" | "warn" | "fail" | "update", _] => {
                 return self.put(&path, &params, &body, &scopes, owner).await;
             }
+            ["reload"] => {
+                scopes.require_node(&self.local.node)?;
+                let api = self.clone();
+                let reloaded = self.catalog_changes.run(&owner, "/reload", move || api.reload()).await;
+                return reloaded.ok_or_else(|| Error::internal("the reload failed"))?;
+            }
             // Only the name is kept while the request waits, because a definition can be much larger than its JSON.
             ["service", "register"] => Definition::from_request(&body)?.instance.service,
             // Other changes identify their instance or check by id, so those of one owner share one unnamed queue.
@@ -499,31 +661,33 @@ impl Api {
         owner: Owner,
     ) -> Result<()> {
         let local = &self.local;
-        let authorize = &|service: &str| scopes.require_register(service);
+        let authorize = &|service: &str| match service {
+            "" => scopes.require_node(&local.node),
+            _ => scopes.require_register(service),
+        };
+        let set_maintenance = |id| async move {
+            if params.get("enable").is_none() {
+                return Err(Error::invalid("missing parameter=enable"));
+            }
+            let reason = params.get("reason").unwrap_or_default();
+            local.set_maintenance(id, params.flag("enable")?, reason, authorize).await
+        };
         let note = params.get("note").unwrap_or_default();
 
         match path.splitn(3, '/').collect::<Vec<_>>()[..] {
             ["service", "register"] => {
                 let mut definition = Definition::from_request(body)?;
-                // An owner's IPv6 address is already reduced to its network, so `::1` appears as `::`.
-                let is_this_host =
-                    matches!(owner, Owner::Address(ip) if ip == Ipv4Addr::LOCALHOST || ip.is_unspecified());
                 // All programs of this host have the same address, and must not compete for one share. Without a
                 // client, the instance and its probes use the shares of its service.
-                definition.client = (!is_this_host).then_some(owner);
+                definition.client = (!is_this_host(&owner)).then_some(owner);
                 local.register(definition, params.flag("replace-existing-checks")?, authorize).await
             }
-            ["service", "deregister" | "maintenance", ""] => {
+            ["service", "deregister" | "maintenance", id] if is_node(id) => {
                 Err(Error::invalid("missing service ID at the end of the path"))
             }
             ["service", "deregister", id] => local.deregister(id, authorize).await,
-            ["service", "maintenance", id] => {
-                if params.get("enable").is_none() {
-                    return Err(Error::invalid("missing parameter=enable"));
-                }
-                let reason = params.get("reason").unwrap_or_default();
-                local.set_maintenance(id, params.flag("enable")?, reason, authorize).await
-            }
+            ["service", "maintenance", id] => set_maintenance(id).await,
+            ["maintenance"] => set_maintenance(NODE_FROM_API).await,
             ["check", "register"] => {
                 let (id, check) = Check::from_request(body)?;
                 local.register_check(&id, check, authorize).await

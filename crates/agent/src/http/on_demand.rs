@@ -7,8 +7,7 @@ use crate::catalog::{Hold, Namespace};
 use crate::limits::Account;
 use crate::{Error, Result};
 
-const NO_LISTS: &str =
-    "an agent with --on-demand does not list all services, name one or use an agent without the flag";
+const NO_LISTS: &str = "an agent with --on-demand does not list all services or nodes, name a service or use an agent without the flag";
 
 /// Waits until the service of a request is in the view, and keeps it there. Refuses a request for all services.
 pub async fn hold(namespace: &Namespace, service: Option<&str>, account: &Account) -> Result<Option<Hold>> {

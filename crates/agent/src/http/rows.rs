@@ -8,14 +8,16 @@ use std::net::IpAddr;
 
 use folkmoot_client::recipes::registry::{CheckStatus, Health, Instance};
 use serde::Serialize;
+use serde_json::{Map, Value};
 
 use crate::catalog::Entry;
-use crate::details::{CheckDetails, Details, TaggedAddress, is_from_agent, own_attributes};
-use crate::local::{local_id, maintenance_check, worst};
+use crate::definition::node::{AGENT_ALIVE, Meta};
+use crate::details::{CheckDetails, Details, TaggedAddress, is_from_agent, node_name, own_attributes};
+use crate::local::{local_id, maintenance_check};
 
 /// Clients in Java read a weight into 32 bits with a sign.
 const WEIGHT_MAX: u32 = i32::MAX as u32;
-/// A node has no record of its own.
+/// Most responses take a node from the record of an instance, whose indexes are not its own.
 const NODE_INDEXES: Indexes = Indexes { create_index: 1, modify_index: 1 };
 
 #[derive(Clone, Copy, Default, Serialize)]
@@ -42,12 +44,6 @@ struct Weights {
     warning: u32,
 }
 
-#[derive(Default, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub struct NodeMeta {
-    consul_network_segment: &'static str,
-}
-
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Node<'a> {
@@ -56,7 +52,7 @@ struct Node<'a> {
     node: &'a str,
     address: String,
     datacenter: &'a str,
-    tagged_addresses: BTreeMap<&'static str, String>,
+    tagged_addresses: Option<BTreeMap<String, String>>,
 }
 
 /// The fields of a service that the agent's endpoints and `health/service/S` share.
@@ -95,7 +91,7 @@ pub struct Check<'a> {
     kind: String,
     interval: String,
     timeout: String,
-    definition: Empty,
+    definition: Map<String, Value>,
     #[serde(flatten)]
     indexes: Indexes,
 }
@@ -111,17 +107,17 @@ pub struct HealthRow<'a> {
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct HealthNode<'a> {
+pub struct HealthNode<'a> {
     #[serde(flatten)]
     node: Node<'a>,
-    meta: NodeMeta,
+    meta: Option<Meta>,
     #[serde(flatten)]
     indexes: Indexes,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct HealthService<'a> {
+pub struct HealthService<'a> {
     #[serde(flatten)]
     service: Service<'a>,
     proxy: Proxy,
@@ -136,7 +132,7 @@ struct HealthService<'a> {
 pub struct CatalogRow<'a> {
     #[serde(flatten)]
     node: Node<'a>,
-    node_meta: NodeMeta,
+    node_meta: Option<Meta>,
     service_kind: &'static str,
     #[serde(rename = "ServiceID")]
     service_id: Cow<'a, str>,
@@ -163,7 +159,7 @@ pub enum CheckList {
     Abridged,
 }
 
-/// Builds the rows of one instance.
+/// Builds the rows of one instance and of its node. The record of a node has only the latter.
 pub struct Rows<'a> {
     instance: &'a Instance,
     details: Details,
@@ -187,21 +183,58 @@ impl<'a> Rows<'a> {
         self.details.node_address.is_some()
     }
 
-    /// Returns the node of the instance. Its address is that of the agent if the record has it, and otherwise the
-    /// instance's host.
+    pub fn node_address(&self) -> &str {
+        self.details.address_of_node(self.instance)
+    }
+
+    /// Returns whether an agent runs on the node.
+    pub fn has_agent(&self) -> bool {
+        is_from_agent(self.instance) && !self.details.node.is_outside
+    }
+
     fn node(&self) -> Node<'a> {
         let name = node_name(self.instance);
-        let advertised = self.details.node_address.as_ref().filter(|address| !address.is_empty());
-        let address = advertised.unwrap_or(&self.instance.host);
-        let tags = ["lan", "wan"].iter().chain(family_tags(address));
+        let address = self.node_address();
+        let stated = &self.details.node;
+        let tagged_addresses = if stated.is_outside {
+            stated.tagged_addresses.clone()
+        } else {
+            let tags = ["lan", "wan"].iter().chain(family_tags(address));
+            tags.map(|&tag| (tag.into(), address.into())).collect()
+        };
 
         Node {
-            id: node_id(name),
+            id: if stated.is_outside { stated.id.clone() } else { node_id(name) },
             node: name,
-            address: address.clone(),
+            address: address.into(),
             datacenter: &self.instance.namespace,
-            tagged_addresses: tags.map(|tag| (*tag, address.clone())).collect(),
+            tagged_addresses: Some(tagged_addresses).filter(|addresses| !addresses.is_empty()),
         }
+    }
+
+    pub fn node_meta(&self) -> Option<Meta> {
+        Some(self.details.node.shown_meta()).filter(|meta| !meta.is_empty())
+    }
+
+    /// Returns the element of `catalog/nodes`.
+    pub fn node_row(&self) -> HealthNode<'a> {
+        HealthNode { node: self.node(), meta: self.node_meta(), indexes: NODE_INDEXES }
+    }
+
+    /// Returns the checks that were registered for the node, with its maintenance.
+    pub fn registered_node_checks(&self) -> Vec<Check<'a>> {
+        let checks = self.details.node.checks.iter().cloned();
+        checks.map(|check| self.check_of_node(check.state, check.details)).collect()
+    }
+
+    /// Returns all checks of the node, sorted by id.
+    pub fn node_checks(&self) -> Vec<Check<'a>> {
+        let mut checks = self.registered_node_checks();
+        if !self.details.node.is_outside {
+            checks.push(alive_check(node_name(self.instance)));
+        }
+        checks.sort_by_cached_key(|check| check.id.to_ascii_lowercase());
+        checks
     }
 
     /// Returns the instance as Consul's service. Its zone and its version are entries of `Meta`.
@@ -216,7 +249,7 @@ impl<'a> Rows<'a> {
         }
 
         let mut tagged_addresses = self.details.service.tagged_addresses.clone();
-        if self.has_own_address() {
+        if self.has_own_address() && self.has_agent() {
             for &tag in family_tags(&instance.host) {
                 let instance_address = TaggedAddress { address: instance.host.clone(), port: instance.port };
                 tagged_addresses.entry(tag.into()).or_insert(instance_address);
@@ -239,14 +272,16 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// Returns the registered checks, or one in their place. The worst is always the health of the instance.
+    /// Returns the registered checks, or one in their place. With those of the node, the worst is always the
+    /// health of the instance.
     pub fn checks(&self, list: CheckList) -> Vec<Check<'a>> {
         let Instance { checks, health, .. } = self.instance;
+        let is_explained = self.details.node.health_with(checks).unwrap_or(Health::Up) == *health;
         // As in Consul, an instance that was registered at an agent without checks shows none.
-        if checks.is_empty() && *health == Health::Up && is_from_agent(self.instance) {
+        if checks.is_empty() && is_explained && is_from_agent(self.instance) {
             return Vec::new();
         }
-        if list == CheckList::Abridged || worst(checks) != Some(*health) {
+        if list == CheckList::Abridged || checks.is_empty() || !is_explained {
             return vec![self.summary_check()];
         }
 
@@ -269,6 +304,15 @@ impl<'a> Rows<'a> {
 
     fn check(&self, check: CheckStatus, details: CheckDetails) -> Check<'a> {
         Check {
+            service_id: local_id(self.instance),
+            service_name: &self.instance.service,
+            service_tags: &self.instance.tags,
+            ..self.check_of_node(check, details)
+        }
+    }
+
+    fn check_of_node(&self, check: CheckStatus, details: CheckDetails) -> Check<'a> {
+        Check {
             node: node_name(self.instance),
             id: check.id,
             name: check.name,
@@ -278,9 +322,8 @@ impl<'a> Rows<'a> {
                 _ => "critical",
             },
             notes: details.notes,
-            service_id: local_id(self.instance),
-            service_name: &self.instance.service,
-            service_tags: &self.instance.tags,
+            output: details.output,
+            definition: details.definition,
             kind: details.kind,
             interval: details.interval,
             timeout: details.timeout,
@@ -289,31 +332,26 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// Returns the element of `health/service/S`. Its first check is that of the node.
-    pub fn health(&self, mut service: Service<'a>, list: CheckList) -> HealthRow<'a> {
-        // Only this endpoint of Consul gives back an omitted `Meta` as null.
+    /// Returns the element of `health/service/S`. Its first checks are those of the node.
+    pub fn health(&self, service: Service<'a>, list: CheckList) -> HealthRow<'a> {
+        let mut checks = self.node_checks();
+        checks.extend(self.checks(list));
+        HealthRow { node: self.node_row(), service: self.service_on_node(service), checks }
+    }
+
+    /// Returns a service as `health/service/S` and `catalog/node/N` show it.
+    pub fn service_on_node(&self, mut service: Service<'a>) -> HealthService<'a> {
+        // Only these endpoints of Consul give back an omitted `Meta` as null.
         if is_from_agent(self.instance) && !self.details.service.has_empty_meta {
             service.meta.take_if(|meta| meta.is_empty());
         }
-
-        let mut checks = vec![node_check(node_name(self.instance))];
-        checks.extend(self.checks(list));
-        HealthRow {
-            node: HealthNode { node: self.node(), meta: NodeMeta::default(), indexes: NODE_INDEXES },
-            service: HealthService {
-                service,
-                proxy: Proxy::default(),
-                connect: Empty {},
-                indexes: self.indexes,
-            },
-            checks,
-        }
+        HealthService { service, proxy: Proxy::default(), connect: Empty {}, indexes: self.indexes }
     }
 
     pub fn catalog(&self, service: Service<'a>) -> CatalogRow<'a> {
         CatalogRow {
             node: self.node(),
-            node_meta: NodeMeta::default(),
+            node_meta: self.node_meta(),
             service_kind: "",
             service_id: service.id,
             service_name: service.service,
@@ -340,22 +378,17 @@ impl Service<'_> {
     }
 }
 
-/// Returns the check that every node has. It always passes, because the records of a dead node expire.
-pub fn node_check(node: &str) -> Check<'_> {
+/// Returns the check that stands for an agent. It always passes, because the records of a dead node expire.
+fn alive_check(node: &str) -> Check<'_> {
     Check {
         node,
-        id: "serfHealth".into(),
+        id: AGENT_ALIVE.into(),
         name: "Serf Health Status".into(),
         status: "passing",
         output: "Agent alive and reachable".into(),
         indexes: NODE_INDEXES,
         ..Check::default()
     }
-}
-
-/// Returns the name of the agent that has registered an instance, or else its host.
-pub fn node_name(instance: &Instance) -> &str {
-    if is_from_agent(instance) { &instance.node } else { &instance.host }
 }
 
 /// Derives an id in the form of a UUID.

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
-use crate::definition::{Definition, ServiceFile, Syntax};
+use crate::definition::node::NODE_FROM_FILES;
+use crate::definition::{Definition, Origin, ServiceFile, Syntax};
 use crate::{Error, Result};
 
 const FILE_BYTES_MAX: u64 = 2 << 20;
@@ -24,13 +25,14 @@ impl ServiceDirectory {
         Self { path, warnings: Mutex::default() }
     }
 
-    /// Returns the services by id, and logs new warnings. Fails if any file is invalid.
+    /// Returns the services and the part of the node by id, and logs new warnings. Fails if any file is invalid.
     pub fn read(&self) -> Result<BTreeMap<String, Definition>> {
         let paths = self
             .list()
             .map_err(|error| Error::internal(format!("cannot list files: {error}; path={:?}", self.path)))?;
         let mut services = BTreeMap::new();
         let mut checks = Vec::new();
+        let mut node = Definition::of_node(Origin::File);
         let mut warnings = BTreeSet::new();
 
         for path in &paths {
@@ -50,6 +52,7 @@ impl ServiceDirectory {
                 ));
             }
 
+            node.instance.attrs.extend(file.node_meta);
             checks.extend(file.checks.into_iter().map(|(id, check)| (path, id, check)));
             for service in file.services {
                 if let Some(other) = services.insert(service.instance.id.clone(), service) {
@@ -63,13 +66,18 @@ impl ServiceDirectory {
         }
 
         for (path, id, check) in checks {
-            let Some(service) = services.get_mut(&id) else {
+            let holder = if id == NODE_FROM_FILES { Some(&mut node) } else { services.get_mut(&id) };
+            let Some(service) = holder else {
                 return Err(invalid(
                     path,
                     format!("no file defines the service of a check service_id={id:?}"),
                 ));
             };
             service.add(check).map_err(|error| invalid(path, error))?;
+        }
+
+        if node != Definition::of_node(Origin::File) {
+            services.insert(NODE_FROM_FILES.into(), node);
         }
 
         self.log_new(warnings);

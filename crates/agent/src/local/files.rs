@@ -7,8 +7,9 @@ use folkmoot_client::recipes::registry::Health;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 
-use super::LocalServices;
 use super::table::{Local, Table};
+use super::{LocalServices, check_record};
+use crate::definition::node::{NODE_FROM_FILES, is_node};
 use crate::definition::{Definition, Origin};
 use crate::{Error, Result, disk};
 
@@ -40,7 +41,8 @@ impl LocalServices {
                 reader.queued_writes.lock().remove(&name);
                 reader.table.lock().get(&name).map(Local::to_saved)
             };
-            let written = this.folder.write(&id, content).await;
+            let folder = if is_node(&id) { &this.node_folder } else { &this.folder };
+            let written = folder.write(&id, content).await;
             if written.is_err() {
                 this.unsaved.lock().insert(id);
             }
@@ -65,7 +67,8 @@ impl LocalServices {
     /// reboot, the programs may be gone.
     pub fn restore(self: &Arc<Self>, is_recent: bool) -> Result<()> {
         let mut saved = Vec::new();
-        for path in disk::json_files(&self.folder.path)? {
+        for path in [disk::json_files(&self.node_folder.path)?, disk::json_files(&self.folder.path)?].concat()
+        {
             let Some(mut local) = disk::read(&path).map(Local::from_saved) else { continue };
             if !is_recent {
                 local.statuses.fill(Health::Starting);
@@ -79,6 +82,7 @@ impl LocalServices {
 
     /// Applies all service files, or none of them.
     pub fn reload(self: &Arc<Self>) -> Result<()> {
+        let _one_at_a_time = self.reloads.lock();
         let files = self.read_files()?;
         let mut table = self.table.lock();
         let current = table.iter().cloned().collect();
@@ -114,9 +118,19 @@ impl LocalServices {
         // The order is removals, files, API. Of two instances with the same check id, `validate` keeps the first, so a
         // client of the API cannot prevent a reload or a start.
         wanted.sort_by_key(|(_, new)| new.as_ref().map(|new| new.definition.origin == Origin::Api));
-        self.validate(&mut wanted)?;
+        self.validate(table, &mut wanted)?;
 
-        for (id, new) in wanted {
+        // The node comes first, so that no instance is ever published without its checks and its maintenance.
+        let (parts, instances): (Vec<_>, Vec<_>) = wanted.into_iter().partition(|(id, _)| is_node(id));
+        let of_files = parts.iter().find(|(id, _)| id == NODE_FROM_FILES).and_then(|(_, part)| part.as_ref());
+        table.node.with_parts(of_files.as_slice()).details.check_size()?;
+        let node_before = table.node.clone();
+        for (id, new) in parts {
+            table.set(&id, new, |check, definition, status| self.start_check(check, definition, status));
+            drop(self.save(&id));
+        }
+
+        for (id, new) in instances {
             let is_from_api = new.as_ref().is_some_and(|new| new.definition.origin == Origin::Api);
             let is_unchanged = is_from_api && table.get(&id).is_some();
             if !is_unchanged {
@@ -124,18 +138,31 @@ impl LocalServices {
                 drop(self.set(table, &id, new));
             }
         }
+        if table.node != node_before {
+            drop(self.publish_node(table));
+        }
         Ok(())
     }
 
     /// Fails if an instance cannot be registered. Removes those from the HTTP API that repeat the id of a check.
-    fn validate(&self, wanted: &mut [Wanted]) -> Result<()> {
+    fn validate(&self, table: &Table, wanted: &mut [Wanted]) -> Result<()> {
         let mut check_ids = BTreeSet::new();
         for (id, new) in wanted {
             let Some(local) = new else { continue };
+            // The node keeps its maintenance and its other checks.
+            if is_node(id)
+                && let Ok(mut part) = local.editable()
+            {
+                for check in part.checks.extract_if(.., |check| check_ids.contains(&check.id)) {
+                    tracing::warn!(check = check.id, "check of the node removed, because a file has its id");
+                }
+                *local = Local::new(part, Some(local));
+            }
+
             let definition = &local.definition;
             self.check_registrable(definition)?;
             if definition.origin == Origin::File {
-                self.check_record(local)?;
+                check_record(table, local)?;
             }
 
             let repeated = definition.checks.iter().find(|check| !check_ids.insert(check.id.clone()));

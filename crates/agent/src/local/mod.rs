@@ -2,6 +2,7 @@
 
 mod directory;
 mod files;
+mod node;
 mod reports;
 mod table;
 
@@ -11,15 +12,19 @@ use std::time::Duration;
 
 use folkmoot_client::recipes::registry::{Health, Instance, REASON_INTERVAL, RegistrationGroup};
 use folkmoot_client::{Client, ErrorKind};
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::directory::ServiceDirectory;
+use self::node::Node;
 use self::table::{Local, Table};
-pub use self::table::{local_id, maintenance_check, worst};
+pub use self::table::{local_id, maintenance_check, record_id};
 use crate::catalog::{Catalog, Namespace, View};
 use crate::checks::{self, LOCAL_LANES, Lanes, Report, Targets};
+use crate::definition::node::{NODE_FROM_API, NODE_MAINTENANCE, is_node};
 use crate::definition::{Check, CheckKind, Definition, MAINTENANCE_PREFIX, Origin};
 use crate::disk::{DataDir, Folder};
 use crate::limits::Owner;
@@ -35,7 +40,7 @@ const STALE_PUBLISH_TIMEOUT: Duration = Duration::from_millis(250);
 const TTL_PAUSE_MAX: Duration = Duration::from_secs(1);
 const ID_LOCKS: usize = 256;
 
-/// Fails unless the caller may register a service of this name.
+/// Fails unless the caller may register a service of this name. The empty name stands for the node.
 pub type Authorize<'a> = &'a (dyn Fn(&str) -> Result<()> + Sync);
 
 pub struct LocalServices {
@@ -53,8 +58,14 @@ pub struct LocalServices {
     lanes: Lanes,
     /// `None` in a read-only namespace, where the table stays empty.
     group: Option<RegistrationGroup>,
+    /// Writes the record of the node. It has its own lease, so that a lack of rights affects no instance.
+    node_group: Option<RegistrationGroup>,
+    is_announced: watch::Sender<bool>,
+    /// Keeps an older read of the files from being applied after a newer one.
+    reloads: Mutex<()>,
     namespace: Arc<Namespace>,
     folder: Arc<Folder>,
+    node_folder: Arc<Folder>,
     services_dir: Option<ServiceDirectory>,
     /// For checks from the HTTP API.
     targets: Targets,
@@ -79,23 +90,29 @@ impl LocalServices {
         }
 
         let namespace = catalog.default_namespace().clone();
-        let group = if namespace.layout.is_foreign() {
-            None
-        } else {
-            Some(client.registry(namespace.layout.namespace()).group(Duration::from_secs(config.ttl))?)
+        let open = |of: &Arc<Namespace>| {
+            client.registry(of.layout.namespace()).group(Duration::from_secs(config.ttl))
         };
+        let group = (!namespace.layout.is_foreign()).then(|| open(&namespace)).transpose()?;
+        let node_group = namespace.nodes.as_ref().map(open).transpose()?;
+        let name = config.node.clone().unwrap_or_else(folkmoot_client::host);
+        let node = Node::new(name, address.unwrap_or_default(), config.node_meta());
 
         Ok(Arc::new(Self {
-            node: config.node.clone().unwrap_or_else(folkmoot_client::host),
-            address: address.unwrap_or_default(),
+            node: node.name.clone(),
+            address: node.address.clone(),
             id_locks: [const { tokio::sync::Mutex::const_new(()) }; ID_LOCKS],
             unsaved: Mutex::default(),
             queued_writes: Mutex::default(),
-            table: Mutex::new(Table::new(config.budget().definition_bytes)),
+            table: Mutex::new(Table::new(node, config.budget().definition_bytes)),
             lanes: Lanes::new(config.budget().probes),
             group,
+            node_group,
+            is_announced: watch::Sender::new(false),
+            reloads: Mutex::default(),
             namespace,
             folder: disk.services.clone(),
+            node_folder: disk.node.clone(),
             services_dir: config.services_dir.clone().map(ServiceDirectory::new),
             targets,
         }))
@@ -103,7 +120,8 @@ impl LocalServices {
 
     /// Returns the record that the store should have for a local instance.
     pub fn instance(&self, id: &str) -> Option<Instance> {
-        self.table.lock().get(id).map(|local| local.instance(&self.node, &self.address))
+        let table = self.table.lock();
+        table.get(id).filter(|_| !is_node(id)).map(|local| local.instance(&table.node))
     }
 
     /// Returns the size of all definitions.
@@ -112,7 +130,7 @@ impl LocalServices {
     }
 
     pub fn ids(&self) -> Vec<String> {
-        self.table.lock().iter().map(|local| local.definition.instance.id.clone()).collect()
+        self.table.lock().instances().map(|local| local.definition.instance.id.clone()).collect()
     }
 
     /// Registers an instance, or replaces the one with its id.
@@ -170,7 +188,7 @@ impl LocalServices {
         authorize: Authorize<'_>,
     ) -> Result<()> {
         self.change(id, authorize, |old| {
-            let mut new = found(old, id)?.clone();
+            let mut new = found(old, id)?;
             // As in Consul, a repeated request keeps the first reason.
             if new.in_maintenance != in_maintenance {
                 new.in_maintenance = in_maintenance;
@@ -181,14 +199,14 @@ impl LocalServices {
         .await
     }
 
-    /// Adds a check to the instance `id`, or replaces its check with the same id.
+    /// Adds a check to the instance or the part of the node `id`, or replaces its check with the same id.
     pub async fn register_check(
         self: &Arc<Self>,
         id: &str,
         check: Check,
         authorize: Authorize<'_>,
     ) -> Result<()> {
-        let definition = found(self.table.lock().get(id), id)?.definition.clone();
+        let definition = found(self.table.lock().get(id), id)?.definition;
         authorize(&definition.instance.service)?;
         self.check_targets(std::slice::from_ref(&check), &definition.owner()).await?;
 
@@ -209,7 +227,8 @@ impl LocalServices {
 
     /// Removes a check. Removing the one that stands for maintenance ends the maintenance.
     pub async fn deregister_check(self: &Arc<Self>, check: &str, authorize: Authorize<'_>) -> Result<()> {
-        if let Some(id) = check.strip_prefix(MAINTENANCE_PREFIX) {
+        let of_node = (check == NODE_MAINTENANCE).then_some(NODE_FROM_API);
+        if let Some(id) = check.strip_prefix(MAINTENANCE_PREFIX).filter(|id| !is_node(id)).or(of_node) {
             let in_maintenance = false;
             let reason = "";
             return self.set_maintenance(id, in_maintenance, reason, authorize).await;
@@ -269,6 +288,9 @@ impl LocalServices {
 
     /// Fails if the namespace is read-only, or if neither the instance nor the agent has an address.
     fn check_registrable(&self, Definition { instance, .. }: &Definition) -> Result<()> {
+        if is_node(&instance.id) {
+            return Ok(());
+        }
         if self.group.is_none() {
             let text = "the agent's first --namespace is read-only, put one for registrations before it";
             return Err(Error::invalid(format!("{text} id={:?}", instance.id)));
@@ -278,12 +300,6 @@ impl LocalServices {
             return Err(Error::invalid(format!("{text} id={:?}", instance.id)));
         }
         Ok(())
-    }
-
-    /// Fails if readers would skip the record of an instance, now or in maintenance.
-    fn check_record(&self, local: &Local) -> Result<()> {
-        let largest = Local { in_maintenance: true, ..local.clone() };
-        Ok(largest.instance(&self.node, &self.address).check_for_group()?)
     }
 
     /// Fails if a check has a forbidden target. A host that is not resolved in time passes, because each connection
@@ -322,14 +338,14 @@ impl LocalServices {
         let (old, new, published) = {
             let mut table = self.table.lock();
             let old = table.get(id).cloned();
-            if let Some(old) = &old {
+            if let Ok(old) = found(old.as_ref(), id) {
                 authorize(&old.definition.instance.service)?;
             }
 
             let new = edit(old.as_ref())?;
             if let Some(new) = &new {
-                self.check_record(new)?;
-                table.admit(&new.definition)?;
+                check_record(&table, new)?;
+                table.admit(new)?;
             }
 
             // A program that has just restarted gets the full time to recover.
@@ -349,7 +365,7 @@ impl LocalServices {
     fn undo(self: &Arc<Self>, id: &str, refused: &Local, old: Option<Local>) {
         let mut table = self.table.lock();
         let is_newest = table.get(id).is_some_and(|now| Arc::ptr_eq(&now.definition, &refused.definition));
-        if is_newest && old.as_ref().is_none_or(|old| table.admit(&old.definition).is_ok()) {
+        if is_newest && old.as_ref().is_none_or(|old| table.admit(old).is_ok()) {
             // The writes go on without their future.
             drop(self.set(&mut table, id, old));
         }
@@ -363,11 +379,36 @@ impl LocalServices {
         id: &str,
         new: Option<Local>,
     ) -> impl Future<Output = Result<()>> + use<> {
-        let instance = |local: &Local| local.instance(&self.node, &self.address);
+        let instance = |local: &Local| local.instance(&table.node);
         let before = table.get(id).map(instance);
         let after = new.as_ref().map(instance);
         table.set(id, new, |check, definition, status| self.start_check(check, definition, status));
 
+        let visible = if is_node(id) {
+            self.publish_node(table).left_future()
+        } else {
+            self.publish(id, before, after).right_future()
+        };
+        let saved = self.save(id);
+        let namespace = self.namespace.clone();
+        async move {
+            let is_stale = namespace.view.borrow().stale_since.is_some();
+            let patience = if is_stale { STALE_PUBLISH_TIMEOUT } else { PUBLISH_TIMEOUT };
+            // Only a refusal fails the change. After a timeout or another error, the group repeats the write.
+            match timeout(patience, visible).await {
+                Ok(Err(error)) if is_refusal(&error) => Err(error.into()),
+                _ => saved.await,
+            }
+        }
+    }
+
+    /// Starts to replace the record of an instance. The future ends when the view has the change, and may be dropped.
+    fn publish(
+        self: &Arc<Self>,
+        id: &str,
+        before: Option<Instance>,
+        after: Option<Instance>,
+    ) -> impl Future<Output = folkmoot_client::Result<()>> + use<> {
         // Blocking reads of a registration wait on the view, which may not follow this service. They lock the table, so
         // another task wakes them.
         if self.namespace.demand.is_some() {
@@ -390,44 +431,33 @@ impl LocalServices {
             (Some(group), Some(instance)) => Some(group.put(instance)),
             _ => None,
         };
-        let saved = self.save(id);
 
         let this = self.clone();
         let id = id.to_owned();
         async move {
-            let visible = async {
-                if let Some(removed) = removed {
-                    removed.await?;
-                }
-                if let Some(put) = put {
-                    put.await?;
-                }
-
-                if let Some((service, _)) = &key {
-                    this.namespace.expect_spelling(service);
-                }
-
-                // Compares with the table as it is now, because a later change may have replaced this one.
-                let matches_table = |view: &View| {
-                    // A registration is no use of its service, which may have an instance on every host.
-                    if view.is_on_demand && key.as_ref().is_some_and(|(service, _)| !view.has_read(service)) {
-                        return true;
-                    }
-                    let shown = key.as_ref().and_then(|(service, id)| view.instance(service, id));
-                    let wanted = this.instance(&id);
-                    shown.map(content) == wanted.as_ref().map(content)
-                };
-                let _ = this.namespace.view.subscribe().wait_for(matches_table).await;
-                Ok::<_, folkmoot_client::Error>(())
-            };
-
-            let is_stale = this.namespace.view.borrow().stale_since.is_some();
-            let patience = if is_stale { STALE_PUBLISH_TIMEOUT } else { PUBLISH_TIMEOUT };
-            // Only a refusal fails the change. After a timeout or another error, the group repeats the write.
-            match timeout(patience, visible).await {
-                Ok(Err(error)) if is_refusal(&error) => Err(error.into()),
-                _ => saved.await,
+            if let Some(removed) = removed {
+                removed.await?;
             }
+            if let Some(put) = put {
+                put.await?;
+            }
+
+            if let Some((service, _)) = &key {
+                this.namespace.expect_spelling(service);
+            }
+
+            // Compares with the table as it is now, because a later change may have replaced this one.
+            let matches_table = |view: &View| {
+                // A registration is no use of its service, which may have an instance on every host.
+                if view.is_on_demand && key.as_ref().is_some_and(|(service, _)| !view.has_read(service)) {
+                    return true;
+                }
+                let shown = key.as_ref().and_then(|(service, id)| view.instance(service, id));
+                let wanted = this.instance(&id);
+                shown.map(content) == wanted.as_ref().map(content)
+            };
+            let _ = this.namespace.view.subscribe().wait_for(matches_table).await;
+            Ok(())
         }
     }
 
@@ -453,9 +483,8 @@ impl LocalServices {
         if is_over {
             tracing::warn!(id, check, "instance deregistered, because its check failed for too long");
             if let Some(group) = &self.group {
-                let instance = local.instance(&self.node, &self.address);
                 // The removal below keeps this ending, and reports the outcome.
-                drop(group.fail(&instance.service, &instance.id));
+                drop(group.fail(&local.definition.instance.service, &record_id(&id, &self.node)));
             }
             return Some(self.set(table, &id, None));
         }
@@ -566,6 +595,20 @@ fn content(instance: &Instance) -> impl PartialEq {
 }
 
 /// Returns the instance, or fails with 404. Spring registers again after this status.
-fn found<'a>(local: Option<&'a Local>, id: &str) -> Result<&'a Local> {
-    local.ok_or_else(|| Error::not_found(format!("unknown service ID on this agent id={id:?}")))
+fn found(local: Option<&Local>, id: &str) -> Result<Local> {
+    // The node exists before its first check.
+    let new_node = || (id == NODE_FROM_API).then(|| Local::new(Definition::of_node(Origin::Api), None));
+    local
+        .cloned()
+        .or_else(new_node)
+        .ok_or_else(|| Error::not_found(format!("unknown service ID on this agent id={id:?}")))
+}
+
+/// Fails if readers would skip the record of an instance, now or in maintenance.
+fn check_record(table: &Table, local: &Local) -> Result<()> {
+    if is_node(&local.definition.instance.id) {
+        return Ok(());
+    }
+    let largest = Local { in_maintenance: true, ..local.clone() };
+    Ok(largest.instance(&table.node).check_for_group()?)
 }

@@ -8,24 +8,29 @@ use folkmoot_client::recipes::registry::{CheckStatus, Health, Instance};
 use folkmoot_shares::Shares;
 use http::StatusCode;
 use percent_encoding::percent_decode_str;
+use tokio::sync::broadcast;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
+use super::node::Node;
 use crate::catalog::repeated_bytes;
 use crate::checks::severity;
+use crate::definition::node::{NODE_FROM_API, NODE_FROM_FILES, is_node};
 use crate::definition::{Check, Definition, MAINTENANCE_PREFIX, Origin};
-use crate::details::{CheckDetails, Details};
+use crate::details::{CheckDetails, Details, NodeDetails};
 use crate::limits::Owner;
 use crate::metrics::{Counted, LOCAL_SERVICES, REFUSED_REGISTRATIONS};
 use crate::{Error, Result};
 
 /// Added for each element of a definition, because a short one takes far more memory than JSON.
 const ELEMENT_BYTES: usize = 4;
+/// A receiver that falls further behind gets an error, and must read all statuses again.
+const FAILURES_QUEUED_MAX: usize = 1024;
 
 /// The file of a [`Local`]: a JSON list of its fields, in their order.
 pub type Saved = (Definition, Vec<Health>, bool, String);
 
-/// A local instance with its state.
+/// A local instance, or a part of the node, with its state.
 #[derive(Clone)]
 pub struct Local {
     pub definition: Arc<Definition>,
@@ -45,6 +50,12 @@ pub fn local_id(instance: &Instance) -> Cow<'_, str> {
         }
         _ => Cow::from(&instance.id),
     }
+}
+
+/// Returns the id of an instance in the store. It adds the node, and becomes one segment of a key.
+pub fn record_id(id: &str, node: &str) -> String {
+    let escaped_id = id.replace('%', "%25").replace('/', "%2F");
+    format!("{escaped_id}@{node}")
 }
 
 impl Local {
@@ -97,6 +108,7 @@ impl Local {
         let id = &self.definition.instance.id;
         match self.definition.origin {
             Origin::Api => Ok(Definition::clone(&self.definition)),
+            Origin::File if is_node(id) => Err(Error::forbidden("check comes from a file, change it there")),
             Origin::File => Err(Error::forbidden(format!(
                 "instance comes from a service file, change it there id={id:?}"
             ))),
@@ -126,7 +138,7 @@ impl Local {
     }
 
     /// Returns the record for the store.
-    pub fn instance(&self, node: &str, default_host: &str) -> Instance {
+    pub fn instance(&self, node: &Node) -> Instance {
         let mut instance = self.definition.instance.clone();
         let checks = self.definition.checks.iter().zip(&self.statuses);
         let checks = checks.map(|(check, &status)| CheckStatus {
@@ -139,27 +151,40 @@ impl Local {
         instance.health = worst(&instance.checks).unwrap_or(Health::Up);
         instance.reason = self.reason(instance.health);
 
-        // An id is unique only on its agent, so the record adds the node. It becomes one segment of a key.
-        let escaped_id = instance.id.replace('%', "%25").replace('/', "%2F");
-        instance.id = format!("{escaped_id}@{node}");
-        instance.node = node.into();
+        if let Some(health) =
+            node.details.health_with(&instance.checks).filter(|health| *health != instance.health)
+        {
+            instance.health = health;
+            instance.reason.clone_from(&node.reason);
+        }
+
+        instance.id = record_id(&instance.id, &node.name);
+        instance.node.clone_from(&node.name);
 
         let maintenance = self.in_maintenance.then(|| CheckDetails::of_maintenance(&self.maintenance_reason));
-        let details = Details {
+        let mut details = Details {
+            node: node.details.clone(),
             service: self.definition.details.clone(),
-            node_address: (!instance.host.is_empty()).then(|| default_host.into()),
+            node_address: (!instance.host.is_empty()).then(|| node.address.clone()),
             checks: self.definition.checks.iter().map(CheckDetails::of).chain(maintenance).collect(),
         };
         details.attach_to(&mut instance);
 
         if instance.host.is_empty() {
-            instance.host = default_host.into();
+            instance.host.clone_from(&node.address);
+        }
+
+        // A record without room for the node must still receive its health.
+        if node.details != NodeDetails::default() && instance.check_for_group().is_err() {
+            instance.attrs.clone_from(&self.definition.instance.attrs);
+            details.node = NodeDetails::default();
+            details.attach_to(&mut instance);
         }
         instance
     }
 }
 
-pub fn worst(checks: &[CheckStatus]) -> Option<Health> {
+fn worst(checks: &[CheckStatus]) -> Option<Health> {
     checks.iter().map(|check| check.status).max_by_key(|status| severity(*status))
 }
 
@@ -189,9 +214,12 @@ impl Drop for Run {
     }
 }
 
-#[derive(Default)]
 pub struct Table {
-    instances: BTreeMap<String, (Local, Counted)>,
+    /// Also has the parts of the node, which no metric counts.
+    instances: BTreeMap<String, (Local, Option<Counted>)>,
+    /// Follows from these parts.
+    pub node: Node,
+    pub failures: broadcast::Sender<String>,
     /// By the id of the check.
     runs: HashMap<String, Run>,
     /// Sum of the [`size`] of all definitions.
@@ -208,8 +236,16 @@ fn size(definition: &Definition) -> usize {
 }
 
 impl Table {
-    pub fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, ..Self::default() }
+    pub fn new(node: Node, bytes_max: usize) -> Self {
+        Self {
+            instances: BTreeMap::new(),
+            node,
+            failures: broadcast::Sender::new(FAILURES_QUEUED_MAX),
+            runs: HashMap::new(),
+            bytes: 0,
+            bytes_max,
+            shares: Shares::default(),
+        }
     }
 
     pub fn get(&self, id: &str) -> Option<&Local> {
@@ -218,6 +254,18 @@ impl Table {
 
     pub fn iter(&self) -> impl Iterator<Item = &Local> {
         self.instances.values().map(|(local, _)| local)
+    }
+
+    /// Like [`Self::iter`], without the parts of the node.
+    pub fn instances(&self) -> impl Iterator<Item = &Local> {
+        self.iter().filter(|local| !is_node(&local.definition.instance.id))
+    }
+
+    /// Returns the node as it would be after a change of the entry `id`.
+    pub fn node_with(&self, id: &str, new: Option<&Local>) -> Node {
+        let parts =
+            [NODE_FROM_FILES, NODE_FROM_API].map(|part| if part == id { new } else { self.get(part) });
+        self.node.with_parts(&Vec::from_iter(parts.into_iter().flatten()))
     }
 
     /// Returns the instance of a check, the position among its checks, and the run.
@@ -249,16 +297,32 @@ impl Table {
 
     /// Fails if a check id of a definition belongs to another instance, or if its growth exceeds the share of its
     /// owner.
-    pub fn admit(&self, new: &Definition) -> Result<()> {
+    pub fn admit(&self, local: &Local) -> Result<()> {
+        let new = &local.definition;
         let is_taken =
             |check: &&Check| self.runs.get(&check.id).is_some_and(|run| run.instance_id != new.instance.id);
         if let Some(check) = new.checks.iter().find(is_taken) {
-            return Err(Error::invalid(format!("check id belongs to another instance id={:?}", check.id)));
+            return Err(Error::invalid(format!(
+                "check id belongs to another instance or a file id={:?}",
+                check.id
+            )));
         }
 
         let old_bytes = self.get(&new.instance.id).map_or(0, |old| size(&old.definition));
         let growth = size(new).saturating_sub(old_bytes);
-        if growth > 0 && !self.shares.allows(&new.owner(), growth, self.bytes, self.bytes_max) {
+        if growth == 0 {
+            return Ok(());
+        }
+
+        let node = self.node_with(&new.instance.id, Some(local)).details;
+        if is_node(&new.instance.id) {
+            node.check_size()?;
+        }
+        // The record of each instance has a copy of the node.
+        let used_bytes = self.bytes + node.bytes() * self.instances.len();
+        if used_bytes > self.bytes_max
+            || !self.shares.allows(&new.owner(), growth, used_bytes, self.bytes_max)
+        {
             let text = "too many registrations on this agent, deregister some or raise --max-memory-bytes";
             if REFUSED_REGISTRATIONS.is_worth_a_log_line() {
                 tracing::warn!(service = new.instance.service, "{text}");
@@ -284,6 +348,19 @@ impl Table {
         self.bytes = self.bytes - before + after;
     }
 
+    /// Reports the checks of an entry that turn critical or are removed.
+    fn report_failures(&self, id: &str, new: Option<&Local>) {
+        let Some(old) = self.get(id) else { return };
+        let passes = |status| matches!(status, Health::Up | Health::Degraded);
+        for (check, &before) in old.definition.checks.iter().zip(&old.statuses) {
+            let after = new.and_then(|new| new.status_of(&new.definition, check));
+            if after.is_none_or(|(after, _)| passes(before) && !passes(after)) {
+                // An agent without sessions has no receiver.
+                let _ = self.failures.send(check.id.clone());
+            }
+        }
+    }
+
     fn is_running_for(&self, check: &Check, instance_id: &str) -> bool {
         self.runs.get(&check.id).is_some_and(|run| run.instance_id == instance_id)
     }
@@ -296,6 +373,10 @@ impl Table {
         start: impl Fn(&Check, &Definition, Health) -> AbortHandle,
     ) {
         self.account_for(id, new.as_ref());
+        self.report_failures(id, new.as_ref());
+        if is_node(id) {
+            self.node = self.node_with(id, new.as_ref());
+        }
 
         // A changed check keeps its status, so it also keeps the note that explains it.
         let mut notes = HashMap::new();
@@ -325,6 +406,6 @@ impl Table {
                 self.runs.insert(check.id.clone(), run);
             }
         }
-        self.instances.insert(id.into(), (new, LOCAL_SERVICES.enter()));
+        self.instances.insert(id.into(), (new, (!is_node(id)).then(|| LOCAL_SERVICES.enter())));
     }
 }

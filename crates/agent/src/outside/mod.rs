@@ -1,0 +1,259 @@
+//! Nodes without an agent, from `catalog/register`. Their records have no lease, and any agent may change them.
+//!
+//! The record of a node lists its instances. A request reads them all, and writes the difference in one transaction.
+
+mod node;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use folkmoot_client::recipes::registry::Instance;
+use folkmoot_client::{Client, Compare, Delete, Get, Is, KeyValue, Put, Txn};
+use http::StatusCode;
+use serde_json::json;
+use tokio::time::timeout;
+
+use self::node::{INSTANCES_MAX, Node, Service};
+use crate::catalog::nodes::{self, AGENT_RECORD, OUTSIDE_RECORD};
+use crate::catalog::{Namespace, View};
+use crate::definition::outside::{Change, Request};
+use crate::details::Details;
+use crate::local::{Authorize, record_id};
+use crate::metrics::REFUSED_REGISTRATIONS;
+use crate::{Error, Result};
+
+/// Attributes of a node's record: the service of each id as JSON, the size of all records, and the holder of their share.
+const INSTANCES: &str = "instances";
+const BYTES: &str = "bytes";
+const OWNER: &str = "owner";
+/// Limit of the records of one node.
+const NODE_BYTES_MAX: usize = 512 << 10;
+/// Records in one read. Other clients can have made them large.
+const READS_MAX: usize = 8;
+/// Limit for all attempts of a request, and then for its change to appear in the views.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(7);
+const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Applies one request.
+pub struct Writer<'a> {
+    pub client: &'a Client,
+    pub services: &'a Namespace,
+    pub nodes: &'a Namespace,
+    pub authorize: Authorize<'a>,
+    pub owner: String,
+    /// Limit of the records of all outside nodes in the namespace.
+    pub bytes_max: usize,
+}
+
+/// A node as the store has it.
+#[derive(Default)]
+struct Stored {
+    node: Node,
+    /// Its own record and those of its instances, by key.
+    records: BTreeMap<String, KeyValue>,
+    has_agent: bool,
+}
+
+/// Encoded records by key.
+type Records = BTreeMap<String, String>;
+
+fn key(namespace: &Namespace, service: &str, id: &str) -> String {
+    format!("{}{service}/{id}", namespace.layout.prefix())
+}
+
+/// Returns the key and the value of a record, in the format of the registry.
+fn encode(namespace: &Namespace, mut record: Instance) -> Result<(String, String)> {
+    record.namespace = namespace.layout.namespace().into();
+    record.check_for_group()?;
+    let value = json!({"Op": 0, "Addr": record.addr(), "Metadata": record});
+    Ok((key(namespace, &record.service, &record.id), value.to_string()))
+}
+
+impl Writer<'_> {
+    /// Changes the store, and waits briefly until the views show that. Nothing is queued during an outage.
+    pub async fn apply(&self, request: &Request) -> Result<()> {
+        let attempts = async {
+            loop {
+                if let Some(written) = self.attempt(request).await? {
+                    return Result::Ok(written);
+                }
+            }
+        };
+        let text = "store not reached in time, the change may have been applied, repeat the request";
+        let (revision, keys) =
+            timeout(WRITE_TIMEOUT, attempts).await.map_err(|_| Error::unavailable(text))??;
+
+        for namespace in [self.services, self.nodes] {
+            if keys.iter().any(|key| key.starts_with(namespace.layout.prefix())) {
+                let is_current = |view: &View| view.is_on_demand || view.revision >= revision;
+                let _ = timeout(VIEW_TIMEOUT, namespace.view.subscribe().wait_for(is_current)).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the revision and the changed keys, or `None` if another request came between the read and the write.
+    async fn attempt(&self, request: &Request) -> Result<Option<(i64, Vec<String>)>> {
+        let name = request.node.to_ascii_lowercase();
+        let Stored { mut node, records: old, has_agent } = self.read(request).await?;
+        let is_registration = matches!(request.change, Change::Register(_));
+        if has_agent && (is_registration || old.is_empty()) {
+            let text = format!("node has a running agent, use /v1/agent/ there node={:?}", request.node);
+            return Err(Error::new(StatusCode::CONFLICT, text));
+        }
+
+        node.apply(&request.change, self.authorize)?;
+        let (new, bytes) = self.records(&node)?;
+        if is_registration {
+            self.admit(&name, bytes)?;
+        }
+
+        let is_changed =
+            |key: &&String| old.get(*key).map(|kv| &kv.value[..]) != new.get(*key).map(String::as_bytes);
+        let added = new.keys().filter(|key| !old.contains_key(*key));
+        let changed: Vec<_> = old.keys().chain(added.clone()).filter(is_changed).cloned().collect();
+
+        let mut txn = Txn::new();
+        for (key, kv) in &old {
+            txn = txn.when(Compare::mod_revision(key.clone(), Is::Equal, kv.mod_revision));
+        }
+        for key in added {
+            txn = txn.when(Compare::absent(key.clone()));
+            if key.starts_with(self.services.layout.prefix()) {
+                txn = txn.or_else(Get::new(key.clone()));
+            }
+        }
+        for key in &changed {
+            txn = match new.get(key) {
+                Some(value) => txn.and_then(Put::new(key, value)),
+                None => txn.and_then(Delete::new(key.clone())),
+            };
+        }
+
+        let response = self.client.commit(txn).await.map_err(|error| match Error::from(error) {
+            error if error.status != StatusCode::SERVICE_UNAVAILABLE => error,
+            error => {
+                Error::unavailable(format!("the change may have been applied, repeat the request: {error}"))
+            }
+        })?;
+        if let Some(kv) = response.get(0).and_then(|get| get.first()).filter(|kv| kv.lease != 0) {
+            let text = format!("a running process has registered this instance key={:?}", kv.key_text());
+            return Err(Error::new(StatusCode::CONFLICT, text));
+        }
+        Ok(response.succeeded.then_some((response.header.revision, changed)))
+    }
+
+    async fn get(&self, keys: &[String]) -> Result<Vec<Option<KeyValue>>> {
+        let txn = keys.iter().fold(Txn::new(), |txn, key| txn.and_then(Get::new(key.clone())));
+        let response = self.client.commit(txn).await?;
+        Ok((0..keys.len()).map(|at| response.get(at)?.first().cloned()).collect())
+    }
+
+    async fn read(&self, request: &Request) -> Result<Stored> {
+        let name = request.node.to_ascii_lowercase();
+        let found = self.get(&[AGENT_RECORD, OUTSIDE_RECORD].map(|id| key(self.nodes, &name, id))).await?;
+        let mut stored = Stored { has_agent: found[0].is_some(), ..Stored::default() };
+        stored.node.name.clone_from(&request.node);
+
+        let mut listed = BTreeMap::<String, String>::new();
+        if let Some(kv) = &found[1] {
+            stored.records.insert(kv.key_text().into(), kv.clone());
+            // A damaged record counts as missing, and is replaced.
+            if let Some(record) =
+                self.nodes.layout.read(kv).filter(|one| one.node.eq_ignore_ascii_case(&name))
+            {
+                listed = record
+                    .attrs
+                    .get(INSTANCES)
+                    .and_then(|json| serde_json::from_str(json).ok())
+                    .unwrap_or_default();
+                stored.node.details = Details::of(&record).node;
+                stored.node.name = record.node;
+                stored.node.address = record.host;
+            }
+        }
+
+        // An instance outlasts the deletion of its node's record by another client, and may be registered again.
+        if let Change::Register(new) = &request.change
+            && let Some(service) = &new.service
+        {
+            listed.entry(service.instance.id.clone()).or_insert_with(|| service.instance.service.clone());
+        }
+        self.read_instances(&mut stored, &Vec::from_iter(listed.into_iter().take(INSTANCES_MAX + 1))).await?;
+        Ok(stored)
+    }
+
+    /// Adds the instances with these ids and services, except those that a process has taken over.
+    async fn read_instances(&self, stored: &mut Stored, listed: &[(String, String)]) -> Result<()> {
+        let mut bytes = 0;
+        for chunk in listed.chunks(READS_MAX) {
+            let key_of = |(id, service): &(String, String)| {
+                key(self.services, service, &record_id(id, &stored.node.name))
+            };
+            let keys: Vec<_> = chunk.iter().map(key_of).collect();
+
+            for ((id, _), kv) in chunk.iter().zip(self.get(&keys).await?) {
+                let Some(kv) = kv.filter(|kv| kv.lease == 0) else { continue };
+                bytes += kv.value.len();
+                // A drain adds some bytes, and must not make a full node unreadable.
+                if bytes > 2 * NODE_BYTES_MAX {
+                    let text =
+                        "another client has enlarged the records of the node, delete them in the store";
+                    return Err(Error::internal(format!("{text} key={:?}", kv.key_text())));
+                }
+                if let Some(record) = self.services.layout.read(&kv) {
+                    stored.node.services.insert(id.clone(), Service::from_record(record));
+                }
+                stored.records.insert(kv.key_text().into(), kv);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns all records of a node, and their size.
+    fn records(&self, node: &Node) -> Result<(Records, usize)> {
+        if node.address.is_empty() {
+            return Ok((Records::new(), 0));
+        }
+        let instances =
+            node.services.iter().map(|(id, service)| encode(self.services, node.record(id, service)));
+        let mut records = instances.collect::<Result<Records>>()?;
+
+        let listed: BTreeMap<_, _> = node.services.iter().map(|(id, service)| (id, service.name())).collect();
+        let own = nodes::record(&node.name, &node.address, &node.details)
+            .attr(INSTANCES, json!(listed).to_string());
+        let bytes = json!(own).to_string().len() + records.values().map(String::len).sum::<usize>();
+        records.extend([encode(self.nodes, own.attr(BYTES, bytes.to_string()).attr(OWNER, &self.owner))?]);
+        Ok((records, bytes))
+    }
+
+    /// Fails if a node grows to `bytes`, and its owner would then hold more than it leaves free.
+    fn admit(&self, name: &str, bytes: usize) -> Result<()> {
+        if bytes > NODE_BYTES_MAX {
+            let text = format!("outside node too large, divide its instances limit_bytes={NODE_BYTES_MAX}");
+            return Err(Error::invalid(text));
+        }
+
+        let view = self.nodes.view.borrow();
+        let mut of_all = bytes;
+        let mut of_owner = bytes;
+        for Instance { service, attrs, .. } in view.entries().map(|entry| &entry.instance) {
+            let stated = attrs.get(BYTES).and_then(|text| text.parse().ok()).unwrap_or(0).min(NODE_BYTES_MAX);
+            if service != name {
+                of_all += stated;
+                of_owner += if attrs.get(OWNER) == Some(&self.owner) { stated } else { 0 };
+            } else if bytes <= stated {
+                return Ok(());
+            }
+        }
+        if !view.is_partial && of_all + of_owner <= self.bytes_max {
+            return Ok(());
+        }
+
+        let text = "too many outside nodes and instances, deregister some or raise --max-memory-bytes";
+        if REFUSED_REGISTRATIONS.is_worth_a_log_line() {
+            tracing::warn!(node = name, "{text}");
+        }
+        Err(Error::new(StatusCode::INSUFFICIENT_STORAGE, format!("{text} limit_bytes={}", self.bytes_max)))
+    }
+}

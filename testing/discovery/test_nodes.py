@@ -1,0 +1,303 @@
+"""Nodes: their records, checks and maintenance, outside nodes, and their names in DNS."""
+
+import json
+import random
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from stage import kill, request, until
+
+both_stores = pytest.mark.parametrize("stage", ["folkmoot", "etcd"], indirect=True)
+CONSUL_FILE = """
+node_meta { rack = "r1" room = "a" }
+check { id = "disk" ttl = "1h" status = "passing" }
+service { name = "web" port = 80 }
+"""
+
+
+def start_second_agent(stage, *flags):
+    """Starts the node n2, and returns its process and its HTTP port."""
+    port = stage.port()
+    listeners = [f"--http-listen=127.0.0.1:{port}", "--dns-listen=off", "--xds-listen=off"]
+    own = ["--node=n2", "--advertise-address=127.0.0.2", f"--data-dir={stage.folder / 'n2'}"]
+    process = stage.start("n2", *stage.client, "agent", *listeners, *own, *flags)
+    until(lambda: request(port, "/v1/catalog/nodes").status == 200)
+    until(lambda: "n2" in [node["Node"] for node in request(port, "/v1/catalog/nodes").body])
+    return process, port
+
+
+def put(stage, path, body="", **options):
+    response = stage.api(f"/v1/{path}", body, **options)
+    assert response.status == 200, response.body
+
+
+def names(stage):
+    return [node["Node"] for node in stage.api("/v1/catalog/nodes").body]
+
+
+def checks(stage, node):
+    return {check["CheckID"]: check["Status"] for check in stage.api(f"/v1/health/node/{node}").body}
+
+
+def stored(stage, key):
+    return json.loads(stage.cli("get", key, "-w", "json"))["kvs"][0]
+
+
+def health_for_sdks(stage, instance, *flags):
+    record = stage.cli("get", f"services/default/{instance}", "--print-value-only", *flags)
+    return json.loads(record)["Metadata"]["health"]
+
+
+def outside(node, **fields):
+    return {"Node": node, "Address": "10.0.0.9", **fields}
+
+
+@both_stores
+def test_an_agent_without_services_is_a_node_until_it_stops(stage):
+    stage.start_agent()
+    until(lambda: names(stage))
+    first = stage.api("/v1/catalog/nodes")
+    assert [node["Node"] for node in first.body] == ["n1"]
+    assert stage.api("/v1/agent/members").body == [stage.api("/v1/agent/self").body["Member"]]
+    assert stage.api("/v1/catalog/node/n2").body is None
+
+    with ThreadPoolExecutor() as pool:
+        blocked = pool.submit(stage.api, f"/v1/catalog/nodes?index={first.headers['X-Consul-Index']}")
+        until(lambda: stage.metric("blocking_queries") == 1)
+        second, _ = start_second_agent(stage, "--ttl=2", "--node-meta=rack:r2")
+        assert blocked.result().body[1]["Meta"]["rack"] == "r2"
+
+    kill(second)
+    until(lambda: names(stage) == ["n1"])
+    assert "NXDOMAIN" in stage.dig("n2.node.folkmoot")
+    stage.cli("problems", "threshold", "service-lost", "0s")
+    assert "n2" not in stage.cli("problems")
+
+
+def test_a_failed_node_takes_its_instances_out_also_across_a_restart(stage):
+    stage.write("consul.d/node.hcl", CONSUL_FILE)
+    flags = [f"--services-dir={stage.folder / 'consul.d'}", "--node-meta=room:b"]
+    stage.start_agent(*flags)
+    until(lambda: stage.addresses("web"))
+    assert {'"rack=r1"', '"room=b"'} <= set(stage.dig("N1.node.default.folkmoot", "TXT", "+short").split())
+    assert stage.api("/v1/agent/check/deregister/disk", "").status == 403
+    put(stage, "agent/check/register", {"Name": "load", "TTL": "1h", "Status": "passing"})
+
+    for path, health, status in [
+        ("check/fail/disk", "DOWN", 503),
+        ("check/warn/load", "DOWN", 503),
+        ("check/pass/disk", "DEGRADED", 429),
+        ("check/deregister/load", "UP", 200),
+        ("maintenance?enable=true&reason=kernel", "MAINTENANCE", 503),
+    ]:
+        put(stage, f"agent/{path}")
+        assert health_for_sdks(stage, "web/web@n1") == health
+        assert stage.api("/v1/agent/health/service/name/web").status == status
+        assert bool(stage.addresses("web")) == (status != 503)
+        assert bool(stage.api("/v1/health/service/web?passing").body) == (status == 200)
+    assert checks(stage, "n1") == {"_node_maintenance": "critical", "disk": "passing", "serfHealth": "passing"}
+
+    keys = ["services/default.nodes/n1/agent", "services/default/web/web@n1"]
+    before = {key: stored(stage, key) for key in keys}
+    revision = stage.revision()
+    kill(stage.agent)
+    stage.start_agent(*flags)
+    until(lambda: all(stored(stage, key)["lease"] != before[key]["lease"] for key in keys))
+    assert all(stored(stage, key)["create_revision"] == before[key]["create_revision"] for key in keys)
+    for past in range(revision, stage.revision() + 1):
+        assert health_for_sdks(stage, "web/web@n1", f"--rev={past}") == "MAINTENANCE"
+    assert stage.api("/v1/agent/checks").body["_node_maintenance"]["Notes"] == "kernel"
+
+    put(stage, "agent/maintenance?enable=false")
+    put(stage, "agent/check/fail/disk")
+    stage.write("consul.d/node.hcl", 'node_meta { consul-x = "y" }')
+    assert "node.hcl" in stage.api("/v1/agent/reload", "").body
+    stage.write("consul.d/node.hcl", 'service { name = "web" port = 80 }')
+    put(stage, "agent/reload")
+    until(lambda: checks(stage, "n1") == {"serfHealth": "passing"} and stage.addresses("web"))
+
+
+def test_nodes_are_served_and_maintenance_is_kept_during_an_outage(stage):
+    stage.start_agent()
+    stage.register(Name="web", Port=80)
+    put(stage, "catalog/register", outside("db"))
+    stage.stop_agent()
+    stage.store.kill()
+
+    stage.start_agent()
+    assert names(stage) == ["db", "n1"]
+    assert stage.metric("nodes_incomplete") == 1
+    put(stage, "agent/maintenance?enable=true")
+    stage.store.start()
+    until(lambda: health_for_sdks(stage, "web/web@n1") == "MAINTENANCE")
+
+
+def test_an_agent_without_the_right_to_nodes_goes_on_and_reports_it(stage):
+    for command in [
+        "user add root:secret",
+        "user grant-role root root",
+        "role add agent",
+        "role permit agent --register default",
+        "user add agent:secret",
+        "user grant-role agent agent",
+        "auth enable",
+    ]:
+        stage.cli(*command.split())
+    stage.client.append("--user=agent:secret")
+    stage.start_agent()
+
+    stage.register(Name="web", Port=80)
+    put(stage, "agent/maintenance?enable=true")
+    assert checks(stage, "n1")["_node_maintenance"] == "critical"
+    assert stage.dig("n1.node.folkmoot", "+short").split() == ["127.0.0.1"]
+    assert stage.api("/v1/catalog/register", outside("db")).status == 403
+    until(lambda: stage.metric("node_unpublished_since_seconds"))
+    until(lambda: "--register default.nodes" in stage.log("agent"))
+
+
+def test_records_of_other_writers_appear_on_a_node_and_cannot_describe_another(stage):
+    for key, address, node in [
+        ("default/api/1", "10.0.0.1:80", ""),
+        ("default/web/1", "10.0.0.1:81", ""),
+        ("default/web/web@old", "10.0.0.2:80", "old"),
+        ("default.nodes/forged/agent", "10.6.6.6", "old"),
+    ]:
+        stage.cli("put", f"services/{key}", json.dumps({"Addr": address, "Metadata": {"node": node}}))
+    stage.cli("put", "services/default.nodes/db/catalog", "{")
+    stage.start_agent()
+    put(stage, "catalog/register", outside("db"))
+
+    assert names(stage) == ["10.0.0.1", "db", "n1", "old"]
+    assert [member["Addr"] for member in stage.api("/v1/agent/members").body] == ["127.0.0.1", "10.0.0.2"]
+    assert len(stage.api("/v1/catalog/node/10.0.0.1").body["Services"]) == 2
+
+
+def test_an_agent_on_demand_reads_single_nodes(stage):
+    _, port = start_second_agent(stage, "--node-meta=rack:r2")
+    request(port, "/v1/agent/service/register", {"Name": "web"})
+    stage.start_agent("--on-demand")
+
+    assert stage.dig("n2.node.folkmoot", "+short").split() == ["127.0.0.2"]
+    assert "NXDOMAIN" in stage.dig("n3.node.folkmoot")
+    assert stage.api("/v1/health/service/web").body[0]["Node"]["Meta"]["rack"] == "r2"
+    assert stage.api("/v1/catalog/nodes").status == 501
+
+
+@both_stores
+def test_an_outside_node_follows_generated_requests(stage):
+    stage.start_agent()
+    rng = random.Random(72)
+    services = {}
+    stated = {}
+    for _ in range(80):
+        instance = rng.choice(["a", "b/c"])
+        check = rng.choice("xyz")
+        put(stage, "catalog/register", outside("db"))
+        match rng.choices(["service", "check", "no service", "no check", "no node"], [4, 6, 1, 2, 1])[0]:
+            case "service":
+                services[instance] = rng.choice(["pg", "redis"])
+                put(stage, "catalog/register", outside("DB", Service={"ID": instance, "Service": services[instance]}))
+            case "check":
+                status = rng.choice(["passing", "critical"])
+                stated[check] = {"CheckID": check, "ServiceID": rng.choice(["", *services]), "Status": status}
+                put(stage, "catalog/register", outside("db", Check=stated[check]))
+            case "no service":
+                services.pop(instance, None)
+                stated = {name: one for name, one in stated.items() if one["ServiceID"] != instance}
+                put(stage, "catalog/deregister", {"Node": "db", "ServiceID": instance})
+            case "no check":
+                stated.pop(check, None)
+                put(stage, "catalog/deregister", {"Node": "db", "CheckID": check})
+            case "no node":
+                services.clear()
+                stated.clear()
+                put(stage, "catalog/deregister", {"Node": "db"})
+                assert names(stage) == ["n1"]
+
+        assert checks(stage, "db") == {name: one["Status"] for name, one in stated.items()}
+        failed = {one["ServiceID"] for one in stated.values() if one["Status"] == "critical"}
+        passing = {one for one, name in services.items() if name == "pg" and not failed & {"", one}}
+        assert {row["Service"]["ID"] for row in stage.api("/v1/health/service/pg?passing").body} == passing
+
+
+@both_stores
+def test_two_agents_fill_an_outside_node_and_one_request_removes_it(stage):
+    stage.start_agent()
+    ports = [stage.http, start_second_agent(stage)[1]]
+
+    def register(number):
+        body = outside("db", Service={"ID": str(number), "Service": "pg"})
+        return request(ports[number % 2], "/v1/catalog/register", body).status
+
+    with ThreadPoolExecutor(2) as pool:
+        assert sorted(pool.map(register, range(122))) == [200] * 120 + [400] * 2
+    assert len(stage.api("/v1/catalog/node-services/db?consistent").body["Services"]) == 120
+    put(stage, "catalog/deregister", {"Node": "db"})
+    assert stage.service_names() == []
+
+
+def test_an_outside_host_name_is_an_alias_and_keeps_its_drain(stage):
+    stage.start_agent()
+    body = outside("db", Address="db.example.invalid", Service={"Service": "pg", "Port": 5432})
+    put(stage, "catalog/register", body)
+    assert stage.addresses("pg") == stage.dig("db.node.folkmoot", "+short").split() == ["db.example.invalid."]
+
+    revision = stage.revision()
+    put(stage, "catalog/register", body)
+    for status, refused in [
+        (409, outside("n1")),
+        (400, outside("a/b")),
+        (400, outside("db", Address="http://db")),
+        (400, outside("db", Check={"Name": "c", "ServiceID": "unknown"})),
+        (400, outside("db", NodeMeta={"large": "x" * 9000})),
+    ]:
+        assert stage.api("/v1/catalog/register", refused).status == status
+    assert stage.revision() == revision
+
+    stage.cli("registry", "drain", "pg", "pg@db")
+    put(stage, "catalog/register", body)
+    assert health_for_sdks(stage, "pg/pg@db") == "DRAINING"
+
+
+def test_scopes_and_shares_cover_nodes(stage):
+    scopes = {"services": "register:*", "own": "node:n1", "db": "node:db register:pg", "all": "node:* register:*"}
+    tokens = {name: name.ljust(32, "x") for name in scopes}
+    file = stage.write("tokens", "".join(f"{tokens[name]} {scopes[name]}\n" for name in scopes))
+    stage.start_agent(f"--http-token-file={file}", "--max-memory-bytes=64MiB")
+
+    def status(name, path, body):
+        return stage.api(f"/v1/{path}", body, headers={"X-Consul-Token": tokens[name]}).status
+
+    for path, body, allowed in [
+        ("agent/maintenance?enable=true", "", "own"),
+        ("agent/check/deregister/_node_maintenance", "", "own"),
+        ("agent/check/register", {"Name": "load", "TTL": "1h"}, "own"),
+        ("agent/check/pass/load", "", "own"),
+        ("agent/check/deregister/load", "", "own"),
+        ("agent/reload", "", "own"),
+        ("catalog/register", outside("db1", Service={"Service": "pg"}), "db"),
+        ("catalog/register", outside("db1", Service={"Service": "web"}), "all"),
+        ("catalog/deregister", {"Node": "db1"}, "db"),
+    ]:
+        assert {status(name, path, body) for name in scopes if name not in (allowed, "all")} == {403}, path
+        assert status(allowed, path, body) == 200
+
+    large = {"Service": "pg", "Meta": {"padding": "x" * 50_000}}
+    assert {status("db", "catalog/register", outside(f"db{at}", Service=large)) for at in range(15)} == {200, 507}
+    assert status("all", "catalog/register", outside("other", Service=large)) == 200
+
+
+def test_a_full_record_still_receives_the_health_of_its_node(stage):
+    stage.start_agent()
+    stage.register(Name="web", Meta={"padding": "x" * 62_000})
+    put(stage, "agent/check/register", {"Name": "load", "TTL": "1h", "Notes": "x" * 7000})
+    assert stage.statuses("web") == ["critical"]
+    assert stage.api("/v1/agent/check/register", {"Name": "more", "TTL": "1h", "Notes": "x" * 7000}).status == 400
+
+
+def test_the_parts_that_are_left_out_are_named(stage):
+    stage.start_agent()
+    parts = {"acl/tokens": "ACL", "query": "prepared queries", "event/list": "events", "agent/connect/ca": "Connect"}
+    for path, name in parts.items():
+        response = stage.api(f"/v1/{path}")
+        assert response.status == 501 and name in response.body
