@@ -96,8 +96,10 @@ securityContext:
 {{- $read := list }}
 {{- $write := list }}
 {{- if .Values.agent.enabled }}
-  {{- range .Values.agent.namespaces }}{{ $read = append $read (printf "services/%s/" .) }}{{ end }}
-  {{- if .Values.agent.register }}{{ $write = list (first $read) }}{{ end }}
+  {{- range .Values.agent.namespaces }}
+    {{- $read = concat $read (list (printf "services/%s/" .) (printf "services/%s.nodes/" .)) }}
+  {{- end }}
+  {{- if .Values.agent.register }}{{ $write = slice $read 0 2 }}{{ end }}
 {{- end }}
 {{- $agent := dict "password-file" "/etc/folkmoot/passwords/agent" "read" $read "readwrite" $write }}
 {{- dict "root" (dict "password-file" "/etc/folkmoot/passwords/root") "agent" $agent | toJson }}
