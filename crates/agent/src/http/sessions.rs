@@ -123,6 +123,12 @@ fn parse_ttl(text: &str) -> Result<Option<Duration>> {
     }
 }
 
+/// Returns `None` for an omitted field. As in Consul, `null` is an empty list.
+fn parse_check_ids(fields: &mut Fields, name: &str) -> Result<Option<Vec<String>>> {
+    let is_stated = fields.has(name);
+    Ok(fields.take(name, "a list of check IDs")?.or_else(|| is_stated.then(Vec::new)))
+}
+
 /// Parses the body of `create`. As in Consul, unknown fields are ignored.
 fn parse_session(body: &[u8], own_node: &str) -> Result<Session> {
     let is_empty = matches!(body.trim_ascii(), b"" | b"null");
@@ -136,12 +142,11 @@ fn parse_session(body: &[u8], own_node: &str) -> Result<Session> {
         Some(_) => return Err(Error::internal("invalid field, expected release or delete field=Behavior")),
     };
 
-    // The older field `Checks` also replaces the default, unless it repeats that.
+    // The older field `Checks` adds to the default, or removes it if it is empty.
     let default = || vec![NODE_CHECK.to_owned()];
-    let checks: Option<Vec<String>> = fields.take("Checks", "a list of check IDs")?;
-    let checks = checks.filter(|checks| *checks != default());
-    let node_checks: Option<Vec<String>> = fields.take("NodeChecks", "a list of check IDs")?;
-    let node_checks = node_checks.or_else(|| checks.is_none().then(default));
+    let checks = parse_check_ids(&mut fields, "Checks")?.filter(|checks| *checks != default());
+    let keeps_default = checks.as_ref().is_none_or(|checks| !checks.is_empty());
+    let node_checks = parse_check_ids(&mut fields, "NodeChecks")?.or_else(|| keeps_default.then(default));
 
     let mut service_checks = Vec::new();
     for mut check in fields.objects(["ServiceChecks"])? {
