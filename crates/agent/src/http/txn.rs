@@ -37,7 +37,7 @@ fn check(operation: &Operation, scopes: &Scopes) -> Result<()> {
         )));
     }
 
-    if operation.verb.is_write() { scopes.require_write(key) } else { scopes.require_read() }
+    if operation.verb.is_write() { scopes.require_write(key) } else { scopes.require_read_of(key) }
 }
 
 /// Parses a number. An empty one is invalid: a script with an unset variable must not write without its `cas`.
@@ -87,14 +87,16 @@ fn parse_operation(item: Map<String, Value>) -> Result<Operation> {
     fields.expect("Partition", "default")?;
     let verb = fields.take("Verb", "a verb such as set, cas, get or delete")?;
     let value = BASE64_STANDARD.decode(fields.text("Value")?.unwrap_or_default().replace(['\r', '\n'], ""));
-    Ok(Operation {
+    let operation = Operation {
         verb: verb.ok_or_else(|| Error::invalid("missing field=Verb"))?,
         key: fields.text("Key")?.unwrap_or_default(),
         value: value.map_err(|_| Error::invalid("invalid field, expected base64 field=Value"))?.into(),
         flags: fields.take("Flags", "a number from 0")?.unwrap_or(0),
         index: fields.take("Index", "a number from 0")?.unwrap_or(0),
         session: fields.name("Session")?.unwrap_or_default(),
-    })
+    };
+    fields.finish()?;
+    Ok(operation)
 }
 
 fn parse_transaction(body: &[u8], scopes: &Scopes) -> Result<Vec<Operation>> {

@@ -133,6 +133,13 @@ pub fn evaluate(snapshot: &Snapshot, operations: &[Operation], index: u64) -> Ou
             evaluation.outcome.refusals.push((position, refusal));
         }
     }
+
+    // As in Consul, a lock delay hides all other refusals.
+    let refusals = &mut evaluation.outcome.refusals;
+    let is_delay = |(_, refusal): &(usize, Refusal)| *refusal == Refusal::Delayed;
+    if refusals.iter().any(is_delay) {
+        refusals.retain(is_delay);
+    }
     evaluation.outcome
 }
 
