@@ -4,7 +4,7 @@
 	oracle oracle-control oracle-dose crash engines compat \
 	slips cluster-slips certificates software tour sim sim-dose mutant-programs mutants chaos chaos-on-etcd attacks attacks-generated attacks-dose fuzz bench \
 	discovery discovery-soak discovery-bench operations operations-soak go-recipes recipes recipes-soak stm-bench \
-	formats-soak consul-oracle
+	formats-soak lock-faults consul-oracle consul-suites
 
 ##@ Tests (testing/README.md explains them)
 
@@ -184,6 +184,14 @@ $(CONSUL): | $(DISCOVERY)/ready
 
 consul-oracle: setup-test tools $(DISCOVERY)/ready $(CONSUL) ## compare the answers of the agent and Consul (requires micromamba)
 	$(IN_DISCOVERY) testing/discovery/consul_oracle $(CONSUL) --start $(START) $(ARGS)
+
+consul-suites: setup-test tools $(DISCOVERY)/ready $(CONSUL) ## run the tests of two Consul clients on Consul and on the agent
+	testing/discovery/consul_suites/install $(DISCOVERY)
+	$(IN_DISCOVERY) testing/discovery/consul_suites $(CONSUL) $(ARGS)
+
+lock-faults: FAULTS ?= 200
+lock-faults: setup-test tools $(DISCOVERY)/ready ## check Consul's locks and cas for linearizability under FAULTS faults
+	FAULTS=$(FAULTS) START=$(START) $(IN_DISCOVERY) -m pytest -qs testing/discovery/test_lock_faults.py $(ARGS)
 
 discovery-bench: setup-test tools $(DISCOVERY)/ready ## compare the speed and the memory of the agent and Consul
 	scripts/setup dnsperf
