@@ -17,23 +17,43 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 import answers
 import checks
+import nodes
 import table
+import writes
 from sides import Run, start_pair
 from stage import Stage, harness
 
-FULL_RUN_CASES = 5000
+FULL_RUN_CASES = 7500
 SERIAL_KINDS = {
     answers.registrations: 20,
     answers.oddities: 25,
     answers.blocking: 10,
     answers.keys: 10,
     answers.dns: 15,
+    nodes.own_node: 5,
+    nodes.external_nodes: 7,
+    nodes.odd_nodes: 4,
 }
-"""Kinds of cases, with their shares in percent. They read global lists and indexes, so each has its servers alone."""
-WAITING_KINDS = {checks.deregistration: 1, checks.deadlines: 1, checks.history: 6, checks.awkward: 9, checks.target: 3}
+"""Kinds of cases, with their weights. They read global lists and indexes, so each has its servers alone."""
+WRITING_KINDS = {
+    writes.transactions: 10,
+    writes.locks: 10,
+    writes.sessions: 4,
+    writes.session_checks: 3,
+    writes.odd_writes: 6,
+}
+"""These are serial too. Their agents have --kv-writes, which also changes how keys are read."""
+WAITING_KINDS = {
+    checks.deregistration: 1,
+    writes.expiry: 1,
+    checks.deadlines: 1,
+    checks.history: 6,
+    checks.awkward: 9,
+    checks.target: 3,
+}
 """These mostly wait for probes, and share one pair of servers."""
-KINDS = list(Counter(SERIAL_KINDS | WAITING_KINDS).elements())
-SERIAL_PAIRS = 4
+KINDS = list(Counter(SERIAL_KINDS | WRITING_KINDS | WAITING_KINDS).elements())
+SERIAL_PAIRS = 3
 WAITING_CASES = 100
 HANG_SECONDS = 300
 PROGRESS_CASES = 500
@@ -97,12 +117,18 @@ class Comparison:
         self.unlisted[group].add(seed)
 
 
-async def compare(comparison, pairs, seeds):
-    serial = (seed for seed in seeds if kind_of(seed) in SERIAL_KINDS)
+async def compare(comparison, new_pair, seeds):
+    workers = []
+    for kinds, flags in (SERIAL_KINDS, []), (WRITING_KINDS, ["--kv-writes"]):
+        serial = [seed for seed in seeds if kind_of(seed) in kinds]
+        queue = iter(serial)
+        workers += [comparison.work(new_pair(flags), queue) for _ in serial[:SERIAL_PAIRS]]
+
     # The longest cases start first.
-    waiting = (seed for kind in WAITING_KINDS for seed in seeds if kind_of(seed) is kind)
-    workers = [comparison.work(pairs[0], waiting) for _ in range(WAITING_CASES)]
-    workers += [comparison.work(pair, serial) for pair in pairs[1:]]
+    if waiting := [seed for kind in WAITING_KINDS for seed in seeds if kind_of(seed) is kind]:
+        pair = new_pair(["--kv-writes"])
+        queue = iter(waiting)
+        workers += [comparison.work(pair, queue) for _ in range(WAITING_CASES)]
     await asyncio.gather(*workers)
 
 
@@ -114,6 +140,7 @@ def main():
     parser.add_argument("--cases", type=int, default=FULL_RUN_CASES, help="the number of seeds")
     parser.add_argument("--kinds", nargs="+", choices=names, default=names, help="skip the seeds of other kinds")
     parser.add_argument("--verbose", action="store_true", help="print each request and both answers")
+    parser.add_argument("--control", action="store_true", help="compare two Consuls, to test new kinds of cases")
     options = parser.parse_args()
     seeds = range(options.start, options.start + options.cases)
     seeds = [seed for seed in seeds if kind_of(seed).__name__ in options.kinds]
@@ -124,14 +151,15 @@ def main():
     comparison = Comparison(options.verbose)
     start = time.monotonic()
     with contextlib.ExitStack() as stack:
-        pairs = []
-        for _ in range(1 + min(SERIAL_PAIRS, len(seeds))):
+
+        def new_pair(flags):
             folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="folkmoot-", dir="/dev/shm"))
             stage = stack.enter_context(Stage(Path(folder)))
-            pairs.append(start_pair(stage, options.consul.resolve()))
-        asyncio.run(compare(comparison, pairs, seeds))
+            return start_pair(stage, options.consul.resolve(), flags, options.control)
 
-    is_full = len(seeds) >= FULL_RUN_CASES and options.kinds == names
+        asyncio.run(compare(comparison, new_pair, seeds))
+
+    is_full = len(seeds) >= FULL_RUN_CASES and options.kinds == names and not options.control
     stale = [row.text for row in comparison.rows if is_full and row.text not in comparison.used_rows]
     for text in stale:
         print(f"no case needs this row, remove it from {table.PAGE.name}: {text}")

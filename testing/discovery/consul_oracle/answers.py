@@ -6,7 +6,7 @@ import time
 from urllib.parse import quote
 
 from dns import asyncquery, flags, message, rcode, rdatatype
-from sides import HOST, REGISTER, index_of, result_of, subject_of
+from sides import HOST, REGISTER, Agent, index_of, result_of, subject_of
 from table import ById
 
 STATUSES = ["passing", "warning", "critical"]
@@ -95,7 +95,7 @@ async def registrations(run):
     for _ in range(run.random.randint(2, 7)):
         await change(run, ids)
         mode = run.pick("", "", "&stale", "&consistent", "&dc=default", "&near=_agent", "&pretty")
-        await run.call("GET", catalog_path(run) + mode, situations=[] if run.instances else ["no instance"])
+        await run.call("GET", catalog_path(run) + mode)
         await run.call("GET", run.pick("agent/services", "agent/checks", f"agent/service/{quote(run.pick(*ids))}"))
 
 
@@ -156,6 +156,10 @@ ODD_REQUESTS = {
     "an unusual request": [
         "GET agent/self",
         "GET status/leader",
+        "GET status/peers",
+        "GET agent/members",
+        "GET catalog/node/none",
+        "GET health/node/none",
         "GET catalog/datacenters",
         "GET agent/service/none",
         "GET agent/services?dc=none",
@@ -173,6 +177,10 @@ ODD_REQUESTS = {
         "GET catalog/service/",
         "GET health/state/",
         "GET kv/",
+        "GET catalog/node/",
+        "GET health/node/",
+        "GET catalog/register",
+        "PUT agent/maintenance",
         "GET health/service/NAME?index=x",
         "GET health/service/NAME?wait=5",
         "GET health/service/NAME?passing=maybe",
@@ -193,12 +201,11 @@ ODD_REQUESTS = {
         "PUT agent/check/pass/none",
         'PUT agent/check/register {"Name":"c","ServiceID":"none","TTL":"1h"}',
     ],
-    "a check without ServiceID": ['PUT agent/check/register {"Name":"of-node","TTL":"1h"}'],
     "a note of over 512 bytes": ["PUT agent/check/pass/service:NAME?note=" + "x" * 600],
     "the method HEAD": ["HEAD catalog/services"],
     "filter or node-meta": ["GET health/service/NAME?filter=Service.Port==1", "GET catalog/services?node-meta=a:b"],
-    "a write of a key": ["DELETE kv/none"],
-    "another endpoint": ["GET status/peers", "GET session/list"],
+    "without --kv-writes": ["DELETE kv/none", "GET session/list"],
+    "another endpoint": ["GET event/list", "GET operator/raft/configuration"],
 }
 ODDITIES = [(situation, one) for situation, all in (ODD_FIELDS | ODD_REQUESTS).items() for one in all]
 
@@ -218,8 +225,6 @@ async def oddities(run):
 
     await run.call("GET", f"health/service/{quote(fields['Name'])}")
     await run.call("GET", run.pick("agent/services", "agent/checks"))
-    if situation == "a check without ServiceID":
-        await run.side.send("PUT", "agent/check/deregister/of-node")
 
 
 def without(fields, value):
@@ -242,12 +247,15 @@ async def watch(run, path, action, situations=()):
         await action
         has_returned = query.done()
         after = await run.side.send("GET", path)
-        has_moved = index_of(after) != index_of(before)
         old = content(path, before)
         new = content(path, after)
         is_same = old == new
-        # Consul can move an index without waking its queries, but only if the result stays the same.
-        if has_moved and not is_same:
+        # A read of the store can show a deletion before the agent's watch has delivered its index.
+        if not is_same and index_of(after) == index_of(before) and path.startswith(("kv", "session")):
+            after = await query
+        has_moved = index_of(after) != index_of(before)
+        # Consul can move an index without waking its queries, as after the removal of a node.
+        if has_moved and not is_same and isinstance(run.side, Agent):
             await query
     finally:
         query.cancel()
@@ -341,7 +349,7 @@ async def resolve(run, name, kind, transport="tcp", situations=()):
             "priority": record.priority,
             "weight": record.weight,
             "target": record.target.to_text(),
-            "addresses": sorted({one.address for one in extra if one.rdtype != rdatatype.TXT}),
+            "addresses": sorted({one.address for one in extra if one.rdtype in (rdatatype.A, rdatatype.AAAA)}),
         }
     value["TTL"] = max((records.ttl for records in response.answer + response.authority), default=0)
     value["authority"] = [rdatatype.to_text(records.rdtype) for records in response.authority]

@@ -12,8 +12,10 @@ from table import ById, Observation
 HOST = harness.HOST
 KEY_PREFIX = "kv/"
 REGISTER = "agent/service/register"
-SUBJECT = re.compile(r"kv|agent/check/\w+|agent/service/(register|deregister|maintenance)|\w+/\w+")
+SUBJECT = re.compile(r"kv|txn|agent/check/\w+|agent/service/(register|deregister|maintenance)|\w+/\w+")
+LISTS = ("body", "Checks", "Results", "Errors")
 ARBITRARY = {
+    "What": r".+",
     "CreateIndex": r"[1-9]\d*",
     "ModifyIndex": r"[1-9]\d*",
     "ID": r"[0-9a-f-]{36}",
@@ -60,7 +62,10 @@ class Http:
         except BaseException:
             writer.close()
             raise
-        self.idle.append((reader, writer))
+        if headers.get("Connection") == "close":
+            writer.close()
+        else:
+            self.idle.append((reader, writer))
 
         is_json = data and "json" in headers.get("Content-Type", "")
         return Response(int(words[1]), json.loads(data) if is_json else data.decode("latin-1"), headers)
@@ -105,14 +110,14 @@ class Consul(Http):
 
 
 class Agent(Http):
-    """Its keys are written through the store. A write returns when the agent has it."""
+    """`put_key` and `delete_key` write through the store, and return when the agent has the change."""
 
-    def __init__(self, stage):
+    def __init__(self, stage, *flags):
         super().__init__(stage.http, "/v1/")
         self.dns = stage.dns
         self.store = Http(stage.client_port, "/v3/kv/")
         # With this much memory, no probe is postponed for lack of a turn.
-        stage.start_agent("--dns-domain=consul", f"--kv-prefix={KEY_PREFIX}", f"--max-memory-bytes={4 << 30}")
+        stage.start_agent("--dns-domain=consul", f"--kv-prefix={KEY_PREFIX}", f"--max-memory-bytes={4 << 30}", *flags)
 
     async def put_key(self, key, value):
         put = await self.store.send("POST", "put", {"key": harness.b64(KEY_PREFIX + key), "value": harness.b64(value)})
@@ -125,28 +130,38 @@ class Agent(Http):
         await self.send("GET", f"kv/{quote(key)}?consistent")
 
 
-def start_pair(stage, binary):
+def start_pair(stage, binary, flags, is_control):
+    """In a control run, a second Consul takes the place of the agent."""
     consul = Consul(stage, binary)
-    agent = Agent(stage)
     until(consul.is_ready)
-    return consul, agent
+    if not is_control:
+        return consul, Agent(stage, *flags)
+    second = Consul(stage, binary)
+    until(second.is_ready)
+    return consul, second
 
 
 def index_of(response):
     return int(response.headers.get("X-Consul-Index", 0))
 
 
-def id_of(element):
-    return element.get("CheckID") or element.get("ServiceID") or element["Service"]["ID"]
+def id_of(element, position):
+    if "Behavior" in element:
+        return element["ID"]
+    if "Service" in element:
+        return f"{element['Node']['Node']}/{element['Service']['ID']}"
+    if "ServiceID" in element:
+        return f"{element['Node']}/{element.get('CheckID') or element['ServiceID']}"
+    # Keys, nodes and the results of a transaction have an order.
+    return position
 
 
 def normalized(value, name=""):
     """Removes arbitrary values, and the order of instances and checks."""
     if isinstance(value, dict):
         return {key: normalized(inner, key) for key, inner in value.items()}
-    if isinstance(value, list) and name in ("body", "Checks") and all(isinstance(one, dict) for one in value):
-        # Keys are sorted, so their position counts.
-        by_id = ById({at if "Key" in one else id_of(one): normalized(one) for at, one in enumerate(value)})
+    if isinstance(value, list) and name in LISTS and all(isinstance(one, dict) for one in value):
+        by_id = ById({id_of(one, at): normalized(one) for at, one in enumerate(value)})
         return by_id if len(by_id) == len(value) else value
     if name in ARBITRARY and re.fullmatch(ARBITRARY[name], str(value)):
         return f"a valid {type(value).__name__}"
@@ -163,6 +178,9 @@ def result_of(path, response):
     body = normalized(response.body, "body")
     if subject == "catalog/services":
         return {name: sorted(tags) for name, tags in body.items()}
+    if subject == "catalog/node" and body:
+        body["Services"] = ById(body["Services"])
+        body["Services"].get("consul", {}).pop("Port", None)
     return ById(body) if subject in ("agent/services", "agent/checks") else body
 
 
@@ -178,6 +196,9 @@ class Run:
         """Situations of the table that apply to the rest of this case."""
         self.instances = {}
         """The tags of each registered id."""
+        self.sessions = []
+        self.undo = []
+        """The requests that remove everything else that the case has created."""
 
     def pick(self, *choices):
         return self.random.choice(choices)
@@ -198,10 +219,19 @@ class Run:
             value |= {name: text for name, text in response.headers.items() if name.startswith(("X-Consul", "X-Cache"))}
         value |= {name: response.headers[name] for name in ("Location", "Allow") if name in response.headers}
         value = normalized(value)
-        if response.status == 200 and response.body != "":
-            value |= {"body": result_of(path, response), "type": type(response.body).__name__}
+        if response.status in (200, 409) and response.body != "":
+            value |= {"body": result_of(path, self.with_numbers(response)), "type": type(response.body).__name__}
+        if response.status == 200 and subject == "session/create":
+            self.sessions.append(response.body["ID"])
         self.note(subject, value, f"{method} {path} {body or ''}", situations)
         return response
+
+    def with_numbers(self, response):
+        """Replaces the random id of each session with its number in this case."""
+        text = json.dumps(response.body)
+        for number, id in enumerate(self.sessions):
+            text = text.replace(id, f"session {number}")
+        return response._replace(body=json.loads(text))
 
     async def register(self, definition, query=""):
         """Returns whether the registration was accepted."""
@@ -214,6 +244,10 @@ class Run:
         return (await self.call("PUT", REGISTER + query, definition)).status == 200
 
     async def clean_up(self):
+        for id in self.sessions:
+            await self.side.send("PUT", f"session/destroy/{id}")
+        for undo in self.undo:
+            await self.side.send(*undo)
         while self.instances:
             id, _ = self.instances.popitem()
             await self.side.send("PUT", f"agent/service/deregister/{quote(id)}")

@@ -94,4 +94,5 @@ class Row:
 
 
 def read():
-    return [Row(line) for line in PAGE.read_text().splitlines() if line.startswith("| ") and line != HEADING]
+    tables = [block.splitlines() for block in PAGE.read_text().split("\n\n") if block.startswith(HEADING)]
+    return [Row(line) for _heading, _rule, *lines in tables for line in lines]
