@@ -11,6 +11,7 @@ mod agent;
 mod archive;
 mod cli;
 mod etcd;
+mod filter;
 mod gateway;
 mod hpack;
 mod input;
@@ -47,6 +48,7 @@ targets! {
     archive::snapshot_archive,
     archive::snapshot_container,
     etcd::etcd_files,
+    filter::agent_filter,
     gateway::gateway_json,
     hpack::hpack_shim,
     issuer::issuer_token,

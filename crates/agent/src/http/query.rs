@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::definition::parse_duration;
 use crate::metrics::BLOCKING_QUERIES;
@@ -12,7 +13,7 @@ const WAIT_DEFAULT: Duration = Duration::from_secs(300);
 const WAIT_MAX: Duration = Duration::from_secs(600);
 const PARAMETERS_MAX: usize = 64;
 /// Parameters that would narrow a result. If they were ignored, traffic would go to the wrong instances.
-const UNSUPPORTED: [&str; 6] = ["filter", "ns", "peer", "partition", "node-meta", "sameness-group"];
+const UNSUPPORTED: [&str; 4] = ["ns", "peer", "partition", "sameness-group"];
 
 pub struct Params(Vec<(String, String)>);
 
@@ -44,7 +45,12 @@ impl Params {
 
     /// Returns the tags that an instance must have. An empty one counts too.
     pub fn tags(&self) -> Vec<String> {
-        self.0.iter().filter(|(key, _)| key == "tag").map(|(_, tag)| tag.clone()).collect()
+        self.all("tag").map(String::from).collect()
+    }
+
+    /// Returns the values of a parameter that may be repeated.
+    pub fn all(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
     /// Returns whether a parameter is present, whatever its value. Consul ignores the value of most switches, so
@@ -78,6 +84,7 @@ fn parse_wait(text: Option<&str>) -> Result<Duration> {
 pub struct Blocking {
     index: u64,
     wait: Duration,
+    start: Instant,
     pub is_consistent: bool,
 }
 
@@ -93,7 +100,13 @@ impl Blocking {
         if is_consistent && (params.has("stale") || params.has("cached")) {
             return Err(Error::invalid("the parameter consistent excludes stale and cached"));
         }
-        Ok(Self { index, wait, is_consistent })
+        Ok(Self { index, wait, start: Instant::now(), is_consistent })
+    }
+
+    /// Returns the end of the wait if the query must wait for a result with another index than this one.
+    pub fn blocks_until(&self, index: u64) -> Option<Instant> {
+        let deadline = self.start + self.wait;
+        (index == self.index && Instant::now() < deadline).then_some(deadline)
     }
 
     /// Waits while the client has exactly the current index. Any other may come from another agent or a restored store.
