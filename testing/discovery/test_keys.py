@@ -160,13 +160,16 @@ def test_writes_need_the_flag_and_a_scope(stage):
     stage.stop_agent()
 
     token = "0123456789abcdef"
-    stage.start_agent(*WRITES, "--http-token-file", stage.write("tokens", f"{token} write:app/\n"))
+    stage.start_agent(*WRITES, "--http-token-file", stage.write("tokens", f"{token} read:app/a write:app/\n"))
     headers = {"X-Consul-Token": token}
     assert put(stage, "app/a", headers=headers).body is True
+
+    assert stage.api("/v1/kv/app/a?raw", headers=headers).body == "x"
 
     allowed = {"Verb": "delete", "Key": "app/a"}
     refused = [
         put(stage, "other", headers=headers),
+        stage.api("/v1/kv/app/?keys&stale", headers=headers),
         stage.api("/v1/kv/app?recurse", method="DELETE", headers=headers),
         stage.api("/v1/session/create", {}, headers=headers),
         txn(stage, allowed, {"Verb": "delete-tree", "Key": ""}, headers=headers),

@@ -197,7 +197,8 @@ impl Listing {
         let Some(token) = words.next() else { return Ok(()) };
 
         // A line whose token was an unset variable begins with a scope.
-        let is_weak = token.len() < TOKEN_BYTES_MIN || token.starts_with("register:");
+        let is_scope = ["read:", "register:", "write:", "node:"].iter().any(|scope| token.starts_with(scope));
+        let is_weak = token.len() < TOKEN_BYTES_MIN || is_scope;
         let hash: Hash = Sha256::digest(token).into();
         if is_weak || !self.named.insert(hash) {
             return Err("a token must be unique and have at least 16 characters");
@@ -208,7 +209,7 @@ impl Listing {
 
         let owner = hash.first_chunk().map(|start| Owner::Token(u32::from_be_bytes(*start)));
         let scopes = Scopes::parse(owner, words)
-            .ok_or("expected the scopes read, register:SERVICE_PREFIX or register:*")?;
+            .ok_or("expected the scopes read, session, read:PREFIX, register:PREFIX, write:PREFIX or node:PREFIX, where * is any prefix")?;
         self.valid.insert(hash, Arc::new(scopes));
         Ok(())
     }
