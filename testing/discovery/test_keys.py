@@ -133,6 +133,43 @@ def test_an_outage_fails_writes_and_the_query_of_a_holder_but_no_stale_read(stag
     assert row(stage, "lock")["Session"] == holder
 
 
+@pytest.mark.soak
+def test_a_holder_that_is_silently_cut_off_gets_errors_before_its_session_ends(stage):
+    stage.start_agent(*WRITES, "--ttl=15")
+    holder = hold(stage, "lock")
+    query = f"/v1/kv/lock?index={row(stage, 'lock')['ModifyIndex']}"
+
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(stage.api, query)
+        until(lambda: stage.metric("blocking_queries") == 1)
+        stage.store.pause()
+        assert waiting.result().status == 500
+    assert stage.api(query).status == 500
+
+    # The leases of a paused store run on, so a late error would have cost the node its lease.
+    stage.store.resume()
+    until(lambda: stage.metric("failing_kv_tasks") == 0)
+    [node] = stage.store.call("kv/range", key=b64("consul/.folkmoot/live/nodes/n1"))["kvs"]
+    assert int(stage.store.call("lease/timetolive", ID=node["lease"])["TTL"]) > 0
+    assert row(stage, "lock")["Session"] == holder
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("name_bytes", [8, 3800])
+def test_the_sessions_of_many_creators_end_at_the_limit_and_can_be_listed(stage, name_bytes):
+    stage.start_agent(*WRITES)
+    generator = random.Random(69)
+    for created in range(30_000):  # noqa: B007
+        name = "".join(generator.choices("ghijklmnop", k=name_bytes))
+        response = stage.api("/v1/session/create", {"Name": name, "Checks": []})
+        if response.status != 200:
+            break
+
+    assert response.status == 429
+    assert len(stage.api("/v1/session/list").body) == created
+    until(lambda: stage.metric("sessions") == created)
+
+
 def test_keys_beyond_the_agents_memory_are_read_listed_and_watched(stage):
     stage.start_agent(*WRITES, "--max-memory-bytes=67108864")
     value = "v" * (512 << 10)

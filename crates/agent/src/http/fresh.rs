@@ -73,7 +73,7 @@ impl Api {
             let interruptions = changes.borrow().interruptions;
             let before = query.last_change(&changes.borrow());
 
-            let caller = Caller::new(account.owner(), query.subject());
+            let caller = store.caller(account.owner(), query.subject());
             let read = Box::pin(self.read_once(store, &caller, query, account));
             let (head, body) = caller.in_time(self.bodies.fresh(format!("store/{query:?}"), read)).await?;
             let Some(deadline) = blocking.blocks_until(head.index) else { return Ok((head, body)) };

@@ -531,7 +531,8 @@ impl Api {
             _ => Vec::new(),
         };
         let (filter, node_meta) = selection::parse(&format, params)?;
-        let read = Read { format, service, tags, node_meta, with_weight_tag: self.config.traefik_weight_tags };
+        let read =
+            Read { format, service, tags, node_meta, with_weight_tag: self.config.traefik_weight_tags };
         let response = self.read(namespace, read, filter, Blocking::parse(params)?, account).await?;
         Ok(with_consistency(response, params))
     }

@@ -207,7 +207,7 @@ impl Api {
         let store = self.kv_store(params)?;
         scopes.require_session()?;
 
-        let caller = Caller::new(account.owner(), SUBJECT);
+        let caller = store.caller(account.owner(), SUBJECT);
         let answer = match path {
             ["create"] => json!({"ID": self.create_session(store, &caller, body, account.owner()).await?}),
             ["destroy", id] => {

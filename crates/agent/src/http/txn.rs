@@ -11,9 +11,9 @@ use super::query::Params;
 use super::scopes::Scopes;
 use super::{Api, JSON, Response, document, render, respond};
 use crate::definition::Fields;
+use crate::kv::SESSIONS_MAX;
 use crate::kv::layout::{RESERVED, is_reserved};
 use crate::kv::operations::{Operation, Refusal, Verb};
-use crate::kv::{Caller, SESSIONS_MAX};
 use crate::limits::Account;
 use crate::{Error, Result};
 
@@ -151,7 +151,7 @@ impl Api {
         let operation = parse_write(method, key, params, body)?;
         check(&operation, scopes)?;
 
-        let caller = Caller::new(account.owner(), key);
+        let caller = store.caller(account.owner(), key);
         let (outcome, _) = store.transact(&caller, std::slice::from_ref(&operation)).await?;
         match outcome.refusals[..] {
             [(_, refusal @ Refusal::UnknownSession)] => Err(Error::internal(refusal.describe(&operation))),
@@ -173,7 +173,7 @@ impl Api {
 
         let first_key = operations.first().map_or("", |operation| &operation.key);
         let (outcome, snapshot) =
-            store.transact(&Caller::new(account.owner(), first_key), &operations).await?;
+            store.transact(&store.caller(account.owner(), first_key), &operations).await?;
 
         let is_read = !operations.iter().any(|operation| operation.verb.is_write());
         let is_applied = outcome.refusals.is_empty();

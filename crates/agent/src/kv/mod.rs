@@ -7,6 +7,7 @@
 //! - A write is sent again only if the store has certainly not applied it.
 
 mod changes;
+mod contact;
 pub mod history;
 pub mod layout;
 mod live;
@@ -24,7 +25,7 @@ use folkmoot_client::{Client, ErrorKind, Txn, TxnResponse};
 use http::StatusCode;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 
 pub use self::changes::Changes;
 use self::layout::Folder;
@@ -40,6 +41,8 @@ use crate::{Config, Error, Result};
 
 /// A request waits this long for the store, as it waits for a leader in Consul.
 const HOLD_TIME: Duration = Duration::from_secs(7);
+/// The time of a request while the agent is cut off. The store may just have returned.
+const CUT_OFF_HOLD_TIME: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The random pause after a conflict with another writer.
 const CONFLICT_PAUSE_MAX: Duration = Duration::from_millis(10);
@@ -58,20 +61,23 @@ pub struct Caller {
     owner: Owner,
     /// Requests with different subjects wait in different queues.
     subject: String,
-    deadline: Instant,
+    start: Instant,
+    is_cut_off: watch::Receiver<bool>,
 }
 
 impl Caller {
-    /// Starts the time of a request for a key or a session. Each top-level folder is one subject.
-    pub fn new(owner: Owner, name: &str) -> Self {
-        let subject = family(name.split('/').next().unwrap_or_default()).to_owned();
-        Self { owner, subject, deadline: Instant::now() + HOLD_TIME }
-    }
-
-    /// Runs a step that does not apply the client's change, and fails at the deadline.
+    /// Runs a step that does not apply the client's change, and fails when the time of the request is over.
     pub async fn in_time<T>(&self, step: impl Future<Output = Result<T>>) -> Result<T> {
-        let late = |_| Error::internal("store unreachable or busy, the request had no effect, retry later");
-        timeout_at(self.deadline, step).await.map_err(late)?
+        let cut_off = async {
+            sleep_until(self.start + CUT_OFF_HOLD_TIME).await;
+            let _ = self.is_cut_off.clone().wait_for(|is_cut_off| *is_cut_off).await;
+        };
+        tokio::select! {
+            result = step => return result,
+            () = sleep_until(self.start + HOLD_TIME) => {}
+            () = cut_off => {}
+        }
+        Err(Error::internal("store unreachable or busy, the request had no effect, retry later"))
     }
 
     async fn turn(&self, turns: &Turns, subject: &str) -> Result<Turn> {
@@ -102,11 +108,14 @@ fn is_passing(error: &folkmoot_client::Error) -> bool {
 
 /// Converts an error of the store. An outage gets status 500, the only one after which Consul's clients retry.
 fn store_error(error: folkmoot_client::Error) -> Error {
-    let mut error = Error::from(error);
-    if error.status == StatusCode::SERVICE_UNAVAILABLE {
-        error.status = StatusCode::INTERNAL_SERVER_ERROR;
+    let error = Error::from(error);
+    match error.status {
+        StatusCode::SERVICE_UNAVAILABLE => Error::internal(error.to_string()),
+        StatusCode::INSUFFICIENT_STORAGE => {
+            Error::new(error.status, format!("the store is full, delete keys or raise its quota: {error}"))
+        }
+        _ => error,
     }
-    error
 }
 
 /// The keys and sessions below `--kv-prefix`.
@@ -117,6 +126,7 @@ pub struct Store {
     local: Arc<LocalServices>,
     node_ttl: Duration,
     snapshot_bytes_max: usize,
+    is_cut_off: watch::Sender<bool>,
     live: Mutex<Live>,
     /// Starts a sweep of this node's sessions and locks.
     sweep_due: Notify,
@@ -137,6 +147,7 @@ impl Store {
             local: local.clone(),
             node_ttl: Duration::from_secs(config.ttl),
             snapshot_bytes_max: config.budget().keys_bytes,
+            is_cut_off: watch::Sender::default(),
             live: Mutex::default(),
             sweep_due: Notify::new(),
             reads: Turns::new(READS),
@@ -145,6 +156,12 @@ impl Store {
             renewals: Turns::new(RENEWALS),
             large_snapshots: Turns::new(LARGE_SNAPSHOTS),
         })
+    }
+
+    /// Starts the time of a request for a key or a session. Each top-level folder is one subject.
+    pub fn caller(&self, owner: Owner, name: &str) -> Caller {
+        let subject = family(name.split('/').next().unwrap_or_default()).to_owned();
+        Caller { owner, subject, start: Instant::now(), is_cut_off: self.is_cut_off.subscribe() }
     }
 
     /// Reads the current records.

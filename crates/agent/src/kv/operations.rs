@@ -186,7 +186,9 @@ impl Evaluation<'_> {
                 self.write(name, new);
             }
             Verb::Lock => {
-                require(self.snapshot.record(Folder::Delays, name).is_none(), Refusal::Delayed)?;
+                // A record without a lease would never end, and no agent writes one.
+                let delay = self.snapshot.record(Folder::Delays, name);
+                require(delay.is_none_or(|record| record.lease == 0), Refusal::Delayed)?;
                 let session = self.snapshot.session(&operation.session).ok_or(Refusal::UnknownSession)?;
                 require(old.lock.is_none() || is_holder, Refusal::Held)?;
                 new.meta.lock_index = old.meta.lock_index.saturating_add(old.lock.is_none().into());

@@ -25,8 +25,9 @@ const FOLLOW_RETRY: Duration = Duration::from_secs(1);
 const RENEWALS_PER_TTL: u32 = 5;
 /// The interval at which an agent tests whether its node has got a session.
 const NODE_POLL: Duration = Duration::from_millis(250);
-/// A view gives each folder a quarter of its limit.
-const VIEW_BYTES_MAX: usize = 4 * CAPACITY_BYTES;
+/// A view gives each folder a quarter of its limit, and counts a record as larger. It must drop none before the
+/// capacity is reached, because that is counted in the view.
+const VIEW_BYTES_MAX: usize = 8 * CAPACITY_BYTES;
 /// More than any record that an agent writes.
 const RECORD_BYTES_MAX: usize = 32 << 10;
 
@@ -46,15 +47,12 @@ struct Failed {
     check: Option<String>,
 }
 
-fn own_caller() -> Caller {
-    Caller::new(Owner::Service(String::new()), "")
-}
-
 impl Store {
     /// Runs for the life of the agent.
     pub async fn maintain(&self) {
         tokio::join!(
             self.follow_changes(),
+            self.probe_contact(),
             self.follow_sessions(),
             self.follow_checks(),
             self.keep_node_alive(),
@@ -65,6 +63,10 @@ impl Store {
     /// Returns whether a check of this agent is critical or unknown.
     pub fn has_failed(&self, check: &str) -> bool {
         !matches!(self.local.check_status(check), Some(Health::Up | Health::Degraded))
+    }
+
+    fn own_caller(&self) -> Caller {
+        self.caller(Owner::Service(String::new()), "")
     }
 
     async fn follow_sessions(&self) {
@@ -151,13 +153,13 @@ impl Store {
     async fn sweep_repeatedly(&self) {
         let mut trouble = Trouble::new("end failed sessions and release their locks");
         loop {
-            let caller = own_caller();
+            let caller = self.own_caller();
             trouble.report(caller.in_time(self.sweep(&caller, Reach::AllNodes)).await);
 
             let next = Instant::now() + SWEEP_EVERY;
             while Instant::now() < next && timeout_at(next, self.sweep_due.notified()).await.is_ok() {
                 // The next sweep of all nodes repeats and reports a failure.
-                let caller = own_caller();
+                let caller = self.own_caller();
                 let _ = caller.in_time(self.sweep(&caller, Reach::OwnNode)).await;
                 sleep(SWEEP_PAUSE).await;
             }
